@@ -114,7 +114,7 @@ impl Instance {
             },
         };
 
-        Ok(Arc::new(Server::new(server_config, resources.database)?))
+        Ok(Server::new(server_config, resources.database)?)
     }
 
     /// Loads the caches of a restored server and spawns its background tasks. Protocols that store

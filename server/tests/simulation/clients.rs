@@ -5,7 +5,7 @@
 use crate::checks::DeliveryLog;
 use crate::world::{Event, MS, World, trace};
 use hubbub_hub::outbox::{Chunk, NextWrite, format};
-use hubbub_hub::{Client, CloseReason, TurnContext};
+use hubbub_hub::{Client, CloseReason};
 use hubbub_native::NativeSession;
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_shared::names::Pattern;
@@ -58,7 +58,7 @@ impl World {
         let server = self.server(host).expect("the server is running");
         let index = self.clients.len();
         let addr = SocketAddr::from(([192, 0, 2, host as u8], 10_000 + (index % 50_000) as u16));
-        let mut turn = TurnContext::new(now);
+        let mut turn = self.begin_turn(host);
         let client = server
             .hub
             .open(addr, None, &format::BEFORE_HANDSHAKE, &mut turn);
@@ -124,7 +124,6 @@ impl World {
     /// Sends raw protocol lines.
     pub(crate) fn send_lines(&mut self, client_idx: usize, lines: &str) {
         let host = self.clients[client_idx].host;
-        let now = self.now(host);
         let sim_client = &self.clients[client_idx];
         if sim_client.disconnected || sim_client.client.is_closed() {
             return;
@@ -138,7 +137,7 @@ impl World {
                 .push(Event::ClientInput(client_idx, lines.to_owned()));
         }
         trace!(self, "client {client_idx} sends {}", lines.trim_end());
-        let mut turn = TurnContext::new(now);
+        let mut turn = self.begin_turn(host);
         let sim_client = &mut self.clients[client_idx];
         let consumed = sim_client
             .session
@@ -158,12 +157,11 @@ impl World {
         let sim_client = &mut self.clients[client_idx];
         sim_client.disconnected = true;
         let host = sim_client.host;
-        let now = self.now(host);
         let Some(server) = self.server(host) else {
             return;
         };
         trace!(self, "client {client_idx} disconnects");
-        let mut turn = TurnContext::new(now);
+        let mut turn = self.begin_turn(host);
         server.hub.close(
             &self.clients[client_idx].client,
             CloseReason::Silent("closed by client"),

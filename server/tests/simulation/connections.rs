@@ -8,8 +8,8 @@ use hubbub_cluster::link::arbiter::DialError;
 use hubbub_cluster::link::frame::{self, Frame};
 use hubbub_cluster::link::handshake::RejectCode;
 use hubbub_cluster::{Member, Peer};
+use hubbub_hub::Remote;
 use hubbub_hub::outbox::{Chunk, NextWrite};
-use hubbub_hub::{Remote, TurnContext};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -436,7 +436,7 @@ impl World {
 
         let mut consumed = 0;
         loop {
-            let mut turn = TurnContext::new(self.now(host));
+            let mut turn = self.begin_turn(host);
             let start = consumed;
             let mut adopted = false;
             let mut frames_left = self.rng.u32(1..5);

@@ -3,6 +3,7 @@
 //! This module mirrors the cluster driver, [`hubbub_cluster::driver`]: it performs the same
 //! steps in the same order on simulated sockets.
 
+use crate::tasks::Tasks;
 use crate::world::{Event, MS, SEC, Time, World, trace};
 use hubbub_cluster::link::frame;
 use hubbub_cluster::membership::{GossipConfig, MemberState};
@@ -55,6 +56,7 @@ pub(crate) struct Process {
     pub deferred: Vec<Event>,
     /// Whether a graceful shutdown is in progress.
     pub leaving: bool,
+    tasks: Tasks,
     last_link_id: u64,
     last_heartbeat: Time,
     /// Packets that arrived while the process was suspended.
@@ -140,6 +142,7 @@ impl World {
             suspended: false,
             deferred: Vec::new(),
             leaving: false,
+            tasks: Tasks::new(),
             last_link_id: 0,
             last_heartbeat: self.time,
             socket_buffer: Vec::new(),
@@ -152,7 +155,7 @@ impl World {
         for seed in seeds.iter().filter(|seed| **seed != addr) {
             self.contact_seed(host, *seed, /* backoff_ms */ 250);
         }
-        self.finish_turn(host, TurnContext::new(now));
+        self.finish_turn(host, self.begin_turn(host));
     }
 
     /// Contacts a seed address and schedules the next attempt with exponential backoff.
@@ -193,12 +196,13 @@ impl World {
         };
         let server = process.server.clone();
         let is_due = |at: Option<std::time::Instant>| at.is_some_and(|at| at <= now.instant);
+        let are_tasks_due = is_due(process.tasks.deadline);
         if is_due(process.node.deadline()) {
             let jitter = self.rng.f64();
             self.with_node(host, |node, now| node.handle_timeout(now, jitter));
         }
-        if is_due(server.services.next_deadline()) {
-            let mut turn = TurnContext::new(now);
+        if are_tasks_due || is_due(server.services.next_deadline()) {
+            let mut turn = self.begin_turn(host);
             server.services.expire(&server.hub, &mut turn);
             self.finish_turn(host, turn);
         }
@@ -211,6 +215,7 @@ impl World {
         };
         let deadlines = [
             process.node.deadline(),
+            process.tasks.deadline,
             process.server.services.next_deadline(),
         ];
         let deadline = deadlines
@@ -237,7 +242,7 @@ impl World {
         let members_changed = effects
             .iter()
             .any(|e| matches!(e, NodeEffect::MemberUp(_) | NodeEffect::MemberDown { .. }));
-        let mut turn = TurnContext::new(now);
+        let mut turn = self.begin_turn(host);
         for effect in effects {
             self.apply_effect(host, effect, now, &mut turn);
         }
@@ -368,7 +373,34 @@ impl World {
         for client in dirty.clients.iter() {
             self.flush_client(host, client);
         }
+        self.run_tasks(host);
         self.update_deadline(host);
+    }
+
+    /// Runs a process's tasks, and flushes their output in place of the server's writer.
+    fn run_tasks(&mut self, host: usize) {
+        self.begin_turn(host);
+        let Some(process) = self.process_mut(host) else {
+            return;
+        };
+        process.tasks.run();
+
+        let peers: Vec<_> = process
+            .links
+            .values()
+            .map(|(peer, ..)| peer.clone())
+            .collect();
+        let mut clients: Vec<_> = process.clients.values().copied().collect();
+        clients.sort_unstable();
+        for peer in peers.into_iter().filter(|peer| peer.outbox.queued() > 0) {
+            self.flush_peer(host, &(peer as Arc<dyn Remote>));
+        }
+        for index in clients {
+            let client = self.clients[index].client.clone();
+            if client.outbox.queued() > 0 {
+                self.flush_client(host, &client);
+            }
+        }
     }
 
     /// Runs the once-per-second tick, which closes timed-out links, sends heartbeats and updates
@@ -404,7 +436,7 @@ impl World {
             self.close_endpoint(conn, side);
         }
 
-        let mut turn = TurnContext::new(now);
+        let mut turn = self.begin_turn(host);
         server
             .cluster
             .peers
@@ -478,7 +510,6 @@ impl World {
 
     /// Starts a graceful shutdown.
     pub(crate) fn drain(&mut self, host: usize) {
-        let now = self.now(host);
         let Some(process) = self.process_mut(host).filter(|process| !process.leaving) else {
             return;
         };
@@ -495,10 +526,10 @@ impl World {
             )
         });
 
-        let mut turn = TurnContext::new(now);
+        let mut turn = self.begin_turn(host);
         server.drain_clients(/* skip_busy */ false, &mut turn);
         self.finish_turn(host, turn);
-        let mut turn = TurnContext::new(now);
+        let mut turn = self.begin_turn(host);
         server.cluster.peers.send_leaving(&mut turn);
         self.finish_turn(host, turn);
 

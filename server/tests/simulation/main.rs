@@ -17,6 +17,7 @@ mod convergence;
 mod host;
 #[path = "../../crates/cluster/tests/network/mod.rs"]
 mod network;
+mod tasks;
 mod world;
 
 use hubbub_shared::clock;

@@ -10,13 +10,13 @@ use crate::host::{Host, Process};
 use crate::network::{Conditions, Network};
 use hubbub_cluster::link::arbiter::DialError;
 use hubbub_core::Server;
-use hubbub_hub::Now;
+use hubbub_hub::{Now, TurnContext};
 use hubbub_shared::clock;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use uuid::Uuid;
 
 /// Simulated time, in microseconds.
@@ -147,6 +147,16 @@ impl World {
             instant: self.instant(self.time),
             unix_ms: EPOCH_MS + (self.time / MS) as i64 + skew,
         }
+    }
+
+    /// Begins a turn on `host`, and sets the current thread's clocks to those of that host.
+    pub(crate) fn begin_turn(&self, host: usize) -> TurnContext {
+        let now = self.now(host);
+        clock::set(clock::Reading {
+            monotonic: now.instant,
+            wall: UNIX_EPOCH + Duration::from_millis(now.unix_ms as u64),
+        });
+        TurnContext::new(now)
     }
 
     pub(crate) fn instant(&self, time: Time) -> Instant {

@@ -40,5 +40,5 @@ pub fn config(name: &str) -> ServerConfig {
 /// Creates a server with an in-memory database. Its threads run until the process exits.
 pub fn server(config: ServerConfig) -> Arc<Server> {
     let database = Sqlite::in_memory(1 << 24).expect("SQLite creates the schema");
-    Arc::new(Server::new(config, Box::new(database)).expect("an empty database is readable"))
+    Server::new(config, Box::new(database)).expect("an empty database is readable")
 }

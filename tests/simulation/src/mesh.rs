@@ -161,7 +161,10 @@ impl Host {
                 consumed += length;
             }
             input.drain(..consumed);
-            while self.turn(|turn| peers.send_backlog(hub, &peer, turn)).await {
+            while self
+                .turn(|turn| peers.send_snapshot(hub, &peer, turn))
+                .await
+            {
                 rt::yield_now().await;
             }
         }

@@ -4,7 +4,7 @@
 //! - `membership` tracks the peers by gossip.
 //! - `link` maintains one TCP connection, called a link, to each peer.
 //! - `peers` replicates each server's subscriptions, services and clients over the links.
-//! - `rpc` carries requests over the links.
+//! - `rpc` carries calls over the links.
 //!
 //! Membership and the choice between duplicate links are sans-I/O state machines, which `driver`
 //! connects to sockets and timers. `ServerManager` starts and stops all of these parts. The rest of

@@ -7,10 +7,11 @@ use super::config::LocalServer;
 use super::membership::member::{Load, Member, origin};
 use super::membership::{GossipTraffic, MemberState};
 use super::peers::Peers;
+use super::rpc::Targets;
 use hubbub_auth::AccessControl;
 use hubbub_hub::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};
 use hubbub_net::tls::TlsAcceptor;
-use hubbub_services::{GatherTargets, RemoteServer, Services};
+use hubbub_services::Services;
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
 use parking_lot::Mutex;
@@ -83,7 +84,7 @@ impl ClusterView {
     /// Creates a view with no known members.
     pub fn new(local: LocalServer, services: Arc<Services>, access: Arc<AccessControl>) -> Self {
         ClusterView {
-            peers: Peers::new(services, access.clone(), &local),
+            peers: Peers::new(services, &local),
             origin: origin(&local.name, local.id),
             name: local.name,
             id: local.id,
@@ -244,14 +245,14 @@ impl ClusterView {
 
     /// Returns the targets of a cluster-wide request, which are all linked peers. Live members that
     /// have no link are listed in `missing`.
-    pub fn all_targets(&self) -> GatherTargets {
+    pub fn all_targets(&self) -> Targets {
         let peers = self.peers.all();
         let members = self.members.lock();
         let live = members.iter().filter(|s| s.state.is_live());
         let missing = live.filter(|s| !peers.iter().any(|p| p.member.id == s.member.id));
-        GatherTargets {
+        Targets {
             missing: missing.map(|s| s.member.name.clone()).collect(),
-            servers: into_remote_servers(peers),
+            peers,
         }
     }
 
@@ -292,13 +293,10 @@ impl ClusterView {
     }
 
     /// Returns the linked peer named `name` as the target of a request.
-    pub fn target_by_name(&self, name: &str) -> Option<GatherTargets> {
+    pub fn target_by_name(&self, name: &str) -> Option<Targets> {
         let mut peers = self.peers.all();
         peers.retain(|peer| peer.name.eq_ignore_ascii_case(name));
-        (!peers.is_empty()).then_some(GatherTargets {
-            servers: into_remote_servers(peers),
-            ..GatherTargets::default()
-        })
+        (!peers.is_empty()).then(|| peers.into())
     }
 
     /// Returns the names of the linked servers.
@@ -448,14 +446,6 @@ pub struct ClientLocation {
     pub owner: Owner,
     /// `None` while the server is not linked.
     pub peer: Option<Arc<Peer>>,
-}
-
-/// Converts peers to the trait objects that requests are sent through.
-pub fn into_remote_servers(peers: Vec<Arc<Peer>>) -> Vec<Arc<dyn RemoteServer>> {
-    peers
-        .into_iter()
-        .map(|peer| peer as Arc<dyn RemoteServer>)
-        .collect()
 }
 
 /// Returns `true` if this server's clients can connect to `member`. A loopback client address only

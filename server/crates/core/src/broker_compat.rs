@@ -5,7 +5,8 @@
 //! response once that count is zero.
 
 use super::auth::login::PendingLogin;
-use super::context::{Caller, RequestContext, Result, Server, reply_after_sync};
+use super::channels::sync_peers;
+use super::context::{Caller, Result, Server};
 use super::publish::{Messages, PublishGrant};
 use crate::translate::NameSyntax;
 use hubbub_hub::outbox::buffers::ReceiveBuffer;
@@ -14,7 +15,6 @@ use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -180,17 +180,11 @@ impl Server {
         Ok(())
     }
 
-    /// Starts sending the caller's subscriptions to all connected peers. The caller has a pending
+    /// Starts sending a client's subscriptions to all connected peers. The client has a pending
     /// command until the peers confirm.
-    pub fn sync_subscriptions(&self, caller: &Caller, turn: &mut TurnContext) {
+    pub fn sync_subscriptions(&self, client: &Arc<Client>) {
         if self.cluster.peers.has_links() {
-            let ctx = RequestContext {
-                server: self,
-                caller,
-                id: None,
-                turn,
-            };
-            let _ = reply_after_sync(ctx, Reply::Done(Done::new(String::new())));
+            self.spawn_pending(client, sync_peers(self, client));
         }
     }
 

@@ -14,6 +14,7 @@ mod database_watcher;
 mod encoded_words;
 mod groups;
 mod history;
+mod lists;
 mod mqtt;
 mod paging;
 mod people;
@@ -29,15 +30,16 @@ pub mod translate;
 pub use auth::login::PendingLogin;
 pub use auth::oidc::{AuthorizationRequest, AuthorizationResponse, OidcConfig, check_oidc_url};
 pub use broker_compat::PublishBatch;
+pub use channels::confirm_subscriptions;
 pub use channels::metadata::ChannelUpdate;
 pub use channels::team::UpdateCause;
 pub use context::RetainedChannels;
 pub use context::check_channel_count;
-pub use context::suspended::CommandSlot;
+pub use context::slot::CommandSlot;
 pub use context::task::{BlockingTask, ClientTask};
 pub use context::{
-    Call, Caller, Continuation, InvitationDefaults, Outcome, RequestContext, Result, Server,
-    ServerConfig, reply_done, run_bulk_read, spawn_then, validate_short_text,
+    Call, Caller, InvitationDefaults, Outcome, OwnedCall, Result, Server, ServerConfig, reply_done,
+    text_reply, validate_short_text,
 };
 pub use database_watcher::watch_database;
 pub use encoded_words::decode_words;
@@ -68,6 +70,7 @@ use hubbub_auth::Visibility;
 use hubbub_shared::Op;
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use std::sync::Arc;
 
 /// Authorizes and runs a command.
 ///
@@ -80,11 +83,24 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         call.server.require_shared_database()?;
     }
 
-    let outcome = dispatch(Call {
+    let mut outcome = dispatch(Call {
         caller: &mut *call.caller,
         ..call
     })?;
-    Ok(redact(outcome, call.server, call.caller))
+    if let Outcome::Reply(reply) = &mut outcome {
+        Visibility::new(&call.server.access, call.caller.login.clone()).redact(reply);
+    }
+    Ok(outcome)
+}
+
+/// Registers the procedures that commands call on peers.
+fn serve_procedures(server: &Arc<Server>) {
+    channels::serve_procedures(server);
+    clients::serve_procedures(server);
+    groups::serve_procedures(server);
+    history::serve_procedures(server);
+    publish::peer_receipts::serve_procedures(server);
+    services::serve_procedures(server);
 }
 
 fn dispatch(call: Call<'_>) -> Result<Outcome> {
@@ -99,12 +115,12 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Whoami => clients::whoami(call),
         Op::Ip => clients::ip(call),
         Op::Connected => clients::connected(call),
-        Op::Whois => clients::whois(call),
-        Op::Clients => clients::clients(call),
-        Op::Msg => clients::direct::msg(call),
+        Op::Whois => call.spawn(clients::whois),
+        Op::Clients => call.spawn(clients::list::clients),
+        Op::Msg => call.spawn(clients::direct::msg),
         Op::Welcome => clients::welcome(call),
         Op::Servers => server::servers(call),
-        Op::Ping => server::ping(call),
+        Op::Ping => call.spawn(server::ping),
         Op::Stats => server::stats(call),
         Op::Login => auth::login::login(call),
         Op::Access => call.spawn(auth::access),
@@ -113,30 +129,30 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Token => call.spawn(auth::token),
         Op::Allow => call.spawn(auth::allow),
         Op::Deny => call.spawn(auth::deny),
-        Op::Kick => clients::kick(call),
+        Op::Kick => call.spawn(clients::kick),
         Op::Ban => call.spawn(auth::ban),
         Op::Unban => call.spawn(auth::unban),
         Op::Drain | Op::Shutdown => server::drain(call),
-        Op::Channels => channels::list::channels(call),
+        Op::Channels => call.spawn(channels::list::channels),
         Op::Create => call.spawn(channels::metadata::create),
         Op::Delete => call.spawn(channels::metadata::delete),
         Op::Topic => call.spawn(channels::metadata::topic),
-        Op::Subscribe => channels::subscribe(call),
+        Op::Subscribe => call.spawn(channels::subscribe),
         Op::Unsubscribe => channels::unsubscribe(call),
         Op::Ack => groups::ack(call),
         Op::Nack => groups::nack(call),
         Op::Working => groups::working(call),
         Op::Groups => call.spawn(groups::groups),
         Op::Group => call.spawn(groups::group),
-        Op::Who => channels::who(call),
-        Op::History => call.queue(history::history),
-        Op::Conversations => call.queue(|call| call.spawn(conversations::list::conversations)),
+        Op::Who => call.spawn(clients::list::who),
+        Op::History => call.spawn_bulk_read(history::history),
+        Op::Conversations => call.spawn_bulk_read(conversations::list::conversations),
         Op::Conversation => call.spawn(conversations::conversation),
         Op::MarkRead => call.spawn(conversations::read),
         Op::Edit => call.spawn(conversations::amend::edit),
         Op::Redact => call.spawn(conversations::amend::redact),
-        Op::Search => call.queue(|call| call.spawn(search::search)),
-        Op::People => people::directory::people(call),
+        Op::Search => call.spawn_bulk_read(search::search),
+        Op::People => call.spawn(people::directory::people),
         Op::Profile => call.spawn(people::directory::profile),
         Op::Private => call.spawn(people::private::private),
         Op::Members => call.spawn(people::private::members),
@@ -144,39 +160,39 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Invites => people::invitations::invites(call),
         Op::Signup => call.spawn(people::invitations::signup),
         Op::Qr => call.spawn(people::invitations::qr),
-        Op::Retained => call.queue(|call| call.spawn(mqtt::retained)),
+        Op::Retained => call.spawn_bulk_read(mqtt::retained),
         Op::Unretain => call.spawn(mqtt::unretain),
         Op::Sessions => call.spawn(mqtt::sessions),
         Op::Discard => call.spawn(mqtt::discard),
         Op::Import => call.spawn(channels::import::import),
         Op::Schedule => call.spawn(schedules::schedule),
-        Op::Schedules => call.queue(|call| call.spawn(schedules::schedules)),
+        Op::Schedules => call.spawn_bulk_read(schedules::schedules),
         Op::Cancel => call.spawn(schedules::cancel),
-        Op::Route => call.spawn_staged(paging::routes::route),
+        Op::Route => call.spawn(paging::routes::route),
         Op::Routes => call.spawn(paging::routes::routes),
-        Op::Contact => call.spawn_staged(paging::contacts::contact),
+        Op::Contact => call.spawn(paging::contacts::contact),
         Op::Contacts => call.spawn(paging::contacts::contacts),
-        Op::Provider => call.spawn_staged(paging::providers::provider),
+        Op::Provider => call.spawn(paging::providers::provider),
         Op::Providers => call.spawn(paging::providers::providers),
         Op::PushKey => call.spawn(paging::contacts::push_key),
         Op::Rotation => call.spawn(paging::rotations::rotation),
-        Op::Rotations => call.queue(|call| call.spawn(paging::rotations::rotations)),
-        Op::Policy => call.spawn_staged(paging::policies::policy),
-        Op::Policies => call.queue(|call| call.spawn(paging::oncall::policies)),
-        Op::Oncall => call.queue(|call| call.spawn(paging::oncall::oncall)),
+        Op::Rotations => call.spawn_bulk_read(paging::rotations::rotations),
+        Op::Policy => call.spawn(paging::policies::policy),
+        Op::Policies => call.spawn_bulk_read(paging::oncall::policies),
+        Op::Oncall => call.spawn_bulk_read(paging::oncall::oncall),
         Op::Calendar => call.spawn(paging::calendar::calendar),
         Op::Alert => call.spawn(paging::alerts::alert),
-        Op::Alerts => call.queue(|call| call.spawn(paging::alerts::alerts)),
+        Op::Alerts => call.spawn_bulk_read(paging::alerts::alerts),
         Op::Silence => call.spawn(paging::silences::silence),
         Op::Silences => paging::silences::silences(call),
         Op::Monitor => call.spawn(paging::monitors::monitor),
         Op::Monitors => call.spawn(paging::monitors::monitors),
 
         Op::Request => services::request(call),
-        Op::Serve => services::serve(call),
+        Op::Serve => call.spawn(services::serve),
         Op::Unserve => services::unserve(call),
         Op::Respond => services::respond(call),
-        Op::Services => services::services(call),
+        Op::Services => call.spawn(services::services),
         Op::Reverse => services::reverse(call),
     }
 }
@@ -209,22 +225,6 @@ fn needs_shared_database(op: Op) -> bool {
             | Op::Silence
             | Op::Monitor
     )
-}
-
-/// Applies [`Visibility::redact`] to a command's reply, now or when the command completes.
-fn redact(outcome: Outcome, server: &Server, caller: &Caller) -> Outcome {
-    match outcome {
-        Outcome::Reply(mut reply) => {
-            Visibility::new(&server.access, caller.login.clone()).redact(&mut reply);
-            Outcome::Reply(reply)
-        }
-        Outcome::Suspended(mut resume) => Outcome::Suspended(Box::new(move |ctx| {
-            let RequestContext { server, caller, .. } = ctx;
-            Some(resume(ctx)?.map(|outcome| redact(outcome, server, caller)))
-        })),
-        // Lists that are gathered from peers are filtered when they are merged.
-        Outcome::Deferred => Outcome::Deferred,
-    }
 }
 
 /// Checks the connection quota. Also charges the rate limit if the command stores content or sends

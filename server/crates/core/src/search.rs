@@ -5,9 +5,9 @@
 //! full or no messages remain. The queries of other tenants can run between the steps.
 
 use super::context::{OwnedCall, Result, SqlResult, parse_time};
-use hubbub_cluster::rpc::history::message_bytes;
-use hubbub_cluster::rpc::lists::truncate_rows;
+use crate::lists::truncate_rows;
 use hubbub_engine::ALL_CHANNELS;
+use hubbub_engine::history::page::message_bytes;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::direct::is_direct_channel;

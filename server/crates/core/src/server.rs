@@ -1,13 +1,14 @@
 //! Commands that inspect or control the server itself.
 
-use super::context::{Call, Outcome, Result, Server, reply_done, run_incrementally};
-use hubbub_hub::Principal;
+use super::context::{Call, Outcome, OwnedCall, Result, Server, reply_done};
 use hubbub_hub::quota::memory;
+use hubbub_hub::{Now, Principal};
 use hubbub_shared::protocol::command::{COMMANDS, CommandSpec, Encodings, two_word_aliases};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{
     CommandHelp, HelpReply, PongReply, Reply, ServersReply, StatsReply,
 };
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The default time allowed for a drain (a graceful shutdown), during which clients receive their
@@ -59,25 +60,12 @@ pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
 
 /// Replies once all earlier commands of the connection have completed, including publishes that are
 /// waiting for a commit.
-pub(super) fn ping(call: Call<'_>) -> Result<Outcome> {
-    // Once suspended, the ping itself counts as a pending command.
-    let mut own_pending = 0;
-    run_incrementally(call, move |ctx| {
-        if ctx
-            .caller
-            .client
-            .as_ref()
-            .is_some_and(|client| client.pending_commands() > own_pending)
-        {
-            own_pending = 1;
-            return None;
-        }
-        let server_time = ctx.turn.timestamp.to_string();
-        Some(Ok(Outcome::Reply(Reply::Pong(PongReply {
-            pong: true,
-            server_time,
-        }))))
-    })
+pub(super) async fn ping(call: Arc<OwnedCall>) -> Result<Reply> {
+    call.until(|client| client.pending_commands() == 0).await?;
+    Ok(Reply::Pong(PongReply {
+        pong: true,
+        server_time: Now::read().timestamp().to_string(),
+    }))
 }
 
 pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {

@@ -1,20 +1,37 @@
 //! Commands for offering services, sending requests to them and responding.
 
+use super::channels::sync_peers;
 use super::context::{
-    Call, Caller, Outcome, Result, Server, gather_list, payload, reply_after_sync, reply_done,
+    Call, Caller, Outcome, OwnedCall, Result, Server, payload, reply_done, text_reply,
 };
-use hubbub_auth::AccessControl;
-use hubbub_cluster::rpc::{PeerRequest, lists};
+use super::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
+use hubbub_auth::{AccessControl, Visibility};
+use hubbub_cluster::rpc::Procedure;
 use hubbub_hub::{Client, TurnContext};
 use hubbub_services::{Authorizer, NewRequest};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::limits::{DEFAULT_REQUEST_TIMEOUT, MAX_REQUEST_TIMEOUT};
-use hubbub_shared::protocol::reply::{Done, Reply, TextReply};
+use hubbub_shared::protocol::limits::{
+    DEFAULT_REQUEST_TIMEOUT, MAX_LIST_ROWS, MAX_REQUEST_TIMEOUT,
+};
+use hubbub_shared::protocol::reply::{Reply, ServiceInfo, ServicesReply, TextReply};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The cost of one row of `services` in work units, which includes computing quantiles.
+const SERVICE_COST: usize = 1 << 10;
+
+/// Lists the services that a peer provides.
+const SERVICES: Procedure<ListRequest<()>, ServicesReply> = Procedure::bulk("list-services");
+
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
+    server.serve_procedure(&SERVICES, |server, request| async move {
+        Ok(list_local(&server, &request.visibility(&server)).await)
+    });
+}
 
 pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
     let Call {
@@ -116,14 +133,19 @@ pub(super) fn authorizer(access: Arc<AccessControl>) -> Authorizer {
     })
 }
 
-pub(super) fn serve(call: Call<'_>) -> Result<Outcome> {
-    let service = call.command.required("service")?;
-    let description = call.command.text("description")?.unwrap_or_default();
-    call.server
+pub(super) async fn serve(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = call.command();
+    let service = command.required("service")?;
+    let description = command.text("description")?.unwrap_or_default();
+    let server = &call.server;
+    server
         .services
-        .offer(call.caller.client()?, &service, description.trim(), None)?;
-    let text = format!("serving {}", validate_channel_name(&service)?);
-    reply_after_sync(call.into_context(), Reply::Done(Done::new(text)))
+        .offer(&call.client, &service, description.trim(), None)?;
+    call.pipelined(sync_peers(server, &call.client)).await?;
+    Ok(text_reply(format!(
+        "serving {}",
+        validate_channel_name(&service)?
+    )))
 }
 
 pub(super) fn unserve(call: Call<'_>) -> Result<Outcome> {
@@ -163,8 +185,76 @@ pub(super) fn respond(call: Call<'_>) -> Result<Outcome> {
     reply_done(format!("responded to {request_id}"))
 }
 
-pub(super) fn services(call: Call<'_>) -> Result<Outcome> {
-    gather_list(call, PeerRequest::Services, lists::services, true)
+pub(super) async fn services(call: Arc<OwnedCall>) -> Result<Reply> {
+    let visibility = call.visibility();
+    let mut list = call
+        .until_closed(list_local(&call.server, &visibility))
+        .await?;
+    let remote = lists::gather(&call, &SERVICES, (), call.server.cluster.all_targets()).await?;
+    for other in remote.results {
+        merge(&mut list, other);
+    }
+
+    let rows = &mut list.services;
+    rows.retain(|service| visibility.includes(SubjectKind::Service, &service.name));
+    let max_bytes = call.client.outbox.reply_capacity();
+    list.truncated |= truncate_rows(rows, MAX_LIST_ROWS, max_bytes, service_bytes);
+    list.missing = remote.missing;
+    Ok(Reply::Services(list))
+}
+
+/// Lists the services that this server provides, in alphabetical order.
+async fn list_local(server: &Server, visibility: &Visibility) -> ServicesReply {
+    let mut turn = server.writer.turn();
+    let mut services = BoundedRows::new(MAX_LIST_ROWS);
+    let mut last = Arc::from("");
+    while !services.truncated {
+        turn.yield_if_needed().await;
+        let chunk = server.services.list_after(&last, SCAN_CHUNK);
+        let Some((name, _)) = chunk.last() else {
+            break;
+        };
+        last = name.clone();
+        for service in chunk.into_iter().filter_map(|(_, service)| service) {
+            turn.consume_budget(SERVICE_COST);
+            if visibility.includes(SubjectKind::Service, &service.name) {
+                let bytes = service_bytes(&service);
+                services.push(service, bytes, &server.hub.limits, &mut turn);
+            }
+        }
+    }
+    ServicesReply {
+        services: services.rows,
+        truncated: services.truncated,
+        missing: Vec::new(),
+    }
+}
+
+/// Adds the services of another server. Sums their counters, and takes the greater latencies.
+fn merge(list: &mut ServicesReply, other: ServicesReply) {
+    list.truncated |= other.truncated;
+    let rows = list.services.drain(..);
+    let mut by_name: BTreeMap<_, _> = rows.map(|row| (row.name.clone(), row)).collect();
+    for service in other.services {
+        let Some(merged) = by_name.get_mut(&service.name) else {
+            by_name.insert(service.name.clone(), service);
+            continue;
+        };
+        merged.providers += service.providers;
+        merged.requests += service.requests;
+        merged.errors += service.errors;
+        merged.p50_us = merged.p50_us.max(service.p50_us);
+        merged.p99_us = merged.p99_us.max(service.p99_us);
+        if merged.description.is_empty() {
+            merged.description = service.description;
+        }
+    }
+    list.services = by_name.into_values().collect();
+}
+
+/// Returns the approximate encoded size of a service's row.
+fn service_bytes(service: &ServiceInfo) -> usize {
+    150 + service.name.len() + 2 * service.description.len()
 }
 
 pub(super) fn reverse(call: Call<'_>) -> Result<Outcome> {

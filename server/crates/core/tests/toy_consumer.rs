@@ -26,7 +26,7 @@ fn start() -> Arc<Server> {
     let mut config = hubbub_test_core::config("alpha");
     config.has_shared_database = true;
     config.retention = RetentionPolicy::load(&database, &rules).unwrap();
-    Arc::new(Server::new(config, Box::new(database)).unwrap())
+    Server::new(config, Box::new(database)).unwrap()
 }
 
 /// An ID that follows those of all messages.

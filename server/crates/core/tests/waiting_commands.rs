@@ -2,23 +2,43 @@
 
 #![allow(clippy::unwrap_used)]
 
+use futures::FutureExt;
 use futures::executor::block_on;
 use hubbub_auth::records::{AclChanges, EVERYONE};
-use hubbub_core::{BlockingTask, Call, Caller, Outcome, RequestContext, Result, Server};
-use hubbub_hub::outbox::format;
+use hubbub_cluster::link::frame::Frame;
+use hubbub_cluster::rpc::{Procedure, Responses};
+use hubbub_cluster::{Member, Peer};
+use hubbub_core::{BlockingTask, Call, Caller, Outcome, Result, Server};
 use hubbub_hub::quota::{Tenant, Tier};
-use hubbub_hub::{Client, CloseReason, Now, Principal, TurnContext};
+use hubbub_hub::{Client, CloseReason, Format, Now, Principal, TurnContext};
 use hubbub_runtime::rt;
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::access::Access;
 use hubbub_shared::protocol::command::{Command, CommandSpec, Value};
-use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::protocol::delivery::AlertReply;
 use hubbub_shared::{Code, ProtocolError, clock};
 use hubbub_store::repository::queue;
 use hubbub_store::{Sqlite, Transaction};
+use parking_lot::Mutex;
+use serde_json::{Value as Json, json};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
 use std::time::Duration;
+
+/// The replies that all clients were sent, by the ID of their command.
+static REPLIES: Mutex<BTreeMap<String, Result<Json>>> = Mutex::new(BTreeMap::new());
+
+static RECORDER: Format = Format::replies_only("recorder", |output, _| {
+    let (id, result) = match *output {
+        Outgoing::Ok(Some(id), reply) => (id, Ok(json!(reply))),
+        Outgoing::Error(Some(id), error) => (id, Err(error.clone())),
+        _ => return,
+    };
+    REPLIES.lock().insert(id.to_owned(), result);
+});
 
 /// A server with a database and one client.
 struct Fixture {
@@ -41,12 +61,9 @@ impl Fixture {
         let mut config = hubbub_test_core::config("alpha");
         config.has_shared_database = true;
         let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
-        let server = Arc::new(Server::new(config, database).unwrap());
+        let server = Server::new(config, database).unwrap();
         let addr = ([127, 0, 0, 1], 9).into();
-        let client = server
-            .hub
-            .clients
-            .open(addr, None, &format::TEXT, Now::read());
+        let client = server.hub.clients.open(addr, None, &RECORDER, Now::read());
         Fixture { server, client }
     }
 
@@ -73,9 +90,10 @@ impl Fixture {
     /// Starts a command. Each argument is a name and a value.
     fn start(&self, name: &str, arguments: &[(&str, &str)]) -> Result<Outcome> {
         let spec = CommandSpec::find(name).unwrap();
+        let id = self.client.id.to_string();
         let mut command = Command {
             spec,
-            id: None,
+            id: Some(&id),
             values: Default::default(),
         };
         for (name, value) in arguments {
@@ -90,22 +108,12 @@ impl Fixture {
         })
     }
 
-    /// Waits for the reply to a command that is not deferred.
-    fn finish(&self, outcome: Outcome) -> Result<Reply> {
-        let mut resume = match outcome {
-            Outcome::Reply(reply) => return Ok(reply),
-            Outcome::Suspended(resume) => resume,
-            Outcome::Deferred => panic!("the reply is deferred"),
-        };
-        let outcome = self.wait_for(|| {
-            resume(RequestContext {
-                server: &self.server,
-                caller: &Caller::new(self.client.clone()),
-                id: None,
-                turn: &mut turn(),
-            })
-        });
-        self.finish(outcome?)
+    /// Waits for the reply to a command.
+    fn finish(&self, outcome: Outcome) -> Result<Json> {
+        match outcome {
+            Outcome::Reply(reply) => Ok(json!(reply)),
+            _ => self.wait_for(|| REPLIES.lock().remove(&self.client.id.to_string())),
+        }
     }
 
     /// Calls `poll` whenever the client is woken, until it returns a value.
@@ -118,11 +126,16 @@ impl Fixture {
         block_on(rt::timeout_at(deadline, woken)).expect("the command is still waiting")
     }
 
-    /// Closes the client, and waits until at most `remaining` of its commands are pending.
+    /// Closes the client, and waits until its command has ended, and at most `remaining` of its
+    /// blocking tasks are pending.
     fn close(&self, remaining: u32) {
         let reason = CloseReason::Silent("test");
         self.server.hub.close(&self.client, reason, &mut turn());
-        self.wait_for(|| (self.client.pending_commands() <= remaining).then_some(()));
+        let client = &self.client;
+        self.wait_for(|| {
+            (!client.has_exclusive_command() && client.pending_commands() <= remaining)
+                .then_some(())
+        });
     }
 
     /// Denies everyone the channel `ops`.
@@ -140,10 +153,7 @@ fn revoke_during(name: &str, arguments: &[(&str, &str)]) -> Option<Code> {
     let fixture = Fixture::new();
     let busy = (fixture.block_reader(), fixture.block_writer());
     let outcome = fixture.start(name, arguments).unwrap();
-    assert!(
-        matches!(outcome, Outcome::Suspended(_)),
-        "{name} did not wait"
-    );
+    assert!(matches!(outcome, Outcome::Running), "{name} did not wait");
     fixture.revoke();
     drop(busy);
     fixture.finish(outcome).err().map(|error| error.code)
@@ -203,9 +213,7 @@ fn committed_change_succeeds_without_revealing_its_content() {
     fixture.server.access.apply(1, changes);
     drop(busy);
 
-    let Reply::Alert(reply) = fixture.finish(outcome).unwrap() else {
-        panic!("expected an alert");
-    };
+    let reply: AlertReply = serde_json::from_value(fixture.finish(outcome).unwrap()).unwrap();
     assert_eq!((reply.alert.count, reply.alert.text.as_str()), (1, ""));
     assert_eq!(reply.alert.opened_by, "(hidden)");
 }
@@ -252,4 +260,47 @@ fn refusal_rolls_back_only_its_own_part_of_a_group_commit() {
     assert_eq!(Some(block_on(after).unwrap()), find("after"));
     assert_eq!(find("undone"), None);
     assert_eq!(fixture.server.hub.counters.failed_commits.get(), 0);
+}
+
+/// Calls a procedure on the peer `beta`, which returns `result`.
+fn call_peer(result: Result<Payload<'_>>) -> Responses<()> {
+    let server = hubbub_test_core::inert_server(hubbub_test_core::config("alpha"));
+    let addr = ([127, 0, 0, 1], 9).into();
+    let member = Member {
+        id: uuid::Uuid::now_v7(),
+        generation: 0,
+        name: "beta".into(),
+        pid: 1,
+        client_addr: addr,
+        peer_addr: addr,
+        version: String::new(),
+    };
+    let peer = Arc::new(Peer::new(7, member, None));
+    let peers = &server.cluster.peers;
+    peers.activate(&server.hub, &peer, &mut turn());
+
+    let procedure = Procedure::<(), ()>::new("test");
+    let targets = server.cluster.all_targets();
+    let responses = server
+        .rpc
+        .gather(&procedure, &(), targets, Duration::from_secs(1));
+    peers.handle_frame(
+        &server.hub,
+        &peer,
+        Frame::Return { id: 0, result },
+        &mut turn(),
+    );
+    responses.now_or_never().unwrap()
+}
+
+#[test]
+fn peer_that_responds_with_an_error_is_missing() {
+    let error = ProtocolError::bad_argument("beta cannot decode the request");
+    assert_eq!(call_peer(Err(error)).missing, ["beta"]);
+}
+
+#[test]
+fn undecodable_result_is_an_internal_error() {
+    let responses = call_peer(Ok(Payload::Text("{")));
+    assert_eq!(responses.error.unwrap().code, Code::Internal);
 }

@@ -5,7 +5,7 @@
 //! the edits and deletions in the database, and passes them on to its history cache and its
 //! subscribers.
 
-use super::{Follower, POLL_INTERVAL, Rpc};
+use super::{Follower, POLL_INTERVAL, Procedure, Rpc};
 use futures::FutureExt;
 use futures::future::join_all;
 use futures::lock::Mutex;
@@ -37,6 +37,9 @@ const MAX_FLUSH_NAMES: usize = 200;
 /// The number of amended messages that are read at once.
 const PAGE_SIZE: usize = 16;
 
+/// Saves the messages of the channels that match some patterns. Returns whether all were saved.
+const FLUSH: Procedure<Vec<String>, bool> = Procedure::new("flush");
+
 /// One server's side of the agreement. See the [module documentation](self).
 pub struct Conversations {
     store: Arc<Store>,
@@ -44,14 +47,14 @@ pub struct Conversations {
     cluster: Arc<ClusterView>,
     /// The version of the last amendment that was applied. Locked while amendments are applied.
     version: Mutex<i64>,
-    flushes: Rpc,
+    rpc: Rpc,
     amendments: Follower,
 }
 
 impl Conversations {
     pub fn new(cluster: Arc<ClusterView>, store: Arc<Store>, writer: Arc<Writer>) -> Conversations {
         Conversations {
-            flushes: Rpc::new("flush", &cluster, &writer),
+            rpc: Rpc::new(&cluster, &writer),
             amendments: Follower::new("amendments", &cluster, &writer),
             version: Mutex::new(0),
             store,
@@ -70,9 +73,9 @@ impl Conversations {
         *self.version.lock().await = cursor.await?.version;
 
         let store = self.store.clone();
-        let flush =
-            move |patterns: Vec<String>, _: &mut TurnContext| flush_local(&store, &patterns);
-        self.flushes.serve(flush);
+        self.rpc.serve(&FLUSH, move |patterns| {
+            flush_local(&store, &patterns).map(Ok)
+        });
         self.amendments
             .start(self, |this, _| async move { this.apply_amendments().await });
         Ok(())
@@ -105,8 +108,10 @@ impl Conversations {
     /// Returns `false` if a server reports that it has not saved all messages in `patterns`.
     async fn flush_all_servers(&self, patterns: Vec<String>) -> bool {
         let timeout = flush_timeout(&patterns) + RESPONSE_MARGIN;
-        let peers = self.flushes.call_all(&patterns, timeout);
-        futures::join!(flush_local(&self.store, &patterns), peers) == (true, true)
+        let peers = self.cluster.peers.all().into();
+        let remote = self.rpc.gather(&FLUSH, &patterns, peers, timeout);
+        let (is_saved, remote) = futures::join!(flush_local(&self.store, &patterns), remote);
+        is_saved && !remote.results.contains(&false)
     }
 
     async fn apply_amendments(&self) -> Result<(), ProtocolError> {

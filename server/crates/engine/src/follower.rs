@@ -3,7 +3,7 @@
 //! A cache is refreshed when a peer reports a change. That report can be lost, so the cache is also
 //! refreshed periodically.
 
-use super::{Engine, POLL_INTERVAL, Rpc};
+use super::{Engine, POLL_INTERVAL, Procedure, Rpc};
 use futures::future::{Either, select};
 use hubbub_cluster::ClusterView;
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
@@ -68,7 +68,9 @@ impl Poller {
 
 /// Refreshes a cache whose changes must take effect on all servers before they are confirmed.
 pub struct Follower {
-    barrier: Rpc,
+    /// Makes a peer refresh its cache.
+    refresh: Procedure<(), ()>,
+    rpc: Rpc,
     cluster: Arc<ClusterView>,
 }
 
@@ -76,7 +78,8 @@ impl Follower {
     /// Creates this server's follower of the feed `name`.
     pub fn new(name: &'static str, cluster: &Arc<ClusterView>, writer: &Arc<Writer>) -> Follower {
         Follower {
-            barrier: Rpc::new(name, cluster, writer),
+            refresh: Procedure::new(name),
+            rpc: Rpc::new(cluster, writer),
             cluster: cluster.clone(),
         }
     }
@@ -97,21 +100,24 @@ impl Follower {
         });
 
         let cache = cache.clone();
-        self.barrier.serve(move |(), _| {
+        self.rpc.serve(&self.refresh, move |()| {
             let refreshed = refresh(cache.clone(), RefreshTrigger::Hint);
             async move {
                 if refreshed.await.is_err() {
                     // Give the next poll a chance to apply the change before the peer continues.
                     rt::sleep(SYNC_TIMEOUT).await;
                 }
-                true
+                Ok(())
             }
         });
     }
 
     /// Waits until each connected peer has refreshed its cache, disconnected or timed out.
     pub(crate) async fn refresh_peers(&self) {
-        self.barrier.call_all(&(), SYNC_TIMEOUT).await;
+        let peers = self.cluster.peers.all().into();
+        self.rpc
+            .gather(&self.refresh, &(), peers, SYNC_TIMEOUT)
+            .await;
     }
 
     /// Waits until all servers, including unreachable ones, have applied a committed change.

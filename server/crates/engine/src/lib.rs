@@ -14,7 +14,7 @@ mod tail;
 pub use acl_sync::AclSync;
 pub use follower::{Follower, Poller, RefreshTrigger};
 pub use hubbub_cluster::peers::hints::Hint;
-pub use hubbub_cluster::rpc::procedure::Rpc;
+pub use hubbub_cluster::rpc::{Procedure, Rpc};
 pub use hubbub_persistence::{ALL_CHANNELS, CommitHook, WriteOp};
 pub use inbox::Inboxes;
 pub use queue::group_job::{Envelope, GroupJob, JobFailure};

@@ -30,7 +30,7 @@ pub use channel::metadata::{Metadata, MetadataCache};
 pub use channel::{Channel, Retention, UnsavedState};
 pub use client::admission::Admission;
 pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
-pub use client::pending::{CommitCallback, CommitReceipt, PendingCommand};
+pub use client::pending::{CommitCallback, CommitReceipt, Concurrency, PendingCommand};
 pub use client::principal::{AccountId, Credential, Principal};
 pub use client::reply::{CommandResult, HttpReply};
 pub use client::{
@@ -55,7 +55,7 @@ pub use routing::private::PrivateChannels;
 pub use routing::remote::{Interest, Remote};
 pub use sys_event::SysEvent;
 pub use time::{Now, Timestamp, seconds};
-pub use turn::{DirtyOutboxes, MAX_WORK, NANOS_PER_WORK_UNIT, TurnContext};
+pub use turn::{DirtyOutboxes, ENTRY_COST, MAX_WORK, NANOS_PER_WORK_UNIT, TurnContext};
 
 use dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
 use groups::Groups;

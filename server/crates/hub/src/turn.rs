@@ -18,6 +18,8 @@ use std::time::Instant;
 pub const MAX_WORK: usize = 256 << 10;
 /// Approximate duration of one work unit.
 pub const NANOS_PER_WORK_UNIT: usize = 4;
+/// The cost of visiting one entry of a list or an index, in work units.
+pub const ENTRY_COST: usize = 64;
 /// Number of commands between clock reads. Measuring the elapsed time catches commands that cost
 /// more than estimated, but each read takes about 20 ns.
 const COMMANDS_PER_CLOCK_CHECK: u8 = 4;

@@ -67,7 +67,7 @@ impl NativeSession {
                     (grant.name().into(), (&*keys.prefix).into(), keys.number),
                 );
                 state.awaiting_peers =
-                    server.fetch_peer_receipts(&self.caller, &grant, &keys, turn);
+                    server.fetch_peer_receipts(&self.caller, grant.name(), &keys);
                 if state.awaiting_peers {
                     return Ok(false);
                 }

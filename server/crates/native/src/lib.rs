@@ -6,8 +6,8 @@
 mod idempotency;
 
 use hubbub_core::{
-    Acks, Call, Caller, CommandSlot, Messages, Outcome, PublishGrant, Published, RequestContext,
-    Segment, Server, reply_done, validate_short_text,
+    Acks, Call, Caller, CommandSlot, Messages, Outcome, PublishGrant, Published, Segment, Server,
+    reply_done, validate_short_text,
 };
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::outbox::buffers::ReceiveBuffer;
@@ -326,21 +326,25 @@ impl NativeSession {
         self.echo = echo.unwrap_or(self.echo);
         self.heartbeat = heartbeat;
 
-        let client = self.client.clone();
-        let Some(mut pending_login) = pending_login else {
-            let reply = server.hello(&client, name, turn);
+        let Some(pending_login) = pending_login else {
+            let reply = server.hello(&self.client, name, turn);
             // The login has taken effect even if the name was rejected.
             self.caller.refresh();
             return Ok(ConnectionAction::Continue(Outcome::Reply(reply?)));
         };
-        Ok(ConnectionAction::Continue(Outcome::Suspended(Box::new(
-            move |RequestContext { server, turn, .. }| {
-                let result = pending_login.poll(server, &client, turn)?;
-                // Logging in has already renamed the client to its account name.
-                let reply = result.and_then(|()| server.hello(&client, None, turn));
-                Some(reply.map(Outcome::Reply))
-            },
-        ))))
+        let call = Call {
+            server: &self.server,
+            caller: &mut self.caller,
+            command,
+            turn,
+        };
+        let outcome = call.spawn(|call| async move {
+            pending_login.finish(&call.server, &call.client).await?;
+            // Logging in has already renamed the client to its account name.
+            call.turn(|turn| call.server.hello(&call.client, None, turn))
+        });
+        self.caller.refresh();
+        outcome.map(ConnectionAction::Continue)
     }
 
     fn set_quiet(&mut self, command: &Command<'_>) -> Result<ConnectionAction, ProtocolError> {
@@ -682,7 +686,7 @@ impl Protocol for NativeSession {
         self.caller.refresh();
         self.missed_heartbeats = 0;
         let was_encoding_unknown = self.decoder.encoding().is_none();
-        self.command_slot.resume(&mut self.caller, &server, turn);
+        self.command_slot.release(&mut self.caller);
 
         let mut consumed = 0;
         let mut batch = PendingBatch {

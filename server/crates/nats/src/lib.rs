@@ -232,7 +232,7 @@ impl NatsSession {
     /// channels have been committed.
     fn ping(&mut self, server: &Server, turn: &mut TurnContext) {
         if std::mem::take(&mut self.needs_subscription_sync) {
-            server.sync_subscriptions(&self.caller, turn);
+            server.sync_subscriptions(&self.client);
         }
         self.is_paused = self.client.pending_commands() > 0;
         if !self.is_paused {
@@ -408,7 +408,7 @@ impl Protocol for NatsSession {
         self.caller.refresh();
         self.is_paused = false;
         self.remove_exhausted(&server, turn);
-        self.command_slot.resume(&mut self.caller, &server, turn);
+        self.command_slot.release(&mut self.caller);
 
         let mut batch = PublishBatch::new(input.receive_buffer());
         let mut result = Ok(());

@@ -10,6 +10,7 @@
 
 use super::input_gate::InputGate;
 use super::tcp::SocketCounter;
+use futures::future::{BoxFuture, FutureExt};
 use futures::task::AtomicWaker;
 use hubbub_hub::outbox::{Chunk, NextWrite, Outbox};
 use hubbub_hub::{
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::net::Shutdown;
+use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -98,6 +100,61 @@ pub struct PendingFlush {
     pub congested: bool,
 }
 
+/// A turn that a task has begun. Dropping it schedules its output for the next flush cycle.
+///
+/// Output that is queued in a turn is not written before the turn ends. A task must therefore await
+/// nothing but the methods of its turn.
+pub struct Turn<'a> {
+    writer: &'a Writer,
+    /// `None` while the task waits between two turns.
+    context: Option<TurnContext>,
+}
+
+impl Turn<'_> {
+    /// Ends the turn, and waits until its output is flushed.
+    pub async fn finish(mut self) {
+        self.flush().await;
+    }
+
+    /// If the work budget is exhausted, lets other tasks run, and then continues in a new turn.
+    pub async fn yield_if_needed(&mut self) {
+        if self.should_yield() {
+            self.flush().await;
+            rt::acquire_time_slice().await;
+            self.context = Some(TurnContext::new(Now::read()));
+            self.start_timing();
+        }
+    }
+
+    async fn flush(&mut self) {
+        if let Some(context) = self.context.take() {
+            self.writer.finish_turn(context).await;
+        }
+    }
+}
+
+impl Deref for Turn<'_> {
+    type Target = TurnContext;
+
+    fn deref(&self) -> &TurnContext {
+        self.context.as_ref().expect("the turn has not ended")
+    }
+}
+
+impl DerefMut for Turn<'_> {
+    fn deref_mut(&mut self) -> &mut TurnContext {
+        self.context.as_mut().expect("the turn has not ended")
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        if let Some(context) = self.context.take() {
+            let _ = self.writer.submit(context);
+        }
+    }
+}
+
 impl Writer {
     /// Starts the writer's tasks.
     pub fn start(hub: Arc<Hub>) -> Arc<Writer> {
@@ -132,6 +189,25 @@ impl Writer {
             }
         }
         turn
+    }
+
+    /// Begins a turn for a task. Under overload, it has a reduced budget.
+    pub fn turn(&self) -> Turn<'_> {
+        let mut context = self.begin_turn();
+        context.start_timing();
+        Turn {
+            writer: self,
+            context: Some(context),
+        }
+    }
+
+    /// Polls `future` once, and charges `turn` with the work of the turns that it runs meanwhile.
+    pub fn poll_once<T>(&self, future: &mut BoxFuture<'_, T>, turn: &mut TurnContext) -> Option<T> {
+        let before = self.cycle_work.load(Ordering::Relaxed);
+        let output = future.now_or_never();
+        let after = self.cycle_work.load(Ordering::Relaxed);
+        turn.consume_budget(after.saturating_sub(before));
+        output
     }
 
     /// Returns `true` if the cycle's remaining budget is less than a full turn's.
@@ -329,7 +405,7 @@ pub trait WriteTarget: Clone + Send + 'static {
     fn output(&self) -> Option<&dyn Stream>;
     /// Wakes the recipient's read task.
     fn wake(&self);
-    /// Called when a previously blocked outbox becomes empty.
+    /// Called when the outbox becomes empty.
     fn on_drained(&self) {}
     /// Called when the recipient has read nothing within the stall timeout.
     fn on_stalled(&self, writer: &Arc<Writer>, timeout: Duration);
@@ -349,7 +425,10 @@ impl WriteTarget for Arc<Client> {
     }
 
     fn on_drained(&self) {
-        if self.awaits_drain.swap(false, Ordering::AcqRel) {
+        // The load spares each recipient of a fan-out a write.
+        if self.awaits_drain.load(Ordering::SeqCst)
+            && self.awaits_drain.swap(false, Ordering::AcqRel)
+        {
             self.waker.wake();
         }
     }
@@ -401,7 +480,10 @@ impl Writer {
         let mut bytes = 0;
         loop {
             match recipient.outbox().next_chunk(completed) {
-                NextWrite::Idle => break,
+                NextWrite::Idle => {
+                    recipient.on_drained();
+                    break;
+                }
                 NextWrite::Ended => {
                     shutdown_write(recipient);
                     break;

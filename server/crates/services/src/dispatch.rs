@@ -1,9 +1,7 @@
 //! Routes service requests to providers and sends replies to callers.
 
 use super::fair_queue::Flow;
-use super::pending::{
-    GatheredResponses, Pending, PendingKind, PendingReplies, ReplyTo, RoutedRequest,
-};
+use super::pending::{Pending, PendingReplies, ReplyTo};
 use super::pool::WorkerPool;
 use super::remote::{RemoteRequest, RemoteServer};
 use super::service::{Provider, Service};
@@ -62,12 +60,7 @@ impl ServiceDispatcher {
         pending: &Pending,
         turn: &TurnContext,
     ) -> Result<(), ProtocolError> {
-        match &pending.kind {
-            PendingKind::Request(request) => {
-                (self.authorizer)(client, permission, &request.service, turn.now.unix_ms)
-            }
-            _ => Ok(()),
-        }
+        (self.authorizer)(client, permission, &pending.service, turn.now.unix_ms)
     }
 
     /// Routes an unanswered request to another provider, or fails it if the caller is no longer
@@ -120,14 +113,11 @@ impl ServiceDispatcher {
     /// Sends a request to a provider that has not received it yet. If none remains, a built-in
     /// service falls back to the worker pool and any other request fails.
     pub(super) fn route(&mut self, mut pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
-        let PendingKind::Request(request) = &mut pending.kind else {
-            return;
-        };
-        let builtin = find_builtin(&request.service);
+        let builtin = find_builtin(&pending.service);
         let may_forward = matches!(pending.reply_to, ReplyTo::Client(..));
         let allows_providers = builtin.is_none_or(|builtin| builtin.replaceable);
-        let provider = match self.services.get_mut(&request.service) {
-            Some(service) if allows_providers => service.next_provider(&request.tried, may_forward),
+        let provider = match self.services.get_mut(&pending.service) {
+            Some(service) if allows_providers => service.next_provider(&pending.tried, may_forward),
             _ => None,
         };
         let Some(provider) = provider else {
@@ -138,7 +128,7 @@ impl ServiceDispatcher {
                 _ => {
                     let message = format!(
                         "all providers of {} disconnected without responding",
-                        request.service
+                        pending.service
                     );
                     self.fail(
                         pending,
@@ -149,26 +139,23 @@ impl ServiceDispatcher {
                 }
             };
         };
-        request.tried.push(provider.key());
+        pending.tried.push(provider.key());
         let (id, pending) = self.pending.insert(pending);
-        let (deadline, PendingKind::Request(request)) = (pending.deadline, &pending.kind) else {
-            return;
-        };
         match provider {
             Provider::Client(client, alias) => {
                 let id = format!("{id:x}");
-                let service = alias.as_ref().unwrap_or(&request.service);
+                let service = alias.as_ref().unwrap_or(&pending.service);
                 let request =
-                    Outgoing::Request(&id, service, request.from.as_str(), request.payload.get());
+                    Outgoing::Request(&id, service, pending.from.as_str(), pending.payload.get());
                 hub.send(&client, &request, 1, turn);
             }
             Provider::Server(server) => {
                 let request = RemoteRequest {
                     id,
-                    service: &request.service,
-                    from: request.from.as_str(),
-                    payload: request.payload.get(),
-                    timeout: deadline.saturating_duration_since(turn.now.instant),
+                    service: &pending.service,
+                    from: pending.from.as_str(),
+                    payload: pending.payload.get(),
+                    timeout: pending.deadline.saturating_duration_since(turn.now.instant),
                 };
                 let remote: Arc<dyn Remote> = server.clone();
                 turn.write_to_peer(&remote, |out| server.push_request(&request, out));
@@ -184,11 +171,8 @@ impl ServiceDispatcher {
         hub: &Hub,
         turn: &mut TurnContext,
     ) {
-        let PendingKind::Request(request) = &mut pending.kind else {
-            return;
-        };
-        request.tried.push(POOL_KEY);
-        let payload = request.payload.clone();
+        pending.tried.push(POOL_KEY);
+        let payload = pending.payload.clone();
         let limits = hub.limits.clone();
         let work = move |cancelled: &CancellationFlag| {
             (builtin.handler)(&Task {
@@ -197,16 +181,15 @@ impl ServiceDispatcher {
                 cancellation: cancelled,
             })
         };
-        let task = Task::new(request.payload.get(), &hub.limits);
+        let task = Task::new(pending.payload.get(), &hub.limits);
         let flow = Flow {
-            caller: request.fairness_key,
+            caller: pending.fairness_key,
             is_long: (builtin.cost)(&task) == Cost::Long,
         };
         let (id, pending) = self.pending.insert(pending);
-        match (self.pool.submit(flow, id, work), &mut pending.kind) {
-            (Ok(ticket), PendingKind::Request(request)) => request.ticket = Some(ticket),
-            (Ok(_), _) => {}
-            (Err(error), _) => {
+        match self.pool.submit(flow, id, work) {
+            Ok(ticket) => pending.ticket = Some(ticket),
+            Err(error) => {
                 if let Some(pending) = self.pending.take(id, POOL_KEY) {
                     self.fail(pending, &error, hub, turn);
                 }
@@ -216,10 +199,7 @@ impl ServiceDispatcher {
 
     /// Updates the service's statistics for a finished request.
     pub(super) fn record_completion(&mut self, pending: &Pending, is_ok: bool, turn: &TurnContext) {
-        let PendingKind::Request(request) = &pending.kind else {
-            return;
-        };
-        if let Some(service) = self.services.get_mut(&request.service) {
+        if let Some(service) = self.services.get_mut(&pending.service) {
             service.record_completion(
                 turn.now.instant.saturating_duration_since(pending.started),
                 is_ok,
@@ -240,9 +220,6 @@ impl ServiceDispatcher {
 }
 
 /// Sends `result` to the caller.
-///
-/// For a scatter-gather query, the payload of an `Ok` result is ignored. The reply is built from
-/// the responses received so far.
 #[allow(clippy::boxed_local)] // unboxing would copy it
 pub(super) fn reply(
     pending: Box<Pending>,
@@ -250,74 +227,35 @@ pub(super) fn reply(
     hub: &Hub,
     turn: &mut TurnContext,
 ) {
-    let Pending { reply_to, kind, .. } = *pending;
-    match kind {
-        PendingKind::Request(RoutedRequest {
-            service,
-            charged_bytes,
-            idempotency_key,
-            ..
-        }) => match &reply_to {
-            ReplyTo::Client(client, command_id) => {
-                // Cache only results that a retry must not change: successes, and errors that the
-                // service itself returned, which have the code `Internal`.
-                let is_final = result
-                    .as_ref()
-                    .map_or_else(|error| error.code == Code::Internal, |_| true);
-                if is_final && let Some(key) = idempotency_key {
-                    let mut text = Vec::new();
-                    let response = result.map(|payload| json::push_payload(payload, &mut text));
-                    let response = response.map(|()| String::from_utf8_lossy(&text));
-                    hub.dedup.lock().record_response(
-                        &key,
-                        response.as_deref().map_err(|error| *error),
-                        turn.now.instant,
-                    );
-                }
-                let outgoing = match result {
-                    Ok(payload) => Outgoing::Response(command_id.as_deref(), &service, payload),
-                    Err(error) => Outgoing::Error(command_id.as_deref(), error),
-                };
-                hub.send(client, &outgoing, 0, turn);
-                client
-                    .pending_bytes
-                    .fetch_sub(charged_bytes, Ordering::Release);
-            }
-            ReplyTo::Server(server, id) => push_reply(server, *id, result, turn),
-            ReplyTo::Nobody => {}
-        },
-        PendingKind::ScatterGather(gather) => {
-            let outcome = result.map_err(Clone::clone).and_then(|_| {
-                let responses = gather.responses;
-                let mut missing = gather.missing;
-                missing.sort();
-                (gather.on_complete)(GatheredResponses {
-                    hub,
-                    responses,
-                    missing,
-                    turn: &mut *turn,
-                })
-            });
-            match (&reply_to, outcome) {
-                (ReplyTo::Client(client, command_id), Ok(Some(reply))) => {
-                    hub.send(
-                        client,
-                        &Outgoing::Ok(command_id.as_deref(), &reply),
-                        0,
-                        turn,
-                    );
-                }
-                (ReplyTo::Client(client, command_id), Err(error)) => {
-                    hub.send_error(client, command_id.as_deref(), &error, turn);
-                }
-                _ => {}
-            }
-        }
+    let (client, command_id) = match &pending.reply_to {
+        ReplyTo::Client(client, command_id) => (client, command_id.as_deref()),
+        ReplyTo::Server(server, id) => return push_reply(server, *id, result, turn),
+    };
+
+    // Cache only results that a retry must not change: successes, and errors that the service itself
+    // returned, which have the code `Internal`.
+    let is_final = result.map_or_else(|error| error.code == Code::Internal, |_| true);
+    if is_final && let Some(key) = &pending.idempotency_key {
+        let mut text = Vec::new();
+        let response = result.map(|payload| json::push_payload(payload, &mut text));
+        let response = response.map(|()| String::from_utf8_lossy(&text));
+        hub.dedup.lock().record_response(
+            key,
+            response.as_deref().map_err(|error| *error),
+            turn.now.instant,
+        );
     }
-    if let ReplyTo::Client(client, _) = &reply_to {
-        hub.counters.deferred_replies.add(1);
-        client.waker.wake();
-    }
+
+    let outgoing = match result {
+        Ok(payload) => Outgoing::Response(command_id, &pending.service, payload),
+        Err(error) => Outgoing::Error(command_id, error),
+    };
+    hub.send(client, &outgoing, 0, turn);
+    client
+        .pending_bytes
+        .fetch_sub(pending.charged_bytes, Ordering::Release);
+    hub.counters.deferred_replies.add(1);
+    client.waker.wake();
 }
 
 pub(super) fn push_reply(

@@ -1,8 +1,8 @@
 //! Request-reply services.
 //!
 //! Built-in services ([`hubbub_builtin`]) run inline or in the worker [`pool`]. Requests for other
-//! services are forwarded to the clients that provide them. The [`pending`] table tracks every
-//! deferred reply, including scatter-gather queries to peers.
+//! services are forwarded to the clients that provide them. The [`pending`] table tracks the
+//! requests that await a response.
 
 mod dispatch;
 pub mod fair_queue;
@@ -11,10 +11,7 @@ pub mod pool;
 mod remote;
 mod service;
 
-pub use pending::{GatheredResponses, ReplyTo};
-pub use remote::{
-    GatherRequest, GatherTargets, Offer, PEER_QUERY_SERVICE, RemoteRequest, RemoteServer,
-};
+pub use remote::{Offer, RemoteRequest, RemoteServer};
 
 use dispatch::{ServiceDispatcher, builtins, find_builtin, reply};
 use event_listener::Event;
@@ -29,8 +26,8 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT_BYTES};
 use hubbub_shared::protocol::reply::{ClientInfo, ServiceInfo};
 use parking_lot::{Mutex, MutexGuard};
-use pending::{Pending, PendingKind, PendingReplies, RoutedRequest};
-use pool::{ServiceResult, WorkerPool};
+use pending::{Pending, PendingReplies, ReplyTo};
+use pool::{JobHandle, ServiceResult, WorkerPool};
 use service::{LocalProvider, Service};
 use std::collections::{HashMap, VecDeque};
 use std::ops::Bound;
@@ -355,21 +352,19 @@ impl Services {
             reply_to: ReplyTo::Client(caller.clone(), command_id.map(Into::into)),
             started: turn.now.instant,
             deadline: turn.now.instant + timeout,
-            kind: PendingKind::Request(RoutedRequest {
-                from,
-                service: service.clone(),
-                payload: payload.to_buf().into(),
-                charged_bytes,
-                _memory_charge: memory_charge,
-                fairness_key: if tenant.is_limited() {
-                    tenant.id
-                } else {
-                    fairness_key.unwrap_or(caller.key)
-                },
-                tried: Vec::new(),
-                idempotency_key: request.idempotency_key.map(Box::from),
-                ticket: None,
-            }),
+            from,
+            service: service.clone(),
+            payload: payload.to_buf().into(),
+            charged_bytes,
+            _memory_charge: memory_charge,
+            fairness_key: if tenant.is_limited() {
+                tenant.id
+            } else {
+                fairness_key.unwrap_or(caller.key)
+            },
+            tried: Vec::new(),
+            idempotency_key: request.idempotency_key.map(Box::from),
+            ticket: None,
         });
         caller
             .pending_bytes
@@ -432,7 +427,7 @@ impl Services {
         turn: &mut TurnContext,
     ) {
         dispatcher.record_completion(&pending, result.is_ok(), turn);
-        let _guard = pending.has_idempotency_key().then_some(dispatcher);
+        let _guard = pending.idempotency_key.is_some().then_some(dispatcher);
         reply(pending, result, hub, turn);
     }
 
@@ -444,11 +439,8 @@ impl Services {
         hub: &Hub,
         turn: &mut TurnContext,
     ) {
-        let PendingKind::Request(request) = &pending.kind else {
-            return;
-        };
         dispatcher.requests += 1;
-        if let Some(service) = dispatcher.services.get_mut(&request.service) {
+        if let Some(service) = dispatcher.services.get_mut(&pending.service) {
             service.requests += 1;
         }
         self.notify_if_earliest(pending.deadline, dispatcher);
@@ -487,12 +479,9 @@ impl Services {
             return Err(error);
         }
 
-        let result = response.map_err(|text| match &pending.kind {
-            PendingKind::Request(RoutedRequest { service, .. }) => {
-                ProtocolError::new(Code::Internal, format!("{service}: {text}"))
-            }
-            PendingKind::ScatterGather(_) => ProtocolError::new(Code::Internal, text.to_owned()),
-        });
+        let service = &pending.service;
+        let result = response
+            .map_err(|text| ProtocolError::new(Code::Internal, format!("{service}: {text}")));
         Self::complete(dispatcher, pending, result.as_ref().copied(), hub, turn);
         Ok(())
     }
@@ -511,60 +500,21 @@ impl Services {
     /// turn's budget is exhausted. If work remains, [`Services::next_deadline`] returns a time in
     /// the past.
     pub fn expire(&self, hub: &Hub, turn: &mut TurnContext) {
-        let next = |turn: &mut TurnContext| {
-            if turn.should_yield() {
-                return None;
-            }
-            let mut dispatcher = self.dispatcher.lock();
-            let pending = dispatcher.pending.take_expired(turn.now.instant)?;
-            dispatcher.record_completion(&pending, /* is_ok */ false, turn);
-            // Charge the work budget for merging the responses received so far.
-            let response_bytes = match &pending.kind {
-                PendingKind::ScatterGather(gather) => {
-                    gather.responses.iter().flatten().map(String::len).sum()
-                }
-                PendingKind::Request(_) => 0,
-            };
-            turn.consume_budget(PENDING_REPLY_COST + response_bytes);
-            let is_queued = match &pending.kind {
-                PendingKind::Request(request) => request
-                    .ticket
-                    .as_ref()
-                    .is_some_and(|ticket| ticket.is_waiting()),
-                PendingKind::ScatterGather(_) => false,
-            };
-            Some((pending, is_queued))
-        };
         // Remove the expired requests before replying to any of them. A reply cancels the request's
         // job, and the freed worker could otherwise start a job that has also expired.
-        let expired: Vec<(Box<Pending>, bool)> = std::iter::from_fn(|| next(turn)).collect();
+        let mut expired = Vec::new();
+        while !turn.should_yield() {
+            let mut dispatcher = self.dispatcher.lock();
+            let Some(pending) = dispatcher.pending.take_expired(turn.now.instant) else {
+                break;
+            };
+            dispatcher.record_completion(&pending, /* is_ok */ false, turn);
+            turn.consume_budget(PENDING_REPLY_COST);
+            expired.push((timeout_error(&pending), pending));
+        }
 
-        for (mut pending, is_queued) in expired {
-            let ms = pending
-                .deadline
-                .saturating_duration_since(pending.started)
-                .as_millis();
-            match &mut pending.kind {
-                PendingKind::Request(RoutedRequest { service, .. }) => {
-                    let error = if is_queued {
-                        let message = format!(
-                            "{service} did not start within {ms} ms, because the server is busy"
-                        );
-                        ProtocolError::new(Code::TooMany, message)
-                    } else {
-                        ProtocolError::new(
-                            Code::Timeout,
-                            format!("{service} did not respond within {ms} ms"),
-                        )
-                    };
-                    reply(pending, Err(&error), hub, turn);
-                }
-                PendingKind::ScatterGather(gather) => {
-                    let late = gather.waiting.drain(..).map(|(_, name)| name.to_string());
-                    gather.missing.extend(late);
-                    reply(pending, Ok(Payload::Json("null")), hub, turn);
-                }
-            }
+        for (error, pending) in expired {
+            reply(pending, Err(&error), hub, turn);
         }
         self.reassign_orphans(hub, turn);
     }
@@ -582,18 +532,7 @@ impl Services {
                 continue;
             };
             turn.consume_budget(PENDING_REPLY_COST);
-            if let Some(PendingKind::ScatterGather(gather)) = dispatcher
-                .pending
-                .get(id, key)
-                .map(|pending| &mut pending.kind)
-            {
-                gather.mark_missing(key);
-                let completed = dispatcher.pending.mark_responded(id, key);
-                drop(dispatcher);
-                if let Some(pending) = completed {
-                    reply(pending, Ok(Payload::Json("null")), hub, turn);
-                }
-            } else if let Some(pending) = dispatcher.pending.take(id, key) {
+            if let Some(pending) = dispatcher.pending.take(id, key) {
                 dispatcher.redeliver(pending, hub, turn);
             }
         }
@@ -645,7 +584,7 @@ impl Services {
         let dispatcher = self.dispatcher.lock();
         (
             dispatcher.services.len() as u64,
-            dispatcher.pending.requests as u64,
+            dispatcher.pending.len() as u64,
             dispatcher.requests,
         )
     }
@@ -687,6 +626,18 @@ impl Observer for Services {
             }
         }
     }
+}
+
+/// Returns the error for a request whose deadline has passed.
+fn timeout_error(pending: &Pending) -> ProtocolError {
+    let service = &pending.service;
+    let ms = (pending.deadline - pending.started).as_millis();
+    if pending.ticket.as_ref().is_some_and(JobHandle::is_waiting) {
+        let message = format!("{service} did not start within {ms} ms, because the server is busy");
+        return ProtocolError::new(Code::TooMany, message);
+    }
+    let message = format!("{service} did not respond within {ms} ms");
+    ProtocolError::new(Code::Timeout, message)
 }
 
 /// Returns `true` if the built-in implementation currently handles the service's requests.

@@ -1,69 +1,45 @@
-//! The table of pending replies: service requests, worker pool jobs and scatter-gather queries.
+//! The table of pending replies: the service requests that a provider, a peer or the worker pool is
+//! handling.
 //!
 //! A response, a timeout or a disconnect completes an entry. Each of them removes the entry from
 //! the table before acting on it, so an entry is completed exactly once.
 
 use super::RemoteServer;
 use super::pool::JobHandle;
+use hubbub_hub::Client;
 use hubbub_hub::quota::QuotaLease;
-use hubbub_hub::{Client, Hub, PendingCommand, TurnContext};
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::names::ClientName;
-use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_ORPHANED_REQUEST_BYTES;
-use hubbub_shared::protocol::reply::Reply;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 /// The recipient of a reply.
-pub enum ReplyTo {
+pub(super) enum ReplyTo {
     /// A local client and the ID of its command.
     Client(Arc<Client>, Option<Box<str>>),
     /// The peer that forwarded the request, and the ID that the peer assigned to the request.
     Server(Arc<dyn RemoteServer>, u64),
-    /// This server has sent a query on its own behalf.
-    Nobody,
 }
 
 impl ReplyTo {
-    /// Returns the key of the client or peer, or else a key that none of them has.
-    pub fn key(&self) -> u64 {
+    /// Returns the key of the client or peer.
+    pub(super) fn key(&self) -> u64 {
         match self {
             ReplyTo::Client(client, _) => client.key,
             ReplyTo::Server(server, _) => server.key(),
-            ReplyTo::Nobody => super::POOL_KEY,
         }
     }
 }
 
-/// An entry in [`PendingReplies`].
+/// A request to a service. It goes to one provider at a time, and fails over to the next.
 pub(super) struct Pending {
     pub reply_to: ReplyTo,
     /// When the request arrived.
     pub started: Instant,
     pub deadline: Instant,
-    pub kind: PendingKind,
-}
-
-impl Pending {
-    /// Returns `true` for a request with an idempotency key.
-    pub(super) fn has_idempotency_key(&self) -> bool {
-        matches!(&self.kind, PendingKind::Request(request) if request.idempotency_key.is_some())
-    }
-}
-
-/// The operation that a pending reply is waiting for.
-pub(super) enum PendingKind {
-    /// A request to one provider at a time, with failover to the next.
-    Request(RoutedRequest),
-    /// A query to several servers.
-    ScatterGather(ScatterGather),
-}
-
-/// A request to a service.
-pub(super) struct RoutedRequest {
     /// The caller's name.
     pub from: ClientName,
     pub service: Arc<str>,
@@ -82,52 +58,10 @@ pub(super) struct RoutedRequest {
     pub ticket: Option<JobHandle>,
 }
 
-/// An in-flight query to several servers.
-pub(super) struct ScatterGather {
-    /// The keys and names of servers that have not responded yet.
-    pub waiting: Vec<(u64, Arc<str>)>,
-    /// The names of servers that are unreachable, timed out or responded with an error.
-    pub missing: Vec<String>,
-    /// The responses received so far, as JSON.
-    pub responses: Vec<Result<String, ProtocolError>>,
-    /// Builds the reply.
-    pub on_complete: GatherCallback,
-    /// Marks the calling client as having a command in progress.
-    pub _pending_command: Option<PendingCommand>,
-}
-
-impl ScatterGather {
-    /// Adds the name of the awaited peer `server` to `missing`.
-    pub(super) fn mark_missing(&mut self, server: u64) {
-        let peer = self.waiting.iter().find(|(key, _)| *key == server);
-        self.missing.extend(peer.map(|(_, name)| name.to_string()));
-    }
-}
-
-/// Processes the responses to a scatter-gather query. Returns the reply to send, if any.
-pub(super) type GatherCallback =
-    Box<dyn FnOnce(GatheredResponses<'_>) -> Result<Option<Reply>, ProtocolError> + Send>;
-
-/// The input to a [`GatherCallback`].
-pub struct GatheredResponses<'a> {
-    pub hub: &'a Hub,
-    /// The responses as JSON, in order of arrival.
-    pub responses: Vec<Result<String, ProtocolError>>,
-    /// The names of the servers that did not respond, or responded with an error.
-    pub missing: Vec<String>,
-    pub turn: &'a mut TurnContext,
-}
-
-impl PendingKind {
-    /// Returns the keys of the providers or servers whose response is outstanding.
-    fn responders(&self) -> impl Iterator<Item = u64> + '_ {
-        let (provider, peers) = match self {
-            PendingKind::Request(request) => (request.tried.last().copied(), [].as_slice()),
-            PendingKind::ScatterGather(gather) => (None, gather.waiting.as_slice()),
-        };
-        provider
-            .into_iter()
-            .chain(peers.iter().map(|(key, _)| *key))
+impl Pending {
+    /// Returns the key of the client, peer or pool whose response is outstanding.
+    fn responder(&self) -> Option<u64> {
+        self.tried.last().copied()
     }
 }
 
@@ -135,8 +69,6 @@ impl PendingKind {
 #[derive(Default)]
 pub(super) struct PendingReplies {
     last_id: u64,
-    /// The number of entries that are service requests.
-    pub requests: usize,
     /// Entries are boxed because they are moved several times.
     by_id: HashMap<u64, Box<Pending>, foldhash::fast::RandomState>,
     by_idempotency_key: HashMap<Box<str>, u64>,
@@ -153,51 +85,32 @@ impl PendingReplies {
     pub(super) fn insert(&mut self, pending: Box<Pending>) -> (u64, &mut Pending) {
         self.last_id += 1;
         let id = self.last_id;
-        if let PendingKind::Request(request) = &pending.kind {
-            self.requests += 1;
-            self.by_idempotency_key
-                .extend(request.idempotency_key.clone().map(|key| (key, id)));
+        if let Some(key) = &pending.idempotency_key {
+            self.by_idempotency_key.insert(key.clone(), id);
+            // A request stays detached if it fails over after its caller has disconnected.
+            if matches!(&pending.reply_to, ReplyTo::Client(client, _) if client.is_closed()) {
+                self.detached.insert(id);
+                self.detached_bytes += pending.charged_bytes;
+            }
         }
         self.by_caller.insert((pending.reply_to.key(), id));
         self.by_responder
-            .extend(pending.kind.responders().map(|key| (key, id)));
+            .extend(pending.responder().map(|key| (key, id)));
         self.by_deadline.insert((pending.deadline, id));
-        if let (PendingKind::Request(request), ReplyTo::Client(client, _)) =
-            (&pending.kind, &pending.reply_to)
-        {
-            // This request is being reinserted for another provider after its caller disconnected,
-            // so it remains detached.
-            if request.idempotency_key.is_some() && client.is_closed() {
-                self.detached.insert(id);
-                self.detached_bytes += request.charged_bytes;
-            }
-        }
         (id, self.by_id.entry(id).or_insert(pending))
     }
 
-    /// Returns the entry with this ID if it is waiting for `responder`.
-    pub(super) fn get(&mut self, id: u64, responder: u64) -> Option<&mut Pending> {
-        self.by_id
-            .get_mut(&id)
-            .map(|pending| &mut **pending)
-            .filter(|pending| pending.kind.responders().any(|key| key == responder))
+    /// Returns the number of entries.
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
     }
 
     /// Removes the entry with this ID if it is waiting for `responder`.
     pub(super) fn take(&mut self, id: u64, responder: u64) -> Option<Box<Pending>> {
-        self.get(id, responder)?;
-        self.remove(id)
-    }
-
-    /// Stops waiting for `server` in a scatter-gather query. Removes and returns the entry if no
-    /// other response is outstanding.
-    pub(super) fn mark_responded(&mut self, id: u64, server: u64) -> Option<Box<Pending>> {
-        self.by_responder.remove(&(server, id));
-        let PendingKind::ScatterGather(gather) = &mut self.by_id.get_mut(&id)?.kind else {
+        if self.by_id.get(&id)?.responder() != Some(responder) {
             return None;
-        };
-        gather.waiting.retain(|(key, _)| *key != server);
-        gather.waiting.is_empty().then(|| self.remove(id))?
+        }
+        self.remove(id)
     }
 
     /// Returns the ID of the oldest entry that is waiting for the client or peer `key`.
@@ -227,10 +140,8 @@ impl PendingReplies {
     /// the detached requests exceed their total size limit, the oldest are removed.
     pub(super) fn detach_client(&mut self, client: u64, retry_deadline: Instant) {
         for id in ids_for_key(&self.by_caller, client) {
-            match self.by_id.get(&id).map(|pending| &pending.kind) {
-                Some(PendingKind::Request(request))
-                    if request.idempotency_key.is_some() && request.ticket.is_none() =>
-                {
+            match self.by_id.get(&id) {
+                Some(request) if request.idempotency_key.is_some() && request.ticket.is_none() => {
                     if self.detached.insert(id) {
                         self.detached_bytes += request.charged_bytes;
                     }
@@ -272,18 +183,16 @@ impl PendingReplies {
         let Some(pending) = self.by_id.get_mut(&id) else {
             return false;
         };
-        if let (PendingKind::Request(request), ReplyTo::Client(previous, _)) =
-            (&pending.kind, &pending.reply_to)
-        {
+        if let ReplyTo::Client(previous, _) = &pending.reply_to {
             previous
                 .pending_bytes
-                .fetch_sub(request.charged_bytes, Ordering::Release);
+                .fetch_sub(pending.charged_bytes, Ordering::Release);
             previous.waker.wake();
             client
                 .pending_bytes
-                .fetch_add(request.charged_bytes, Ordering::Relaxed);
+                .fetch_add(pending.charged_bytes, Ordering::Relaxed);
             if self.detached.remove(&id) {
-                self.detached_bytes -= request.charged_bytes;
+                self.detached_bytes -= pending.charged_bytes;
             }
         }
         self.by_caller.remove(&(pending.reply_to.key(), id));
@@ -319,17 +228,14 @@ impl PendingReplies {
 
     fn remove(&mut self, id: u64) -> Option<Box<Pending>> {
         let pending = self.by_id.remove(&id)?;
-        if let PendingKind::Request(request) = &pending.kind {
-            self.requests -= 1;
-            if let Some(key) = &request.idempotency_key {
-                self.by_idempotency_key.remove(key);
-            }
-            if self.detached.remove(&id) {
-                self.detached_bytes -= request.charged_bytes;
-            }
+        if let Some(key) = &pending.idempotency_key {
+            self.by_idempotency_key.remove(key);
+        }
+        if self.detached.remove(&id) {
+            self.detached_bytes -= pending.charged_bytes;
         }
         self.by_caller.remove(&(pending.reply_to.key(), id));
-        for key in pending.kind.responders() {
+        if let Some(key) = pending.responder() {
             self.by_responder.remove(&(key, id));
         }
         self.by_deadline.remove(&(pending.deadline, id));

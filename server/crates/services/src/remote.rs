@@ -1,11 +1,10 @@
-//! The cluster side of services: exchanging offers with peers, forwarding requests, and
-//! scatter-gather queries to peers.
+//! The cluster side of services: exchanging offers with peers, and forwarding requests.
 
 use super::Services;
-use super::dispatch::{push_reply, reply};
-use super::pending::{GatherCallback, Pending, PendingKind, ReplyTo, RoutedRequest, ScatterGather};
+use super::dispatch::push_reply;
+use super::pending::{Pending, ReplyTo};
 use super::service::Service;
-use hubbub_hub::{Hub, PendingCommand, Remote, TurnContext};
+use hubbub_hub::{Hub, Remote, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -47,81 +46,7 @@ pub struct Offer {
     pub providers: u32,
 }
 
-/// The internal service that carries scatter-gather queries. Clients can neither offer nor call it.
-pub const PEER_QUERY_SERVICE: &str = "$server.ask";
-
-/// A scatter-gather query to peers.
-pub struct GatherRequest<'a> {
-    /// The query sent to peers, as JSON.
-    pub query: &'a str,
-    pub targets: GatherTargets,
-    /// How long to wait for peers.
-    pub timeout: Duration,
-    pub reply_to: ReplyTo,
-    pub on_complete: GatherCallback,
-}
-
-/// The targets of a scatter-gather query.
-#[derive(Default)]
-pub struct GatherTargets {
-    /// The peers that this server is connected to.
-    pub servers: Vec<Arc<dyn RemoteServer>>,
-    /// The names of unreachable servers.
-    pub missing: Vec<String>,
-}
-
 impl Services {
-    /// Sends a query to at least one peer, and calls `on_complete` once all have responded or the
-    /// timeout expires.
-    pub fn scatter_gather(&self, gather: GatherRequest<'_>, turn: &mut TurnContext) {
-        let GatherRequest {
-            query,
-            targets,
-            timeout,
-            reply_to,
-            on_complete,
-        } = gather;
-        let (from, _pending_command) = match &reply_to {
-            ReplyTo::Client(client, _) => {
-                (client.name().to_string(), Some(PendingCommand::new(client)))
-            }
-            _ => ("server".to_owned(), None),
-        };
-
-        let key_and_name = |server: &Arc<dyn RemoteServer>| (server.key(), server.name().clone());
-        let pending = Box::new(Pending {
-            reply_to,
-            started: turn.now.instant,
-            deadline: turn.now.instant + timeout,
-            kind: PendingKind::ScatterGather(ScatterGather {
-                waiting: targets.servers.iter().map(key_and_name).collect(),
-                missing: targets.missing,
-                responses: Vec::new(),
-                on_complete,
-                _pending_command,
-            }),
-        });
-
-        let id = {
-            let mut dispatcher = self.dispatcher.lock();
-            self.notify_if_earliest(pending.deadline, &dispatcher);
-            dispatcher.pending.insert(pending).0
-        };
-
-        let payload = Payload::Json(query);
-        let request = RemoteRequest {
-            id,
-            service: PEER_QUERY_SERVICE,
-            from: &from,
-            payload,
-            timeout,
-        };
-        for server in targets.servers {
-            let remote: Arc<dyn Remote> = server.clone();
-            turn.write_to_peer(&remote, |out| server.push_request(&request, out));
-        }
-    }
-
     /// Starts recording provider changes for peers.
     pub fn start_change_tracking(&self) {
         self.dispatcher.lock().changed.get_or_insert_default();
@@ -215,22 +140,20 @@ impl Services {
             started: turn.now.instant,
             deadline: turn.now.instant
                 + timeout.min(hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT),
-            kind: PendingKind::Request(RoutedRequest {
-                from,
-                service: service.into(),
-                payload: payload.to_buf().into(),
-                charged_bytes: 0,
-                _memory_charge: Default::default(),
-                fairness_key: server.key(),
-                tried: Vec::new(),
-                idempotency_key: None,
-                ticket: None,
-            }),
+            from,
+            service: service.into(),
+            payload: payload.to_buf().into(),
+            charged_bytes: 0,
+            _memory_charge: Default::default(),
+            fairness_key: server.key(),
+            tried: Vec::new(),
+            idempotency_key: None,
+            ticket: None,
         });
         self.start_request(&mut self.dispatcher.lock(), pending, hub, turn);
     }
 
-    /// Handles a peer's reply to a forwarded request or a scatter-gather query.
+    /// Handles a peer's reply to a forwarded request.
     pub fn on_peer_reply(
         &self,
         hub: &Hub,
@@ -240,29 +163,15 @@ impl Services {
         turn: &mut TurnContext,
     ) {
         let mut dispatcher = self.dispatcher.lock();
-        let Some(pending) = dispatcher.pending.get(id, server) else {
+        let Some(pending) = dispatcher.pending.take(id, server) else {
             return;
         };
-        if let PendingKind::ScatterGather(gather) = &mut pending.kind {
-            if result.is_err() {
-                gather.mark_missing(server);
+        match result.as_ref().copied() {
+            // The peer lost its last provider, but other servers may still have one.
+            Err(error) if error.code == Code::NoResponders => {
+                dispatcher.redeliver(pending, hub, turn)
             }
-            gather
-                .responses
-                .push(result.map(|response| response.to_str().into_owned()));
-            let completed = dispatcher.pending.mark_responded(id, server);
-            drop(dispatcher);
-            if let Some(pending) = completed {
-                reply(pending, Ok(Payload::Json("null")), hub, turn);
-            }
-        } else if let Some(pending) = dispatcher.pending.take(id, server) {
-            match result.as_ref().copied() {
-                // The peer lost its last provider, but other servers may still have one.
-                Err(error) if error.code == Code::NoResponders => {
-                    dispatcher.redeliver(pending, hub, turn)
-                }
-                result => Self::complete(dispatcher, pending, result, hub, turn),
-            }
+            result => Self::complete(dispatcher, pending, result, hub, turn),
         }
     }
 }

@@ -167,36 +167,6 @@ fn received_lines(client: &Client) -> Vec<String> {
 }
 
 #[test]
-fn peer_that_responds_with_an_error_is_missing() {
-    const PEER: u64 = 7;
-    let fixture = Fixture::new();
-    let (sender, missing) = std::sync::mpsc::channel();
-    let query = Box::new(Pending {
-        reply_to: ReplyTo::Client(fixture.client(), None),
-        started: fixture.now.instant,
-        deadline: fixture.now.instant + Duration::from_secs(1),
-        kind: PendingKind::ScatterGather(pending::ScatterGather {
-            waiting: vec![(PEER, "beta".into())],
-            missing: Vec::new(),
-            responses: Vec::new(),
-            on_complete: Box::new(move |gathered| {
-                sender.send(gathered.missing).expect("the test is waiting");
-                Ok(None)
-            }),
-            _pending_command: None,
-        }),
-    });
-    let id = fixture.services.dispatcher.lock().pending.insert(query).0;
-
-    let error = ProtocolError::bad_argument("beta cannot decode the request");
-    let turn = &mut TurnContext::new(fixture.now);
-    fixture
-        .services
-        .on_peer_reply(&fixture.hub, PEER, id, Err(error), turn);
-    assert_eq!(missing.try_recv(), Ok(vec!["beta".to_owned()]));
-}
-
-#[test]
 fn cheap_request_runs_inline_and_expensive_one_in_pool() {
     let fixture = Fixture::new();
     let client = fixture.client();

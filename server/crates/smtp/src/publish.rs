@@ -121,11 +121,9 @@ impl Smtp {
 
     async fn parse(&self, client: &Arc<Client>, raw: Vec<u8>) -> Result<InboundMail> {
         let max_text_bytes = MAX_MAIL_TEXT_BYTES.min(self.server.hub.limits.max_unescaped_text());
-        let (sender, parsed) = oneshot::channel();
-        let _task = BlockingTask::start(&self.parser_pool, client, move || {
-            let _ = sender.send(InboundMail::parse(&raw, max_text_bytes));
-        })?;
-        parsed.await.map_err(canceled)?
+        let parse = move || InboundMail::parse(&raw, max_text_bytes);
+        let parsed = BlockingTask::start(&self.parser_pool, client, parse)?.join();
+        parsed.await.ok_or_else(|| canceled(oneshot::Canceled))?
     }
 
     /// Publishes a mail as a ping. That stores no files, because a ping key permits nothing else.

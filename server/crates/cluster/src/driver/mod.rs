@@ -426,7 +426,7 @@ impl NodeDriver {
                     "link established"
                 );
                 peers.activate(hub, &peer, turn);
-                link::spawn_backlog_task(self, &peer);
+                link::spawn_snapshot_task(self, &peer);
             }
             NodeEffect::Close { link, reason } => {
                 let Some(peer) = self.link(link) else {

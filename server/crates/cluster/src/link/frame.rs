@@ -30,6 +30,8 @@ const MESSAGES: u8 = 1;
 const CONTROL: u8 = 2;
 const REQUEST: u8 = 3;
 const RESPONSE: u8 = 4;
+const CALL: u8 = 5;
+const RETURN: u8 = 6;
 
 // Flags of a message batch.
 const UNGROUPED: u8 = 1;
@@ -62,7 +64,27 @@ pub enum Frame<'a> {
         id: u64,
         result: Result<Payload<'a>, ProtocolError>,
     },
+    /// A call of a [`Procedure`](crate::rpc::Procedure).
+    Call(CallFrame<'a>),
+    /// The result of a call, as JSON in a text payload.
+    Return {
+        /// The ID of the call.
+        id: u64,
+        result: Result<Payload<'a>, ProtocolError>,
+    },
     Control(Control),
+}
+
+/// The body of a [`Frame::Call`].
+#[derive(Debug)]
+pub struct CallFrame<'a> {
+    /// Identifies the call on its link.
+    pub id: u64,
+    pub procedure: &'a str,
+    /// The argument, as JSON.
+    pub argument: &'a str,
+    /// How long the caller waits for the result.
+    pub timeout: Duration,
 }
 
 /// A message batch forwarded by the server that accepted it.
@@ -191,7 +213,15 @@ pub fn decode(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
         ADOPT => Frame::Adopt,
         MESSAGES => Frame::Messages(decode_batch(body).map_err(malformed)?),
         REQUEST => Frame::Request(decode_request(body).map_err(malformed)?),
-        RESPONSE => decode_response(body).map_err(malformed)?,
+        RESPONSE => {
+            let (id, result) = decode_result(body).map_err(malformed)?;
+            Frame::Response { id, result }
+        }
+        CALL => Frame::Call(decode_call(body).map_err(malformed)?),
+        RETURN => {
+            let (id, result) = decode_result(body).map_err(malformed)?;
+            Frame::Return { id, result }
+        }
         CONTROL => {
             Frame::Control(serde_json::from_slice(body).map_err(|e| malformed(&e.to_string()))?)
         }
@@ -232,7 +262,32 @@ pub fn encode_request(request: &RemoteRequest<'_>, out: &mut Vec<u8>) {
 
 /// Appends the response to a request.
 pub fn encode_response(id: u64, result: Result<Payload<'_>, &ProtocolError>, out: &mut Vec<u8>) {
-    encode_frame(out, RESPONSE, |out| {
+    encode_result(RESPONSE, id, result, out);
+}
+
+/// Appends a [`Frame::Call`].
+pub(crate) fn encode_call(call: &CallFrame<'_>, out: &mut Vec<u8>) {
+    encode_frame(out, CALL, |out| {
+        out.extend_from_slice(&call.id.to_be_bytes());
+        out.extend_from_slice(&(call.timeout.as_millis() as u64).to_be_bytes());
+        encode_short_str(call.procedure, out);
+        encode_long_bytes(call.argument, out);
+    });
+}
+
+/// Appends a [`Frame::Return`].
+pub(crate) fn encode_return(id: u64, json: Result<&str, &ProtocolError>, out: &mut Vec<u8>) {
+    // The receiver limits the depth of a JSON payload, which a list of messages may exceed.
+    encode_result(RETURN, id, json.map(Payload::Text), out);
+}
+
+fn encode_result(
+    kind: u8,
+    id: u64,
+    result: Result<Payload<'_>, &ProtocolError>,
+    out: &mut Vec<u8>,
+) {
+    encode_frame(out, kind, |out| {
         out.extend_from_slice(&id.to_be_bytes());
         match result {
             Ok(payload) => encode_payload(payload, out),
@@ -455,7 +510,19 @@ fn decode_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {
     })
 }
 
-fn decode_response(body: &[u8]) -> Result<Frame<'_>, &'static str> {
+fn decode_call(body: &[u8]) -> Result<CallFrame<'_>, &'static str> {
+    let mut reader = FrameReader { rest: body };
+    let call = CallFrame {
+        id: u64::from_be_bytes(reader.array()?),
+        timeout: Duration::from_millis(u64::from_be_bytes(reader.array()?)),
+        procedure: reader.short_str()?,
+        argument: reader.long_str()?,
+    };
+    reader.finish()?;
+    Ok(call)
+}
+
+fn decode_result(body: &[u8]) -> Result<(u64, Result<Payload<'_>, ProtocolError>), &'static str> {
     let mut reader = FrameReader { rest: body };
     let id = u64::from_be_bytes(reader.array()?);
     let flags = reader.byte()?;
@@ -465,7 +532,7 @@ fn decode_response(body: &[u8]) -> Result<Frame<'_>, &'static str> {
         Ok(reader.payload(flags)?)
     };
     reader.finish()?;
-    Ok(Frame::Response { id, result })
+    Ok((id, result))
 }
 
 /// Checks that `raw` is valid JSON, since it is forwarded to clients verbatim.

@@ -10,8 +10,8 @@ use self::arbiter::DialError;
 use self::frame::Frame;
 use self::handshake::{Decryptor, Encryptor, HandshakeConfig, Initiator, LinkSession, Responder};
 use super::driver::NodeDriver;
+use super::peers::CONGESTION_BACKOFF;
 use super::peers::peer::Peer;
-use super::rpc::responses;
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_hub::{Hub, Now, Remote, Stream, TurnContext};
 use hubbub_net::tcp::Tcp;
@@ -35,8 +35,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_SIZE: usize = 256 << 10;
 /// The buffer space for one read while a large frame is arriving.
 const LARGE_READ_SIZE: usize = 1 << 20;
-/// How long [`send_backlog`] sleeps while too much data is queued for the peer.
-const CONGESTION_BACKOFF: Duration = Duration::from_millis(5);
 /// The maximum number of frame bytes processed in one turn. This is a few milliseconds of work.
 const MAX_BYTES_PER_TURN: usize = 4 << 20;
 
@@ -403,7 +401,7 @@ impl LinkReader {
             }
         }
 
-        spawn_backlog_task(&self.driver, &self.peer);
+        spawn_snapshot_task(&self.driver, &self.peer);
         self.bytes.drain(..consumed);
         if self.bytes.is_empty() && self.bytes.capacity() > LARGE_READ_SIZE {
             self.bytes = Vec::new();
@@ -412,35 +410,35 @@ impl LinkReader {
     }
 }
 
-/// Spawns a task that sends the peer's backlog: the rest of the snapshot of this server's tables,
-/// and any pending responses. Does nothing if there is no backlog or the task is already running.
-pub fn spawn_backlog_task(driver: &Arc<NodeDriver>, peer: &Arc<Peer>) {
-    let has_snapshot = peer.snapshot.lock().is_some();
-    let responses = &mut *peer.responses.lock();
-    if (has_snapshot || responses.has_pending())
-        && !std::mem::replace(&mut responses.has_task, true)
-    {
-        rt::spawn(send_backlog(driver.clone(), peer.clone()));
+/// Spawns a task that sends the peer the rest of the snapshot of this server's tables. Does nothing
+/// if there is no snapshot, or the task is already running.
+pub fn spawn_snapshot_task(driver: &Arc<NodeDriver>, peer: &Arc<Peer>) {
+    if peer.snapshot.lock().is_some() && !peer.has_snapshot_task.swap(true, Ordering::AcqRel) {
+        rt::spawn(send_snapshot(driver.clone(), peer.clone()));
     }
 }
 
-async fn send_backlog(driver: Arc<NodeDriver>, peer: Arc<Peer>) {
+async fn send_snapshot(driver: Arc<NodeDriver>, peer: Arc<Peer>) {
     loop {
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = driver.writer.turn();
         let has_more = driver
             .view
             .peers
-            .send_backlog(&driver.hub, &peer, &mut turn);
-        driver.writer.finish_turn(turn).await;
+            .send_snapshot(&driver.hub, &peer, &mut turn);
+        turn.finish().await;
         if !has_more {
-            // Work that was queued in the meantime needs a new task.
-            peer.responses.lock().has_task = false;
-            return spawn_backlog_task(&driver, &peer);
+            break;
         }
-        if responses::is_congested(&peer) {
+        if peer.is_congested() {
             rt::sleep(CONGESTION_BACKOFF).await;
         }
         rt::acquire_time_slice().await;
+    }
+
+    // The peer may have requested another snapshot meanwhile.
+    peer.has_snapshot_task.store(false, Ordering::Release);
+    if peer.outbox.is_open() {
+        spawn_snapshot_task(&driver, &peer);
     }
 }
 

@@ -19,10 +19,9 @@ use self::peer::{Peer, Replicas, TableKind};
 use self::snapshot::Snapshot;
 use self::tables::{ClientRow, ClosedRow, ReplicatedTable};
 use super::link::frame::{self, Control, Frame, MAX_ROWS, RowUpdate};
-use super::rpc::responses::{self, CallHandler};
+use super::rpc::Handlers;
 use crate::config::LocalServer;
 use event_listener::Event;
-use hubbub_auth::AccessControl;
 use hubbub_hub::dedup::PublishReceipt;
 use hubbub_hub::outbox::block::{Block, EncodedBlock};
 use hubbub_hub::{
@@ -30,13 +29,13 @@ use hubbub_hub::{
     Timestamp, TurnContext, seconds,
 };
 use hubbub_runtime::rt;
-use hubbub_services::{Offer, PEER_QUERY_SERVICE, RemoteServer, Services};
+use hubbub_services::{Offer, RemoteServer, Services};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{Pattern, validate_channel_name, validate_client_name};
 use hubbub_shared::protocol::limits::MAX_LINK_QUEUE_BYTES;
 use hubbub_shared::protocol::reply::ClientInfo;
 use parking_lot::{Mutex, RwLock};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -52,10 +51,12 @@ const MAX_GAP_NOTICES: usize = 10_000;
 /// the work budget of the current turn.
 pub(crate) const ROW_COST: usize = 512;
 
+/// The interval at which bulk transfers check whether a link is still congested.
+pub(crate) const CONGESTION_BACKOFF: Duration = Duration::from_millis(5);
+
 /// The peers that have an active link.
 pub struct Peers {
-    pub(crate) services: Arc<Services>,
-    pub(crate) access: Arc<AccessControl>,
+    services: Arc<Services>,
     started: Now,
     /// Only written while `local_tables` is locked.
     has_links: AtomicBool,
@@ -75,7 +76,7 @@ pub struct Peers {
     pub hints: Arc<Hints>,
     /// The address of this server's NATS listener.
     pub nats_addr: Option<SocketAddr>,
-    pub(crate) procedures: RwLock<HashMap<&'static str, CallHandler>>,
+    pub(crate) handlers: Handlers,
 }
 
 /// This server's tables as replicated to its peers. Maintained only while at least one link is
@@ -88,10 +89,9 @@ struct LocalTables {
 }
 
 impl Peers {
-    pub fn new(services: Arc<Services>, access: Arc<AccessControl>, local: &LocalServer) -> Peers {
+    pub fn new(services: Arc<Services>, local: &LocalServer) -> Peers {
         Peers {
             services,
-            access,
             started: local.started,
             has_links: AtomicBool::new(false),
             list: RwLock::default(),
@@ -101,7 +101,7 @@ impl Peers {
             changed: Event::new(),
             hints: Arc::default(),
             nats_addr: local.nats_addr,
-            procedures: RwLock::default(),
+            handlers: Handlers::default(),
         }
     }
 
@@ -180,18 +180,18 @@ impl Peers {
     fn begin_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
         send(peer, &Control::SnapshotBegin, turn);
         *peer.snapshot.lock() = Some(Snapshot::default());
-        self.send_backlog(hub, peer, turn);
+        self.send_snapshot(hub, peer, turn);
     }
 
-    /// Continues sending the snapshot and any pending responses. Returns `true` if work remains.
-    pub fn send_backlog(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
+    /// Continues sending the snapshot. Returns `true` if work remains.
+    pub fn send_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
         while peer.snapshot.lock().is_some() {
-            if turn.should_yield() || responses::is_congested(peer) {
+            if turn.should_yield() || peer.is_congested() {
                 return peer.outbox.is_open();
             }
             self.send_snapshot_chunk(hub, peer, turn);
         }
-        responses::send_pending(hub, &self.services, peer, turn)
+        false
     }
 
     fn send_snapshot_chunk(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
@@ -267,6 +267,7 @@ impl Peers {
             interest, services, ..
         } = std::mem::take(&mut *peer.replicas.lock());
         self.withdraw(hub, peer, interest.keys(), services.keys());
+        peer.calls.cancel_all();
         self.services.on_peer_lost(peer.key, hub, turn);
         self.changed.notify(usize::MAX);
     }
@@ -418,8 +419,10 @@ impl Peers {
         match frame {
             Frame::Adopt => {}
             Frame::Messages(batch) => receive_batch(hub, peer, &batch, turn),
-            Frame::Request(request) if request.service == PEER_QUERY_SERVICE => {
-                responses::handle_request(hub, self, peer, &request, turn)
+            Frame::Call(call) => self.handlers.dispatch(peer, &call, turn),
+            Frame::Return { id, result } => {
+                let json = result.map(|json| json.to_str().into_owned());
+                peer.calls.complete(id, json);
             }
             Frame::Request(request) => {
                 let server: Arc<dyn RemoteServer> = peer.clone();

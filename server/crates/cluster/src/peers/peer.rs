@@ -5,7 +5,7 @@ use super::snapshot::Snapshot;
 use super::tables::ReplicatedTable;
 use crate::link::frame::{self, StoreStatus};
 use crate::membership::member::Member;
-use crate::rpc::responses::ResponseQueue;
+use crate::rpc::LinkCalls;
 use futures::task::AtomicWaker;
 use hubbub_hub::outbox::Outbox;
 use hubbub_hub::{Audience, Client, Interest, MessageBatch, Remote, Stream};
@@ -22,6 +22,10 @@ use std::sync::{Arc, OnceLock};
 
 /// Set in the key of every peer, so that keys of peers and clients never collide.
 const PEER_KEY_BIT: u64 = 1 << 63;
+
+/// A link is congested while more than this many bytes are queued for the peer. Adding the largest
+/// result of a call to that many cannot overflow its outbox.
+const CONGESTION_THRESHOLD: usize = 4 << 20;
 
 /// A server at the other end of a link. Each new link creates a new `Peer`.
 pub struct Peer {
@@ -58,8 +62,9 @@ pub struct Peer {
     pub is_active: Mutex<bool>,
     /// The snapshot of this server's tables that is being sent to the peer, if any.
     pub snapshot: Mutex<Option<Snapshot>>,
-    /// Large responses that are waiting to be sent to the peer.
-    pub responses: Mutex<ResponseQueue>,
+    /// Whether a task is sending `snapshot`.
+    pub(crate) has_snapshot_task: AtomicBool,
+    pub(crate) calls: LinkCalls,
     stream: Option<Box<dyn Stream>>,
 }
 
@@ -102,7 +107,8 @@ impl Peer {
             replicas: Mutex::default(),
             is_active: Mutex::new(false),
             snapshot: Mutex::default(),
-            responses: Mutex::default(),
+            has_snapshot_task: AtomicBool::new(false),
+            calls: LinkCalls::default(),
             stream,
         }
     }
@@ -130,6 +136,12 @@ impl Peer {
     /// received the other's subscriptions.
     pub fn is_confirmed(&self) -> bool {
         self.rtt_us() != u32::MAX
+    }
+
+    /// Returns `true` if snapshots and large results must wait, so that messages still fit into the
+    /// outbox.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.outbox.queued() > CONGESTION_THRESHOLD
     }
 
     pub fn link_id(&self) -> u64 {

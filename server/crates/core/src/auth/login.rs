@@ -1,7 +1,7 @@
 //! Login by password, token or TLS client certificate.
 
 use super::passwords::Verification;
-use crate::context::{Call, Caller, Outcome, Result, Server, default_name, run_incrementally};
+use crate::context::{Call, Caller, Outcome, Result, Server, default_name, text_reply};
 use hubbub_auth::records::Account;
 use hubbub_hub::{
     ANONYMOUS_PREFIX, Client, Credential, Login, Now, Principal, Stream, TurnContext, random_name,
@@ -10,7 +10,7 @@ use hubbub_persistence::acl::SecretName;
 use hubbub_runtime::logging::audit;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
-use hubbub_shared::protocol::reply::{Done, HelloReply, Reply};
+use hubbub_shared::protocol::reply::{HelloReply, Reply};
 use std::sync::Arc;
 
 /// A login whose password is still being verified.
@@ -30,14 +30,26 @@ impl PendingLogin {
         turn: &mut TurnContext,
     ) -> Option<Result<()>> {
         let verified = self.verification.take()?;
-        Some(verified.and_then(|()| {
-            let login = self
-                .login
-                .take()
-                .expect("a correct password implies an account");
-            server.accept_and_audit(client, login, "password", turn)
-        }))
+        Some(verified.and_then(|()| accept_password(self.login.take(), server, client, turn)))
     }
+
+    /// Waits for the verification. On success, the client is logged in.
+    pub async fn finish(self, server: &Server, client: &Arc<Client>) -> Result<()> {
+        let canceled = || ProtocolError::new(Code::Internal, "the login was canceled");
+        self.verification.join().await.ok_or_else(canceled)??;
+        server.writer.input_gate.wait().await;
+        accept_password(self.login, server, client, &mut server.writer.turn())
+    }
+}
+
+fn accept_password(
+    login: Option<Login>,
+    server: &Server,
+    client: &Arc<Client>,
+    turn: &mut TurnContext,
+) -> Result<()> {
+    let login = login.expect("a correct password implies an account");
+    server.accept_and_audit(client, login, "password", turn)
 }
 
 impl Server {
@@ -60,10 +72,7 @@ impl Server {
                     login,
                 }));
             }
-            let login = login.expect("a cached password implies an account");
-            return self
-                .accept_and_audit(client, login, "password", turn)
-                .map(|()| None);
+            return accept_password(login, self, client, turn).map(|()| None);
         }
 
         // Tokens cannot be guessed, so failed attempts are not throttled.
@@ -300,18 +309,18 @@ pub(crate) fn login(call: Call<'_>) -> Result<Outcome> {
         .log_in(&client, name.as_deref(), &secret, call.turn)?;
     call.caller.refresh();
 
-    let reply = |client: &Client| {
-        let text = client.account().map_or_else(
-            || "you are an operator".to_owned(),
-            |name| format!("you are {name}"),
-        );
-        Reply::Done(Done::new(text))
+    let Some(pending) = pending else {
+        return Ok(Outcome::Reply(login_reply(&client)));
     };
-    let Some(mut pending) = pending else {
-        return Ok(Outcome::Reply(reply(&client)));
-    };
-    run_incrementally(call, move |ctx| {
-        let result = pending.poll(ctx.server, &client, ctx.turn)?;
-        Some(result.map(|()| Outcome::Reply(reply(&client))))
+    call.spawn(|call| async move {
+        pending.finish(&call.server, &client).await?;
+        Ok(login_reply(&client))
     })
+}
+
+fn login_reply(client: &Client) -> Reply {
+    match client.account() {
+        Some(name) => text_reply(format!("you are {name}")),
+        None => text_reply("you are an operator"),
+    }
 }

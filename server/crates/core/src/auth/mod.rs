@@ -18,8 +18,7 @@ pub(crate) use report::by_other;
 
 use self::commit::done;
 use super::context::task::BlockingTask;
-use super::context::{OwnedCall, Result, Server, parse_time, until_closed, validate_short_text};
-use futures::channel::oneshot;
+use super::context::{OwnedCall, Result, Server, parse_time, validate_short_text};
 use futures::future::OptionFuture;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
 use hubbub_auth::rules::sort;
@@ -270,19 +269,11 @@ pub(super) async fn hash_new_password(call: &OwnedCall, password: &str) -> Resul
             "a password must be {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes long"
         )));
     }
-    let client = call.caller.client()?;
     let password = password.to_owned();
-    let (sender, hash) = oneshot::channel();
-    let _task = BlockingTask::start(&call.server.services.pool, client, move || {
-        let _ = sender.send(hash_if_uncommon(&password));
-    })?;
-    match until_closed(client, hash).await {
-        Some(Ok(hash)) => hash,
-        _ => Err(ProtocolError::new(
-            Code::Internal,
-            "the password was not hashed",
-        )),
-    }
+    let pool = &call.server.services.pool;
+    let hashing = BlockingTask::start(pool, &call.client, move || hash_if_uncommon(&password))?;
+    let canceled = || ProtocolError::new(Code::Internal, "the password was not hashed");
+    hashing.join().await.ok_or_else(canceled)?
 }
 
 pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {

@@ -4,11 +4,11 @@
 //! users: deleting a channel's history, and consuming the messages of a shared group.
 
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
+use crate::history::{LATEST, LatestQuery};
 use crate::paging::monitors::check_reuse;
 use crate::paging::silences::lift_command;
 use hubbub_auth::{AccessControl, digest};
-use hubbub_cluster::rpc::PeerRequest;
-use hubbub_cluster::rpc::history::{HistoryPage, latest_cached};
+use hubbub_engine::history::page::latest_cached;
 use hubbub_hub::groups::GroupKey;
 use hubbub_hub::{Client, ClientSubscription, Login, Principal, ReadStart, TurnContext};
 use hubbub_persistence::READ_TIMEOUT;
@@ -104,19 +104,20 @@ pub(crate) async fn is_unused(call: &OwnedCall, channel: &str) -> Result<bool> {
         return Ok(hub.channels.find(channel).is_none());
     }
 
-    let request = PeerRequest::History {
+    let request = LatestQuery {
         channel: channel.to_owned(),
         limit: 1,
         since: ReadStart::Start,
     };
-    let (responses, missing) = call.gather(&request, READ_TIMEOUT).await?;
+    let targets = call.server.cluster.all_targets();
+    let remote = call
+        .server
+        .rpc
+        .gather(&LATEST, &request, targets, READ_TIMEOUT);
+    let remote = call.wait(remote).await?;
     let (local, _) = call.turn(|turn| latest_cached(hub, channel, 1, ReadStart::Start, turn));
-    let is_empty = |response: &String| serde_json::from_str(response).is_ok_and(has_no_messages);
-    Ok(has_no_messages(local) && missing.is_empty() && responses.iter().all(is_empty))
-}
-
-fn has_no_messages(page: HistoryPage) -> bool {
-    page.messages.is_empty()
+    let mut pages = remote.results.iter().chain([&local]);
+    Ok(remote.missing.is_empty() && pages.all(|page| page.messages.is_empty()))
 }
 
 /// Returns the error for an attempt to create `what`, which exists and belongs to `owner`.

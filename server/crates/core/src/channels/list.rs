@@ -1,25 +1,24 @@
 //! The `channels` command, which merges the in-memory channels of all servers with those in the
 //! database.
 
-use crate::context::{
-    Call, Outcome, RequestContext, Result, merge_lists, optional_pattern, run_incrementally,
-    spawn_then,
-};
+use crate::context::{OwnedCall, Result, Server, optional_pattern};
 use crate::history::reader::DATABASE_SOURCE;
+use crate::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
 use futures::future::try_join;
 use hubbub_auth::Visibility;
-use hubbub_cluster::rpc::{PeerRequest, lists};
-use hubbub_hub::{Timestamp, retention};
+use hubbub_cluster::rpc::Procedure;
+use hubbub_hub::{Channel, ENTRY_COST, Hub, SubscriberSet, Timestamp, TurnContext, retention};
 use hubbub_persistence::{Store, from_stored_retention};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
-use hubbub_shared::protocol::reply::{ChannelInfo, ChannelsReply};
+use hubbub_shared::protocol::reply::{ChannelInfo, ChannelsReply, Reply};
 use hubbub_store::repository::channels::{self, ChannelSummary};
 use hubbub_store::repository::conversations;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,68 +28,77 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The channels in the database, and the number of followers of each channel that has any.
 type StoredChannels = (ChannelsReply, HashMap<String, u64>);
 
-pub(crate) fn channels(call: Call<'_>) -> Result<Outcome> {
-    let pattern = optional_pattern(call.command, "match")?;
-    let mut list_local = lists::channels(
-        pattern.clone(),
-        Visibility::new(&call.server.access, call.caller.login.clone()),
-    );
-    run_incrementally(call, move |ctx| {
-        let list = list_local(&ctx.server.hub, &ctx.server.services, ctx.turn)?.unwrap_or_default();
-        Some(gather_channels(ctx, pattern.clone(), list))
-    })
+/// A client can receive a channel's messages through several subscriptions. Subscriber counts
+/// eliminate such duplicates only for channels with at most this many subscriptions.
+const MAX_DEDUPLICATED: usize = 1_000;
+
+/// Lists the channels in the memory of a peer that match a pattern.
+pub(super) const CHANNELS: Procedure<ListRequest<Option<String>>, ChannelsReply> =
+    Procedure::bulk("list-channels");
+
+pub(crate) async fn channels(call: Arc<OwnedCall>) -> Result<Reply> {
+    let server = &call.server;
+    let pattern = optional_pattern(&call.command(), "match")?;
+    let pattern_text = pattern.as_ref().map(Pattern::to_string);
+    let query = Arc::new(ChannelQuery::new(server, pattern, call.visibility()));
+    let mut list = call.until_closed(query.read_memory(server)).await?;
+    let stored = read_stored(&call, &query).await;
+
+    let mut targets = server.cluster.all_targets();
+    if stored.is_none() {
+        targets.missing.push(DATABASE_SOURCE.to_owned());
+    }
+    let remote = lists::gather(&call, &CHANNELS, pattern_text, targets).await?;
+    for other in remote.results {
+        merge(&mut list, other);
+    }
+    let visibility = call.visibility();
+    list.channels
+        .retain(|row| visibility.includes(SubjectKind::Channel, &row.name));
+
+    let (stored, followers) = stored.unwrap_or_default();
+    add_stored(&mut list, stored);
+    for row in &mut list.channels {
+        row.private = server.access.is_members_only(&row.name);
+        row.followers = followers.get(&row.name).copied().unwrap_or(0);
+    }
+    let max_bytes = call.client.outbox.reply_capacity();
+    list.truncated |= truncate_rows(&mut list.channels, MAX_LIST_ROWS, max_bytes, channel_bytes);
+    list.missing = remote.missing;
+    Ok(Reply::Channels(list))
 }
 
-/// Merges the local list with those of the database and the peers.
-fn gather_channels(
-    ctx: RequestContext<'_>,
-    pattern: Option<Pattern>,
-    local: ChannelsReply,
-) -> Result<Outcome> {
-    let request = PeerRequest::Channels {
-        matching: pattern.as_ref().map(Pattern::to_string),
-    };
-    let finish = move |ctx: RequestContext<'_>, stored: Option<StoredChannels>| {
-        let mut targets = ctx.server.cluster.all_targets();
-        if stored.is_none() {
-            targets.missing.push(DATABASE_SOURCE.to_owned());
-        }
-        let access = ctx.server.access.clone();
-        merge_lists(ctx, request, Some(local), targets, move |list| {
-            let (stored, followers) = stored.unwrap_or_default();
-            add_stored(list, stored);
-            for row in &mut list.channels {
-                row.private = access.is_members_only(&row.name);
-                row.followers = followers.get(&row.name).copied().unwrap_or(0);
-            }
-        })
-    };
-    if ctx.caller.client.is_none() || !ctx.server.has_shared_database() {
-        return finish(ctx, Some(StoredChannels::default()));
+/// The handler of [`CHANNELS`].
+pub(super) async fn list_for_peer(
+    server: Arc<Server>,
+    request: ListRequest<Option<String>>,
+) -> Result<ChannelsReply> {
+    let pattern = request.query.as_deref().map(Pattern::parse).transpose()?;
+    let query = ChannelQuery::new(&server, pattern, request.visibility(&server));
+    Ok(query.read_memory(&server).await)
+}
+
+/// Returns `None` if the database fails or times out.
+async fn read_stored(call: &OwnedCall, query: &Arc<ChannelQuery>) -> Option<StoredChannels> {
+    if !call.server.has_shared_database() {
+        return Some(StoredChannels::default());
     }
 
-    let limits = &ctx.server.hub.limits;
-    let query = Arc::new(StoredChannelsQuery {
-        pattern,
-        visibility: Visibility::new(&ctx.server.access, ctx.caller.login.clone()),
-        default_retention: retention::format_default(limits),
-        max_bytes: limits.max_queue / 4,
-    });
-    let tenant = ctx.server.tenant_of(ctx.caller).id;
-    let store = ctx.server.store.clone();
+    let store = &call.server.store;
+    let tenant = call.tenant().id;
     let filter = query.clone();
     let followers = store.query(tenant, move |sql| {
         conversations::follower_counts(sql, MAX_LIST_ROWS, |name| filter.accepts(name))
     });
-    let stored = try_join(query.run(store, tenant), followers);
-    let stored = rt::timeout_at(clock::now() + STORE_TIMEOUT, stored);
-    spawn_then(ctx, stored, |ctx, stored| {
-        finish(ctx, stored.and_then(Result::ok))
-    })
+    let stored = try_join(query.read_database(store, tenant), followers);
+    rt::timeout_at(clock::now() + STORE_TIMEOUT, stored)
+        .await?
+        .ok()
 }
 
-/// A query for the channels that have stored messages and are visible to the caller.
-struct StoredChannelsQuery {
+/// A query for the channels that match a pattern and are visible to the caller. System channels are
+/// omitted unless the pattern has a prefix that selects them.
+struct ChannelQuery {
     pattern: Option<Pattern>,
     visibility: Visibility,
     default_retention: String,
@@ -98,12 +106,51 @@ struct StoredChannelsQuery {
     max_bytes: usize,
 }
 
-impl StoredChannelsQuery {
-    /// Reads pages until the list is full. Queries of other tenants can run between pages.
-    async fn run(self: Arc<Self>, store: Arc<Store>, tenant: u64) -> Result<ChannelsReply> {
+impl ChannelQuery {
+    fn new(server: &Server, pattern: Option<Pattern>, visibility: Visibility) -> ChannelQuery {
+        ChannelQuery {
+            pattern,
+            visibility,
+            default_retention: retention::format_default(&server.hub.limits),
+            max_bytes: server.hub.limits.max_queue / 4,
+        }
+    }
+
+    /// Lists the channels in this server's memory, in alphabetical order.
+    async fn read_memory(&self, server: &Server) -> ChannelsReply {
+        let hub = &server.hub;
+        let mut turn = server.writer.turn();
+        let mut channels = BoundedRows::new(MAX_LIST_ROWS);
+        let first = self.prefix().max(self.scan_start());
+        let mut chunk = hub.channels.list_from(Bound::Included(first), SCAN_CHUNK);
+        'scan: while let Some(last) = chunk.last().map(|channel| channel.name.clone()) {
+            for channel in chunk {
+                turn.yield_if_needed().await;
+                turn.consume_budget(ENTRY_COST);
+                if !channel.name.starts_with(self.prefix()) || channels.truncated {
+                    break 'scan;
+                }
+                if self.accepts(&channel.name) {
+                    let row = self.live_row(hub, &channel, &mut turn);
+                    let bytes = channel_bytes(&row);
+                    channels.push(row, bytes, &hub.limits, &mut turn);
+                }
+            }
+            chunk = hub.channels.list_from(Bound::Excluded(&*last), SCAN_CHUNK);
+        }
+        ChannelsReply {
+            channels: channels.rows,
+            truncated: channels.truncated,
+            missing: Vec::new(),
+        }
+    }
+
+    /// Lists the channels that have stored messages, a page at a time. Queries of other tenants can
+    /// run between pages.
+    async fn read_database(self: &Arc<Self>, store: &Store, tenant: u64) -> Result<ChannelsReply> {
         let mut list = ChannelsReply::default();
         let mut bytes = 0;
-        let mut next = Some(lists::scan_start(self.prefix()).to_owned());
+        let mut next = Some(self.scan_start().to_owned());
         while let Some(after) = next {
             let query = self.clone();
             let page = store.query(tenant, move |sql| {
@@ -111,14 +158,14 @@ impl StoredChannelsQuery {
                 let last = page.last().map(|channel| channel.name.clone());
                 Ok((
                     page.into_iter()
-                        .filter_map(|channel| query.row(channel))
+                        .filter_map(|channel| query.stored_row(channel))
                         .collect::<Vec<_>>(),
                     last,
                 ))
             });
             let (rows, last) = page.await?;
             for row in rows {
-                bytes += lists::channel_bytes(&row);
+                bytes += channel_bytes(&row);
                 if bytes > self.max_bytes || list.channels.len() == MAX_LIST_ROWS {
                     list.truncated = true;
                     return Ok(list);
@@ -140,8 +187,35 @@ impl StoredChannelsQuery {
             && self.visibility.includes(SubjectKind::Channel, name)
     }
 
+    /// Returns the name after which a scan starts. Without a prefix, it skips the system channels:
+    /// they begin with `$`, which sorts just before `%`.
+    fn scan_start(&self) -> &'static str {
+        if self.prefix().is_empty() { "%" } else { "" }
+    }
+
+    fn live_row(&self, hub: &Hub, channel: &Channel, turn: &mut TurnContext) -> ChannelInfo {
+        let name = &channel.name;
+        let durable_retention = if channel.is_durable() {
+            hub.channels.retention(name)
+        } else {
+            None
+        };
+        let topic = hub.channels.metadata.topic(name);
+        ChannelInfo {
+            name: name.to_string(),
+            topic: topic.map(|topic| topic.text).unwrap_or_default(),
+            subscribers: subscriber_count(hub, name, turn),
+            messages: channel.message_count(),
+            created_at: Timestamp::from_unix_ms(channel.created_ms).to_string(),
+            durable: durable_retention.is_some(),
+            retention: durable_retention
+                .map_or_else(|| self.default_retention.clone(), retention::format),
+            ..ChannelInfo::default()
+        }
+    }
+
     /// Converts a stored channel to a row, or returns `None` if it is filtered out.
-    fn row(&self, channel: ChannelSummary) -> Option<ChannelInfo> {
+    fn stored_row(&self, channel: ChannelSummary) -> Option<ChannelInfo> {
         let ChannelSummary {
             name,
             topic,
@@ -168,6 +242,44 @@ impl StoredChannelsQuery {
     }
 }
 
+/// Counts the local clients that receive a channel's messages. If the channel has more than
+/// [`MAX_DEDUPLICATED`] subscriptions, returns the number of subscriptions instead.
+fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
+    let mut subscriber_sets = hub.channels.subscriber_sets(channel).unwrap_or_default();
+    turn.consume_budget(ENTRY_COST * subscriber_sets.len());
+    turn.record_command();
+    subscriber_sets.retain(|set| !set.is_empty());
+    let total: usize = subscriber_sets.iter().map(SubscriberSet::len).sum();
+    if subscriber_sets.len() < 2 || total > MAX_DEDUPLICATED {
+        return total as u64;
+    }
+    turn.consume_budget(ENTRY_COST * total);
+    let clients = subscriber_sets
+        .iter()
+        .flat_map(|set| set.clients(MAX_DEDUPLICATED));
+    clients
+        .map(|client| client.key)
+        .collect::<HashSet<u64>>()
+        .len() as u64
+}
+
+/// Returns the approximate encoded size of a channel's row.
+fn channel_bytes(channel: &ChannelInfo) -> usize {
+    200 + channel.name.len() + 2 * channel.topic.len()
+}
+
+/// Adds the channels of another server, and sums the counts of those that both have.
+fn merge(list: &mut ChannelsReply, other: ChannelsReply) {
+    list.truncated |= other.truncated;
+    merge_rows(list, other.channels, |merged, row| {
+        merged.subscribers += row.subscribers;
+        merged.messages += row.messages;
+        if merged.topic.is_empty() {
+            merged.topic = row.topic;
+        }
+    });
+}
+
 /// Merges the stored channels into `list`.
 ///
 /// Each server counts only the messages that it has accepted, so a channel's count is raised to at
@@ -181,21 +293,85 @@ fn add_stored(list: &mut ChannelsReply, mut stored: ChannelsReply) {
         stored.channels.retain(|row| row.name <= last.name);
     }
     list.truncated |= stored.truncated;
+    merge_rows(list, stored.channels, |live, row| {
+        live.messages = live.messages.max(row.messages)
+    });
+}
 
-    let mut by_name: BTreeMap<_, _> = list
-        .channels
-        .drain(..)
-        .map(|row| (row.name.clone(), row))
-        .collect();
-    for row in stored.channels {
-        if let Some(live) = by_name.get_mut(&row.name) {
-            live.messages = live.messages.max(row.messages);
-            if row.created_at < live.created_at {
-                live.created_at = row.created_at;
+/// Inserts `rows` in alphabetical order. A channel that is already listed gets the earlier time of
+/// creation, and `combine` merges the rest.
+fn merge_rows(
+    list: &mut ChannelsReply,
+    rows: Vec<ChannelInfo>,
+    combine: fn(&mut ChannelInfo, ChannelInfo),
+) {
+    let listed = list.channels.drain(..);
+    let mut by_name: BTreeMap<_, _> = listed.map(|row| (row.name.clone(), row)).collect();
+    for row in rows {
+        if let Some(listed) = by_name.get_mut(&row.name) {
+            if row.created_at < listed.created_at {
+                listed.created_at.clone_from(&row.created_at);
             }
+            combine(listed, row);
         } else {
             by_name.insert(row.name.clone(), row);
         }
     }
     list.channels = by_name.into_values().collect();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn channel_on_several_servers_merges_into_one_row() {
+        let row = |name: &str, topic: &str, subscribers, created_at: &str| ChannelInfo {
+            name: name.into(),
+            topic: topic.into(),
+            subscribers,
+            messages: 2,
+            created_at: created_at.into(),
+            durable: false,
+            retention: String::new(),
+            ..ChannelInfo::default()
+        };
+        let list = |channels| ChannelsReply {
+            channels,
+            truncated: false,
+            missing: Vec::new(),
+        };
+        let mut all = list(vec![
+            row("ops", "", 1, "2026-02-01"),
+            row("web", "w", 1, "2026-01-01"),
+        ]);
+        merge(
+            &mut all,
+            list(vec![
+                row("dev", "", 1, "2026-01-03"),
+                row("ops", "builds", 3, "2026-01-02"),
+            ]),
+        );
+        assert!(truncate_rows(&mut all.channels, 2, 10_000, channel_bytes));
+        let rows: Vec<_> = all
+            .channels
+            .iter()
+            .map(|c| {
+                (
+                    &*c.name,
+                    &*c.topic,
+                    c.subscribers,
+                    c.messages,
+                    &*c.created_at,
+                )
+            })
+            .collect();
+        assert_eq!(
+            rows,
+            [
+                ("dev", "", 1, 2, "2026-01-03"),
+                ("ops", "builds", 4, 4, "2026-01-02")
+            ]
+        );
+    }
 }

@@ -1,4 +1,4 @@
-//! The `subscribe`, `unsubscribe` and `who` commands.
+//! The `subscribe` and `unsubscribe` commands.
 
 pub(crate) mod import;
 pub(crate) mod list;
@@ -7,17 +7,14 @@ pub(crate) mod team;
 
 use super::groups::{self, parse_consumer_config};
 use super::replay::{ReplayMode, ReplayStart, replay};
-use crate::context::{
-    Call, Caller, Outcome, RequestContext, Result, Server, check_channel_count, gather_list,
-    parse_time, reply_after_sync, run_bulk_read, run_incrementally,
-};
-use hubbub_cluster::rpc::PeerRequest;
-use hubbub_cluster::rpc::lists::{self, ENTRY_COST};
-use hubbub_hub::{Client, ClientSubscription, MemberConfig, ReadStart, TurnContext};
+use crate::context::{Call, Outcome, OwnedCall, Result, Server, check_channel_count, parse_time};
+use hubbub_cluster::rpc::Procedure;
+use hubbub_hub::{Client, ClientSubscription, ENTRY_COST, Now, ReadStart, TurnContext};
+use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{ClientName, Pattern, quote, validate_channel_name};
+use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -32,6 +29,14 @@ const SUBSCRIBE_CHUNK: usize = 32;
 /// The measured cost of adding one subscription, in units of a turn's work budget.
 const SUBSCRIBE_COST: usize = 512;
 
+/// A barrier: its result confirms that a peer has processed all earlier frames of the link.
+const SYNC: Procedure<(), ()> = Procedure::new("sync");
+
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
+    server.serve_procedure(&SYNC, |_, ()| async move { Ok(()) });
+    server.serve_procedure(&list::CHANNELS, list::list_for_peer);
+}
+
 /// Parses the patterns in the `channel` and `channels` arguments.
 fn parse_patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
     let mut words: Vec<Cow<'_, str>> = command.words("channels")?;
@@ -43,7 +48,7 @@ fn parse_patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
     words.iter().map(|word| Pattern::parse(word)).collect()
 }
 
-impl super::Server {
+impl Server {
     /// Checks that a client may read every pattern in `subscriptions`. If a subscription filters
     /// its messages by ACL, the client needs read access to only some of the matching channels.
     pub fn authorize_subscribe(
@@ -159,87 +164,93 @@ impl super::Server {
     }
 }
 
-pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
-    let patterns = parse_patterns(call.command, call.server.hub.limits.max_subscriptions)?;
-    let group: Option<Arc<str>> = match call.command.text("group")? {
-        Some(group) => Some(parse_group_name(&group)?),
-        None => None,
+pub(super) async fn subscribe(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
+    let patterns = parse_patterns(command, call.server.hub.limits.max_subscriptions)?;
+    let group = command
+        .text("group")?
+        .as_deref()
+        .map(parse_group_name)
+        .transpose()?;
+    let consumer_config = parse_consumer_config(command, group.is_some())?;
+    let since = parse_replay_start(command, clock::unix_ms())?;
+    let subscription = |pattern: &Pattern| ClientSubscription {
+        group: group.clone(),
+        consumer_config,
+        ..ClientSubscription::new(pattern.clone())
     };
-    let consumer_config = parse_consumer_config(call.command, group.is_some())?;
-    let since = parse_replay_start(call.command, call.turn.now.unix_ms)?;
-    if let (Some(name), Some(_)) = (group.clone(), consumer_config) {
-        let keys = patterns
-            .iter()
-            .map(|pattern| (pattern.clone(), name.clone()))
-            .collect();
-        let backfill_after = since.map(ReplayStart::backfill_after);
-        return groups::create_and_join(call, keys, backfill_after, move |ctx| {
-            add_subscriptions(ctx, patterns, group, consumer_config)
-        });
-    }
+    let subscriptions: Vec<_> = patterns.iter().map(subscription).collect();
 
-    if since.is_some() {
-        if group.is_some() {
+    match (&group, since) {
+        (Some(group), _) if consumer_config.is_some() => {
+            let backfill_after = since.map(ReplayStart::backfill_after);
+            groups::create_groups(&call, &patterns, group, backfill_after).await?;
+        }
+        (Some(_), Some(_)) => {
             return Err(ProtocolError::bad_argument(
                 "since requires ack=on in a group, because other groups receive only new messages",
             ));
         }
-        let subscriptions = patterns.into_iter().map(ClientSubscription::new).collect();
-        return call.server.subscribe_and_reply(
-            call.caller,
-            call.command.id,
-            subscriptions,
-            since,
-            call.turn,
-        );
+        (None, Some(since)) => return replay(call, subscriptions, since, ReplayMode::Follow).await,
+        (_, None) => {}
     }
-    add_subscriptions(call.into_context(), patterns, group, consumer_config)
+    add_subscriptions(&call, &subscriptions).await?;
+    confirm_subscriptions(call, subscriptions).await
 }
 
-/// Adds the subscriptions of a `subscribe` command, and replies.
-fn add_subscriptions(
-    ctx: RequestContext<'_>,
-    patterns: Vec<Pattern>,
-    group: Option<Arc<str>>,
-    consumer_config: Option<MemberConfig>,
-) -> Result<Outcome> {
-    let previous = ctx.caller.client()?.subscriptions();
+/// Like [`Server::subscribe`], in as many turns as that takes.
+async fn add_subscriptions(call: &OwnedCall, subscriptions: &[ClientSubscription]) -> Result<()> {
+    let OwnedCall { server, client, .. } = call;
+    let previous = client.subscriptions();
+    let mut turn = server.writer.turn();
     let mut added = 0;
-    run_incrementally(ctx, move |mut ctx| {
-        let RequestContext {
-            server,
-            caller,
-            turn,
-            ..
-        } = &mut ctx;
-        let client = caller.client().ok()?;
-        for chunk in patterns[added..].chunks(SUBSCRIBE_CHUNK) {
-            if turn.should_yield() {
-                return None;
-            }
-            let to_subscription = |pattern: &Pattern| ClientSubscription {
-                group: group.clone(),
-                consumer_config,
-                ..ClientSubscription::new(pattern.clone())
-            };
-            let subscriptions: Vec<_> = chunk.iter().map(to_subscription).collect();
-            if let Err(error) = server.subscribe(client, &subscriptions, turn) {
-                server.roll_back(
-                    client,
-                    &patterns[..added]
-                        .iter()
-                        .map(to_subscription)
-                        .collect::<Vec<_>>(),
-                    &previous,
-                    turn,
-                );
-                return Some(Err(error));
-            }
-            added += chunk.len();
+    for chunk in subscriptions.chunks(SUBSCRIBE_CHUNK) {
+        turn.yield_if_needed().await;
+        if let Err(error) = server.subscribe(client, chunk, &mut turn) {
+            server.roll_back(client, &subscriptions[..added], &previous, &mut turn);
+            return Err(error);
         }
-        let reply = subscribe_reply(patterns.iter(), client, server, turn);
-        Some(reply_after_sync(ctx, reply))
-    })
+        added += chunk.len();
+    }
+    Ok(())
+}
+
+/// Returns the reply to `subscribe`, once the connected peers have applied the `subscriptions` that
+/// the caller has just made.
+pub async fn confirm_subscriptions(
+    call: Arc<OwnedCall>,
+    subscriptions: Vec<ClientSubscription>,
+) -> Result<Reply> {
+    let reply = subscribe_reply(&call, &subscriptions);
+    call.pipelined(sync_peers(&call.server, &call.client))
+        .await?;
+    Ok(reply)
+}
+
+/// Sends a client's new subscriptions and services to the connected peers at once. The future
+/// completes when they have applied them.
+///
+/// It does not wait long for a slow peer. The client then receives a notice later if it may have
+/// missed messages from that peer.
+pub(crate) fn sync_peers(
+    server: &Server,
+    client: &Arc<Client>,
+) -> impl Future<Output = ()> + use<> {
+    let cluster = server.cluster.clone();
+    let client = client.clone();
+    let peers = cluster.peers.all();
+    if !peers.is_empty() {
+        cluster
+            .peers
+            .replicate_changes(&server.hub, &mut server.writer.turn());
+    }
+    let responses = server
+        .rpc
+        .gather(&SYNC, &(), peers.into(), cluster.peer_timeout / 4);
+    async move {
+        let late = responses.await.missing;
+        cluster.peers.mark_unconfirmed(&late, &client, Now::read());
+    }
 }
 
 /// Parses the `since` argument of `subscribe`.
@@ -266,18 +277,17 @@ fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<Repla
 }
 
 /// Builds the reply to `subscribe`.
-pub(super) fn subscribe_reply<'a>(
-    patterns: impl Iterator<Item = &'a Pattern>,
-    client: &Client,
-    server: &Server,
-    turn: &TurnContext,
-) -> Reply {
-    let channels = patterns.map(Pattern::to_string).collect();
+pub(super) fn subscribe_reply(call: &OwnedCall, subscriptions: &[ClientSubscription]) -> Reply {
+    let OwnedCall { server, client, .. } = call;
+    let channels = subscriptions
+        .iter()
+        .map(|it| it.pattern.to_string())
+        .collect();
     let mut id = None;
     let mut position = None;
     if client.format().has_ids {
         let tail = server.hub.channels.tail.lock();
-        id = Some(server.hub.channels.history.next_id(turn.now.unix_ms, 1));
+        id = Some(server.hub.channels.history.next_id(clock::unix_ms(), 1));
         position = Some(MessageId::durable(tail.position_of(client)));
     }
     Reply::Subscribed(SubscribedReply {
@@ -286,42 +296,6 @@ pub(super) fn subscribe_reply<'a>(
         position,
         summary: "subscribed to",
     })
-}
-
-impl super::Server {
-    /// Subscribes a caller, and replies once all connected peers have applied the subscriptions.
-    /// With `since`, earlier messages are replayed first.
-    pub fn subscribe_and_reply(
-        &self,
-        caller: &Caller,
-        id: Option<&str>,
-        subscriptions: Vec<ClientSubscription>,
-        since: Option<ReplayStart>,
-        turn: &mut TurnContext,
-    ) -> Result<Outcome> {
-        let ctx = RequestContext {
-            server: self,
-            caller,
-            id,
-            turn,
-        };
-        if let Some(since) = since {
-            return run_bulk_read(ctx, move |ctx| {
-                replay(ctx, subscriptions, since, ReplayMode::Follow)
-            });
-        }
-        let client = caller.client()?;
-        self.subscribe(client, &subscriptions, ctx.turn)?;
-        let reply = subscribe_reply(
-            subscriptions
-                .iter()
-                .map(|subscription| &subscription.pattern),
-            client,
-            self,
-            ctx.turn,
-        );
-        reply_after_sync(ctx, reply)
-    }
 }
 
 fn parse_group_name(text: &str) -> Result<Arc<str>> {
@@ -363,19 +337,6 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
         position: None,
         summary: "unsubscribed from",
     })))
-}
-
-pub(super) fn who(call: Call<'_>) -> Result<Outcome> {
-    let name = call.command.required("channel")?;
-    let channel = validate_channel_name(&name)?.to_owned();
-    gather_list(
-        call,
-        PeerRequest::Who {
-            channel: channel.clone(),
-        },
-        |visibility| lists::who(channel, visibility),
-        true,
-    )
 }
 
 /// Parses a `since` or `after` argument.

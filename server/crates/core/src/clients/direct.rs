@@ -4,30 +4,29 @@
 //! message then goes to the recipient's connections as a `direct` event, or to the recipient's
 //! inbox if none of them accepts it.
 
-use super::{UserConnections, collect_successes, offline, resolve_name};
-use crate::context::{
-    Call, Caller, Outcome, RequestContext, Result, Server, payload, scatter_gather,
-    scatter_gather_then, spawn_then,
-};
+use super::{UserConnections, not_connected_here, offline, resolve_name, successes};
+use crate::context::{Caller, OwnedCall, Result, Server, payload};
 use crate::publish::idempotency::scope_keys;
 use crate::publish::parse_headers;
 use crate::publish::single::{PublishFuture, SingleMessage};
 use hubbub_auth::{account_key, digest};
-use hubbub_cluster::rpc::{self, DirectReceipt, ForwardedDirect, PeerRequest};
+use hubbub_cluster::rpc::Procedure;
 use hubbub_hub::dedup::IdempotencyKeys;
-use hubbub_hub::{Client, Item, TurnContext, check_size};
+use hubbub_hub::{Client, Item, Now, Timestamp, TurnContext, check_size};
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use hubbub_runtime::rt;
-use hubbub_services::GatheredResponses;
 use hubbub_shared::clock;
+use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{DirectRef, Outgoing, Payload, PayloadBuf};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::notification::Notification;
 use hubbub_shared::names::direct::direct_channel;
-use hubbub_shared::names::{ClientName, fold_case};
-use hubbub_shared::protocol::error::Code;
+use hubbub_shared::names::{ClientName, fold_case, validate_client_name};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::StoredDirect;
+use hubbub_shared::protocol::limits::MAX_RECIPIENTS;
 use hubbub_shared::protocol::reply::{MsgReply, Reply};
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -42,8 +41,11 @@ const MAX_STORE_WAIT: Duration = Duration::from_secs(3);
 /// index entries.
 const ROW_BYTES: usize = 256;
 
+/// Delivers a direct message to the recipient's connections on a peer.
+pub(super) const DELIVER: Procedure<Forwarded, Delivered> = Procedure::new("direct");
+
 /// A direct message on its way to the recipient.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct OutgoingDirect {
     /// The recipient's name, which may end with `@SERVER`.
     to: String,
@@ -69,11 +71,36 @@ impl OutgoingDirect {
     }
 }
 
-pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
-    let server = call.server;
-    let command = call.command;
+/// A direct message with its sender, as it is delivered on any server.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Forwarded {
+    direct: OutgoingDirect,
+    /// The sender's name.
+    from: String,
+    /// The sender's client ID. A recipient's welcome text is sent to each client only once.
+    from_id: String,
+    /// The origin of the sender's server.
+    origin: String,
+    /// The send time, in milliseconds since the Unix epoch.
+    at_ms: i64,
+}
+
+/// The result of delivering a direct message on one server.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Delivered {
+    /// The IDs of the connections that the message was queued for.
+    client_ids: Vec<String>,
+    /// The recipient's name, with its original capitalization.
+    name: String,
+    /// The recipient's welcome text, unless the sender has already seen it.
+    welcome: Option<String>,
+}
+
+pub(crate) async fn msg(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let command = &call.command();
     let payload = payload(command, "data").ok_or_else(|| command.missing_argument("data"))?;
-    let headers = parse_headers(call.caller, command)?;
+    let headers = parse_headers(caller, command)?;
     check_size(payload, headers.as_json(), &server.hub.limits)?;
 
     let mut direct = OutgoingDirect {
@@ -85,21 +112,43 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
     // `once` is the protocol's name for the idempotency key.
     let once = command.text("once")?;
     direct.idempotency_key =
-        server.scoped_idempotency_key(call.caller, &fold_case(direct.account()), once.clone())?;
+        server.scoped_idempotency_key(caller, &fold_case(direct.account()), once.clone())?;
+    direct.stored = store_in_conversation(&call, &direct, payload, &headers, once).await?;
 
+    match send(&call, &direct).await {
+        // The message is safe in its conversation, whatever happens to this copy.
+        Err(_) if direct.stored.is_some() => {
+            let _ = offline::store(&call, &direct, None).await;
+            Ok(direct.undelivered_reply())
+        }
+        result => result,
+    }
+}
+
+/// Commits a message between two accounts to their conversation. Returns `None` if the message is
+/// to be sent without being stored.
+///
+/// A connected recipient receives the message even if the database is unavailable. For any other,
+/// a failed commit is an error.
+async fn store_in_conversation(
+    call: &OwnedCall,
+    direct: &OutgoingDirect,
+    payload: Payload<'_>,
+    headers: &Headers<'_>,
+    once: Option<Cow<'_, str>>,
+) -> Result<Option<StoredDirect>> {
+    let OwnedCall { server, caller, .. } = call;
     let recipient = server
         .access
         .cache()
         .account(direct.account())
         .map(|to| to.id());
-    let is_writable = server.store.is_writable();
-    let (Some(from), Some(to), true) = (call.caller.principal().account(), recipient, is_writable)
-    else {
-        return send_to_recipient(call.into_context(), direct);
+    let (Some(from), Some(to)) = (caller.principal().account(), recipient) else {
+        return Ok(None);
     };
-
-    if !charge_storage(server, call.caller, payload.len() + headers.byte_len()) {
-        return send_to_recipient(call.into_context(), direct);
+    let bytes = payload.len() + headers.byte_len();
+    if !server.store.is_writable() || !charge_storage(server, caller, bytes) {
+        return Ok(None);
     }
 
     let channel = direct_channel(&account_key(from), &account_key(&to));
@@ -108,36 +157,20 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
         ..Item::new(payload)
     };
     let from = ClientName::parse(&from.name)?;
-    let commit = commit(server, call.caller, &channel, &from, item, once, call.turn)?;
-    let deadline = (!is_offline(server, &direct)).then(|| call.turn.now.instant + MAX_STORE_WAIT);
-    let committed = async move {
-        match deadline {
-            Some(deadline) => rt::timeout_at(deadline, commit).await,
-            None => Some(commit.await),
-        }
+    let commit = call.turn(|turn| commit(server, caller, &channel, &from, item, once, turn))?;
+    let committed = if is_offline(server, direct) {
+        Some(commit.await)
+    } else {
+        rt::timeout_at(clock::now() + MAX_STORE_WAIT, commit).await
     };
-
-    spawn_then(call.into_context(), committed, move |ctx, committed| {
-        let id = match committed {
-            Some(Ok(Some(published))) => published.first_id,
-            Some(Err(error)) if is_offline(ctx.server, &direct) => return Err(error),
-            // A connected recipient receives the message even if the database is unavailable.
-            _ => return send_to_recipient(ctx, direct),
-        };
-        direct.stored = Some(StoredDirect { channel, id });
-        let attempt = RequestContext {
-            turn: ctx.turn,
-            ..ctx
-        };
-        send_to_recipient(attempt, direct.clone()).or_else(|_| fall_back_to_inbox(ctx, direct))
-    })
-}
-
-/// Completes the command for a stored message that no connection is known to have received. The
-/// message is safe in its conversation, so the command succeeds whatever happens to this copy.
-fn fall_back_to_inbox(ctx: RequestContext<'_>, direct: OutgoingDirect) -> Result<Outcome> {
-    let reply = direct.undelivered_reply();
-    offline::store(ctx, direct, None).or(Ok(Outcome::Reply(reply)))
+    match committed {
+        Some(Ok(Some(published))) => {
+            let id = published.first_id;
+            Ok(Some(StoredDirect { channel, id }))
+        }
+        Some(Err(error)) if is_offline(server, direct) => Err(error),
+        _ => Ok(None),
+    }
 }
 
 /// Charges the caller's daily quota for storing a direct message of `bytes` bytes. Returns `false`
@@ -187,7 +220,7 @@ fn is_offline(server: &Server, direct: &OutgoingDirect) -> bool {
         Err(error) => error.code == Code::NoSuchClient,
         // Some connections, such as HTTP streams and scripts, do not receive direct messages.
         Ok(UserConnections { local, remote, .. }) => {
-            remote.servers.is_empty() && !local.iter().any(|client| client.accepts_direct())
+            remote.peers.is_empty() && !local.iter().any(|client| client.accepts_direct())
         }
     };
     server.access.is_account(direct.account())
@@ -196,46 +229,59 @@ fn is_offline(server: &Server, direct: &OutgoingDirect) -> bool {
 }
 
 /// Sends a message to the recipient's routes, and to the recipient's connections or inbox.
-fn send_to_recipient(ctx: RequestContext<'_>, direct: OutgoingDirect) -> Result<Outcome> {
-    let server = ctx.server;
-    let routed = routed_copy(&ctx, &direct);
-    if is_offline(server, &direct) {
-        return offline::store(ctx, direct, routed);
+async fn send(call: &OwnedCall, direct: &OutgoingDirect) -> Result<Reply> {
+    let server = &call.server;
+    let routed = routed_copy(call, direct);
+    if is_offline(server, direct) {
+        return offline::store(call, direct, routed).await;
     }
 
-    let connections = resolve_name(server, &direct.to)?;
-    let routed = match routed {
-        Some(routed) if server.store.has_capacity(direct.payload.get().len()) => routed,
-        _ => return send_to_connections(ctx, connections, direct),
-    };
+    let mut user = resolve_name(server, &direct.to)?;
+    if let Some(routed) = routed
+        && server.store.has_capacity(direct.payload.get().len())
+    {
+        enqueue_routed(server, routed).await;
+        let Ok(connected) = resolve_name(server, &direct.to) else {
+            // The recipient has disconnected during the commit.
+            return offline::store(call, direct, None).await;
+        };
+        user = connected;
+    }
+
+    let is_remote_account = !user.remote.peers.is_empty() && server.access.is_account(&user.name);
+    match send_to_connections(call, user, direct).await {
+        // The account's connections on peers have closed, or none of them accepts direct messages.
+        Err(error)
+            if is_remote_account && matches!(error.code, Code::NotAllowed | Code::NoSuchClient) =>
+        {
+            offline::store(call, direct, None).await
+        }
+        result => result,
+    }
+}
+
+/// Queues the copy for the recipient's routes. If the commit takes too long, it still runs, and a
+/// poll finds its jobs.
+async fn enqueue_routed(server: &Server, routed: DirectMessage) {
     let delivery = server.delivery.clone();
-    let enqueue = server.store.transact(move |sql| {
+    let commit = server.store.transact(move |sql| {
         let mut wakeups = Wakeups::default();
         enqueue_direct(sql, &delivery.table(), &routed, None, &mut wakeups).map(|()| wakeups)
     });
-    let delivery = server.delivery.clone();
-    // If the wait ends first, the transaction still runs, and a poll finds its jobs.
-    let enqueued = rt::timeout_at(ctx.turn.now.instant + MAX_ENQUEUE_WAIT, async move {
-        enqueue.await.map(|wakeups| delivery.wake(wakeups))
-    });
-    spawn_then(ctx, enqueued, move |ctx, _| {
-        match resolve_name(ctx.server, &direct.to) {
-            Ok(connections) => send_to_connections(ctx, connections, direct),
-            // The recipient has disconnected during the commit.
-            Err(_) => offline::store(ctx, direct, None),
-        }
-    })
+    if let Some(Ok(wakeups)) = rt::timeout_at(clock::now() + MAX_ENQUEUE_WAIT, commit).await {
+        server.delivery.wake(wakeups);
+    }
 }
 
 /// Returns the copy of a message for the recipient's routes, such as their devices. Returns `None`
 /// if there are none, if the message is a duplicate, or if storing it has queued that copy.
-fn routed_copy(ctx: &RequestContext<'_>, direct: &OutgoingDirect) -> Option<DirectMessage> {
-    let hub = &ctx.server.hub;
+fn routed_copy(call: &OwnedCall, direct: &OutgoingDirect) -> Option<DirectMessage> {
+    let hub = &call.server.hub;
     let to = fold_case(direct.account());
-    let now = ctx.turn.now;
+    let now = Now::read();
     let key = direct.idempotency_key.as_deref();
     if direct.stored.is_some()
-        || ctx.server.delivery.table().contacts_of(&to).is_empty()
+        || call.server.delivery.table().contacts_of(&to).is_empty()
         || key.is_some_and(|key| hub.has_direct_key(key, now.instant))
     {
         return None;
@@ -247,121 +293,120 @@ fn routed_copy(ctx: &RequestContext<'_>, direct: &OutgoingDirect) -> Option<Dire
     };
     Some(DirectMessage {
         to,
-        from: ctx.caller.name.to_string(),
+        from: call.caller.name.to_string(),
         notification_id: format!("msg_{id}"),
         at_ms: now.unix_ms,
         payload: direct.payload.clone(),
-        is_confidential: ctx.caller.principal().account().is_some(),
+        is_confidential: call.caller.principal().account().is_some(),
         stored: None,
         is_quiet: false,
     })
 }
 
 /// Delivers a message to its recipient's connections on all servers.
-fn send_to_connections(
-    ctx: RequestContext<'_>,
-    connections: UserConnections,
-    direct: OutgoingDirect,
-) -> Result<Outcome> {
-    let UserConnections {
-        name,
-        local,
-        remote,
-    } = connections;
-    let hub = &ctx.server.hub;
-    let client = ctx.caller.client()?.clone();
+async fn send_to_connections(
+    call: &OwnedCall,
+    user: UserConnections,
+    direct: &OutgoingDirect,
+) -> Result<Reply> {
+    let OwnedCall { server, client, .. } = call;
+    let hub = &server.hub;
     // A stored message was counted when it was published.
     hub.counters.messages_in.add(direct.stored.is_none().into());
     client.messages_in.fetch_add(1, Ordering::Relaxed);
-    let from = ctx.caller.name.as_str();
-    let local = (!local.is_empty()).then(|| {
-        let timestamp = ctx.turn.timestamp;
-        let event = DirectRef {
-            from,
-            origin: &hub.origin,
-            at: timestamp.as_str(),
-            payload: direct.payload.get(),
-            stored: direct.stored.as_ref(),
-        };
-        rpc::deliver_direct(
-            &local,
-            event,
-            direct.idempotency_key.as_deref(),
-            |to| client.record_recipient(to.key),
-            hub,
-            ctx.turn,
-        )
-    });
-    let stored = direct.stored.clone();
-    let collect = move |mut gathered: GatheredResponses<'_>| {
-        delivered_reply(local, &mut gathered, &client, stored)
-    };
-    if remote.servers.is_empty() {
-        let no_responses = GatheredResponses {
-            hub,
-            responses: Vec::new(),
-            missing: Vec::new(),
-            turn: ctx.turn,
-        };
-        return collect(no_responses).map(Outcome::Reply);
-    }
 
-    let is_account = ctx.server.access.is_account(&name);
-    let request = PeerRequest::Direct(ForwardedDirect {
-        to: name,
-        from: from.to_owned(),
-        from_id: ctx.caller.client()?.id.to_string(),
-        at_ms: ctx.turn.now.unix_ms,
-        payload: direct.payload.clone(),
-        idempotency_key: direct.idempotency_key.clone(),
-        stored: direct.stored.clone(),
-    });
-    if !is_account {
-        return scatter_gather(ctx, &request, remote, collect);
-    }
-    let finish = move |ctx: RequestContext<'_>, result: Result<Reply>| match result {
-        Err(_) if direct.stored.is_some() => fall_back_to_inbox(ctx, direct),
-        // The account's connections on peers have closed, or none of them accepts direct messages.
-        Err(error) if matches!(error.code, Code::NotAllowed | Code::NoSuchClient) => {
-            offline::store(ctx, direct, None)
-        }
-        result => result.map(Outcome::Reply),
+    let message = Forwarded {
+        direct: direct.clone(),
+        from: call.caller.name.to_string(),
+        from_id: client.id.to_string(),
+        origin: hub.origin.clone(),
+        at_ms: clock::unix_ms(),
     };
-    scatter_gather_then(ctx, &request, remote, collect, finish)
+    let mut local = None;
+    if !user.local.is_empty() {
+        local = Some(deliver(server, &message, &user.local, |to| {
+            client.record_recipient(to.key)
+        }));
+    }
+    let remote = server
+        .rpc
+        .gather(&DELIVER, &message, user.remote, server.cluster.peer_timeout);
+    // A message to an account may yet go to its inbox, where later ones must not overtake it.
+    let remote = if server.access.is_account(&user.name) {
+        remote.await
+    } else {
+        call.pipelined(remote).await?
+    };
+
+    let deliveries = successes(local, remote)?;
+    let mut welcomes = deliveries
+        .iter()
+        .filter_map(|it| Some((&it.name, it.welcome.as_ref()?)));
+    if let Some((name, welcome)) = welcomes.next() {
+        let notice = format!("welcome from {name}: {welcome}");
+        call.turn(|turn| hub.send(client, &Outgoing::Notice("welcome", &notice), 0, turn));
+    }
+    Ok(Reply::Msg(MsgReply {
+        to: deliveries[0].name.clone(),
+        delivered_to: deliveries
+            .into_iter()
+            .flat_map(|it| it.client_ids)
+            .collect(),
+        stored: message.direct.stored,
+    }))
 }
 
-/// Builds the reply from the receipts of all servers. Fails unless at least one connection received
-/// the message.
-fn delivered_reply(
-    local: Option<Result<DirectReceipt>>,
-    gathered: &mut GatheredResponses<'_>,
-    client: &Arc<Client>,
-    stored: Option<StoredDirect>,
-) -> Result<Reply> {
-    let deliveries = collect_successes(local, gathered)?;
-    if let Some((name, welcome)) = deliveries
-        .iter()
-        .find_map(|delivery| Some((&delivery.name, delivery.welcome.as_ref()?)))
-    {
-        let notice = format!("welcome from {name}: {welcome}");
-        gathered.hub.send(
-            client,
-            &Outgoing::Notice("welcome", &notice),
-            0,
-            gathered.turn,
-        );
+/// The handler of [`DELIVER`].
+pub(super) async fn deliver_forwarded(
+    server: Arc<Server>,
+    message: Forwarded,
+) -> Result<Delivered> {
+    let to = message.direct.account();
+    let clients = server.hub.clients.find(to);
+    if clients.is_empty() {
+        return Err(not_connected_here(&server.hub, to));
     }
-    let to = deliveries
-        .first()
-        .map(|delivery| delivery.name.clone())
-        .unwrap_or_default();
-    let delivered_to = deliveries
-        .into_iter()
-        .flat_map(|delivery| delivery.delivered_to)
-        .collect();
-    Ok(Reply::Msg(MsgReply {
-        delivered_to,
-        stored,
-        to,
-    }))
+    let payload = message.direct.payload.get();
+    if validate_client_name(&message.from).is_err()
+        || matches!(payload, Payload::Json(raw) if Scanner::new(raw).value().is_err())
+    {
+        return Err(ProtocolError::bad_argument("invalid direct message"));
+    }
+    deliver(&server, &message, &clients, |to| {
+        to.record_remote_sender(&message.from_id)
+    })
+}
+
+/// Queues a message for the recipient's connections on this server.
+///
+/// `is_first_contact` returns whether the sender has yet to see a connection's welcome text.
+fn deliver(
+    server: &Server,
+    message: &Forwarded,
+    to: &[Arc<Client>],
+    is_first_contact: impl Fn(&Client) -> bool,
+) -> Result<Delivered> {
+    let direct = &message.direct;
+    let at = Timestamp::from_unix_ms(message.at_ms);
+    let event = DirectRef {
+        from: &message.from,
+        origin: &message.origin,
+        at: at.as_str(),
+        payload: direct.payload.get(),
+        stored: direct.stored.as_ref(),
+    };
+    let to = &to[..to.len().min(MAX_RECIPIENTS)];
+    let key = direct.idempotency_key.as_deref();
+    let client_ids = server
+        .hub
+        .send_direct_to_all(to, event, key, &mut server.writer.turn())?;
+    let welcome = to.iter().find_map(|client| match client.welcome() {
+        Some(welcome) if is_first_contact(client) => Some(welcome),
+        _ => None,
+    });
+    Ok(Delivered {
+        client_ids,
+        name: to[0].name().to_string(),
+        welcome,
+    })
 }

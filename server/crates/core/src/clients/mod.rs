@@ -1,29 +1,26 @@
 //! Commands for client names and client lists.
 
 pub(crate) mod direct;
+pub(crate) mod list;
 mod offline;
 
+use self::list::client_bytes;
 use super::auth::set_server_welcome;
 use super::context::{
-    Call, Caller, Outcome, Result, Server, gather_list, scatter_gather, validate_short_text,
+    Call, Caller, Outcome, OwnedCall, Result, Server, text_reply, validate_short_text,
 };
-
 use futures::TryFutureExt;
-use hubbub_auth::{Visibility, resembles_label, skeleton};
-use hubbub_cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
-use hubbub_cluster::rpc::{self, Kick, PeerRequest};
-use hubbub_cluster::view::into_remote_servers;
-use hubbub_hub::{Client, Timestamp, TurnContext, seconds};
-use hubbub_services::{GatherTargets, GatheredResponses};
+use hubbub_auth::{resembles_label, skeleton};
+use hubbub_cluster::rpc::{Procedure, Responses, Targets};
+use hubbub_hub::{Client, CloseReason, ENTRY_COST, Hub, Timestamp, TurnContext, seconds};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{ClientName, is_system_channel, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN_BYTES};
 use hubbub_shared::protocol::reply::{
     ClientInfo, ConnectedReply, Done, IpReply, NameReply, Reply, TextReply,
 };
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,6 +32,23 @@ const MAX_NOTIFIED: usize = 1_000;
 /// roughly half a millisecond. The scan needs a limit because a client may subscribe to a thousand
 /// channels, and many patterns may match each of them.
 const MAX_SCANNED: usize = 10_000;
+
+/// Looks up a client of a peer by its name.
+const WHOIS: Procedure<String, ClientInfo> = Procedure::bulk("whois");
+/// Disconnects clients of a peer, and returns their number.
+const KICK: Procedure<Kick, usize> = Procedure::new("kick");
+
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
+    list::serve_procedures(server);
+    server.serve_procedure(&direct::DELIVER, direct::deliver_forwarded);
+    server.serve_procedure(&WHOIS, |server, name| async move {
+        let clients = server.hub.clients.find(&name);
+        describe(&server, &clients).ok_or_else(|| not_connected_here(&server.hub, &name))
+    });
+    server.serve_procedure(&KICK, |server, kick| async move {
+        Ok(kick.close(&kick.find(&server.hub), &server))
+    });
+}
 
 pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
     if let Some(name) = call.command.text("name")? {
@@ -170,11 +184,11 @@ struct UserConnections {
     /// The connections on this server, newest first.
     local: Vec<Arc<Client>>,
     /// The peers that have further connections.
-    remote: GatherTargets,
+    remote: Targets,
 }
 
 /// Returns the peer called `name` as the target of a request. Fails if it is not connected.
-fn peer_by_name(server: &Server, name: &str) -> Result<GatherTargets> {
+fn peer_by_name(server: &Server, name: &str) -> Result<Targets> {
     server.cluster.target_by_name(name).ok_or_else(|| {
         let message = format!(
             "server {} is not connected; the servers command lists them",
@@ -187,6 +201,14 @@ fn peer_by_name(server: &Server, name: &str) -> Result<GatherTargets> {
 fn not_connected(name: &str) -> ProtocolError {
     let message = format!("no client named {name} is connected; the clients command lists them");
     ProtocolError::new(Code::NoSuchClient, message)
+}
+
+fn not_connected_here(hub: &Hub, name: &str) -> ProtocolError {
+    let server = &hub.name;
+    ProtocolError::new(
+        Code::NoSuchClient,
+        format!("no client named {name} is connected to {server}"),
+    )
 }
 
 /// Resolves a client name to all connections of its user.
@@ -249,13 +271,14 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
         local.clear();
     }
     remote.retain(|location| location.owner == owner);
-    let servers = into_remote_servers(
-        remote
-            .iter()
-            .filter_map(|location| location.peer.clone())
-            .collect(),
-    );
-    if let (true, true, Some(location)) = (local.is_empty(), servers.is_empty(), remote.first()) {
+    let peers: Vec<_> = remote
+        .iter()
+        .filter_map(|location| location.peer.clone())
+        .collect();
+    if local.is_empty()
+        && peers.is_empty()
+        && let Some(location) = remote.first()
+    {
         let message = format!(
             "{bare_name} is on {}, which is currently unreachable",
             location.server
@@ -265,93 +288,107 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
     Ok(UserConnections {
         name: bare_name.to_owned(),
         local,
-        remote: GatherTargets {
-            servers,
-            ..GatherTargets::default()
-        },
+        remote: peers.into(),
     })
 }
 
-/// Combines the local result with the responses of peers. Fails unless at least one of them
-/// succeeded.
-fn collect_successes<T: DeserializeOwned>(
-    local: Option<Result<T>>,
-    gathered: &mut GatheredResponses<'_>,
-) -> Result<Vec<T>> {
-    let parse = |response: Result<String>| {
-        serde_json::from_str(&response?)
-            .map_err(|e| ProtocolError::new(Code::Internal, format!("unexpected response: {e}")))
-    };
-    let mut successes = Vec::new();
-    let mut last_error = None;
-    for response in local
-        .into_iter()
-        .chain(gathered.responses.drain(..).map(parse))
-    {
-        match response {
-            Ok(response) => successes.push(response),
-            Err(error) => last_error = Some(error),
-        }
+/// Combines the local result with those of peers. Fails unless at least one server has succeeded.
+fn successes<T>(local: Option<Result<T>>, remote: Responses<T>) -> Result<Vec<T>> {
+    let Responses {
+        mut results,
+        mut error,
+        missing,
+    } = remote;
+    match local {
+        Some(Ok(result)) => results.insert(0, result),
+        Some(Err(local_error)) => error = error.or(Some(local_error)),
+        None => {}
     }
 
-    if successes.is_empty() {
-        let timed_out = || {
-            let message = format!("{} did not respond in time", gathered.missing.join(", "));
-            ProtocolError::new(Code::Timeout, message)
-        };
-        return Err(last_error.unwrap_or_else(timed_out));
+    if results.is_empty() {
+        let message = format!("{} did not respond in time", missing.join(", "));
+        return Err(error.unwrap_or_else(|| ProtocolError::new(Code::Timeout, message)));
     }
-    Ok(successes)
+    Ok(results)
 }
 
-pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
-    let qualified_name = call.command.required("name")?;
-    let UserConnections {
-        name,
-        local,
-        remote,
-    } = resolve_name(call.server, &qualified_name)?;
-    let server = qualified_name
-        .split_once('@')
-        .map(|(_, server)| server.to_owned());
-    let local = rpc::whois(&local, &call.server.hub, call.turn).map(Ok);
-    let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
-    let not_found = not_connected(&name);
+pub(super) async fn whois(call: Arc<OwnedCall>) -> Result<Reply> {
+    let qualified_name = call.command().required("name")?;
+    let user = resolve_name(&call.server, &qualified_name)?;
+    let local = describe(&call.server, &user.local);
+    let remote = call.ask(&WHOIS, &user.name, user.remote).await?;
+    let mut rows = successes(local.map(Ok), remote)?;
+    let visibility = call.visibility();
+    rows.retain_mut(|row| visibility.filter_client(row));
 
-    scatter_gather(
-        call.into_context(),
-        &PeerRequest::Whois { name },
-        remote,
-        move |mut gathered| {
-            let mut rows: Vec<ClientInfo> = collect_successes(local, &mut gathered)?;
-            rows.retain_mut(|row| visibility.filter_client(row));
-            if rows.is_empty() {
-                return Err(not_found);
-            }
+    // Prefer the connection on the requested server, and then the newest one.
+    let requested = qualified_name.split_once('@').map(|(_, server)| server);
+    let connections = rows.iter().filter_map(|row| row.connections).sum();
+    let preferred = rows.into_iter().min_by_key(|row| {
+        let is_requested = requested.is_some_and(|name| name.eq_ignore_ascii_case(&row.server));
+        Reverse((is_requested, row.connected_at.clone()))
+    });
+    let mut row = preferred.ok_or_else(|| not_connected(&user.name))?;
+    row.connections = (connections > 1).then_some(connections);
+    Ok(Reply::Whoami(Box::new(row)))
+}
 
-            let connections = rows.iter().filter_map(|row| row.connections).sum();
-            // Prefer the connection on the requested server, and then the newest one.
-            let rank = |row: &ClientInfo| {
-                let is_requested = server
-                    .as_ref()
-                    .is_some_and(|server| server.eq_ignore_ascii_case(&row.server));
-                Reverse((is_requested, row.connected_at.clone()))
-            };
-            rows.sort_by_cached_key(rank);
+/// Returns the `whois` row for the local connections that share a name: the details of the newest,
+/// and their number.
+fn describe(server: &Server, clients: &[Arc<Client>]) -> Option<ClientInfo> {
+    let mut turn = server.writer.turn();
+    let mut info = clients.first()?.info(&server.hub.name, turn.now);
+    info.connections = Some(clients.len() as u64);
+    turn.consume_budget(client_bytes(&info));
+    Some(info)
+}
 
-            let mut latest = rows.swap_remove(0);
-            latest.connections = Some(connections).filter(|connections| *connections > 1);
-            Ok(Reply::Whoami(Box::new(latest)))
-        },
-    )
+/// An admin's request to disconnect an account or a client.
+#[derive(Serialize, Deserialize)]
+struct Kick {
+    name: String,
+    /// Whether `name` is an account name rather than a display name.
+    is_account: bool,
+    /// The error message that the clients receive.
+    reason: String,
+}
+
+impl Kick {
+    /// Returns the matching connections on this server.
+    fn find(&self, hub: &Hub) -> Vec<Arc<Client>> {
+        if !self.is_account {
+            return hub.clients.find(&self.name);
+        }
+        // An account's connections may use other display names.
+        let mut clients = hub.clients.all();
+        clients.retain(|client| {
+            client
+                .account()
+                .is_some_and(|account| account.eq_ignore_ascii_case(&self.name))
+        });
+        clients
+    }
+
+    /// Closes `clients` with the error `not-allowed`, and returns their number.
+    fn close(&self, clients: &[Arc<Client>], server: &Server) -> usize {
+        let mut turn = server.writer.turn();
+        for client in clients {
+            let error = ProtocolError::new(Code::NotAllowed, self.reason.clone());
+            server
+                .hub
+                .close(client, CloseReason::Error(error), &mut turn);
+        }
+        clients.len()
+    }
 }
 
 /// Closes the connections of an account or a client on all servers, or, for `NAME@SERVER`, on that
 /// server only.
-pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
-    let server = call.server;
-    let qualified_name = call.command.required("name")?;
-    let reason = call.command.text("reason")?.unwrap_or_default();
+pub(super) async fn kick(call: Arc<OwnedCall>) -> Result<Reply> {
+    let server = &call.server;
+    let command = call.command();
+    let qualified_name = command.required("name")?;
+    let reason = command.text("reason")?.unwrap_or_default();
     let mut reason = validate_short_text(&reason, "a reason")?;
     if reason.is_empty() {
         reason = "an admin closed your connection".to_owned();
@@ -369,74 +406,32 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
     };
     let (local, remote) = match server_name {
         Some(server_name) if server_name.eq_ignore_ascii_case(&server.hub.name) => {
-            (kick.find(&server.hub), GatherTargets::default())
+            (kick.find(&server.hub), Targets::default())
         }
         Some(server_name) => (Vec::new(), peer_by_name(server, server_name)?),
         None if kick.is_account => (kick.find(&server.hub), server.cluster.all_targets()),
         None => {
-            let UserConnections { local, remote, .. } = resolve_name(call.server, name)?;
+            let UserConnections { local, remote, .. } = resolve_name(server, name)?;
             let missing = server.cluster.all_targets().missing;
-            (local, GatherTargets { missing, ..remote })
+            (local, Targets { missing, ..remote })
         }
     };
-    let closed_locally = kick.close(&local, &server.hub, call.turn);
+    let closed_locally = kick.close(&local, server);
     // A peer closes the connections even if its response is lost.
-    if closed_locally > 0 || !remote.servers.is_empty() {
-        call.caller.actor().log(&format!("client/{name}"), "kicked");
+    if closed_locally > 0 || !remote.peers.is_empty() {
+        call.audit(&format!("client/{name}"), "kicked");
     }
 
-    let name = kick.name.clone();
-    let finish = move |mut gathered: GatheredResponses<'_>| {
-        let counts = collect_successes(Some(Ok(closed_locally)), &mut gathered)?;
-        let was_connected = counts.iter().any(|closed| *closed > 0);
-        if !gathered.missing.is_empty() {
-            let missing = gathered.missing.join(", ");
-            let message =
-                format!("{name} may still be connected to {missing}, which did not confirm");
-            return Err(ProtocolError::new(Code::Timeout, message));
-        }
-        if !was_connected {
-            return Err(not_connected(&name));
-        }
-        Ok(Reply::Done(Done::new(format!("kicked {name}"))))
-    };
-    scatter_gather(
-        call.into_context(),
-        &PeerRequest::Kick(kick),
-        remote,
-        finish,
-    )
-}
-
-pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
-    let command = call.command;
-    let state = command
-        .choice("state", &["open", "closed", "all"])?
-        .unwrap_or("open");
-    let scope = command.choice("scope", &["server", "cluster"])?;
-    let matching = command.text("match")?.map(|pattern| pattern.into_owned());
-    if matching
-        .as_ref()
-        .is_some_and(|pattern| pattern.len() > MAX_NAME_PATTERN_BYTES)
-    {
-        let message = format!("a name pattern must be at most {MAX_NAME_PATTERN_BYTES} bytes");
-        return Err(ProtocolError::new(Code::TooLarge, message));
+    let remote = call.ask(&KICK, &kick, remote).await?;
+    if !remote.missing.is_empty() {
+        let missing = remote.missing.join(", ");
+        let message = format!("{name} may still be connected to {missing}, which did not confirm");
+        return Err(ProtocolError::new(Code::Timeout, message));
     }
-    let limit = command
-        .number("limit")?
-        .map_or(DEFAULT_LIST_ROWS, |n| n.min(MAX_LIST_ROWS as u64) as usize);
-
-    let request = PeerRequest::Clients {
-        state: state.to_owned(),
-        matching: matching.clone(),
-        limit,
-    };
-    gather_list(
-        call,
-        request,
-        |visibility| lists::clients(state, matching, limit, visibility),
-        scope != Some("server"),
-    )
+    if closed_locally + remote.results.iter().sum::<usize>() == 0 {
+        return Err(not_connected(name));
+    }
+    Ok(text_reply(format!("kicked {name}")))
 }
 
 pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {

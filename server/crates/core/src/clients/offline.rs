@@ -2,10 +2,10 @@
 //! next login.
 
 use super::direct::{OutgoingDirect, with_attachment_url};
-use crate::context::{Outcome, RequestContext, Result, spawn_then};
+use crate::context::{OwnedCall, Result};
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_hub::Item;
 use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Item, Now};
 use hubbub_paging::delivery::job::message_job_key;
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use hubbub_shared::clock;
@@ -14,6 +14,7 @@ use hubbub_shared::message::amendment::DELETED_BY;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::inbox::{self, InboxUsage, OfflineEnvelope};
 use hubbub_store::repository::{amendments, lock_hub, queue};
 use hubbub_store::{Error, Sql};
@@ -32,21 +33,20 @@ const MAX_MESSAGES: usize = 25_000;
 /// The stored payloads may total at most `--max-memory` divided by this value.
 const MEMORY_DIVISOR: usize = 16;
 
-/// Commits a message to the inbox of its recipient, and then replies. `routed` is its copy for
+/// Commits a message to the inbox of its recipient, and returns the reply. `routed` is its copy for
 /// the account's routes, which is committed with it.
 ///
 /// If the message is stored in a conversation, the inbox holds only a copy for clients that do not
 /// read conversations. If that copy exceeds a quota, the command still succeeds, and the inbox gets
 /// one note that points to the conversation's history.
-pub(super) fn store(
-    ctx: RequestContext<'_>,
-    direct: OutgoingDirect,
+pub(super) async fn store(
+    call: &OwnedCall,
+    direct: &OutgoingDirect,
     routed: Option<DirectMessage>,
-) -> Result<Outcome> {
-    let RequestContext { server, caller, .. } = ctx;
-    let engine = server.engine.clone();
-    let hub = server.hub.clone();
-    let now = ctx.turn.now;
+) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = call;
+    let hub = &server.hub;
+    let now = Now::read();
     let to = direct.account();
     let reply = direct.undelivered_reply();
     let idempotency_key = direct.idempotency_key.clone();
@@ -55,7 +55,7 @@ pub(super) fn store(
         .as_deref()
         .is_some_and(|key| hub.has_direct_key(key, now.instant))
     {
-        return Ok(Outcome::Reply(reply));
+        return Ok(reply);
     }
     if direct.payload.get().len() > MAX_BYTES && !is_copy {
         return Err(over_quota(to));
@@ -79,10 +79,9 @@ pub(super) fn store(
         None => idempotency_key.clone(),
     };
     let name = to.to_owned();
-    let hint = Hint::Inbox(fold_case(to).into());
-    let delivery = server.delivery.clone();
-    let table = delivery.table();
-    let transaction = engine.store.transact(move |sql| {
+    let table = server.delivery.table();
+    let direct = direct.clone();
+    let transaction = server.store.transact(move |sql| {
         let mut wakeups = Wakeups::default();
         lock_hub(sql)?;
         let Some(id) = inbox::open(sql, &fold_case(&name), serial)? else {
@@ -115,20 +114,20 @@ pub(super) fn store(
         Ok(wakeups)
     });
 
-    // After the commit, send a hint (a best-effort notification) to all servers, in case the
-    // recipient has logged in meanwhile.
-    let stored = async move {
-        delivery.wake(transaction.await?);
-        if let Some(key) = idempotency_key {
-            hub.record_direct_key(&key, clock::now());
-        }
-        engine.hints.broadcast(hint);
-        Ok(())
-    };
-    spawn_then(ctx, stored, move |_, stored: Result<()>| match stored {
-        Err(error) if !is_copy => Err(error),
-        _ => Ok(Outcome::Reply(reply)),
-    })
+    match transaction.await {
+        Ok(wakeups) => server.delivery.wake(wakeups),
+        Err(_) if is_copy => return Ok(reply),
+        Err(error) => return Err(error),
+    }
+    if let Some(key) = idempotency_key {
+        hub.record_direct_key(&key, clock::now());
+    }
+    // The recipient may have logged in to any server meanwhile.
+    server
+        .engine
+        .hints
+        .broadcast(Hint::Inbox(fold_case(to).into()));
+    Ok(reply)
 }
 
 /// Returns the payload for the inbox, or `None` if the message has been deleted. The conversation

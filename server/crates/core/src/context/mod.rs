@@ -1,35 +1,29 @@
-//! The context in which commands run, and helpers for commands that cannot reply immediately.
-//!
-//! Such a command can spread its work over several turns, wait for a task, or send a request to
-//! peers and gather their responses.
+//! The server, the caller and the call: what a command runs with.
 
-mod deferred;
 mod owned;
 mod read_queue;
 mod setup_key;
-pub(crate) mod suspended;
+pub(crate) mod slot;
 pub(crate) mod task;
 
-pub(crate) use self::deferred::{DeferredReply, until_closed};
-pub(crate) use self::owned::{OwnedCall, SqlResult, Stage, run_async};
+pub use self::owned::OwnedCall;
+pub(crate) use self::owned::SqlResult;
 
-use self::deferred::PendingReads;
-use self::task::ClientTask;
+use self::owned::RunningCommands;
 use super::auth::oidc::{OidcConfig, RelyingParty};
 use super::auth::passwords::PasswordVerifier;
 use super::publish::effects::EffectContext;
 use event_listener::Event;
 use futures::future::BoxFuture;
 use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
-use hubbub_cluster::rpc::PeerRequest;
-use hubbub_cluster::rpc::lists::{self, Listing, Merge};
+use hubbub_cluster::rpc::{Procedure, Rpc};
 use hubbub_cluster::{ClusterView, LocalServer};
 use hubbub_engine::channel_sync::ChannelSync;
 use hubbub_engine::conversations::Conversations;
 use hubbub_engine::schedules::Schedules;
 use hubbub_engine::{AclSync, Engine, Inboxes, run_store_callbacks};
 use hubbub_hub::outbox::format;
-use hubbub_hub::quota::{Quotas, RateLimiter, Tenant, WindowQuota, memory};
+use hubbub_hub::quota::{Quotas, RateLimiter, Tenant, WindowQuota};
 use hubbub_hub::{
     ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, TurnContext,
     random_name,
@@ -41,8 +35,8 @@ use hubbub_persistence::{RetentionPolicy, Store};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_runtime::rt;
+use hubbub_services::Services;
 use hubbub_services::pool::{Priority, WorkerPool};
-use hubbub_services::{GatherRequest, GatherTargets, GatheredResponses, ReplyTo, Services};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::message::{Headers, alert};
@@ -58,8 +52,9 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Database;
 use parking_lot::Mutex;
-use read_queue::{ReadQueue, ReadTicket};
-use std::future::Future;
+use read_queue::ReadQueue;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -124,12 +119,14 @@ pub struct Server {
     pub services: Arc<Services>,
     /// Cluster membership and the connections to other servers.
     pub cluster: Arc<ClusterView>,
+    /// Calls procedures on peers.
+    pub rpc: Rpc,
     /// Authentication and authorization.
     pub access: Arc<AccessControl>,
     /// The resources that each tenant holds.
     pub quotas: Arc<Quotas>,
     read_queue: Arc<ReadQueue>,
-    pub(super) pending_reads: Arc<PendingReads>,
+    running: RunningCommands,
     /// Whether the last read of stored history has failed. Consecutive failures are logged once.
     pub(super) is_history_failing: Arc<AtomicBool>,
     /// Limits the number of tokens that each account creates per day.
@@ -196,7 +193,7 @@ impl Server {
     pub fn new(
         config: ServerConfig,
         mut database: Box<dyn Database>,
-    ) -> std::result::Result<Server, hubbub_store::Error> {
+    ) -> std::result::Result<Arc<Server>, hubbub_store::Error> {
         let mut access = config.access;
         let relying_party = config.oidc.map(|oidc| {
             access.enable_sso();
@@ -254,7 +251,8 @@ impl Server {
         ));
         let delivery = DeliveryService::new(&cluster, engine.clone(), &writer, config.delivery);
         let delivery = Arc::new(delivery);
-        Ok(Server {
+        let server = Arc::new(Server {
+            rpc: Rpc::new(&cluster, &writer),
             pre_login_limits: Limits {
                 max_line: hub.limits.max_line.min(MAX_PRE_LOGIN_BYTES),
                 max_frame,
@@ -288,7 +286,7 @@ impl Server {
             channel_sync,
             quotas,
             read_queue: ReadQueue::new(hub.limits.max_memory).into(),
-            pending_reads: Arc::default(),
+            running: RunningCommands::default(),
             is_history_failing: Arc::default(),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
@@ -317,7 +315,30 @@ impl Server {
             store,
             drain_requested: Event::new(),
             drain_timeout: Mutex::default(),
-        })
+        });
+        crate::serve_procedures(&server);
+        Ok(server)
+    }
+
+    /// Registers the handler of a procedure that peers call.
+    pub(crate) fn serve_procedure<A, R, F>(
+        self: &Arc<Self>,
+        procedure: &Procedure<A, R>,
+        handler: impl Fn(Arc<Server>, A) -> F + Send + Sync + 'static,
+    ) where
+        A: DeserializeOwned,
+        R: Serialize,
+        F: Future<Output = Result<R>> + Send + 'static,
+    {
+        // Weak, because the server owns its handlers.
+        let server = Arc::downgrade(self);
+        self.rpc.serve(procedure, move |argument| {
+            let result = server.upgrade().map(|server| handler(server, argument));
+            async {
+                let stopped = || ProtocolError::new(Code::Draining, "the server has stopped");
+                result.ok_or_else(stopped)?.await
+            }
+        });
     }
 
     /// Returns `false` in a cluster with `--store memory`. Each of its servers has a database of its
@@ -386,8 +407,8 @@ impl Server {
     ///
     /// If `skip_busy` is set, a client stays connected while it is waiting for a service response,
     /// or still owes a response or a job acknowledgment. Call this method again as those complete.
-    /// If `skip_busy` is not set, pending requests and deferred reads fail with `draining`. A
-    /// suspended command gets no reply, because it may yet commit.
+    /// If `skip_busy` is not set, pending requests and pipelined commands fail with `draining`.
+    /// Any other command gets no reply, because it may yet commit.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
         let Server {
             hub,
@@ -398,7 +419,7 @@ impl Server {
         hub.begin_drain(turn);
         if !skip_busy {
             services.fail_all(&hub.draining_error(), hub, turn);
-            self.pending_reads.fail_all(hub, turn);
+            self.running.fail_pipelined(turn);
         }
 
         for client in hub.clients.all() {
@@ -450,8 +471,6 @@ pub struct Caller {
     pub is_pushing: bool,
     /// Whether activity monitors ignore the caller's messages.
     pub skips_monitor: bool,
-    /// The current command's place in the [`ReadQueue`], if it runs in [`run_bulk_read`].
-    read_ticket: Option<Arc<ReadTicket>>,
 }
 
 impl Caller {
@@ -466,7 +485,6 @@ impl Caller {
             hops: None,
             is_pushing: false,
             skips_monitor: false,
-            read_ticket: None,
         }
     }
 
@@ -498,7 +516,6 @@ impl Caller {
             hops: None,
             is_pushing: false,
             skips_monitor: false,
-            read_ticket: None,
         })
     }
 
@@ -611,290 +628,28 @@ pub struct Call<'a> {
     pub turn: &'a mut TurnContext,
 }
 
-impl<'a> Call<'a> {
-    /// Drops the command's arguments, keeping only the context that is needed to reply.
-    pub fn into_context(self) -> RequestContext<'a> {
-        RequestContext {
-            server: self.server,
-            caller: self.caller,
-            id: self.command.id,
-            turn: self.turn,
-        }
-    }
-}
-
-impl<'a> From<Call<'a>> for RequestContext<'a> {
-    fn from(call: Call<'a>) -> RequestContext<'a> {
-        call.into_context()
-    }
-}
-
-/// The context that is needed to continue a command and reply to it.
-pub struct RequestContext<'a> {
-    pub server: &'a Server,
-    pub caller: &'a Caller,
-    /// The command's id, which its reply echoes.
-    pub id: Option<&'a str>,
-    pub turn: &'a mut TurnContext,
-}
-
-/// The result of a command.
+/// The state of a command when [`run`](crate::run) returns.
 pub enum Outcome {
     /// The command is complete.
     Reply(Reply),
-    /// The reply will be sent asynchronously on the caller's connection.
+    /// The reply will be sent on the caller's connection. The caller's next command may run.
     Deferred,
-    /// The command is incomplete. The continuation must be called in later turns until it finishes,
-    /// before the caller's next command runs.
-    Suspended(Continuation),
+    /// The reply will be sent on the caller's connection. The caller's next command must wait; see
+    /// [`CommandSlot`](crate::CommandSlot).
+    Running,
 }
-
-/// The remainder of a suspended command. Returns `None` when it has to yield or wait, and the
-/// result when it completes.
-pub type Continuation = Box<dyn FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync>;
 
 /// The result of an operation.
 pub type Result<T> = std::result::Result<T, ProtocolError>;
 
 /// Returns a reply without data. Clients of the text protocol receive `text`.
-pub(crate) fn text_reply(text: impl Into<String>) -> Reply {
+pub fn text_reply(text: impl Into<String>) -> Reply {
     Reply::Done(Done::new(text.into()))
 }
 
 /// Completes a command without data. Clients of the text protocol receive `text`.
 pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
     Ok(Outcome::Reply(text_reply(text)))
-}
-
-/// Runs `work` now. If it returns `None`, the command is suspended, and `work` runs again in later
-/// turns until it returns a result.
-pub(super) fn run_incrementally<'a>(
-    ctx: impl Into<RequestContext<'a>>,
-    mut work: impl FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
-) -> Result<Outcome> {
-    work(ctx.into()).unwrap_or_else(|| Ok(Outcome::Suspended(Box::new(work))))
-}
-
-/// Runs a command that returns stored messages, once the caller's tenant has few enough of them in
-/// progress. The caller's next command waits at least until then. Tenants without quotas wait only
-/// while memory is low.
-///
-/// The caller's permissions may have changed by the time `start` runs. Calls must not be nested.
-pub fn run_bulk_read(
-    ctx: RequestContext<'_>,
-    start: impl FnOnce(RequestContext<'_>) -> Result<Outcome> + Send + Sync + 'static,
-) -> Result<Outcome> {
-    let client = ctx.caller.client.clone();
-    let Some(client) = client.filter(|client| client.tenant().is_limited() || memory::is_low())
-    else {
-        return start(ctx);
-    };
-
-    let ticket = Arc::new(ctx.server.read_queue.enter(&client));
-    let mut start = Some(start);
-    let mut step: Continuation = Box::new(move |ctx| Some(start.take()?(ctx)));
-    run_incrementally(ctx, move |ctx| {
-        if ticket.is_waiting() {
-            return None;
-        }
-        let caller = &Caller {
-            read_ticket: Some(ticket.clone()),
-            ..ctx.caller.clone()
-        };
-        match step(RequestContext { caller, ..ctx })? {
-            Ok(Outcome::Suspended(next)) => {
-                step = next;
-                None
-            }
-            result => Some(result),
-        }
-    })
-}
-
-/// Spawns `future`, and completes the command by calling `finish` with its output.
-///
-/// The caller's next command waits until then. If the caller disconnects, the task still runs to
-/// completion, but `finish` is not called. The caller's permissions may have changed by the time
-/// `finish` runs.
-pub fn spawn_then<T: Send + 'static>(
-    ctx: RequestContext<'_>,
-    future: impl Future<Output = T> + Send + 'static,
-    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
-) -> Result<Outcome> {
-    let task = ClientTask::spawn(ctx.caller.client()?, future);
-    Ok(suspend_until(move || task.take(), finish))
-}
-
-/// Suspends a command until `poll` returns a value, and then completes it with `finish`.
-fn suspend_until<T>(
-    poll: impl Fn() -> Option<T> + Send + Sync + 'static,
-    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
-) -> Outcome {
-    let mut finish = Some(finish);
-    Outcome::Suspended(Box::new(move |ctx| {
-        let value = poll()?;
-        Some(finish.take()?(ctx, value))
-    }))
-}
-
-/// Sends a request to `targets`, and builds the reply from their responses. Replies immediately if
-/// there are no targets.
-pub(super) fn scatter_gather(
-    ctx: RequestContext<'_>,
-    request: &PeerRequest,
-    targets: GatherTargets,
-    finish: impl FnOnce(GatheredResponses<'_>) -> Result<Reply> + Send + 'static,
-) -> Result<Outcome> {
-    ask_peers(ctx, request, targets, |responses| {
-        finish(responses).map(Some)
-    })
-}
-
-/// Like [`scatter_gather`], but no reply is sent if `finish` returns `None`.
-pub(super) fn ask_peers(
-    ctx: RequestContext<'_>,
-    request: &PeerRequest,
-    targets: GatherTargets,
-    finish: impl FnOnce(GatheredResponses<'_>) -> Result<Option<Reply>> + Send + 'static,
-) -> Result<Outcome> {
-    if targets.servers.is_empty() {
-        let RequestContext { server, turn, .. } = ctx;
-        let responses = GatheredResponses {
-            hub: &server.hub,
-            responses: Vec::new(),
-            missing: targets.missing,
-            turn,
-        };
-        return Ok(finish(responses)?.map_or(Outcome::Deferred, Outcome::Reply));
-    }
-
-    send_peer_request(ctx, request, targets, finish)?;
-    Ok(Outcome::Deferred)
-}
-
-/// Like [`scatter_gather`], for a command that has more work to do after the responses arrive.
-///
-/// `collect` combines the responses that arrive in time, and `finish` receives its result.
-/// The caller's next command waits until then.
-pub(super) fn scatter_gather_then<T: Send + 'static>(
-    ctx: RequestContext<'_>,
-    request: &PeerRequest,
-    targets: GatherTargets,
-    collect: impl FnOnce(GatheredResponses<'_>) -> T + Send + 'static,
-    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
-) -> Result<Outcome> {
-    let output = Arc::new(Mutex::new(None));
-    let slot = output.clone();
-    send_peer_request(ctx, request, targets, move |responses| {
-        let value = collect(responses);
-        *slot.lock() = Some(value);
-        Ok(None)
-    })?;
-    Ok(suspend_until(move || output.lock().take(), finish))
-}
-
-fn send_peer_request(
-    ctx: RequestContext<'_>,
-    request: &PeerRequest,
-    targets: GatherTargets,
-    finish: impl FnOnce(GatheredResponses<'_>) -> Result<Option<Reply>> + Send + 'static,
-) -> Result<()> {
-    let request = GatherRequest {
-        query: &request.to_json(),
-        targets,
-        timeout: request.timeout(ctx.server.cluster.peer_timeout),
-        reply_to: ReplyTo::Client(ctx.caller.client()?.clone(), ctx.id.map(Into::into)),
-        on_complete: Box::new(finish),
-    };
-    ctx.server.services.scatter_gather(request, ctx.turn);
-    Ok(())
-}
-
-/// Replies with the list of this server, merged with those of all peers if `include_peers` is set.
-///
-/// Fails with `no-such-channel` if the list is for a channel that exists on no server.
-pub(super) fn gather_list<L: Merge + Default>(
-    call: Call<'_>,
-    request: PeerRequest,
-    local: impl FnOnce(Visibility) -> Listing<L>,
-    include_peers: bool,
-) -> Result<Outcome> {
-    let mut local = local(Visibility::new(
-        &call.server.access,
-        call.caller.login.clone(),
-    ));
-    run_incrementally(call, move |ctx| {
-        let list = local(&ctx.server.hub, &ctx.server.services, ctx.turn)?;
-        let targets = if include_peers {
-            ctx.server.cluster.all_targets()
-        } else {
-            GatherTargets::default()
-        };
-        Some(merge_lists(ctx, request.clone(), list, targets, |_| {}))
-    })
-}
-
-/// Like [`gather_list`], for a local list that is already complete. `adjust` post-processes the
-/// merged list.
-pub(super) fn merge_lists<L: Merge + Default>(
-    ctx: RequestContext<'_>,
-    request: PeerRequest,
-    mut list: Option<L>,
-    targets: GatherTargets,
-    adjust: impl FnOnce(&mut L) + Send + 'static,
-) -> Result<Outcome> {
-    let limit = request.limit();
-    let channel = request.channel().map(str::to_owned);
-    let client = ctx.caller.client.clone();
-    let visibility = Visibility::new(&ctx.server.access, ctx.caller.login.clone());
-    let request = request.filtered(&visibility);
-
-    scatter_gather(ctx, &request, targets, move |mut gathered| {
-        for response in gathered.responses.iter().flatten() {
-            if let Err(error) = lists::merge(&mut list, response) {
-                log::warn!("cannot decode a partial list: {error}");
-                gathered.missing.push(gathered.hub.name.clone());
-            }
-        }
-
-        // Filter again with this server's ACLs, because those of a peer may be out of date.
-        if let Some(list) = &mut list {
-            list.retain(&visibility);
-        }
-
-        match (list, channel) {
-            (None, Some(channel)) if gathered.missing.is_empty() => Err(no_such_channel(&channel)),
-            (list, _) => {
-                let mut list = list.unwrap_or_default();
-                adjust(&mut list);
-                let max_bytes = client.map_or(usize::MAX, |client| client.outbox.reply_capacity());
-                list.finish(limit, max_bytes, gathered.missing);
-                Ok(list.reply())
-            }
-        }
-    })
-}
-
-/// Sends `reply` once all connected peers have applied the caller's new subscription or service.
-///
-/// If a peer is too slow, the reply is sent anyway. The caller then receives a notice later if it
-/// has missed messages from that peer.
-pub(super) fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
-    let cluster = ctx.server.cluster.clone();
-    let client = ctx.caller.client()?.clone();
-    let targets = GatherTargets {
-        missing: Vec::new(),
-        ..cluster.all_targets()
-    };
-    if !targets.servers.is_empty() {
-        cluster.peers.replicate_changes(&ctx.server.hub, ctx.turn);
-    }
-    scatter_gather(ctx, &PeerRequest::Sync, targets, move |gathered| {
-        cluster
-            .peers
-            .mark_unconfirmed(&gathered.missing, &client, gathered.turn.now);
-        Ok(reply)
-    })
 }
 
 /// Returns the error for a channel that exists on no server.

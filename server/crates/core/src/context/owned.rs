@@ -1,23 +1,27 @@
-//! Commands that are written as `async fn`.
+//! Commands that wait. Each is an `async fn` that takes an [`OwnedCall`].
 //!
-//! A caller can lose its permissions while its command waits. The methods of [`OwnedCall`] therefore
-//! authorize it again after each read and within each transaction. They check the login and the
-//! permissions in the command table. A command that requires more must check that itself.
+//! A command runs on its connection until it first has to wait, and then in a task, which sends the
+//! reply. It runs to completion even if its client disconnects. The client's next command waits,
+//! unless the command ends with [`OwnedCall::pipelined`] or [`OwnedCall::in_background`].
+//!
+//! A caller can lose its permissions while its command waits. [`OwnedCall::wait`] and the methods
+//! for the database therefore authorize it again. They check the login and the permissions in the
+//! command table. A command that requires more must check that itself.
 //!
 //! A command that has committed its change has succeeded. Its later queries are therefore not
 //! authorized again, and must themselves omit what the caller may no longer see.
 
-use super::{Call, Caller, Outcome, RequestContext, Result, Server, run_bulk_read, spawn_then};
-use futures::channel::oneshot;
-use futures::future::BoxFuture;
-use futures::{FutureExt, TryFutureExt};
-use hubbub_cluster::rpc::PeerRequest;
-use hubbub_hub::quota::{QuotaLease, Tenant};
-use hubbub_hub::{Login, Now, TurnContext};
+use super::read_queue::ReadTicket;
+use super::{Call, Caller, Outcome, Result, Server};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either, select};
+use hubbub_auth::Visibility;
+use hubbub_cluster::rpc::{Procedure, Responses, Targets};
+use hubbub_hub::quota::{QuotaLease, Tenant, memory};
+use hubbub_hub::{Client, Concurrency, Login, Now, PendingCommand, TurnContext};
 use hubbub_net::connection_handler::lease_input;
 use hubbub_runtime::rt;
 use hubbub_runtime::supervisor;
-use hubbub_services::{GatherRequest, ReplyTo};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -25,128 +29,89 @@ use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::{Error, Reader, Transaction};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::Poll;
 
 /// The result of work on the database. Its error is a failure of the database, or a refusal: a
 /// [`ProtocolError`] for the caller.
 pub(crate) type SqlResult<T> = std::result::Result<T, Error>;
 
 /// A [`Call`] that has been copied out of the connection's input buffer.
-pub(crate) struct OwnedCall {
+pub struct OwnedCall {
     pub server: Arc<Server>,
     pub caller: Caller,
+    /// The caller's connection.
+    pub client: Arc<Client>,
     spec: &'static CommandSpec,
+    /// The ID that the reply echoes.
+    id: Option<Box<str>>,
     /// Each argument, with whether it is JSON.
     arguments: [Option<(String, bool)>; MAX_ARGS],
     has_committed: AtomicBool,
+    /// Set from the command's first wait until its reply.
+    pending: Mutex<Option<PendingCommand>>,
+    read_ticket: Mutex<Option<ReadTicket>>,
     _memory: QuotaLease,
 }
 
-/// The state of a command whose effects on the hub are complete.
-pub(crate) enum Stage {
-    Done(Reply),
-    /// The reply depends on an outside service. The caller's later commands run meanwhile.
-    Waiting(BoxFuture<'static, Result<Reply>>),
-}
-
 impl Call<'_> {
-    /// Runs `operation`, and replies with its result. See [`run_async`].
-    pub(crate) fn spawn<F>(self, operation: impl FnOnce(Arc<OwnedCall>) -> F) -> Result<Outcome>
+    /// Runs an asynchronous command, and replies with its result.
+    ///
+    /// # Errors
+    /// Those that the command returns before it first waits. Also `too-many` if the caller's memory
+    /// quota cannot hold the arguments.
+    pub fn spawn<F>(self, command: impl FnOnce(Arc<OwnedCall>) -> F) -> Result<Outcome>
     where
         F: Future<Output = Result<Reply>> + Send + 'static,
     {
-        self.spawn_staged(|call| operation(call).map_ok(Stage::Done))
+        let call = OwnedCall::new(&self)?;
+        let future = command(call.clone()).boxed();
+        call.start(future, self.turn)
     }
 
-    /// Like [`Call::spawn`], for an operation that may end by waiting for an outside service.
-    pub(crate) fn spawn_staged<F>(
-        self,
-        operation: impl FnOnce(Arc<OwnedCall>) -> F,
-    ) -> Result<Outcome>
+    /// Like [`Call::spawn`], for a command that returns stored messages. It starts after
+    /// [`OwnedCall::begin_bulk_read`].
+    pub(crate) fn spawn_bulk_read<F>(self, command: fn(Arc<OwnedCall>) -> F) -> Result<Outcome>
     where
-        F: Future<Output = Result<Stage>> + Send + 'static,
+        F: Future<Output = Result<Reply>> + Send + 'static,
     {
-        let call = OwnedCall::new(&self)?;
-        for (raw, _) in call.arguments.iter().flatten() {
-            self.turn.consume_budget(raw.len());
+        self.spawn(|call| async move {
+            call.wait(call.begin_bulk_read()).await??;
+            command(call).await
+        })
+    }
+}
+
+/// The commands of a server that are running in tasks.
+#[derive(Default)]
+pub(super) struct RunningCommands {
+    next_key: AtomicU64,
+    calls: Mutex<BTreeMap<u64, Weak<OwnedCall>>>,
+}
+
+impl RunningCommands {
+    /// Replies to the pipelined commands with `draining`.
+    pub(super) fn fail_pipelined(&self, turn: &mut TurnContext) {
+        let calls = std::mem::take(&mut *self.calls.lock());
+        for call in calls.values().filter_map(Weak::upgrade) {
+            if call.concurrency() == Some(Concurrency::Pipelined) {
+                call.reply(Err(call.server.hub.draining_error()), turn);
+            }
         }
-        let future = operation(call.clone());
-        run_async(self.into(), future, |ctx, stage| match stage {
-            Stage::Done(reply) => Ok(Outcome::Reply(reply)),
-            Stage::Waiting(future) => reply_later(ctx, call, future),
-        })
-    }
-
-    /// Passes the command to [`run_bulk_read`], and authorizes it again when `operation` may start.
-    pub(crate) fn queue(self, operation: fn(Call<'_>) -> Result<Outcome>) -> Result<Outcome> {
-        let call = OwnedCall::new(&self)?;
-        run_bulk_read(self.into(), move |ctx| {
-            call.reauthorize()?;
-            operation(Call {
-                server: &call.server,
-                caller: &mut ctx.caller.clone(),
-                command: &Command {
-                    id: ctx.id,
-                    ..call.command()
-                },
-                turn: ctx.turn,
-            })
-        })
     }
 }
 
-/// Replies with the result of `future`. Like a request to a service, it delays neither the later
-/// commands of a client nor its pings, unless the client's replies have no IDs.
-fn reply_later(
-    ctx: RequestContext<'_>,
-    call: Arc<OwnedCall>,
-    future: BoxFuture<'static, Result<Reply>>,
-) -> Result<Outcome> {
-    let Some(id) = ctx.id.map(str::to_owned) else {
-        return run_async(ctx, future, |_, reply| Ok(Outcome::Reply(reply)));
-    };
-    let client = ctx.caller.client()?.clone();
-    client.pending_bytes.fetch_add(1, Ordering::AcqRel);
-    rt::spawn(async move {
-        let hub = &call.server.hub;
-        let result = supervisor::isolate_task(future.map(Some)).await;
-        call.turn(|turn| match result.unwrap_or_else(|| Err(panicked())) {
-            Ok(reply) => hub.send(&client, &Outgoing::Ok(Some(&id), &reply), 0, turn),
-            Err(error) => hub.send_error(&client, Some(&id), &error, turn),
-        });
-        client.pending_bytes.fetch_sub(1, Ordering::AcqRel);
-        client.waker.wake();
-    });
-    Ok(Outcome::Deferred)
-}
-
-fn panicked() -> ProtocolError {
-    ProtocolError::new(Code::Internal, "the command panicked")
-}
-
-/// Like [`spawn_then`], but runs `future` on the connection until it first has to wait. Rejecting a
-/// command thus needs no task.
-pub(crate) fn run_async<T: Send + 'static>(
-    ctx: RequestContext<'_>,
-    future: impl Future<Output = Result<T>> + Send + 'static,
-    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
-) -> Result<Outcome> {
-    let mut future = future.boxed();
-    if let Some(result) = (&mut future).now_or_never() {
-        return finish(ctx, result?);
-    }
-    let isolated = supervisor::isolate_task(future.map(Some));
-    spawn_then(ctx, isolated, |ctx, result| match result {
-        Some(result) => finish(ctx, result?),
-        None => Err(panicked()),
-    })
-}
-
+/// Starting and ending.
 impl OwnedCall {
     /// Fails like [`lease_input`], because the arguments are charged like any other input.
-    pub(crate) fn new(call: &Call<'_>) -> Result<Arc<OwnedCall>> {
+    fn new(call: &Call<'_>) -> Result<Arc<OwnedCall>> {
         let client = call.caller.client()?;
         let arguments = call.command.values.map(|value| match value? {
             Value::Text(text) => Some((text.to_owned(), false)),
@@ -155,17 +120,167 @@ impl OwnedCall {
         let bytes: usize = arguments.iter().flatten().map(|(raw, _)| raw.len()).sum();
         Ok(Arc::new(OwnedCall {
             server: call.server.clone(),
-            caller: Caller {
-                read_ticket: None,
-                ..call.caller.clone()
-            },
+            caller: call.caller.clone(),
+            client: client.clone(),
             spec: call.command.spec,
+            id: call.command.id.map(Box::from),
             arguments,
             has_committed: AtomicBool::new(false),
+            pending: Mutex::default(),
+            read_ticket: Mutex::default(),
             _memory: lease_input(client, bytes)?,
         }))
     }
 
+    /// Polls the command once, and moves it to a task if it has to wait.
+    fn start(
+        self: Arc<Self>,
+        mut command: BoxFuture<'static, Result<Reply>>,
+        turn: &mut TurnContext,
+    ) -> Result<Outcome> {
+        let result = self.server.writer.poll_once(&mut command, turn);
+        for (raw, _) in self.arguments.iter().flatten() {
+            turn.consume_budget(raw.len());
+        }
+        if let Some(result) = result {
+            *self.pending.lock() = None;
+            return result.map(Outcome::Reply);
+        }
+
+        let mut outcome = Outcome::Deferred;
+        if self.concurrency().is_none() {
+            self.set_concurrency(Concurrency::Exclusive);
+            outcome = Outcome::Running;
+        }
+        let running = &self.server.running;
+        let key = running.next_key.fetch_add(1, Ordering::Relaxed);
+        running.calls.lock().insert(key, Arc::downgrade(&self));
+
+        rt::spawn(async move {
+            let result = supervisor::isolate_task(command.map(Some)).await;
+            let panicked = || Err(ProtocolError::new(Code::Internal, "the command panicked"));
+            self.server.writer.input_gate.wait().await;
+            self.server.running.calls.lock().remove(&key);
+            self.turn(|turn| self.reply(result.unwrap_or_else(panicked), turn));
+        });
+        Ok(outcome)
+    }
+
+    /// Sends the reply, unless it has been sent.
+    fn reply(&self, result: Result<Reply>, turn: &mut TurnContext) {
+        let Some(_pending) = self.pending.lock().take() else {
+            return;
+        };
+        let hub = &self.server.hub;
+        let id = self.id.as_deref();
+        match result {
+            Ok(mut reply) => {
+                self.visibility().redact(&mut reply);
+                hub.send(&self.client, &Outgoing::Ok(id, &reply), 0, turn);
+            }
+            Err(error) => self.server.reject(&self.client, id, &error, turn),
+        }
+        hub.counters.deferred_replies.add(1);
+        *self.read_ticket.lock() = None;
+    }
+
+    fn concurrency(&self) -> Option<Concurrency> {
+        self.pending
+            .lock()
+            .as_ref()
+            .map(PendingCommand::concurrency)
+    }
+
+    fn set_concurrency(&self, concurrency: Concurrency) {
+        *self.pending.lock() = Some(PendingCommand::with_concurrency(&self.client, concurrency));
+    }
+}
+
+/// Waiting, without authorizing the caller again.
+impl OwnedCall {
+    /// Awaits `future`. Drops it and fails as soon as the client is closed.
+    pub(crate) async fn until_closed<T>(&self, future: impl Future<Output = T>) -> Result<T> {
+        until_closed(&self.client, future).await.ok_or_else(closed)
+    }
+
+    /// Like [`OwnedCall::until_closed`], but lets the caller's later commands run from now on. The
+    /// command must change nothing afterwards, because a drain may fail it with `draining`.
+    pub(crate) async fn pipelined<T>(&self, future: impl Future<Output = T>) -> Result<T> {
+        let mut future = pin!(future);
+        if let Poll::Ready(output) = futures::poll!(&mut future) {
+            return Ok(output);
+        }
+        self.set_concurrency(Concurrency::Pipelined);
+        let output = self.until_closed(future).await?;
+        // After a suspension, the output may be newer than the cached ACLs.
+        self.server.writer.input_gate.wait().await;
+        Ok(output)
+    }
+
+    /// Awaits an outside service. From now on, the command delays neither the later commands of its
+    /// client nor its pings, unless the client's replies have no IDs.
+    pub(crate) async fn in_background<T>(&self, future: impl Future<Output = T>) -> T {
+        if self.id.is_some() {
+            self.set_concurrency(Concurrency::Background);
+        }
+        future.await
+    }
+
+    /// Calls a procedure on `targets` in a [pipelined](OwnedCall::pipelined) wait, for at most
+    /// `--peer-timeout`.
+    pub(crate) async fn ask<A: Serialize, R: DeserializeOwned>(
+        &self,
+        procedure: &Procedure<A, R>,
+        argument: &A,
+        targets: Targets,
+    ) -> Result<Responses<R>> {
+        let Server { rpc, cluster, .. } = &*self.server;
+        self.pipelined(rpc.gather(procedure, argument, targets, cluster.peer_timeout))
+            .await
+    }
+
+    /// Waits until `condition` holds, checking it whenever the client is woken. Fails if the
+    /// connection closes first.
+    pub(crate) async fn until(&self, condition: impl Fn(&Client) -> bool) -> Result<()> {
+        poll_fn(|context| {
+            self.client.waker.register_command(context.waker());
+            if !self.client.outbox.is_open() {
+                Poll::Ready(Err(closed()))
+            } else if condition(&self.client) {
+                Poll::Ready(Ok(()))
+            } else {
+                Poll::Pending
+            }
+        })
+        .await
+    }
+
+    /// Waits until the caller's tenant has few enough bulk reads in progress; see
+    /// [`read_queue`](super::read_queue). Tenants without quotas wait only while memory is low.
+    /// Fails if the client is closed first.
+    pub(crate) async fn begin_bulk_read(&self) -> Result<()> {
+        if self.client.tenant().is_limited() || memory::is_low() {
+            let ticket = self.server.read_queue.enter(&self.client);
+            let ticket = self.until_closed(ticket).await?;
+            *self.read_ticket.lock() = Some(ticket);
+        }
+        Ok(())
+    }
+}
+
+/// Awaits `future`, or drops it and returns `None` as soon as `client` is closed.
+pub(crate) async fn until_closed<T>(client: &Client, future: impl Future<Output = T>) -> Option<T> {
+    match select(client.on_close()?, pin!(future)).await {
+        Either::Left(_) => None,
+        Either::Right((output, _)) => Some(output),
+    }
+}
+
+fn closed() -> ProtocolError {
+    ProtocolError::new(Code::Internal, "the connection has closed")
+}
+
+impl OwnedCall {
     /// Returns the command, without its id.
     pub(crate) fn command(&self) -> Command<'_> {
         let values = self.arguments.each_ref().map(|value| match value {
@@ -186,6 +301,11 @@ impl OwnedCall {
 
     pub(crate) fn tenant(&self) -> Tenant {
         self.server.tenant_of(&self.caller)
+    }
+
+    /// Returns the filter for what the caller may see.
+    pub(crate) fn visibility(&self) -> Visibility {
+        Visibility::new(&self.server.access, self.caller.login.clone())
     }
 
     pub(crate) fn is_admin(&self) -> bool {
@@ -225,7 +345,7 @@ impl OwnedCall {
     }
 
     /// Runs `work` in a turn of its own.
-    pub(crate) fn turn<T>(&self, work: impl FnOnce(&mut TurnContext) -> T) -> T {
+    pub fn turn<T>(&self, work: impl FnOnce(&mut TurnContext) -> T) -> T {
         let turn = TurnContext::new(Now::read());
         self.server.writer.run_turn(turn, work).0
     }
@@ -286,34 +406,5 @@ impl OwnedCall {
             work(sql, &call)
         });
         self.commit(write).await
-    }
-
-    /// Returns the responses of the peers to `request`, as JSON, and the names of those that are
-    /// unreachable, fail or time out. Fails like [`OwnedCall::reauthorize`].
-    pub(crate) async fn gather(
-        &self,
-        request: &PeerRequest,
-        timeout: Duration,
-    ) -> Result<(Vec<String>, Vec<String>)> {
-        let targets = self.server.cluster.all_targets();
-        if targets.servers.is_empty() {
-            return Ok((Vec::new(), targets.missing));
-        }
-
-        let (sender, responses) = oneshot::channel();
-        let request = GatherRequest {
-            query: &request.to_json(),
-            targets,
-            timeout,
-            reply_to: ReplyTo::Nobody,
-            on_complete: Box::new(|gathered| {
-                let responses = gathered.responses.into_iter().flatten().collect();
-                let _ = sender.send((responses, gathered.missing));
-                Ok(None)
-            }),
-        };
-        self.turn(|turn| self.server.services.scatter_gather(request, turn));
-        let canceled = |_| ProtocolError::new(Code::Internal, "the peer request was canceled");
-        self.wait(responses).await?.map_err(canceled)
     }
 }

@@ -3,7 +3,8 @@
 //! A bulk read holds megabytes until its client has received them. A tenant's further reads wait
 //! before they allocate anything, so clients that stop reading delay only their own tenant.
 
-use hubbub_hub::{Client, PendingCommand};
+use futures::channel::oneshot;
+use hubbub_hub::Client;
 use hubbub_runtime::rt;
 use hubbub_shared::protocol::limits::{MAX_BULK_READS, MEMORY_PER_BULK_READ};
 use parking_lot::Mutex;
@@ -24,8 +25,8 @@ type ReadKey = (u64, u64);
 pub(crate) struct ReadQueue {
     /// The number of reads that one tenant may run at once.
     concurrency: usize,
-    /// A waiting read has a guard, which wakes its connection when it is dropped.
-    reads: Mutex<BTreeMap<ReadKey, Option<PendingCommand>>>,
+    /// A waiting read has a sender, which is dropped when the read may start.
+    reads: Mutex<BTreeMap<ReadKey, Option<oneshot::Sender<()>>>>,
 }
 
 impl ReadQueue {
@@ -37,9 +38,19 @@ impl ReadQueue {
         }
     }
 
-    /// Adds a read behind the others of the client's tenant.
-    pub(crate) fn enter(self: &Arc<Self>, client: &Arc<Client>) -> ReadTicket {
-        let tenant = client.tenant().id;
+    /// Adds a read behind the others of the client's tenant, and waits until it may start.
+    pub(crate) async fn enter(self: &Arc<Self>, client: &Arc<Client>) -> ReadTicket {
+        let (sender, started) = oneshot::channel();
+        let ticket = ReadTicket {
+            queue: self.clone(),
+            client: client.clone(),
+            key: self.push(client.tenant().id, sender),
+        };
+        let _ = started.await;
+        ticket
+    }
+
+    fn push(&self, tenant: u64, sender: oneshot::Sender<()>) -> ReadKey {
         let mut reads = self.reads.lock();
         let last = reads.range(keys_of(tenant)).next_back();
         let key = (tenant, last.map_or(0, |((_, number), _)| number + 1));
@@ -47,12 +58,8 @@ impl ReadQueue {
             .range(keys_of(tenant))
             .nth(self.concurrency - 1)
             .is_some();
-        reads.insert(key, must_wait.then(|| PendingCommand::new(client)));
-        ReadTicket {
-            queue: self.clone(),
-            client: client.clone(),
-            key,
-        }
+        reads.insert(key, must_wait.then_some(sender));
+        key
     }
 
     fn leave(&self, key: ReadKey) {
@@ -70,13 +77,6 @@ pub(crate) struct ReadTicket {
     queue: Arc<ReadQueue>,
     client: Arc<Client>,
     key: ReadKey,
-}
-
-impl ReadTicket {
-    /// Returns `true` if the read may not start yet.
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.queue.reads.lock()[&self.key].is_some()
-    }
 }
 
 impl Drop for ReadTicket {

@@ -1,6 +1,10 @@
-//! Background work that a client's next command waits for: blocking tasks on a worker pool, and
-//! futures.
+//! Work that a client waits for: blocking tasks on a worker pool, and futures.
+//!
+//! A sans-I/O protocol takes the result once its client is woken. An `async fn` awaits it.
 
+use super::Server;
+use super::owned::until_closed;
+use futures::channel::oneshot;
 use hubbub_hub::{Client, PendingCommand};
 use hubbub_runtime::{rt, supervisor};
 use hubbub_services::fair_queue::Flow;
@@ -14,7 +18,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// A handle to blocking work, such as password hashing, that runs on a worker pool. Dropping the
 /// handle cancels the work.
 pub struct BlockingTask<T> {
-    result: Arc<Mutex<Option<T>>>,
+    client: Arc<Client>,
+    result: oneshot::Receiver<T>,
     _ticket: JobHandle,
 }
 
@@ -32,8 +37,7 @@ impl<T: Send + 'static> BlockingTask<T> {
             caller: client.tenant().id,
             is_long: false,
         };
-        let result = Arc::<Mutex<Option<T>>>::default();
-        let slot = result.clone();
+        let (sender, result) = oneshot::channel();
         let pending = PendingCommand::new(client);
 
         let ticket = pool.submit(
@@ -44,7 +48,7 @@ impl<T: Send + 'static> BlockingTask<T> {
                 // does not treat the closure's return value as a service response.
                 canceled.set();
                 match supervisor::isolate(work) {
-                    Some(value) => *slot.lock() = Some(value),
+                    Some(value) => drop(sender.send(value)),
                     // The work panicked, so close the connection that is waiting for its result.
                     None => pending.client().outbox.fail(),
                 }
@@ -53,14 +57,20 @@ impl<T: Send + 'static> BlockingTask<T> {
             },
         )?;
         Ok(BlockingTask {
+            client: client.clone(),
             result,
             _ticket: ticket,
         })
     }
 
     /// Takes the result, or returns `None` if the work has not finished.
-    pub fn take(&self) -> Option<T> {
-        self.result.lock().take()
+    pub fn take(&mut self) -> Option<T> {
+        self.result.try_recv().ok()?
+    }
+
+    /// Waits for the result. Returns `None` if the client is closed first, or the work panics.
+    pub async fn join(mut self) -> Option<T> {
+        until_closed(&self.client, &mut self.result).await?.ok()
     }
 }
 
@@ -95,5 +105,24 @@ impl<T: Send + 'static> ClientTask<T> {
     /// Takes the output, or returns `None` if the task has not finished.
     pub fn take(&self) -> Option<T> {
         self.output.lock().take()
+    }
+}
+
+impl Server {
+    /// Runs `future` in a task, as a pipelined command of `client` that has no reply.
+    pub(crate) fn spawn_pending(
+        &self,
+        client: &Arc<Client>,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let pending = PendingCommand::new(client);
+        let writer = self.writer.clone();
+        rt::spawn(async move {
+            future.await;
+            // A drain checks for idle clients after each turn that has counted a reply.
+            let _turn = writer.turn();
+            writer.hub.counters.deferred_replies.add(1);
+            drop(pending);
+        });
     }
 }

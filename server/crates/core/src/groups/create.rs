@@ -1,9 +1,9 @@
 //! Creates the consumer groups named in `subscribe … ack=on`, so that the caller can join them.
 
+use super::ADD_GROUPS;
 use crate::auth::ownership::{already_owned, outranks};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_cluster::rpc::PeerRequest;
 use hubbub_engine::{ALL_CHANNELS, POLL_INTERVAL};
 use hubbub_hub::Principal;
 use hubbub_hub::groups::{GroupDefinition, GroupKey};
@@ -136,9 +136,13 @@ async fn propagate(call: &OwnedCall, keys: &[GroupKey]) -> Result<()> {
         return Ok(());
     };
 
-    let request = PeerRequest::AddGroups(recent.iter().map(|group| group.definition()).collect());
-    let (_, missing) = call.gather(&request, PROPAGATION_DELAY).await?;
-    if !missing.is_empty() {
+    let groups = recent.iter().map(|group| group.definition()).collect();
+    let targets = call.server.cluster.all_targets();
+    let added = call
+        .server
+        .rpc
+        .gather(&ADD_GROUPS, &groups, targets, PROPAGATION_DELAY);
+    if !call.wait(added).await?.missing.is_empty() {
         rt::sleep(PROPAGATION_DELAY.saturating_sub(clock::since(added_at))).await;
     }
     Ok(())

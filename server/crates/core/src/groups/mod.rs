@@ -4,16 +4,15 @@ pub(crate) mod create;
 pub(crate) mod dead_letters;
 pub(crate) mod tasks;
 
-use super::context::{
-    Call, DeferredReply, Outcome, OwnedCall, RequestContext, Result, reply_done, run_async,
-    text_reply,
-};
-use hubbub_auth::Visibility;
+use crate::context::{Call, Outcome, OwnedCall, Result, Server, reply_done, text_reply};
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_cluster::rpc::PeerRequest;
+use hubbub_cluster::rpc::{Procedure, Responses};
+use hubbub_hub::PendingCommand;
+use hubbub_hub::groups::GroupDefinition;
 use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
 use hubbub_hub::{MemberConfig, Principal, is_server_local};
 use hubbub_shared::duration;
+use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
@@ -21,7 +20,7 @@ use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
-use hubbub_shared::protocol::reply::{Done, GroupInfo, GroupsReply, Reply, RetryReply};
+use hubbub_shared::protocol::reply::{GroupInfo, GroupsReply, Reply, RetryReply};
 use hubbub_store::repository::groups as repository;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,6 +32,30 @@ const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_ATTEMPTS: u64 = 5;
 /// The largest allowed value of `attempts`.
 const MAX_ATTEMPTS: u64 = 1_000_000;
+
+/// Returns the ID and the number of members of each group that has members on a peer.
+const MEMBER_COUNTS: Procedure<(), Vec<(GroupId, usize)>> = Procedure::bulk("group-members");
+/// Adds newly committed groups to a peer's cache. Messages that are published through that peer then
+/// reach them.
+const ADD_GROUPS: Procedure<Vec<GroupDefinition>, ()> = Procedure::new("add-groups");
+
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
+    server.serve_procedure(&MEMBER_COUNTS, |server, ()| async move {
+        Ok(server.hub.groups.member_counts())
+    });
+    server.serve_procedure(&ADD_GROUPS, add_groups);
+}
+
+async fn add_groups(server: Arc<Server>, groups: Vec<GroupDefinition>) -> Result<()> {
+    let hub = &server.hub;
+    let mut turn = server.writer.turn();
+    for group in groups {
+        if hub.groups.get(group.id).is_none() {
+            hub.groups.add(group, &hub.channels, &mut turn)?;
+        }
+    }
+    Ok(())
+}
 
 /// Parses the consumer options of `subscribe`. Returns `None` unless `ack=on` is set.
 pub(super) fn parse_consumer_config(
@@ -70,18 +93,17 @@ pub(super) fn parse_consumer_config(
     }))
 }
 
-/// Creates the groups that a `subscribe` names, if necessary, and then calls `join`.
-pub(super) fn create_and_join(
-    call: Call<'_>,
-    mut keys: Vec<GroupKey>,
+/// Creates the groups that a `subscribe` names, unless they exist. See [`create::ensure_groups`].
+pub(super) async fn create_groups(
+    call: &Arc<OwnedCall>,
+    patterns: &[Pattern],
+    group: &Arc<str>,
     backfill_after: Option<Hlc>,
-    join: impl FnOnce(RequestContext<'_>) -> Result<Outcome> + Send + Sync + 'static,
-) -> Result<Outcome> {
+) -> Result<()> {
+    let key = |pattern: &Pattern| (pattern.clone(), group.clone());
+    let mut keys: Vec<GroupKey> = patterns.iter().map(key).collect();
     keys.sort();
     keys.dedup();
-    let Some((_, group)) = keys.first() else {
-        return join(call.into_context());
-    };
     if validate_channel_name(&format!("$dead.{group}")).is_err() {
         let message = format!(
             "invalid group name {}: it must be valid in a channel name, because dead letters are \
@@ -103,8 +125,7 @@ pub(super) fn create_and_join(
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
     }
-    let created = create::ensure_groups(OwnedCall::new(&call)?, keys, backfill_after);
-    run_async(call.into_context(), created, |ctx, ()| join(ctx))
+    create::ensure_groups(call.clone(), keys, backfill_after).await
 }
 
 /// Parses an optional duration argument, such as `30s`.
@@ -130,31 +151,33 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
 /// JSON clients may pipeline these commands, so that they share a commit.
 fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
     let delivery = call.command.required("delivery")?;
-    let ctx = call.into_context();
-    let client = ctx.caller.client()?;
-    let on_commit: OnCommit = {
-        let hub = ctx.server.hub.clone();
-        let reply = DeferredReply::new(&ctx)?;
-        let delivery = delivery.to_string();
-        let done = Reply::Done(Done::new(format!("{action} {delivery}")));
-        Box::new(move |result, turn| {
-            let result = match result {
-                Ok(true) => Ok(done),
-                Ok(false) => Err(unknown_delivery(&delivery)),
-                Err(_) => {
-                    let message = "the database has not stored this acknowledgment yet; the \
-                                   server will retry, but the message may be redelivered";
-                    Err(ProtocolError::new(Code::Storage, message))
-                }
-            };
-            reply.send(result, &hub, turn);
-        })
-    };
-    ctx.server
-        .hub
-        .groups
-        .deliveries
-        .complete(client, &delivery, retry_after, on_commit)?;
+    let client = call.caller.client()?;
+    let hub = call.server.hub.clone();
+    let pending = PendingCommand::new(client);
+    let id = call.command.id.map(str::to_owned);
+    let delivery_id = delivery.to_string();
+    let reply = text_reply(format!("{action} {delivery}"));
+    let on_commit: OnCommit = Box::new(move |result, turn| {
+        let client = pending.client();
+        let id = id.as_deref();
+        match result {
+            Ok(true) => hub.send(client, &Outgoing::Ok(id, &reply), 0, turn),
+            Ok(false) => hub.send_error(client, id, &unknown_delivery(&delivery_id), turn),
+            Err(_) => {
+                let message = "the database has not stored this acknowledgment yet; the server \
+                               will retry, but the message may be redelivered";
+                hub.send_error(
+                    client,
+                    id,
+                    &ProtocolError::new(Code::Storage, message),
+                    turn,
+                )
+            }
+        };
+        hub.counters.deferred_replies.add(1);
+    });
+    let deliveries = &call.server.hub.groups.deliveries;
+    deliveries.complete(client, &delivery, retry_after, on_commit)?;
     Ok(Outcome::Deferred)
 }
 
@@ -182,7 +205,7 @@ pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
 /// servers.
 pub(super) async fn groups(call: Arc<OwnedCall>) -> Result<Reply> {
     let server = &call.server;
-    let visibility = Visibility::new(&server.access, call.caller.login.clone());
+    let visibility = call.visibility();
     let read = call.query(move |sql, _| {
         let mut rows = HashMap::new();
         for group in repository::all(sql)? {
@@ -202,12 +225,21 @@ pub(super) async fn groups(call: Arc<OwnedCall>) -> Result<Reply> {
     });
     let mut rows = read.await?;
 
-    let timeout = server.cluster.peer_timeout;
-    let (responses, missing) = call.gather(&PeerRequest::GroupMembers, timeout).await?;
-    let remote = responses
-        .iter()
-        .filter_map(|response| serde_json::from_str::<Vec<(GroupId, usize)>>(response).ok());
-    for (id, members) in remote.flatten().chain(server.hub.groups.member_counts()) {
+    let cluster = &server.cluster;
+    let remote = server.rpc.gather(
+        &MEMBER_COUNTS,
+        &(),
+        cluster.all_targets(),
+        cluster.peer_timeout,
+    );
+    let Responses {
+        results, missing, ..
+    } = call.wait(remote).await?;
+    for (id, members) in results
+        .into_iter()
+        .flatten()
+        .chain(server.hub.groups.member_counts())
+    {
         if let Some(row) = rows.get_mut(&id) {
             row.members += members as u64;
         }

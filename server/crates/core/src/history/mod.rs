@@ -4,39 +4,69 @@ pub(crate) mod reader;
 
 use self::reader::MergedPage;
 use crate::channels::parse_since;
-use crate::context::{
-    Call, Outcome, OwnedCall, RequestContext, Result, no_such_channel, run_incrementally,
-};
-use hubbub_cluster::rpc::PeerRequest;
-use hubbub_cluster::rpc::cache_scan::CacheScan;
-use hubbub_cluster::rpc::history::{latest_cached, message_bytes, resume_hlc};
-use hubbub_cluster::rpc::lists::truncate_rows;
+use crate::context::{OwnedCall, Result, Server, no_such_channel};
+use crate::lists::truncate_rows;
+use hubbub_cluster::rpc::Procedure;
+use hubbub_engine::history::cache_scan::{CacheScan, PAGE_CHANNELS};
+use hubbub_engine::history::page::{HistoryPage, latest_cached, message_bytes, resume_hlc};
 use hubbub_engine::history::{ForwardRead, read_before, read_latest};
-use hubbub_hub::{Client, ReadStart, Timestamp};
+use hubbub_hub::{ReadStart, Timestamp};
 use hubbub_persistence::read_error;
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::{Pattern, is_inbox, validate_channel_name};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{HistoryReply, Reply};
 use hubbub_store::Reader;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// An id that follows those of all messages.
 const END: MessageId = MessageId::durable(Position::MAX);
 
-pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
-    let limit = call
-        .command
+/// Returns the latest messages that a peer has accepted on a channel, and still has in its cache.
+pub(crate) const LATEST: Procedure<LatestQuery, HistoryPage> = Procedure::bulk("history-latest");
+/// Returns the next page of the messages that a peer has accepted, and still has in its cache.
+const AFTER: Procedure<AfterQuery, HistoryPage> = Procedure::bulk("history-after");
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LatestQuery {
+    pub channel: String,
+    /// The maximum number of messages.
+    pub limit: usize,
+    pub since: ReadStart,
+}
+
+#[derive(Serialize, Deserialize)]
+struct AfterQuery {
+    patterns: Vec<String>,
+    id: MessageId,
+}
+
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
+    server.serve_procedure(&LATEST, |server, query| async move {
+        let turn = &mut server.writer.turn();
+        Ok(latest_cached(&server.hub, &query.channel, query.limit, query.since, turn).0)
+    });
+    server.serve_procedure(&AFTER, |server, query| async move {
+        let patterns = query.patterns.iter().map(|text| Pattern::parse(text));
+        let patterns = patterns.collect::<Result<_>>()?;
+        Ok(cached_after(&server, patterns, query.id).await)
+    });
+}
+
+pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
+    let limit = command
         .number("limit")?
         .map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-    let since = parse_since(call.command, "since", call.turn.now.unix_ms)?;
-    let name = call.command.required("channel")?;
+    let since = parse_since(command, "since", clock::unix_ms())?;
+    let name = command.required("channel")?;
     if is_inbox(&name) {
         return Err(ProtocolError::new(
             Code::NotAllowed,
@@ -44,63 +74,70 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
         ));
     }
     let channel = validate_channel_name(&name)?.to_owned();
-    let has_before = call.command.has("before");
-    let has_after = call.command.value("after").is_some();
+    let has_before = command.has("before");
+    let has_after = command.value("after").is_some();
     if (has_before || has_after) && limit == 0 {
         // An empty page has no message to continue from.
         let message = "limit must be at least 1 with after or before";
         return Err(ProtocolError::bad_argument(message));
     }
 
-    if has_before {
-        call.spawn(|call| page_before(call, channel, limit))
+    let page = if has_before {
+        page_before(&call, channel, limit).await?
     } else if has_after {
-        page_after(call, channel, limit)
+        page_after(&call, &channel, limit).await?
     } else {
-        latest(call.into_context(), channel, since, limit)
-    }
+        latest(&call, &channel, since, limit).await?
+    };
+    Ok(Reply::History(page))
 }
 
-/// Replies with the last `limit` messages of a channel.
-fn latest(
-    ctx: RequestContext<'_>,
-    channel: String,
+/// Returns the last `limit` messages of a channel.
+async fn latest(
+    call: &OwnedCall,
+    channel: &str,
     since: ReadStart,
     limit: usize,
-) -> Result<Outcome> {
-    let patterns = [Pattern::parse(&channel)?];
-    let (cached, window) = latest_cached(&ctx.server.hub, &channel, limit, since, ctx.turn);
-    let request = PeerRequest::History {
-        channel: channel.clone(),
+) -> Result<HistoryReply> {
+    let server = &call.server;
+    let patterns = [Pattern::parse(channel)?];
+    let (cached, window) =
+        call.turn(|turn| latest_cached(&server.hub, channel, limit, since, turn));
+    let query = LatestQuery {
+        channel: channel.to_owned(),
         limit,
         since,
     };
-    let name = channel.clone();
-    let stored =
-        move |sql: &mut dyn Reader, server| read_latest(sql, &name, since, limit, window, server);
-
-    let check = checker(&ctx, channel);
-    let finish = move |merged: MergedPage, client: &Client| {
-        check(&merged)?;
-        let mut messages = merged.page.messages;
-        let expected = messages.len().min(limit);
-        let newest = messages.last().map_or(0, message_bytes);
-        let min_bytes = newest.min(client.outbox.max_reply_size());
-        let max_bytes = client.outbox.reply_capacity().max(min_bytes);
-        keep_last(&mut messages, limit, max_bytes);
-        Ok(Some(Reply::History(HistoryReply {
-            truncated: merged.page.truncated || messages.len() < expected,
-            messages,
-            missing: merged.missing,
-            ..HistoryReply::default()
-        })))
+    let peers = reader::sources(server, &patterns);
+    let remote = server
+        .rpc
+        .gather(&LATEST, &query, peers, server.cluster.peer_timeout);
+    let stored = move |sql: &mut dyn Reader, server| {
+        read_latest(sql, &query.channel, since, limit, window, server)
     };
-    reader::read(ctx, &patterns, &request, cached, Some(stored), finish)
+    let read = reader::read(call, &patterns, cached, Some(stored), remote);
+    let merged = call.pipelined(read).await?;
+    check(call, channel, &merged)?;
+
+    let outbox = &call.client.outbox;
+    let mut messages = merged.page.messages;
+    let expected = messages.len().min(limit);
+    let newest = messages.last().map_or(0, message_bytes);
+    let max_bytes = outbox
+        .reply_capacity()
+        .max(newest.min(outbox.max_reply_size()));
+    keep_last(&mut messages, limit, max_bytes);
+    Ok(HistoryReply {
+        truncated: merged.page.truncated || messages.len() < expected,
+        messages,
+        missing: merged.missing,
+        ..HistoryReply::default()
+    })
 }
 
-/// Replies with the first `limit` messages of a channel after a given id or time.
-fn page_after(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
-    let since = parse_since(call.command, "after", call.turn.now.unix_ms)?;
+/// Returns the first `limit` messages of a channel after a given id or time.
+async fn page_after(call: &OwnedCall, channel: &str, limit: usize) -> Result<HistoryReply> {
+    let since = parse_since(&call.command(), "after", clock::unix_ms())?;
     // The time within a message id can be ahead of the wall clock, so also filter by the message's
     // timestamp.
     let not_before = Timestamp::from_unix_ms(if let ReadStart::Time(at_ms) = since {
@@ -119,42 +156,48 @@ fn page_after(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> 
         }
     };
 
-    let patterns = [Pattern::parse(&channel)?];
-    let hlc = resume_hlc(after, &call.server.hub);
-    let mut scan = CacheScan::new(patterns.to_vec(), hlc, 1, &call.server.hub, call.turn);
-    let reply = move |ctx: RequestContext<'_>, cached| {
-        let stored = ForwardRead {
-            position: Position::from_hlc(after.hlc),
-            ..ForwardRead::new(patterns[0].clone(), hlc)
-        };
-        let check = checker(&ctx, channel.clone());
-        let finish = move |merged: MergedPage, client: &Client| {
-            check(&merged)?;
-            let mut page = merged.page;
-            // The database may return the message with id `after` itself, if a peer stored it.
-            page.messages
-                .retain(|message| message.id > Some(after) && *message.at >= *not_before.as_str());
-            page.truncate(limit, client.outbox.reply_capacity());
-            Ok(Some(Reply::History(HistoryReply {
-                messages: page.messages,
-                until: page.until,
-                missing: merged.missing,
-                ..HistoryReply::default()
-            })))
-        };
-        reader::read_after(ctx, &patterns, after, cached, Some(stored), finish)
+    let patterns = [Pattern::parse(channel)?];
+    let cached = cached_after(&call.server, patterns.to_vec(), after).await;
+    let stored = ForwardRead {
+        position: Position::from_hlc(after.hlc),
+        ..ForwardRead::new(patterns[0].clone(), resume_hlc(after, &call.server.hub))
     };
-    run_incrementally(call, move |ctx| {
-        let cached = scan.next_page(hlc, &ctx.server.hub, ctx.turn)?;
-        Some(reply(ctx, cached))
+    let read = reader::read_after(call, &patterns, after, cached, Some(stored));
+    let merged = call.pipelined(read).await?;
+    check(call, channel, &merged)?;
+
+    let mut page = merged.page;
+    // The database may return the message with id `after` itself, if a peer stored it.
+    page.messages
+        .retain(|message| message.id > Some(after) && *message.at >= *not_before.as_str());
+    page.truncate(limit, call.client.outbox.reply_capacity());
+    Ok(HistoryReply {
+        messages: page.messages,
+        until: page.until,
+        missing: merged.missing,
+        ..HistoryReply::default()
     })
 }
 
-/// Replies with the last `limit` messages of a channel before a given id or time.
+/// Returns the first page of the messages after `id` in this server's cache.
+async fn cached_after(server: &Server, patterns: Vec<Pattern>, id: MessageId) -> HistoryPage {
+    let hub = &server.hub;
+    let hlc = resume_hlc(id, hub);
+    let mut turn = server.writer.turn();
+    let mut scan = CacheScan::new(patterns, hlc, PAGE_CHANNELS, hub, &turn);
+    loop {
+        if let Some(page) = scan.next_page(hlc, hub, &mut turn) {
+            return page;
+        }
+        turn.yield_if_needed().await;
+    }
+}
+
+/// Returns the last `limit` messages of a channel before a given id or time.
 ///
 /// The channel is flushed instead of merged, because whether an old message is within its retention
 /// depends on all newer ones.
-async fn page_before(call: Arc<OwnedCall>, channel: String, limit: usize) -> Result<Reply> {
+async fn page_before(call: &Arc<OwnedCall>, channel: String, limit: usize) -> Result<HistoryReply> {
     let server = &call.server;
     let before = parse_before(&call.command(), clock::unix_ms())?;
     server.require_shared_database()?;
@@ -173,12 +216,12 @@ async fn page_before(call: Arc<OwnedCall>, channel: String, limit: usize) -> Res
     });
     let mut page = read.await?;
     let newest = page.messages.last().map_or(0, message_bytes);
-    let max_bytes = call.caller.client()?.outbox.reply_capacity().max(newest);
+    let max_bytes = call.client.outbox.reply_capacity().max(newest);
     if keep_last(&mut page.messages, limit, max_bytes) {
         page.older = page.messages[0].id;
         page.expired = false;
     }
-    Ok(Reply::History(page))
+    Ok(page)
 }
 
 fn parse_before(command: &Command<'_>, now_ms: i64) -> Result<MessageId> {
@@ -199,28 +242,21 @@ fn parse_before(command: &Command<'_>, now_ms: i64) -> Result<MessageId> {
     }
 }
 
-/// Returns the check of a page that the caller has waited for.
+/// Checks a page that the caller has waited for.
 ///
-/// It fails with `not-allowed` if the caller has lost access meanwhile, with `storage` if stored
+/// Fails with `not-allowed` if the caller has lost access meanwhile, with `storage` if stored
 /// messages may be missing, and with `no-such-channel` if no source knows the channel.
-fn checker(
-    ctx: &RequestContext<'_>,
-    channel: String,
-) -> impl Fn(&MergedPage) -> Result<()> + use<> {
-    let caller = ctx.caller.clone();
-    let access = ctx.server.access.clone();
-    move |merged| {
-        caller.authorize(Permission::Read, SubjectKind::Channel, &channel, &access)?;
-        if merged.has_failed {
-            return Err(read_error());
-        }
-        let page = &merged.page;
-        let has_messages = !page.messages.is_empty() || page.until.is_some() || page.truncated;
-        if !page.is_known && !has_messages && merged.missing.is_empty() {
-            return Err(no_such_channel(&channel));
-        }
-        Ok(())
+fn check(call: &OwnedCall, channel: &str, merged: &MergedPage) -> Result<()> {
+    call.authorize(Permission::Read, channel)?;
+    if merged.has_failed {
+        return Err(read_error());
     }
+    let page = &merged.page;
+    let has_messages = !page.messages.is_empty() || page.until.is_some() || page.truncated;
+    if !page.is_known && !has_messages && merged.missing.is_empty() {
+        return Err(no_such_channel(channel));
+    }
+    Ok(())
 }
 
 /// Removes the oldest messages until the rest are within both limits. Returns `true` if it removed any.

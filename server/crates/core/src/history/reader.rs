@@ -3,18 +3,18 @@
 //! Flushing the caches first would be simpler. But polling clients would then multiply the disk
 //! writes, and nothing could be replayed while the database is down.
 
-use crate::context::{Caller, DeferredReply, Outcome, RequestContext, Result, Server, ask_peers};
-use hubbub_cluster::rpc::PeerRequest;
-use hubbub_cluster::rpc::history::HistoryPage;
+use super::{AFTER, AfterQuery};
+use crate::context::{Caller, OwnedCall, Result, Server};
+use hubbub_cluster::rpc::{Responses, Targets};
 use hubbub_engine::history::ForwardRead;
-use hubbub_hub::{Client, is_server_local};
+use hubbub_engine::history::page::HistoryPage;
+use hubbub_hub::is_server_local;
 use hubbub_persistence::{READ_TIMEOUT, read_error};
 use hubbub_runtime::rt;
-use hubbub_services::GatherTargets;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::protocol::error::Code;
 use hubbub_store::repository::{channels, history};
 use hubbub_store::{Error, Reader};
 use std::sync::atomic::Ordering;
@@ -32,106 +32,116 @@ pub(crate) struct MergedPage {
     pub has_failed: bool,
 }
 
-/// Merges `cached` with the result of the database query `stored`, and with the responses to `request`
-/// from the peers that may have unsaved messages for `patterns`.
-///
-/// `finish` receives the result and may return the command's reply. It runs immediately if there is
-/// neither a shared database nor a peer to ask.
-pub(super) fn read<Q>(
-    ctx: RequestContext<'_>,
-    patterns: &[Pattern],
-    request: &PeerRequest,
-    cached: HistoryPage,
-    stored: Option<Q>,
-    finish: impl FnOnce(MergedPage, &Client) -> Result<Option<Reply>> + Send + 'static,
-) -> Result<Outcome>
-where
-    Q: FnOnce(&mut dyn Reader, u16) -> std::result::Result<HistoryPage, Error> + Send + 'static,
-{
-    let server = ctx.server;
-    let client = ctx.caller.client()?.clone();
-    let reply = DeferredReply::new(&ctx)?;
-    let stored = if server.has_shared_database() {
-        stored
-    } else {
-        None
-    };
-    let stored = stored.map(|query| {
-        let number = server.store.server;
-        let is_failing = server.is_history_failing.clone();
-        let requester = client.clone();
-        // The cache may not have received the commit that created the channel yet.
-        let uncached = match patterns {
-            [channel] if !cached.is_known => Some(channel.to_string()),
-            _ => None,
-        };
-        let page = server.store.query(client.tenant().id, move |reader| {
-            // A canceled read stays queued. The socket lease of its client bounds their number.
-            let _requester = requester;
-            let result = query(reader, number).and_then(|mut page| {
-                if let Some(channel) = &uncached {
-                    page.is_known =
-                        !page.messages.is_empty() || channels::get(reader, channel)?.is_used();
-                }
-                Ok(page)
-            });
-            if !is_failing.swap(result.is_err(), Ordering::Relaxed)
-                && let Err(error) = &result
-            {
-                log::error!("cannot read from the database: {error}");
-            }
-            result
-        });
-        with_deadline(clock::now() + READ_TIMEOUT, page)
-    });
-
+/// Returns the peers that may have unsaved messages for `patterns`.
+pub(super) fn sources(server: &Server, patterns: &[Pattern]) -> Targets {
     let needs_no_peers = |pattern: &Pattern| {
         let name = pattern.as_str();
         !pattern.has_wildcards()
             && (is_server_local(name) || server.channel_sync.is_fully_stored(name))
     };
-    let targets = if patterns.iter().all(needs_no_peers) {
-        GatherTargets::default()
+    if patterns.iter().all(needs_no_peers) {
+        Targets::default()
     } else {
         server.cluster.all_targets()
+    }
+}
+
+/// Merges `cached` with the result of the database query `stored`, and with the pages of the peers.
+/// The query receives this server's number.
+pub(super) async fn read<Q>(
+    call: &OwnedCall,
+    patterns: &[Pattern],
+    cached: HistoryPage,
+    stored: Option<Q>,
+    remote: impl Future<Output = Responses<HistoryPage>>,
+) -> MergedPage
+where
+    Q: FnOnce(&mut dyn Reader, u16) -> std::result::Result<HistoryPage, Error> + Send + 'static,
+{
+    let stored = async {
+        match stored {
+            Some(query) if call.server.has_shared_database() => {
+                // The cache may not have received the commit that created the channel yet.
+                let uncached = match patterns {
+                    [channel] if !cached.is_known => Some(channel.to_string()),
+                    _ => None,
+                };
+                read_stored(call, query, uncached).await
+            }
+            _ => Ok(HistoryPage::default()),
+        }
     };
-    let pending_reads = server.pending_reads.clone();
-    let writer = server.writer.clone();
-    ask_peers(ctx, request, targets, move |gathered| {
-        let responses = gathered.responses;
-        let missing = gathered.missing;
-        let complete = move |stored| finish(merge(cached, stored, responses, missing), &client);
-        let Some(page) = stored else {
-            return complete(Ok(HistoryPage::default()));
-        };
-        pending_reads.spawn(writer.clone(), reply, async move {
-            let page = page.await;
-            rt::acquire_time_slice().await;
-            // After a suspension, the page may be newer than the cached ACLs.
-            writer.input_gate.wait().await;
-            complete(page).transpose()
+    let (stored, remote) = futures::join!(stored, remote);
+    merge(cached, stored, remote)
+}
+
+fn merge(
+    cached: HistoryPage,
+    stored: Result<HistoryPage>,
+    remote: Responses<HistoryPage>,
+) -> MergedPage {
+    let is_undecodable = remote
+        .error
+        .is_some_and(|error| error.code == Code::Internal);
+    MergedPage {
+        has_failed: stored.is_err() || is_undecodable,
+        page: HistoryPage::merge([cached].into_iter().chain(stored).chain(remote.results)),
+        missing: remote.missing,
+    }
+}
+
+/// Runs `query`, and also finds out whether the channel `uncached` exists. Fails with `storage`.
+async fn read_stored<Q>(call: &OwnedCall, query: Q, uncached: Option<String>) -> Result<HistoryPage>
+where
+    Q: FnOnce(&mut dyn Reader, u16) -> std::result::Result<HistoryPage, Error> + Send + 'static,
+{
+    let server = &call.server;
+    let number = server.store.server;
+    let is_failing = server.is_history_failing.clone();
+    let client = call.client.clone();
+    let page = server.store.query(client.tenant().id, move |reader| {
+        // A canceled read stays queued. The socket lease of its client bounds their number.
+        let _client = client;
+        let result = query(reader, number).and_then(|mut page| {
+            if let Some(channel) = &uncached {
+                page.is_known =
+                    !page.messages.is_empty() || channels::get(reader, channel)?.is_used();
+            }
+            Ok(page)
         });
-        Ok(None)
-    })
+        if !is_failing.swap(result.is_err(), Ordering::Relaxed)
+            && let Err(error) = &result
+        {
+            log::error!("cannot read from the database: {error}");
+        }
+        result
+    });
+    let page = with_deadline(clock::now() + READ_TIMEOUT, page).await;
+    rt::acquire_time_slice().await;
+    page
 }
 
 /// Like [`read`], for the messages after `id`.
-pub(crate) fn read_after(
-    ctx: RequestContext<'_>,
+pub(crate) async fn read_after(
+    call: &OwnedCall,
     patterns: &[Pattern],
     id: MessageId,
     cached: HistoryPage,
     stored: Option<ForwardRead>,
-    finish: impl FnOnce(MergedPage, &Client) -> Result<Option<Reply>> + Send + 'static,
-) -> Result<Outcome> {
+) -> MergedPage {
+    let server = &call.server;
     // Every server publishes its own events on the server-local channels.
     let names = patterns.iter().map(Pattern::to_string);
-    let request = PeerRequest::After {
+    let query = AfterQuery {
         patterns: names.filter(|name| !is_server_local(name)).collect(),
         id,
     };
+    let timeout = server.cluster.peer_timeout.max(READ_TIMEOUT);
+    let remote = server
+        .rpc
+        .gather(&AFTER, &query, sources(server, patterns), timeout);
     let stored = stored.map(|read| move |sql: &mut dyn Reader, server| read.messages(sql, server));
-    read(ctx, patterns, &request, cached, stored, finish)
+    read(call, patterns, cached, stored, remote).await
 }
 
 /// Checks that the shared database can be read. Fails with `storage` if the read
@@ -148,26 +158,6 @@ pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
     Ok(())
 }
 
-fn merge(
-    cached: HistoryPage,
-    stored: Result<HistoryPage>,
-    responses: Vec<Result<String>>,
-    missing: Vec<String>,
-) -> MergedPage {
-    let mut pages = vec![Some(cached), stored.ok()];
-    // A peer that has responded with an error is among the `missing`.
-    pages.extend(responses.into_iter().flatten().map(|response| {
-        serde_json::from_str(&response)
-            .inspect_err(|error| log::warn!("cannot decode a page of messages: {error}"))
-            .ok()
-    }));
-    MergedPage {
-        has_failed: pages.iter().any(Option::is_none),
-        page: HistoryPage::merge(pages.into_iter().flatten()),
-        missing,
-    }
-}
-
 /// Fails a database query with `storage` unless it completes by `deadline`.
 async fn with_deadline<T>(deadline: Instant, query: impl Future<Output = Result<T>>) -> Result<T> {
     rt::timeout_at(deadline, query)
@@ -178,18 +168,27 @@ async fn with_deadline<T>(deadline: Instant, query: impl Future<Output = Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::ProtocolError;
+
+    fn responses(error: Option<ProtocolError>) -> Responses<HistoryPage> {
+        Responses {
+            results: Vec::new(),
+            error,
+            missing: Vec::new(),
+        }
+    }
 
     #[test]
     fn hanging_query_fails_the_page() {
         let query = with_deadline(clock::now(), std::future::pending());
         let stored = futures::executor::block_on(query);
-        assert!(merge(HistoryPage::default(), stored, Vec::new(), Vec::new()).has_failed);
+        assert!(merge(HistoryPage::default(), stored, responses(None)).has_failed);
     }
 
     #[test]
     fn undecodable_response_fails_the_page() {
         let stored = Ok(HistoryPage::default());
-        let responses = vec![Ok("{".to_owned())];
-        assert!(merge(HistoryPage::default(), stored, responses, Vec::new()).has_failed);
+        let responses = responses(Some(ProtocolError::new(Code::Internal, "unexpected data")));
+        assert!(merge(HistoryPage::default(), stored, responses).has_failed);
     }
 }

@@ -3,7 +3,7 @@
 use super::change::{Draft, change, to_json};
 use super::{arguments, lists, targets};
 use crate::auth::by_other;
-use crate::context::{OwnedCall, Result, SqlResult, Stage, validate_short_text};
+use crate::context::{OwnedCall, Result, SqlResult, validate_short_text};
 use hubbub_auth::{digest, random_secret};
 use hubbub_hub::Principal;
 use hubbub_notify::OutboundKind;
@@ -27,7 +27,7 @@ use hubbub_store::repository::lock_hub;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Stage> {
+pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Reply> {
     require_account(&call)?;
     let command = &call.command();
     let action = command.choice("action", &["add", "verify", "delete", "test", "retry"])?;
@@ -41,12 +41,9 @@ pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Stage> {
             if reply.created && reply.contact.status.state == TargetState::Unverified {
                 let contact = changed.table.get(reply.contact.id as DestinationId);
                 let contact = contact.ok_or_else(no_such_contact)?.clone();
-                return Ok(Stage::Waiting(Box::pin(async move {
-                    let sent = send_code(&call, &contact).await;
-                    reply.code_sent = sent.is_ok();
-                    reply.warning = sent.err().map(|error| error.message.into_owned());
-                    Ok(Reply::Contact(reply))
-                })));
+                let sent = call.in_background(send_code(&call, &contact)).await;
+                reply.code_sent = sent.is_ok();
+                reply.warning = sent.err().map(|error| error.message.into_owned());
             }
             Reply::Contact(reply)
         }
@@ -59,19 +56,16 @@ pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Stage> {
                 }
             };
             if reply.contact.status.state == TargetState::Unverified {
-                return Ok(Stage::Waiting(Box::pin(async move {
-                    send_code(&call, &contact).await?;
-                    reply.code_sent = true;
-                    Ok(Reply::Contact(reply))
-                })));
+                call.in_background(send_code(&call, &contact)).await?;
+                reply.code_sent = true;
             }
             Reply::Contact(reply)
         }
         Some("delete") => change(&call, is_dry_run, delete).await?.into_reply(),
-        Some("test") => return test(call, &table),
+        Some("test") => test(&call, &table).await?,
         _ => targets::retry(&call, &*find(&call, &table)?.ok_or_else(no_such_contact)?).await?,
     };
-    Ok(Stage::Done(reply))
+    Ok(reply)
 }
 
 /// Lists the caller's contact methods. An admin sees everybody's.
@@ -435,11 +429,11 @@ fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
 }
 
 /// Tests one verified contact method, or all of a person's.
-fn test(call: Arc<OwnedCall>, table: &DeliveryTable) -> Result<Stage> {
+async fn test(call: &Arc<OwnedCall>, table: &DeliveryTable) -> Result<Reply> {
     let mut contacts = if call.command().has("target") {
-        vec![find(&call, table)?.ok_or_else(no_such_contact)?]
+        vec![find(call, table)?.ok_or_else(no_such_contact)?]
     } else {
-        table.contacts_of(&person(&call)?.0).to_vec()
+        table.contacts_of(&person(call)?.0).to_vec()
     };
     contacts.retain(|contact| contact.definition.is_verified);
     if contacts.is_empty() {
@@ -458,5 +452,5 @@ fn test(call: Arc<OwnedCall>, table: &DeliveryTable) -> Result<Stage> {
         let message = format!("an account may run {MAX_CONTACT_TESTS_PER_HOUR} tests per hour");
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
-    Ok(targets::test(call, contacts))
+    targets::test(call, contacts).await
 }

@@ -4,7 +4,7 @@ use super::change::{Draft, change, describe_changes};
 use super::oncall::Viewer;
 use super::rotations::find_rotation;
 use super::{arguments, lists, targets};
-use crate::context::{OwnedCall, Result, SqlResult, Stage};
+use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_paging::delivery::forecast::example_channel;
 use hubbub_paging::delivery::{DeliveryTable, Purpose};
 use hubbub_paging::oncall::policy::{DEFAULT_POLICY, Policy, PolicyStep, Recipient};
@@ -48,15 +48,15 @@ struct Preview {
     at: Option<String>,
 }
 
-pub(crate) async fn policy(call: Arc<OwnedCall>) -> Result<Stage> {
+pub(crate) async fn policy(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let action = command.choice("action", &["set", "delete", "test"])?;
     let is_dry_run = arguments::dry_run(command, action != Some("test"))?;
-    Ok(Stage::Done(match action {
-        Some("set") => set_and_describe(&call, is_dry_run).await?,
-        Some("delete") => change(&call, is_dry_run, delete).await?.into_reply(),
-        _ => return test(call),
-    }))
+    match action {
+        Some("set") => set_and_describe(&call, is_dry_run).await,
+        Some("delete") => Ok(change(&call, is_dry_run, delete).await?.into_reply()),
+        _ => test(&call).await,
+    }
 }
 
 async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
@@ -376,7 +376,7 @@ fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
 }
 
 /// Tests a policy's outside targets.
-fn test(call: Arc<OwnedCall>) -> Result<Stage> {
+async fn test(call: &Arc<OwnedCall>) -> Result<Reply> {
     let name = call.command().required("name")?;
     let table = call.server.delivery.table();
     let policy = find_policy(&table, &name)?;
@@ -387,5 +387,5 @@ fn test(call: Arc<OwnedCall>) -> Result<Stage> {
             "the policy has no outside target; to test a person, use contact test person=NAME";
         return Err(ProtocolError::bad_argument(message));
     }
-    Ok(targets::test(call.clone(), used))
+    targets::test(call, used).await
 }

@@ -2,7 +2,7 @@
 
 use super::change::{Draft, change};
 use super::{arguments, lists, targets};
-use crate::context::{OwnedCall, Result, Server, SqlResult, Stage};
+use crate::context::{OwnedCall, Result, Server, SqlResult};
 use hubbub_hub::quota::Tenant;
 use hubbub_notify::{OutboundKind, Provider};
 use hubbub_paging::delivery::{DeliveryTable, Destination};
@@ -26,7 +26,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_PROBE_PAUSE_MS: i64 = 15_000;
 const MAX_PROBE_PAUSE_MS: i64 = 900_000;
 
-pub(crate) async fn provider(call: Arc<OwnedCall>) -> Result<Stage> {
+pub(crate) async fn provider(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let action = command.choice("action", &["set", "test", "delete"])?;
     let is_dry_run = arguments::dry_run(command, action == Some("delete"))?;
@@ -51,7 +51,7 @@ pub(crate) async fn provider(call: Arc<OwnedCall>) -> Result<Stage> {
             changed.into_reply()
         }
     };
-    Ok(Stage::Done(reply))
+    Ok(reply)
 }
 
 pub(crate) async fn providers(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -272,7 +272,7 @@ fn delete(draft: &mut Draft<'_>, kind: &str) -> SqlResult<Done> {
 }
 
 /// Sends a test notification through a provider, and records the response.
-async fn test(call: Arc<OwnedCall>, kind: &'static str) -> Result<Stage> {
+async fn test(call: Arc<OwnedCall>, kind: &'static str) -> Result<Reply> {
     let text = call.command().required("url")?.into_owned();
     if targets::parse(&text)?.provider() != Some(kind) {
         let example = match kind {
@@ -297,23 +297,21 @@ async fn test(call: Arc<OwnedCall>, kind: &'static str) -> Result<Stage> {
     let stored = stored.ok_or_else(|| no_such_provider(kind))?;
     call.server.delivery.refresh().await?;
 
-    Ok(Stage::Waiting(Box::pin(async move {
-        let name = &call.caller.name;
-        let provider = display_name(kind);
-        let text = format!("It works: Hubbub can send by {provider}. This test is from {name}.");
-        let sent = targets::send_now(&call, vec![destination.into()], OutboundKind::Test, &text);
-        let (result, is_outage) = sent.await?.remove(0);
+    let name = &call.caller.name;
+    let provider = display_name(kind);
+    let text = format!("It works: Hubbub can send by {provider}. This test is from {name}.");
+    let sent = targets::send_now(&call, vec![destination.into()], OutboundKind::Test, &text);
+    let (result, is_outage) = call.in_background(sent).await?.remove(0);
 
-        let error = (!result.accepted).then(|| result.response.clone());
-        let store = &call.server.store;
-        let record = store
-            .transact(move |sql| providers::record_test(sql, &stored, error.as_deref(), is_outage));
-        // The response is of use even if it cannot be stored.
-        let _ = record.await;
-        Ok(Reply::Test(TestReply {
-            results: vec![result],
-        }))
-    })))
+    let error = (!result.accepted).then(|| result.response.clone());
+    let store = &call.server.store;
+    let record = store
+        .transact(move |sql| providers::record_test(sql, &stored, error.as_deref(), is_outage));
+    // The response is of use even if it cannot be stored.
+    let _ = record.await;
+    Ok(Reply::Test(TestReply {
+        results: vec![result],
+    }))
 }
 
 fn no_such_provider(kind: &str) -> ProtocolError {

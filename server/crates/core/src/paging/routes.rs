@@ -2,7 +2,7 @@
 
 use super::change::{Draft, change, to_json};
 use super::{arguments, lists, targets};
-use crate::context::{OwnedCall, Result, SqlResult, Stage, optional_pattern, text_reply};
+use crate::context::{OwnedCall, Result, SqlResult, optional_pattern, text_reply};
 use hubbub_hub::is_server_local;
 use hubbub_paging::delivery::{DeliveryTable, Destination, watchdog};
 use hubbub_paging::time::Filter;
@@ -17,16 +17,16 @@ use hubbub_store::Sql;
 use hubbub_store::repository::destinations::{self, Definition, DestinationId};
 use std::sync::Arc;
 
-pub(crate) async fn route(call: Arc<OwnedCall>) -> Result<Stage> {
+pub(crate) async fn route(call: Arc<OwnedCall>) -> Result<Reply> {
     let actions = ["add", "delete", "test", "retry"];
     let table = call.server.delivery.table();
     let reply = match call.command().choice("action", &actions)? {
         Some("add") => Reply::Route(Box::new(change(&call, false, add).await?.value)),
         Some("delete") => change(&call, false, delete).await?.value,
-        Some("test") => return Ok(targets::test(call.clone(), vec![find(&call, &table)?])),
+        Some("test") => targets::test(&call, vec![find(&call, &table)?]).await?,
         _ => targets::retry(&call, &*find(&call, &table)?).await?,
     };
-    Ok(Stage::Done(reply))
+    Ok(reply)
 }
 
 /// Lists the routes for an admin. Others see none.

@@ -3,7 +3,7 @@
 
 use super::change::change;
 use super::lists;
-use crate::context::{OwnedCall, Result, SqlResult, Stage, text_reply};
+use crate::context::{OwnedCall, Result, SqlResult, text_reply};
 use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::{QuotaLease, Resource, Tenant};
@@ -96,14 +96,13 @@ pub(super) fn status(
 }
 
 /// Sends a test notification to each of `targets`. Conditions and silences are ignored.
-pub(super) fn test(call: Arc<OwnedCall>, targets: Vec<Arc<Destination>>) -> Stage {
-    Stage::Waiting(Box::pin(async move {
-        let name = &call.caller.name;
-        let text = format!("It works: Hubbub can reach you here. This test is from {name}.");
-        let results = send_now(&call, targets, OutboundKind::Test, &text).await?;
-        let results = results.into_iter().map(|(result, _)| result).collect();
-        Ok(Reply::Test(TestReply { results }))
-    }))
+pub(super) async fn test(call: &Arc<OwnedCall>, targets: Vec<Arc<Destination>>) -> Result<Reply> {
+    let name = &call.caller.name;
+    let text = format!("It works: Hubbub can reach you here. This test is from {name}.");
+    let sent = send_now(call, targets, OutboundKind::Test, &text);
+    let results = call.in_background(sent).await?;
+    let results = results.into_iter().map(|(result, _)| result).collect();
+    Ok(Reply::Test(TestReply { results }))
 }
 
 /// Admits `count` sends. Each of their threads must hold a clone of the returned tenant.

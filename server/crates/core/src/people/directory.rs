@@ -2,10 +2,10 @@
 
 use super::{admit_change, display_name};
 use crate::auth::find_account;
-use crate::context::{Call, Caller, Outcome, OwnedCall, Result, Server, run_incrementally};
+use crate::context::{Caller, OwnedCall, Result, Server};
+use crate::lists::BoundedRows;
 use hubbub_auth::records::{Account, Role};
 use hubbub_auth::{AUTHORIZATION_COST, account_key};
-use hubbub_cluster::rpc::lists::BoundedRows;
 use hubbub_shared::names::direct::direct_channel;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -19,39 +19,34 @@ use std::sync::Arc;
 const ROW_BYTES: usize = 200;
 
 /// Lists the accounts that the caller may look up, or shows one that it may look up or message.
-pub(crate) fn people(call: Call<'_>) -> Result<Outcome> {
-    if let Some(name) = call.command.text("name")? {
-        return show(call.server, call.caller, &name).map(Outcome::Reply);
+pub(crate) async fn people(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    if let Some(name) = call.command().text("name")? {
+        return show(server, caller, &name);
     }
 
-    let mut rows = BoundedRows::new(MAX_LIST_ROWS);
+    let access = &server.access;
+    let mut turn = server.writer.turn();
+    let mut people = BoundedRows::new(MAX_LIST_ROWS);
     let mut last = String::new();
-    run_incrementally(call, move |ctx| {
-        while !rows.truncated {
-            if ctx.turn.should_yield() {
-                return None;
-            }
-            let Some(account) = ctx.server.access.cache().account_after(&last).cloned() else {
-                break;
-            };
-            ctx.turn.consume_budget(AUTHORIZATION_COST);
-            let login = ctx.caller.login.as_deref();
-            if ctx
-                .server
-                .access
-                .can_see(login, SubjectKind::Person, &account.name)
-                && let Some(row) = describe(ctx.server, ctx.caller, &account)
-            {
-                let bytes = ROW_BYTES + row.display_name.as_deref().map_or(0, str::len);
-                rows.push(row, bytes, &ctx.server.hub.limits, ctx.turn);
-            }
-            last = account.name;
+    while !people.truncated {
+        turn.yield_if_needed().await;
+        let Some(account) = access.cache().account_after(&last).cloned() else {
+            break;
+        };
+        turn.consume_budget(AUTHORIZATION_COST);
+        if access.can_see(call.login(), SubjectKind::Person, &account.name)
+            && let Some(row) = describe(server, caller, &account)
+        {
+            let bytes = ROW_BYTES + row.display_name.as_deref().map_or(0, str::len);
+            people.push(row, bytes, &server.hub.limits, &mut turn);
         }
-        Some(Ok(Outcome::Reply(Reply::People(PeopleReply {
-            people: std::mem::take(&mut rows.rows),
-            truncated: rows.truncated,
-        }))))
-    })
+        last = account.name;
+    }
+    Ok(Reply::People(PeopleReply {
+        people: people.rows,
+        truncated: people.truncated,
+    }))
 }
 
 /// Shows or sets the display name of an account.

@@ -9,8 +9,7 @@ use crate::auth::oidc::{
 };
 use crate::auth::{add_token, new_account, parse_account_name, with_token_quota};
 use crate::context::task::BlockingTask;
-use crate::context::{Call, Caller, Outcome, OwnedCall, Result, Server, until_closed};
-use futures::channel::oneshot;
+use crate::context::{Call, Caller, Outcome, OwnedCall, Result, Server};
 use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{AclCache, new_token, token_id_and_hash};
 use hubbub_hub::{Client, Timestamp, TurnContext};
@@ -64,14 +63,9 @@ impl Server {
     ) -> Result<T> {
         self.require_shared_database()?;
         let party = self.relying_party()?.clone();
-        let (sender, output) = oneshot::channel();
-        let _task = BlockingTask::start(&self.sso_pool, client, move || {
-            let _ = sender.send(work(&party));
-        })?;
-        match until_closed(client, output).await {
-            Some(Ok(output)) => output,
-            _ => Err(ProtocolError::new(Code::Internal, "the login was canceled")),
-        }
+        let task = BlockingTask::start(&self.sso_pool, client, move || work(&party))?;
+        let canceled = || ProtocolError::new(Code::Internal, "the login was canceled");
+        task.join().await.ok_or_else(canceled)?
     }
 }
 

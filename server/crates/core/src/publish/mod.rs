@@ -12,25 +12,23 @@ pub(crate) mod effects;
 pub(crate) mod enqueue;
 pub(crate) mod idempotency;
 pub(crate) mod incoming;
+pub(crate) mod peer_receipts;
 pub(crate) mod single;
 pub(crate) mod submission;
 
 use self::durable::DurableBatch;
 use self::effects::{AlertAuthor, BatchEffects, alert_state};
 use self::enqueue::EnqueueJobs;
-use self::idempotency::scope_keys;
 use self::submission::{Acks, Submission, submit};
-use super::context::{Caller, Outcome, RequestContext, Server, payload, scatter_gather};
+use super::context::{Caller, Outcome, Server, payload};
 use hubbub_auth::changes_channel;
 use hubbub_auth::records::Account;
-use hubbub_cluster::rpc::{PeerRequest, RemoteReceipt};
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::outbox::buffers::ReceiveBuffer;
 use hubbub_hub::{
     Channel, CommitReceipt, DeliveryScope, Item, Now, PublishOutcome, Publisher, TurnContext,
     check_size,
 };
-use hubbub_services::GatherTargets;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -39,7 +37,7 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::reply::{Done, PublishedReply, Reply};
+use hubbub_shared::protocol::reply::{PublishedReply, Reply};
 use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use std::ops::Range;
 use std::sync::Arc;
@@ -232,89 +230,6 @@ impl Server {
             .min(outbox_limit)
             .min(route_limit)
             .min(grant.max_batch_len)
-    }
-
-    /// Queries the peers for messages that they have accepted under `keys`, or under keys with the
-    /// same prefix and a higher number. The receipts are added to the local deduplication cache.
-    ///
-    /// Call this before publishing a message that a peer may already have accepted. Returns `false`
-    /// if no request was sent.
-    pub fn fetch_peer_receipts(
-        &self,
-        caller: &Caller,
-        grant: &PublishGrant,
-        keys: &IdempotencyKeys<'_>,
-        turn: &mut TurnContext,
-    ) -> bool {
-        // Ignore unreachable peers.
-        let targets = GatherTargets {
-            missing: Vec::new(),
-            ..self.cluster.all_targets()
-        };
-        if targets.servers.is_empty() {
-            return false;
-        }
-
-        let keys = scope_keys(&self.key_scope(caller), keys);
-        let channel = grant.name().to_owned();
-        let prefix = keys.prefix.into_owned();
-        let number = keys.number;
-        let request = PeerRequest::Receipts {
-            channel: channel.clone(),
-            prefix: prefix.clone(),
-            number,
-        };
-
-        // The request has no id, so the client is not sent a reply.
-        let ctx = RequestContext {
-            server: self,
-            caller,
-            id: None,
-            turn,
-        };
-        let outcome = scatter_gather(ctx, &request, targets, move |gathered| {
-            let responses = gathered.responses.iter().flatten();
-            let rows = responses
-                .filter_map(|response| serde_json::from_str::<Vec<RemoteReceipt>>(response).ok());
-            let mut rows: Vec<_> = rows.flatten().collect();
-            // Prefer the receipt from the server that accepted the message, because only that
-            // server has the complete subscriber count.
-            rows.sort_by_key(|row| !row.is_own);
-
-            let mut dedup = gathered.hub.dedup.lock();
-            for RemoteReceipt {
-                number,
-                count,
-                origin,
-                seq,
-                id,
-                subscribers,
-                ..
-            } in rows
-            {
-                let published = PublishOutcome {
-                    first_seq: seq,
-                    first_id: id,
-                    receivers: subscribers,
-                };
-                let receipt = PublishReceipt {
-                    origin: Some(origin.into()),
-                    published,
-                };
-                let Ok(count) = usize::try_from(count) else {
-                    continue;
-                };
-                let keys = IdempotencyKeys {
-                    index: 0,
-                    count,
-                    prefix: prefix.as_str().into(),
-                    number,
-                };
-                dedup.record_remote(&channel, &keys, &receipt, gathered.turn.now.instant);
-            }
-            Ok(Reply::Done(Done::new(String::new())))
-        });
-        outcome.is_ok()
     }
 
     /// Publishes a batch of messages. The caller is authorized again if the ACLs or its login have

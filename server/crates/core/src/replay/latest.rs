@@ -1,14 +1,17 @@
 //! Subscriptions that begin with the latest message of each channel, as ntfy's `since=latest` does.
 
-use super::{ReplayMode, ReplayStart, queue_replayed, replay};
-use crate::context::{Outcome, RequestContext, Result, spawn_then};
-use hubbub_cluster::rpc::history::latest_cached;
+use super::{ReplayMode, ReplayStart, catch_up, queue_replayed};
+use crate::context::{OwnedCall, Result};
+use hubbub_engine::history::page::latest_cached;
 use hubbub_hub::{ClientSubscription, ReadStart};
+use hubbub_shared::clock;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::history;
 use hubbub_store::{HlcRange, snapshot};
+use std::sync::Arc;
 
 /// Sends the latest message of each subscribed channel, oldest first, and then replays all later
 /// messages. No latest message is sent for wildcard patterns.
@@ -16,18 +19,18 @@ use hubbub_store::{HlcRange, snapshot};
 /// # Errors
 /// `not-allowed` if the caller may not read all channels, and `storage` if the database cannot be
 /// read.
-pub fn replay_latest(
-    ctx: RequestContext<'_>,
+pub async fn replay_latest(
+    call: Arc<OwnedCall>,
     subscriptions: Vec<ClientSubscription>,
     mode: ReplayMode,
-) -> Result<Outcome> {
-    let server = ctx.server;
-    let client = ctx.caller.client()?.clone();
-    server.authorize_subscribe(&client, &subscriptions)?;
+) -> Result<Reply> {
+    let OwnedCall { server, client, .. } = &*call;
+    call.begin_bulk_read().await?;
+    server.authorize_subscribe(client, &subscriptions)?;
     // Mark the current point in the history. The latest messages precede it, and the replay starts
     // after it.
     let position = Some(server.hub.channels.tail.lock().position());
-    let start_id = server.hub.channels.history.next_id(ctx.turn.now.unix_ms, 1);
+    let start_id = server.hub.channels.history.next_id(clock::unix_ms(), 1);
     let names: Vec<String> = subscriptions
         .iter()
         .map(|subscription| subscription.pattern.to_string())
@@ -36,16 +39,19 @@ pub fn replay_latest(
     // Together, the messages must fit into the client's outbox.
     let max_bytes = server.hub.limits.max_queue / 2;
     let mut bytes = 0;
-    let in_memory = |name: &String| {
-        if bytes >= max_bytes {
-            return None;
+    let mut latest: Vec<Option<Message>> = Vec::new();
+    for name in &names {
+        let mut message = None;
+        if bytes < max_bytes {
+            let turn = &mut server.writer.turn();
+            let (mut page, _) = latest_cached(&server.hub, name, 1, ReadStart::Start, turn);
+            message = page.messages.pop();
         }
-        let (mut page, _) = latest_cached(&server.hub, name, 1, ReadStart::Start, ctx.turn);
-        page.messages
-            .pop()
-            .inspect(|message| bytes += message.data.get().len())
-    };
-    let mut latest: Vec<Option<Message>> = names.iter().map(in_memory).collect();
+        bytes += message
+            .as_ref()
+            .map_or(0, |message| message.data.get().len());
+        latest.push(message);
+    }
 
     let stored = server.store.query(client.tenant().id, move |reader| {
         let mut messages = Vec::new();
@@ -72,41 +78,33 @@ pub fn replay_latest(
         Ok(messages)
     });
 
-    spawn_then(ctx, stored, move |ctx, stored| {
-        ctx.server.authorize_subscribe(&client, &subscriptions)?;
-        for (latest, stored) in latest.iter_mut().zip(stored?) {
-            *latest = [latest.take(), stored]
-                .into_iter()
-                .flatten()
-                .max_by_key(|message| message.id);
+    let stored = stored.await;
+    server.writer.input_gate.wait().await;
+    server.authorize_subscribe(client, &subscriptions)?;
+    for (latest, stored) in latest.iter_mut().zip(stored?) {
+        *latest = [latest.take(), stored]
+            .into_iter()
+            .flatten()
+            .max_by_key(|message| message.id);
+    }
+    let mut latest: Vec<_> = latest
+        .into_iter()
+        .zip(&subscriptions)
+        .filter_map(|(message, subscription)| Some((message?, subscription.number)))
+        .collect();
+    // Skip durable messages that this server had not yet delivered at the start. The replay will
+    // send them.
+    latest.retain(|(message, _)| message.id.and_then(|id| id.position()) <= position);
+    latest.sort_by_key(|(message, _)| message.id);
+    call.turn(|turn| {
+        for (message, number) in latest {
+            queue_replayed(&message, None, number, client, &server.hub, turn);
         }
-        let mut latest: Vec<_> = latest
-            .iter()
-            .zip(&subscriptions)
-            .filter_map(|(message, subscription)| Some((message.as_ref()?, subscription)))
-            .collect();
-        // Skip durable messages that this server had not yet delivered at the start. The replay
-        // will send them.
-        latest.retain(|(message, _)| message.id.and_then(|id| id.position()) <= position);
-        latest.sort_by_key(|(message, _)| message.id);
-        for (message, subscription) in latest {
-            queue_replayed(
-                message,
-                None,
-                subscription.number,
-                &client,
-                &ctx.server.hub,
-                ctx.turn,
-            );
-        }
-        replay(
-            ctx,
-            subscriptions,
-            ReplayStart::AfterLocalCursor(Cursor {
-                id: start_id,
-                position,
-            }),
-            mode,
-        )
-    })
+    });
+
+    let start = ReplayStart::AfterLocalCursor(Cursor {
+        id: start_id,
+        position,
+    });
+    catch_up(&call, subscriptions, start, mode).await
 }

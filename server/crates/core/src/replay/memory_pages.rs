@@ -3,8 +3,8 @@
 //! A page of the cache usually reaches further than the page of the database that it is merged with,
 //! so it is reused for as many pages as possible.
 
-use hubbub_cluster::rpc::cache_scan::{CacheScan, PAGE_MESSAGES};
-use hubbub_cluster::rpc::history::HistoryPage;
+use hubbub_engine::history::cache_scan::{CacheScan, PAGE_MESSAGES};
+use hubbub_engine::history::page::HistoryPage;
 use hubbub_hub::quota::memory;
 use hubbub_hub::{Hub, TurnContext};
 use hubbub_shared::message::id::{Hlc, MessageId};

@@ -19,13 +19,14 @@ pub(crate) mod memory_pages;
 
 use self::memory_pages::MemoryPages;
 use super::channels::subscribe_reply;
-use super::history::reader::{self, DATABASE_SOURCE, MergedPage};
-use crate::context::{Outcome, RequestContext, Result, Server, run_incrementally};
-use hubbub_cluster::rpc::history::{HistoryPage, message_bytes, resume_hlc};
+use super::history::reader::{self, DATABASE_SOURCE};
+use crate::context::{OwnedCall, Result, Server};
 use hubbub_engine::history::ForwardRead;
+use hubbub_engine::history::page::{HistoryPage, message_bytes, resume_hlc};
 use hubbub_hub::quota::memory;
 use hubbub_hub::{Client, ClientSubscription, Handler, HandlerAction, Hub, Timestamp, TurnContext};
 use hubbub_persistence::read_error;
+use hubbub_runtime::rt;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -33,6 +34,7 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_REPLAYED_PATTERNS;
+use hubbub_shared::protocol::reply::Reply;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -88,17 +90,28 @@ pub enum ReplayMode {
 }
 
 /// Sends the caller the messages since `start` that match `subscriptions`. Existing subscriptions to
-/// the same patterns are replaced, unless the replay fails.
+/// the same patterns are replaced, unless the replay fails. Returns the reply to `subscribe`.
 ///
 /// # Errors
 /// `too-many` if more than [`MAX_REPLAYED_PATTERNS`] patterns have wildcards, `not-allowed` if the
 /// caller may not read all channels, and `storage` if durable messages cannot be read.
-pub fn replay(
-    ctx: RequestContext<'_>,
+pub async fn replay(
+    call: Arc<OwnedCall>,
     subscriptions: Vec<ClientSubscription>,
     start: ReplayStart,
     mode: ReplayMode,
-) -> Result<Outcome> {
+) -> Result<Reply> {
+    call.begin_bulk_read().await?;
+    catch_up(&call, subscriptions, start, mode).await
+}
+
+/// Like [`replay`], for a command that has begun its bulk read.
+async fn catch_up(
+    call: &OwnedCall,
+    subscriptions: Vec<ClientSubscription>,
+    start: ReplayStart,
+    mode: ReplayMode,
+) -> Result<Reply> {
     if subscriptions
         .iter()
         .filter(|subscription| subscription.pattern.has_wildcards())
@@ -112,25 +125,40 @@ pub fn replay(
         return Err(ProtocolError::new(Code::TooMany, message));
     }
 
-    let mut replay = Replay::new(subscriptions, start, mode, ctx.server);
-    let client = ctx.caller.client()?;
-    let channels = &ctx.server.hub.channels;
-    for subscription in &replay.subscriptions {
+    let OwnedCall { server, client, .. } = call;
+    let mut replaced = Vec::new();
+    for subscription in &subscriptions {
         if let Some(mut old) = client.replaced_by(subscription) {
             old.leases = Default::default();
-            replay.replaced.push(old);
+            replaced.push(old);
         }
-        channels.unsubscribe(client, &subscription.pattern);
+        server
+            .hub
+            .channels
+            .unsubscribe(client, &subscription.pattern);
     }
-    run_incrementally(ctx, move |ctx| replay.resume(ctx))
+
+    let replay = Replay::new(call, &subscriptions, start);
+    if let Err(error) = call.until_closed(replay.run(mode)).await? {
+        let turn = &mut server.writer.turn();
+        if !replaced.is_empty() {
+            let notice = "live messages were interrupted by the failed replay";
+            server
+                .hub
+                .send(client, &Outgoing::Notice("gap", notice), 0, turn);
+        }
+        server.roll_back(client, &subscriptions, &replaced, turn);
+        return Err(error);
+    }
+    Ok(subscribe_reply(call, &subscriptions))
 }
 
 /// A subscription that is catching up.
-struct Replay {
-    subscriptions: Vec<ClientSubscription>,
-    /// The client's earlier subscriptions to the same patterns.
-    replaced: Vec<ClientSubscription>,
-    mode: ReplayMode,
+struct Replay<'a> {
+    call: &'a OwnedCall,
+    hub: &'a Hub,
+    client: &'a Arc<Client>,
+    subscriptions: &'a [ClientSubscription],
     start: ReplayStart,
     /// The last message that the client has received. It is used to detect that retention has
     /// deleted later messages before they could be sent. Cleared once such a gap is reported or
@@ -157,11 +185,6 @@ struct Replay {
     rewind_limit: MessageId,
     /// The source of this server's in-memory messages.
     memory_pages: MemoryPages,
-    response: Arc<Mutex<Option<MergedPage>>>,
-    is_request_pending: bool,
-    /// The rest of a page that did not fit into the client's outbox.
-    unsent: Option<HistoryPage>,
-    attempts: usize,
     buffer: Option<Arc<ReplayBuffer>>,
     /// The names of the servers, and possibly the database, that did not respond.
     missing: BTreeSet<String>,
@@ -170,13 +193,13 @@ struct Replay {
     database_skipped: bool,
 }
 
-impl Replay {
+impl<'a> Replay<'a> {
     fn new(
-        subscriptions: Vec<ClientSubscription>,
+        call: &'a OwnedCall,
+        subscriptions: &'a [ClientSubscription],
         start: ReplayStart,
-        mode: ReplayMode,
-        server: &Server,
-    ) -> Replay {
+    ) -> Self {
+        let server = &call.server;
         let hub = &server.hub;
         let id = start.id();
         let is_peer_id = id.position().is_none() && id.server != hub.channels.history.server();
@@ -210,9 +233,10 @@ impl Replay {
             _ => Position::from_hlc(id.hlc),
         };
         Replay {
+            call,
+            hub,
+            client: &call.client,
             subscriptions,
-            replaced: Vec::new(),
-            mode,
             start,
             gap_cursor: if let ReplayStart::AfterClientCursor(cursor) = start {
                 Some(cursor)
@@ -227,127 +251,167 @@ impl Replay {
             sent_ids: BTreeSet::new(),
             rewind_limit: if allows_for_skew { rewind(id) } else { id },
             memory_pages: MemoryPages::default(),
-            response: Arc::default(),
-            is_request_pending: false,
-            unsent: None,
-            attempts: 0,
             buffer: None,
             missing: BTreeSet::new(),
             database_skipped: false,
         }
     }
 
-    /// Continues the replay. Returns the result when it finishes, or `None` if it has to wait or
-    /// yield.
-    fn resume(&mut self, mut ctx: RequestContext<'_>) -> Option<Result<Outcome>> {
-        let client = ctx.caller.client.clone()?;
-        // Permissions may have changed since the last turn.
-        let result = ctx
-            .server
-            .authorize_subscribe(&client, &self.subscriptions)
-            .and_then(|()| self.step(&client, &mut ctx));
-        if result.is_err() {
-            let RequestContext { server, turn, .. } = ctx;
-            if !self.replaced.is_empty() {
-                let notice = "live messages were interrupted by the failed replay";
-                let gap = Outgoing::Notice("gap", notice);
-                server.hub.send(&client, &gap, 0, turn);
+    async fn run(mut self, mode: ReplayMode) -> Result<()> {
+        loop {
+            let page = self.read_page().await?;
+            let until = self.send_page(page).await?;
+
+            // If this server is behind the database, make it catch up first. Otherwise, a page
+            // without `until` is the last one and ends the current phase.
+            let is_behind = Some(self.live_position) < self.database_position;
+            if is_behind && !self.database_skipped {
+                self.hub.channels.tail.request_catch_up();
+            } else if until.is_none() && self.end_phase(mode)? {
+                return Ok(());
             }
-            server.roll_back(&client, &self.subscriptions, &self.replaced, turn);
+            if let Some(until) = until {
+                self.page_start = self.page_start.max(until);
+                self.prune_sent();
+                rt::acquire_time_slice().await;
+            }
         }
-        result.transpose()
     }
 
-    fn step(
-        &mut self,
-        client: &Arc<Client>,
-        ctx: &mut RequestContext<'_>,
-    ) -> Result<Option<Outcome>> {
-        let hub = &ctx.server.hub;
-        loop {
-            let response = self.response.lock().take();
-            if let Some(merged) = response {
-                self.is_request_pending = false;
-                if merged.has_failed {
-                    self.attempts += 1;
-                    if self.attempts < MAX_ATTEMPTS {
-                        continue;
-                    }
-                    self.skip_database(ctx.server)?;
-                    // This server cannot catch up without the database, so stop waiting for it to
-                    // do so.
-                    self.database_position = None;
-                    self.missing.insert(DATABASE_SOURCE.to_owned());
-                }
-
-                self.attempts = 0;
-                self.missing.extend(merged.missing);
-                self.unsent = Some(merged.page);
-            }
-
-            if let Some(mut page) = self.unsent.take() {
-                self.database_position = self.database_position.or(page.head);
-                page.evicted
-                    .retain(|(channel, _)| !is_hidden(channel, &self.subscriptions, hub));
-                self.gap_cursor
-                    .take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
-
-                if let Some(count) = self.send_page(&page, client, hub, ctx.turn) {
-                    // The outbox is full. Keep as much of the page's remainder as memory allows,
-                    // because those messages may be evicted from the history before they could be
-                    // read again.
-                    page.messages.drain(..count);
-                    page.truncate(usize::MAX, memory::fair_share() / 2);
-                    page.messages.shrink_to_fit();
-                    self.unsent = Some(page);
-                    return Ok(None);
-                }
-                if !self.database_skipped {
-                    let page_end = page
-                        .until
-                        .map_or(Position::MAX, |until| Position::from_hlc(until.hlc));
-                    self.sent_position = self.sent_position.max(page_end.min(self.live_position));
-                }
-
-                // If this server is behind the database, make it catch up first. Otherwise, a page
-                // without `until` is the last one and ends the current phase.
-                if !self.database_skipped
-                    && self
-                        .database_position
-                        .is_some_and(|target| self.live_position < target)
-                {
-                    hub.channels.tail.request_catch_up();
-                } else if page.until.is_none() && self.mode == ReplayMode::Poll {
-                    self.report_missing(client, hub, ctx.turn);
-                    return Ok(Some(Outcome::Deferred));
-                } else if page.until.is_none()
-                    && self.buffer.is_some()
-                    && self.switch_to_live(client, hub, ctx.turn)
-                {
-                    let patterns = self
-                        .subscriptions
-                        .iter()
-                        .map(|subscription| &subscription.pattern);
-                    return Ok(Some(Outcome::Reply(subscribe_reply(
-                        patterns, client, ctx.server, ctx.turn,
-                    ))));
-                } else if page.until.is_none() && self.buffer.is_none() {
-                    self.start_buffering(client, ctx.server, ctx.turn)?;
-                }
-                if let Some(until) = page.until {
-                    self.page_start = self.page_start.max(until);
-                    self.prune_sent();
-                }
-            }
-
-            if self.is_request_pending || ctx.turn.should_yield() || client.outbox.is_backlogged() {
-                return Ok(None);
-            }
-            self.request_page(RequestContext {
-                turn: ctx.turn,
-                ..*ctx
-            })?;
+    /// Moves on after the last page of a phase. Returns `true` if the replay is complete.
+    fn end_phase(&mut self, mode: ReplayMode) -> Result<bool> {
+        let turn = &mut self.call.server.writer.turn();
+        if mode == ReplayMode::Poll {
+            self.report_missing(turn);
+            return Ok(true);
         }
+        match self.buffer.clone() {
+            Some(buffer) => Ok(self.switch_to_live(&buffer, turn)),
+            None => self.start_buffering(turn).map(|()| false),
+        }
+    }
+
+    /// Fails with `not-allowed` unless the client may still read all channels. Call this after each
+    /// wait.
+    async fn authorize(&self) -> Result<()> {
+        let server = &self.call.server;
+        server.writer.input_gate.wait().await;
+        server.authorize_subscribe(self.client, self.subscriptions)
+    }
+
+    /// Waits until the client has read enough of its output.
+    async fn wait_for_outbox(&self) -> Result<()> {
+        self.call.until(|client| !client.is_backlogged()).await?;
+        self.authorize().await
+    }
+
+    /// Reads the page after `page_start`. If the database fails repeatedly, continues without it.
+    async fn read_page(&mut self) -> Result<HistoryPage> {
+        let patterns: Vec<_> = self
+            .subscriptions
+            .iter()
+            .map(|it| it.pattern.clone())
+            .collect();
+        let mut attempts = 0;
+        loop {
+            self.wait_for_outbox().await?;
+            let hlc = resume_hlc(self.page_start, self.hub);
+            let cached = self.read_cache(&patterns, hlc).await;
+            self.live_position = self.hub.channels.tail.lock().position();
+            let stored = (!self.database_skipped).then(|| ForwardRead {
+                patterns: patterns.clone(),
+                hlc,
+                position: self.sent_position,
+                finds_gaps: self.gap_cursor.is_some(),
+            });
+            let merged =
+                reader::read_after(self.call, &patterns, self.page_start, cached, stored).await;
+            self.authorize().await?;
+
+            attempts += 1;
+            if merged.has_failed {
+                if attempts < MAX_ATTEMPTS {
+                    continue;
+                }
+                self.skip_database()?;
+                // This server cannot catch up without the database, so stop waiting for it to do so.
+                self.database_position = None;
+                self.missing.insert(DATABASE_SOURCE.to_owned());
+            }
+            self.missing.extend(merged.missing);
+            self.database_position = self.database_position.or(merged.page.head);
+            return Ok(merged.page);
+        }
+    }
+
+    async fn read_cache(&mut self, patterns: &[Pattern], hlc: Hlc) -> HistoryPage {
+        let mut turn = self.call.server.writer.turn();
+        loop {
+            if let Some(page) = self
+                .memory_pages
+                .page_after(patterns, hlc, self.hub, &mut turn)
+            {
+                return page;
+            }
+            turn.yield_if_needed().await;
+        }
+    }
+
+    /// Sends a page as fast as the client reads it. Returns the id at which the page has ended, or
+    /// `None` if no messages follow.
+    async fn send_page(&mut self, mut page: HistoryPage) -> Result<Option<MessageId>> {
+        self.report_evicted(&page);
+        while let Some(count) = self.send_until_backlogged(&page.messages) {
+            // Keep as much of the remainder as memory allows, because those messages may be evicted
+            // from the history before they could be read again.
+            page.messages.drain(..count);
+            page.truncate(usize::MAX, memory::fair_share() / 2);
+            page.messages.shrink_to_fit();
+            self.wait_for_outbox().await?;
+        }
+
+        if !self.database_skipped {
+            let end = page
+                .until
+                .map_or(Position::MAX, |until| Position::from_hlc(until.hlc));
+            self.sent_position = self.sent_position.max(end.min(self.live_position));
+        }
+        Ok(page.until)
+    }
+
+    /// Sends a `gap` notice if retention has deleted messages after `gap_cursor`.
+    fn report_evicted(&mut self, page: &HistoryPage) {
+        let Some(cursor) = self.gap_cursor else {
+            return;
+        };
+        let channels: BTreeSet<&str> = page
+            .evicted
+            .iter()
+            .filter(|(channel, id)| cursor.precedes(*id) && !self.is_hidden(channel))
+            .map(|(channel, _)| channel.as_str())
+            .collect();
+        let Some(first) = channels.first() else {
+            return;
+        };
+
+        let suffix = if channels.len() > 1 {
+            format!(" and {} other channels", channels.len() - 1)
+        } else {
+            String::new()
+        };
+        let notice = format!(
+            "messages of {first}{suffix} may be missing: they are outside the retention limits"
+        );
+        let gap = Outgoing::Notice("gap", &notice);
+        self.call
+            .turn(|turn| self.hub.send(self.client, &gap, 0, turn));
+        self.gap_cursor = None;
+    }
+
+    /// Returns `true` if a channel is private, and no subscription has its exact name.
+    fn is_hidden(&self, channel: &str) -> bool {
+        let is_exact = |subscription: &ClientSubscription| subscription.pattern.as_str() == channel;
+        self.hub.channels.matcher.is_private(channel) && !self.subscriptions.iter().any(is_exact)
     }
 
     /// Continues without the database.
@@ -356,7 +420,8 @@ impl Replay {
     /// Fails with `storage` if durable messages may be missing and the client's cursor has no
     /// position. Such a client could not request them later, because newer messages would move its
     /// cursor past them.
-    fn skip_database(&mut self, server: &Server) -> Result<()> {
+    fn skip_database(&mut self) -> Result<()> {
+        let server = &self.call.server;
         let may_be_durable = |subscription: &ClientSubscription| {
             subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, server)
         };
@@ -391,65 +456,22 @@ impl Replay {
         }
     }
 
-    /// Sends a page. If the client's outbox fills up, stops and returns the number of messages
-    /// consumed.
-    fn send_page(
-        &mut self,
-        page: &HistoryPage,
-        client: &Arc<Client>,
-        hub: &Hub,
-        turn: &mut TurnContext,
-    ) -> Option<usize> {
-        let live_position = self.live_position;
-        let is_beyond_live_position =
-            |message: &Message| message.id.and_then(MessageId::position) > Some(live_position);
-        let last = page.messages.iter().position(|message| {
-            !is_beyond_live_position(message)
-                && self.send(message, client, hub, turn)
-                && client.outbox.is_backlogged()
-        });
-        last.map(|index| index + 1)
-    }
-
-    /// Collects the local messages for the next page, and then requests the rest from the database
-    /// and the peers. Returns early if the turn has to yield.
-    fn request_page(&mut self, ctx: RequestContext<'_>) -> Result<()> {
-        let hub = &ctx.server.hub;
-        let patterns: Vec<Pattern> = self
-            .subscriptions
-            .iter()
-            .map(|subscription| subscription.pattern.clone())
-            .collect();
-        let hlc = resume_hlc(self.page_start, hub);
-        let Some(cached) = self.memory_pages.page_after(&patterns, hlc, hub, ctx.turn) else {
-            return Ok(());
-        };
-        self.live_position = hub.channels.tail.lock().position();
-
-        let stored = (!self.database_skipped).then(|| ForwardRead {
-            patterns: patterns.clone(),
-            hlc,
-            position: self.sent_position,
-            finds_gaps: self.gap_cursor.is_some(),
-        });
-        self.is_request_pending = true;
-        let response = self.response.clone();
-        let finish = move |merged, _: &Client| {
-            *response.lock() = Some(merged);
-            Ok(None)
-        };
-        reader::read_after(ctx, &patterns, self.page_start, cached, stored, finish)?;
-        Ok(())
+    /// Sends `messages`. If the client's outbox fills up, stops and returns the number consumed.
+    fn send_until_backlogged(&mut self, messages: &[Message]) -> Option<usize> {
+        let turn = &mut self.call.server.writer.turn();
+        for (index, message) in messages.iter().enumerate() {
+            let is_live = message.id.and_then(MessageId::position) <= Some(self.live_position);
+            if is_live && self.send(message, turn) && self.client.outbox.is_backlogged() {
+                return Some(index + 1);
+            }
+        }
+        None
     }
 
     /// Subscribes the client with a buffer for live messages. Also rewinds the next page, so that
     /// it covers the messages that were published just before the subscription.
-    fn start_buffering(
-        &mut self,
-        client: &Arc<Client>,
-        server: &Server,
-        turn: &mut TurnContext,
-    ) -> Result<()> {
+    fn start_buffering(&mut self, turn: &mut TurnContext) -> Result<()> {
+        let OwnedCall { server, client, .. } = self.call;
         // If the buffer overflows, the replay reads again instead of disconnecting the client.
         let buffer = Arc::new(ReplayBuffer {
             max_bytes: client.outbox.max() / 4,
@@ -473,10 +495,8 @@ impl Replay {
 
     /// Flushes the buffer and switches to live delivery. Returns `false` if the buffer overflowed,
     /// in which case more pages must be read.
-    fn switch_to_live(&mut self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
-        let Some(buffer) = self.buffer.clone() else {
-            return true;
-        };
+    fn switch_to_live(&mut self, buffer: &ReplayBuffer, turn: &mut TurnContext) -> bool {
+        let Replay { hub, client, .. } = *self;
         // Holding this lock pauses the delivery of durable messages, so that all patterns switch at
         // the same position.
         let mut tail = hub.channels.tail.lock();
@@ -488,39 +508,34 @@ impl Replay {
         if self.database_skipped {
             tail.add_lagging(client, self.sent_position);
         }
-        for subscription in &self.subscriptions.clone() {
+        for subscription in self.subscriptions {
             let flush = || {
                 for message in buffer.take_messages() {
-                    self.send(&message, client, hub, turn);
+                    self.send(&message, turn);
                 }
             };
             hub.channels
                 .remove_handler(client, &subscription.pattern, flush);
         }
-        self.report_missing(client, hub, turn);
+        self.report_missing(turn);
         true
     }
 
     /// Sends a `gap` notice if a peer or the database did not respond.
-    fn report_missing(&self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) {
+    fn report_missing(&self, turn: &mut TurnContext) {
         if !self.missing.is_empty() {
             let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
             let notice = format!(
                 "no response from {}; earlier messages may be missing",
                 missing.join(", ")
             );
-            hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
+            self.hub
+                .send(self.client, &Outgoing::Notice("gap", &notice), 0, turn);
         }
     }
 
     /// Sends a message unless the client has already received it. Returns `true` if it was sent.
-    fn send(
-        &mut self,
-        message: &Message,
-        client: &Arc<Client>,
-        hub: &Hub,
-        turn: &mut TurnContext,
-    ) -> bool {
+    fn send(&mut self, message: &Message, turn: &mut TurnContext) -> bool {
         let Some(id) = message.id else {
             return false;
         };
@@ -547,7 +562,7 @@ impl Replay {
             return false;
         }
 
-        if is_hidden(&message.channel, &self.subscriptions, hub) {
+        if self.is_hidden(&message.channel) {
             return false;
         }
         self.gap_cursor = self
@@ -566,7 +581,7 @@ impl Replay {
         let via = pattern
             .filter(|pattern| pattern.has_wildcards())
             .map(Pattern::as_str);
-        queue_replayed(message, via, number, client, hub, turn);
+        queue_replayed(message, via, number, self.client, self.hub, turn);
         true
     }
 }
@@ -630,42 +645,6 @@ impl Handler for ReplayBuffer {
         }
         HandlerAction::Handled
     }
-}
-
-/// Sends a `gap` notice if retention has deleted messages after `cursor`. Returns `true` if the
-/// notice was sent.
-fn report_evicted(
-    page: &HistoryPage,
-    cursor: Cursor,
-    client: &Arc<Client>,
-    hub: &Hub,
-    turn: &mut TurnContext,
-) -> bool {
-    let channels: BTreeSet<&str> = page
-        .evicted
-        .iter()
-        .filter(|(_, id)| cursor.precedes(*id))
-        .map(|(channel, _)| channel.as_str())
-        .collect();
-    let Some(first) = channels.first() else {
-        return false;
-    };
-    let suffix = if channels.len() > 1 {
-        format!(" and {} other channels", channels.len() - 1)
-    } else {
-        String::new()
-    };
-    let notice = format!(
-        "messages of {first}{suffix} may be missing: they are outside the retention limits"
-    );
-    hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
-    true
-}
-
-/// Returns `true` if a channel is private, and no subscription has its exact name.
-fn is_hidden(channel: &str, subscriptions: &[ClientSubscription], hub: &Hub) -> bool {
-    let is_exact = |subscription: &ClientSubscription| subscription.pattern.as_str() == channel;
-    hub.channels.matcher.is_private(channel) && !subscriptions.iter().any(is_exact)
 }
 
 /// Returns whether a pattern is the name of a durable channel.

@@ -5,9 +5,7 @@
 
 pub(crate) mod scheduler;
 
-use super::context::{
-    Call, Caller, Outcome, OwnedCall, RequestContext, Result, Server, spawn_then, text_reply,
-};
+use super::context::{Call, Caller, Outcome, OwnedCall, Result, Server, text_reply};
 use super::publish::parse_message;
 use super::publish::single::PublishFuture;
 use chrono::DateTime;
@@ -359,19 +357,18 @@ pub(super) async fn cancel(call: Arc<OwnedCall>) -> Result<Reply> {
 /// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one, and
 /// then calls `finish`.
 ///
-/// `finish` receives `true` if `sequence` was the id of the canceled schedule itself. In that case,
+/// Returns `true` if `sequence` was the id of the canceled schedule itself. In that case,
 /// no notification with this sequence id has been published.
 ///
 /// # Errors
 /// `not-allowed` if the caller may not write to the channel, or if the id belongs to another
 /// sender's schedule.
-pub fn cancel_notification(
-    ctx: RequestContext<'_>,
+pub async fn cancel_notification(
+    server: &Server,
+    caller: &Caller,
     channel: &str,
     sequence: &str,
-    finish: impl FnOnce(RequestContext<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
-) -> Result<Outcome> {
-    let RequestContext { server, caller, .. } = ctx;
+) -> Result<bool> {
     let channel = validate_channel_name(channel)?;
     caller.authorize(
         Permission::Write,
@@ -384,12 +381,9 @@ pub fn cancel_notification(
     let id = sequence.parse().ok();
     let cancellation =
         CancelRequest::new(server, caller)?.cancel(Some(key), id, Some(channel.to_owned()));
-    spawn_then(ctx, cancellation, move |ctx, canceled| {
-        finish(
-            ctx,
-            canceled?.is_some_and(|schedule| Some(schedule.id) == id),
-        )
-    })
+    Ok(cancellation
+        .await?
+        .is_some_and(|schedule| Some(schedule.id) == id))
 }
 
 /// The state that is needed to cancel a schedule on behalf of a client.

@@ -11,8 +11,8 @@ use super::message::{NtfyEvent, control_event, push_message};
 use crate::error::HttpError;
 use crate::request::HttpRequest;
 use hubbub_core::{
-    Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, RequestContext, Server, replay,
-    replay_latest, run_bulk_read,
+    Call, Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, Server, confirm_subscriptions,
+    replay, replay_latest,
 };
 use hubbub_hub::quota::QuotaLease;
 use hubbub_hub::{Client, ClientSubscription, CloseReason, Format, Hub, TurnContext};
@@ -22,8 +22,9 @@ use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::id::{LENGTH, MessageId};
 use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::reply::{Reply, SchedulesReply};
-use hubbub_shared::{clock, duration};
+use hubbub_shared::{Op, clock, duration};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -315,29 +316,34 @@ impl StreamRequest {
         // Without a replay, the reply to the subscribe command is encoded as the `open` event. That
         // happens only if the command has an id.
         let id = start.is_none().then_some("open");
-        let caller = Caller::new(client.clone());
+        let mut caller = Caller::new(client.clone());
         let mut command_slot = CommandSlot::default();
         let mode = if self.is_poll {
             ReplayMode::Poll
         } else {
             ReplayMode::Follow
         };
-        let context = RequestContext {
+        let call = Call {
             server,
-            caller: &caller,
-            id,
+            caller: &mut caller,
+            command: &Command {
+                spec: Op::Subscribe.spec(),
+                id,
+                values: Default::default(),
+            },
             turn,
         };
         let subscriptions = std::mem::take(&mut self.subscriptions);
         let outcome = match self.since {
             NtfySince::Now if self.is_poll => Outcome::Deferred,
-            NtfySince::Now => server.subscribe_and_reply(&caller, id, subscriptions, None, turn)?,
+            NtfySince::Now => {
+                server.subscribe(client, &subscriptions, call.turn)?;
+                call.spawn(|call| confirm_subscriptions(call, subscriptions))?
+            }
             NtfySince::Replay(start) => {
-                run_bulk_read(context, move |ctx| replay(ctx, subscriptions, start, mode))?
+                call.spawn(|call| replay(call, subscriptions, start, mode))?
             }
-            NtfySince::Latest => {
-                run_bulk_read(context, move |ctx| replay_latest(ctx, subscriptions, mode))?
-            }
+            NtfySince::Latest => call.spawn(|call| replay_latest(call, subscriptions, mode))?,
         };
         command_slot.handle_outcome(client, id, outcome, server, turn);
 
@@ -427,9 +433,8 @@ fn parse_since(
 
 impl Protocol for NtfyStream {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        let server = self.server.clone();
         if !self.command_slot.is_empty() {
-            self.command_slot.resume(&mut self.caller, &server, turn);
+            self.command_slot.release(&mut self.caller);
             self.send_scheduled(turn);
             // A failed replay leaves no subscription.
             self.is_done |= self.command_slot.is_empty()

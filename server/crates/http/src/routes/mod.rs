@@ -34,10 +34,10 @@ use crate::ntfy::publication::{self, MAX_TEXT, Publication, PublishDraft};
 use crate::ntfy::stream::{self, StreamRequest};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use hubbub_core::{BlockingTask, Call, Outcome, RequestContext};
+use hubbub_core::{BlockingTask, Call, Outcome};
 use hubbub_engine::attachments::{RETENTION_MS, Upload};
 use hubbub_hub::{CommandResult, DeliveryScope, HttpReply, Now, TurnContext};
-use hubbub_net::connection_handler::{Protocol, wait_until};
+use hubbub_net::connection_handler::Protocol;
 use hubbub_runtime::rt;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
@@ -49,7 +49,6 @@ use hubbub_shared::{Op, clock};
 use hyper::body::Incoming;
 use hyper::{StatusCode, header};
 use serde_json::json;
-use std::sync::Arc;
 
 /// Parsing a body of at least this size counts as long-running work. It is estimated to take 0.1 ms
 /// or more.
@@ -608,9 +607,9 @@ impl HttpSession {
     ) -> Result<T, HttpError> {
         let rendering = BlockingTask::start(&self.shared.server.template_pool, &self.client, work)
             .map_err(|error| HttpError::from(error).retryable())?;
-        wait_until(&self.client, || !self.client.is_waiting()).await;
         rendering
-            .take()
+            .join()
+            .await
             .ok_or_else(|| HttpError::new(50001, "template rendering failed"))?
     }
 
@@ -710,38 +709,16 @@ impl HttpSession {
     /// Cancels any scheduled message with the given sequence id. Then publishes an event that makes
     /// subscribers remove the notification.
     async fn delete(&mut self, topic: &str, sequence_id: &str) -> Result<Response, HttpError> {
-        let event = Arc::new(publication::control_message(
-            topic,
-            "message_delete",
-            sequence_id,
-        )?);
-        let publication = event.clone();
-        let publish = move |context: RequestContext<'_>, was_never_published| {
+        let event = publication::control_message(topic, "message_delete", sequence_id)?;
+        let server = &self.shared.server;
+        let canceled = hubbub_core::cancel_notification(server, &self.caller, topic, sequence_id);
+        let was_never_published = self.wait_for(canceled).await?;
+        let deleted = self.execute(|server, caller, turn| {
             if was_never_published {
                 return hubbub_core::reply_done("");
             }
-            let command = publish_command(Op::Publish, &publication, None);
-            hubbub_core::publish_one(
-                context.server,
-                context.caller,
-                &command,
-                DeliveryScope::Cluster,
-                context.turn,
-            )
-        };
-
-        let deleted = self.execute(|server, caller, turn| {
-            hubbub_core::cancel_notification(
-                RequestContext {
-                    server,
-                    caller,
-                    id: None,
-                    turn,
-                },
-                topic,
-                sequence_id,
-                publish,
-            )
+            let command = publish_command(Op::Publish, &event, None);
+            hubbub_core::publish_one(server, caller, &command, DeliveryScope::Cluster, turn)
         });
         Ok(match deleted.await? {
             Ok(reply) => echo(&reply, &event),

@@ -7,7 +7,7 @@ use crate::error::HttpError;
 use crate::request::{HttpRequest, is_truthy};
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
-use hubbub_core::{MAX_PING_BYTES, PingSignal, RequestContext, reply_done, spawn_then};
+use hubbub_core::{Call, MAX_PING_BYTES, PingSignal, text_reply};
 use hubbub_shared::encoding::{Payload, lossy};
 use hubbub_shared::message::{ItemBuf, alert};
 use hubbub_shared::names::{quote, validate_channel_name};
@@ -141,15 +141,13 @@ impl HttpSession {
         };
         let published = self.execute(|server, caller, turn| {
             let published = server.publish_ping(caller, channel, owner, has_key, &message, turn)?;
-            let ctx = RequestContext {
+            let call = Call {
                 server,
                 caller,
-                id: None,
+                command: &build_command(Op::Publish, &[]),
                 turn,
             };
-            spawn_then(ctx, published, |_, result| {
-                result.and_then(|_| reply_done(""))
-            })
+            call.spawn(|_| async { published.await.map(|_| text_reply("")) })
         });
         published.await??;
 

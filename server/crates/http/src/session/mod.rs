@@ -180,24 +180,12 @@ impl HttpSession {
         ) -> Result<Outcome, ProtocolError>,
     ) -> Result<CommandResult, HttpError> {
         let client = self.client.clone();
-        let mut command_slot = CommandSlot::default();
         self.run_turn(|Self { shared, caller, .. }, turn| {
             let outcome = start(&shared.server, caller, turn)?;
-            command_slot.handle_outcome(&client, None, outcome, &shared.server, turn);
+            CommandSlot::default().handle_outcome(&client, None, outcome, &shared.server, turn);
             Ok(())
         })
         .await?;
-        while !command_slot.is_empty() {
-            wait_until(&client, || !command_slot.is_blocked(&client)).await;
-            let resumed = self.run_turn(|Self { shared, caller, .. }, turn| {
-                command_slot.resume(caller, &shared.server, turn);
-                Ok(())
-            });
-            if resumed.await.is_err() {
-                break;
-            }
-        }
-        drop(command_slot);
 
         // The next request must not overtake work that is still pending from this one.
         wait_until(&client, || client.has_reply() && !client.is_waiting()).await;
@@ -264,16 +252,10 @@ impl HttpSession {
             self.caller.refresh();
             None
         };
-        if let Some((mut pending_login, credentials)) = login {
-            loop {
-                wait_until(&self.client, || !self.client.is_waiting()).await;
-                let polled = self.run_turn(|session, turn| {
-                    Ok(pending_login.poll(server, &session.client, turn))
-                });
-                if let Some(result) = polled.await? {
-                    break self.finish_login(result, credentials, server)?;
-                }
-            }
+        if let Some((pending_login, credentials)) = login {
+            let result = pending_login.finish(server, &self.client).await;
+            self.require_open()?;
+            self.finish_login(result, credentials, server)?;
         }
 
         let mut admitted = Ok(());

@@ -7,6 +7,7 @@ pub(crate) mod principal;
 pub(crate) mod reply;
 
 use crate::client::admission::Admission;
+use crate::client::pending::{ClientWaker, Concurrency};
 use crate::client::principal::Principal;
 use crate::client::reply::ReplySlot;
 use crate::outbox::Outbox;
@@ -18,7 +19,6 @@ use crate::time::{Now, Timestamp, seconds};
 use crate::turn::TurnContext;
 use crossbeam_utils::atomic::AtomicCell;
 use event_listener::{Event, EventListener};
-use futures::task::AtomicWaker;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -51,12 +51,12 @@ pub struct Client {
     pub messages_in: AtomicU64,
     /// Bytes held by requests that are awaiting a reply.
     pub pending_bytes: AtomicU64,
-    /// Number of live [`PendingCommand`](crate::PendingCommand) guards.
-    pub(crate) pending: AtomicU32,
+    /// The number of live [`PendingCommand`](crate::PendingCommand) guards of each [`Concurrency`].
+    pub(crate) pending: [AtomicU32; 3],
     /// Whether a command with a lot of output is waiting for the outbox to drain.
     pub awaits_drain: AtomicBool,
-    /// Wakes the connection's task when the client is closed or an awaited reply arrives.
-    pub waker: AtomicWaker,
+    /// Woken when the client is closed, a pending command ends, or the outbox has drained.
+    pub waker: ClientWaker,
     /// The client's quota, and the parts of it that this connection is using. No other client lock
     /// may be acquired while this one is held.
     pub admission: Mutex<Admission>,
@@ -354,9 +354,9 @@ impl Client {
             outbox: Outbox::new(max_queue),
             messages_in: AtomicU64::new(0),
             pending_bytes: AtomicU64::new(0),
-            pending: AtomicU32::new(0),
+            pending: Default::default(),
             awaits_drain: AtomicBool::new(false),
-            waker: AtomicWaker::new(),
+            waker: ClientWaker::default(),
             admission: Mutex::default(),
             is_over_quota: AtomicBool::new(false),
             has_request: AtomicBool::new(false),
@@ -495,15 +495,27 @@ impl Client {
         (self.format().encode_output)(output, out);
     }
 
-    /// Returns the number of commands that are waiting for the database, a peer or a task.
+    /// Returns the number of [pipelined](Concurrency::Pipelined) commands that are pending.
     #[inline]
     pub fn pending_commands(&self) -> u32 {
-        self.pending.load(Ordering::Acquire)
+        self.pending[Concurrency::Pipelined as usize].load(Ordering::Acquire)
+    }
+
+    /// Returns `true` if a command is running that the client's next one must wait for.
+    pub fn has_exclusive_command(&self) -> bool {
+        self.pending[Concurrency::Exclusive as usize].load(Ordering::Acquire) > 0
     }
 
     /// Returns `true` if any request or command is still pending.
     pub fn is_waiting(&self) -> bool {
-        self.pending_bytes.load(Ordering::Acquire) > 0 || self.pending_commands() > 0
+        let is_pending = |count: &AtomicU32| count.load(Ordering::Acquire) > 0;
+        self.pending_bytes.load(Ordering::Acquire) > 0 || self.pending.iter().any(is_pending)
+    }
+
+    /// Returns `true` if so much output is queued that a command should not add more. The client is
+    /// then woken when the outbox has drained.
+    pub fn is_backlogged(&self) -> bool {
+        !self.is_drained() && self.outbox.is_backlogged()
     }
 
     /// Returns `true` if all output has been sent. If it has not, the connection's task is woken

@@ -1,10 +1,12 @@
 //! Tracks a client's commands that complete in the background, and the outcome of their commits.
 
 use crate::client::Client;
+use futures::task::AtomicWaker;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::any::Any;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 
 /// The combined outcome of the database commits for one message batch. A batch may need separate
 /// commits for the history, for consumer group jobs, and for MQTT sessions.
@@ -62,24 +64,49 @@ impl CommitReceipt {
     }
 }
 
-/// A guard counted in [`Client::pending_commands`]. Dropping it wakes the client's connection task.
+/// What a client may do while one of its commands is pending.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Concurrency {
+    /// Its next command waits.
+    Exclusive,
+    /// Its next command may run if the replies have IDs. A `ping` waits.
+    Pipelined,
+    /// Nothing waits, as with a request to a service.
+    Background,
+}
+
+/// A guard for a command that has started but not finished. A graceful shutdown waits for it, and
+/// dropping it wakes the client.
 pub struct PendingCommand {
     client: Arc<Client>,
+    concurrency: Concurrency,
     receipt: Option<CommitReceipt>,
 }
 
 impl PendingCommand {
+    /// Creates the guard of a [pipelined](Concurrency::Pipelined) command.
     pub fn new(client: &Arc<Client>) -> PendingCommand {
-        PendingCommand::with_receipt(client, None)
+        PendingCommand::with_concurrency(client, Concurrency::Pipelined)
+    }
+
+    pub fn with_concurrency(client: &Arc<Client>, concurrency: Concurrency) -> PendingCommand {
+        client.pending[concurrency as usize].fetch_add(1, Ordering::AcqRel);
+        PendingCommand {
+            client: client.clone(),
+            concurrency,
+            receipt: None,
+        }
     }
 
     /// Like [`PendingCommand::new`], but [`PendingCommand::fail`] records failures in `receipt`.
     pub fn with_receipt(client: &Arc<Client>, receipt: Option<&CommitReceipt>) -> PendingCommand {
-        client.pending.fetch_add(1, Ordering::AcqRel);
-        PendingCommand {
-            client: client.clone(),
-            receipt: receipt.cloned(),
-        }
+        let mut pending = PendingCommand::new(client);
+        pending.receipt = receipt.cloned();
+        pending
+    }
+
+    pub fn concurrency(&self) -> Concurrency {
+        self.concurrency
     }
 
     pub fn client(&self) -> &Arc<Client> {
@@ -101,13 +128,39 @@ impl PendingCommand {
 
 impl Clone for PendingCommand {
     fn clone(&self) -> PendingCommand {
-        PendingCommand::with_receipt(&self.client, self.receipt.as_ref())
+        let mut clone = PendingCommand::with_concurrency(&self.client, self.concurrency);
+        clone.receipt.clone_from(&self.receipt);
+        clone
     }
 }
 
 impl Drop for PendingCommand {
     fn drop(&mut self) {
-        self.client.pending.fetch_sub(1, Ordering::AcqRel);
+        self.client.pending[self.concurrency as usize].fetch_sub(1, Ordering::AcqRel);
         self.client.waker.wake();
+    }
+}
+
+/// The wakers of the two tasks that may wait for a change in a client's state.
+#[derive(Default)]
+pub struct ClientWaker {
+    connection: AtomicWaker,
+    command: AtomicWaker,
+}
+
+impl ClientWaker {
+    /// Registers the task that serves the client's connection.
+    pub fn register(&self, waker: &Waker) {
+        self.connection.register(waker);
+    }
+
+    /// Registers the task of the client's [exclusive](Concurrency::Exclusive) command.
+    pub fn register_command(&self, waker: &Waker) {
+        self.command.register(waker);
+    }
+
+    pub fn wake(&self) {
+        self.connection.wake();
+        self.command.wake();
     }
 }

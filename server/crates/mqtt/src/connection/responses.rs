@@ -79,7 +79,7 @@ impl ActiveConnection {
     /// Sends the queued responses and then any retained messages. Sends nothing while the client
     /// has pending commands.
     pub(super) fn respond(&mut self, turn: &mut TurnContext) -> Result<(), MqttError> {
-        let is_confirmed = self.sync_subscriptions(turn);
+        let is_confirmed = self.sync_subscriptions();
         if !is_confirmed || self.client.is_waiting() {
             self.read_state.begin_wait();
             return Ok(());

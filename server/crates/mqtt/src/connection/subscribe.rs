@@ -202,12 +202,12 @@ impl ActiveConnection {
     }
 
     /// Asks the peers to confirm any new subscriptions. Returns `true` once they have.
-    pub(super) fn sync_subscriptions(&mut self, turn: &mut TurnContext) -> bool {
+    pub(super) fn sync_subscriptions(&mut self) -> bool {
         let end = match self.subscriptions.peer_sync {
             PeerSync::Confirmed => return true,
             PeerSync::Confirming { end } => end,
             PeerSync::Needed => {
-                self.mqtt.server.sync_subscriptions(&self.caller, turn);
+                self.mqtt.server.sync_subscriptions(&self.client);
                 self.session.state.lock().next_number()
             }
         };

@@ -29,7 +29,7 @@ use futures::channel::oneshot;
 use futures::future::{BoxFuture, FutureExt};
 use hubbub_auth::Visibility;
 use hubbub_core::{RetainedChannels, Server};
-use hubbub_engine::{Engine, Hint, POLL_INTERVAL, Poller, Rpc};
+use hubbub_engine::{Engine, Hint, POLL_INTERVAL, Poller, Procedure};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, CommitCallback, CommitReceipt, Now, PendingCommand};
 use hubbub_runtime::rt;
@@ -71,6 +71,9 @@ const CAPACITY_PERCENT: usize = 90;
 /// a millisecond of work.
 const ROWS_PER_YIELD: usize = 250;
 
+/// Makes a peer save the updates that it has accepted.
+const FLUSH: Procedure<(), ()> = Procedure::new("mqtt-retained");
+
 /// This server's view of the hub's retained messages.
 pub(super) struct RetainedStore {
     server: Arc<Server>,
@@ -78,8 +81,6 @@ pub(super) struct RetainedStore {
     wake: Event,
     /// Notified when an update is no longer staged.
     unstaged: Event,
-    /// Makes the peers save their buffered updates.
-    barrier: Rpc,
 }
 
 #[derive(Default)]
@@ -183,7 +184,6 @@ impl RetainedStore {
             state: Mutex::default(),
             wake: Event::new(),
             unstaged: Event::new(),
-            barrier: Rpc::new("mqtt-retained", &server.cluster, &server.writer),
         })
     }
 
@@ -198,8 +198,9 @@ impl RetainedStore {
         task.refresh().await?;
 
         let this = self.clone();
-        self.barrier
-            .serve(move |(), _| this.clone().flush_staged().map(|()| true));
+        self.server
+            .rpc
+            .serve(&FLUSH, move |()| this.clone().flush_staged().map(Ok));
         let _ = self.server.retained_channels.set(self.clone());
         rt::spawn(task.run());
         Ok(())
@@ -302,7 +303,8 @@ impl RetainedStore {
     async fn flush_peers(&self) {
         if self.server.has_shared_database() {
             let timeout = self.server.cluster.peer_timeout / 4;
-            self.barrier.call_all(&(), timeout).await;
+            let peers = self.server.cluster.peers.all().into();
+            self.server.rpc.gather(&FLUSH, &(), peers, timeout).await;
         }
     }
 

@@ -13,9 +13,11 @@
 use super::Mqtt;
 use super::index::StoredSession;
 use futures::future::join_all;
+use hubbub_engine::Procedure;
 use hubbub_hub::{Client, PendingCommand};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
+use hubbub_store::repository::mqtt::sessions::SessionRow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,30 +25,30 @@ use std::time::Duration;
 /// between periodic refreshes.
 pub(super) const INDEX_LEASE: Duration = Duration::from_millis(1_500);
 
+/// Makes a peer commit its write buffer and refresh its index. Returns `false` if the peer cannot
+/// read the database.
+pub(super) const SYNC: Procedure<(), bool> = Procedure::new("mqtt-sessions");
+/// Sends a stored session to a peer whose index lacks it.
+pub(super) const PUSH: Procedure<SessionRow, ()> = Procedure::new("mqtt-push");
+
 impl Mqtt {
     /// Waits until the connected peers have applied all committed session changes.
     ///
     /// If a peer fails or times out, the `changed` sessions are pushed to it directly. Otherwise,
     /// that peer would acknowledge messages without delivering them to those sessions.
     pub(super) async fn await_peers(&self, changed: &[Arc<StoredSession>]) {
-        let Mqtt {
-            sync_rpc, push_rpc, ..
-        } = self;
+        let rpc = &self.server.rpc;
         let expiry = clock::now() + INDEX_LEASE;
         let update = |peer: Arc<str>| async move {
-            let is_synced = sync_rpc.call(peer.clone(), (), self.timeout()).await == Some(true);
+            let is_synced = rpc.call(&SYNC, &(), &peer, self.timeout()).await == Some(true);
             if is_synced || !self.server.has_shared_database() {
                 return;
             }
             // A push does not need the database, so any live peer replies promptly.
             let pushes = changed
                 .iter()
-                .map(|session| push_rpc.call(peer.clone(), session.to_row(), self.timeout() / 4));
-            if join_all(pushes)
-                .await
-                .iter()
-                .any(|reply| *reply != Some(true))
-            {
+                .map(|session| rpc.call(&PUSH, &session.to_row(), &peer, self.timeout() / 4));
+            if join_all(pushes).await.contains(&None) {
                 rt::sleep(expiry.saturating_duration_since(clock::now())).await;
             }
         };

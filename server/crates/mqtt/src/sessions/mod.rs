@@ -34,7 +34,7 @@ use super::retained::RetainedStore;
 use super::session::{LiveSession, MESSAGE_COST, Outbound, SessionState};
 use futures::future::{FutureExt, ready};
 use hubbub_core::Server;
-use hubbub_engine::{Hint, Rpc, await_commits};
+use hubbub_engine::{Hint, await_commits};
 use hubbub_hub::quota::{Tenant, Tier, exceeded};
 use hubbub_hub::{Client, CloseReason, LogLimit, Now, TurnContext};
 use hubbub_runtime::rt;
@@ -71,13 +71,6 @@ pub struct Mqtt {
     /// one atomic load per batch.
     has_targets: AtomicBool,
     buffer: Arc<WriteBuffer>,
-    /// Makes a peer commit its write buffer and refresh its index. Fails if the peer cannot read
-    /// the database.
-    sync_rpc: Rpc,
-    /// Sends a stored session to a peer whose index lacks it.
-    push_rpc: Rpc,
-    /// During a database outage, sends a session's messages to the peer that it is connected to.
-    relay_rpc: Rpc,
     log_limit: Mutex<LogLimit>,
 }
 
@@ -113,7 +106,6 @@ impl Mqtt {
     /// Loads the stored state and starts the background tasks. Call this before the first peer or
     /// client connects. Fails with `storage` if the database cannot be read.
     pub async fn start(server: &Arc<Server>) -> Result<Arc<Mqtt>, ProtocolError> {
-        let rpc = |name| Rpc::new(name, &server.cluster, &server.writer);
         let mqtt = Arc::new(Mqtt {
             server: server.clone(),
             retained: RetainedStore::new(server),
@@ -123,23 +115,23 @@ impl Mqtt {
             index_expiry: Mutex::default(),
             has_targets: AtomicBool::new(false),
             buffer: Arc::default(),
-            sync_rpc: rpc("mqtt-sessions"),
-            push_rpc: rpc("mqtt-push"),
-            relay_rpc: rpc("mqtt-relay"),
             log_limit: Mutex::default(),
         });
 
         let buffer = mqtt.buffer.clone();
-        mqtt.sync_rpc
-            .serve(move |(), _| buffer.sync().map(|result| result.is_ok()));
-        let this = mqtt.clone();
-        mqtt.push_rpc.serve(move |row, turn| {
-            this.receive_session(row, turn);
-            ready(true)
+        server.rpc.serve(&lease::SYNC, move |()| {
+            buffer.sync().map(|result| Ok(result.is_ok()))
         });
         let this = mqtt.clone();
-        mqtt.relay_rpc
-            .serve(move |request, turn| this.receive_relayed(request, turn));
+        server.rpc.serve(&lease::PUSH, move |row| {
+            this.receive_session(row, &mut this.server.writer.turn());
+            ready(Ok(()))
+        });
+        let this = mqtt.clone();
+        server.rpc.serve(&relay::RELAY, move |request| {
+            this.receive_relayed(request, &mut this.server.writer.turn())
+                .map(Ok)
+        });
 
         mqtt.retained.start().await?;
         mqtt.start_sync().await?;

@@ -9,6 +9,7 @@ use super::Mqtt;
 use super::buffer::{EnqueueBatch, QueueProgress, SessionWrite};
 use super::hold::{AckHold, AckWaiter};
 use super::record::SessionKey;
+use hubbub_engine::Procedure;
 use hubbub_hub::TurnContext;
 use hubbub_runtime::rt;
 use hubbub_store::repository::mqtt::sessions::{Fence, SessionId};
@@ -25,6 +26,10 @@ pub(super) struct RelayRequest {
     /// Whether the publisher is waiting for the reply.
     is_publisher_waiting: bool,
 }
+
+/// During a database outage, sends a session's messages to the peer that it is connected to. See
+/// [`Mqtt::receive_relayed`].
+pub(super) const RELAY: Procedure<RelayRequest, bool> = Procedure::new("mqtt-relay");
 
 impl Mqtt {
     /// Relays a batch that failed to commit. If a target session is connected to a peer, the
@@ -60,7 +65,10 @@ impl Mqtt {
                 entries: entries.collect(),
                 is_publisher_waiting: hold.is_some(),
             };
-            let reply = self.relay_rpc.call(peer, request, self.timeout());
+            let reply = self
+                .server
+                .rpc
+                .call(&RELAY, &request, &peer, self.timeout());
             let hold = hold.as_ref().and_then(AckHold::fork);
             rt::spawn(async move {
                 if let (Some(true), Some(hold)) = (reply.await, hold) {

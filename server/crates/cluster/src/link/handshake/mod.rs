@@ -31,7 +31,7 @@ const NOISE_PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 /// the same secret.
 const KEY_LABEL: &[u8] = b"hubbub link";
 /// The minimum and maximum supported versions of the link protocol.
-const PROTOCOL_VERSIONS: [u16; 2] = [5, 5];
+const PROTOCOL_VERSIONS: [u16; 2] = [6, 6];
 /// The maximum size of a handshake message, in bytes. A typical message has 300 to 500 bytes.
 const MAX_MESSAGE: usize = 4 * 1024;
 /// The size of the length prefix.

@@ -93,9 +93,9 @@ impl GroupTasks {
         // servers.
         rt::spawn(self.context.clone().relay_dead_letters());
 
-        let peers = server.cluster.all_targets();
-        if peers.servers.is_empty()
-            && peers.missing.is_empty()
+        let others = server.cluster.all_targets();
+        if others.peers.is_empty()
+            && others.missing.is_empty()
             && !server.hub.groups.all().is_empty()
         {
             // There are no peers, so any leases (time-limited claims on jobs) probably belong to a

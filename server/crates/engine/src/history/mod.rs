@@ -2,7 +2,10 @@
 //!
 //! The `server` argument is the number that identifies this server in message IDs.
 
-use hubbub_cluster::rpc::history::{HistoryPage, RetentionWindow};
+pub mod cache_scan;
+pub mod page;
+
+use self::page::{HistoryPage, RetentionWindow};
 use hubbub_hub::{ReadStart, is_server_local};
 use hubbub_persistence::{message_id, to_message};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};

@@ -1,7 +1,8 @@
 //! Pages of history, and reads of the messages in this server's cache.
 
-use super::lists::ENTRY_COST;
-use hubbub_hub::{CachedRecord, Channel, HistoryLimits, Hub, ReadStart, Timestamp, TurnContext};
+use hubbub_hub::{
+    CachedRecord, Channel, ENTRY_COST, HistoryLimits, Hub, ReadStart, Timestamp, TurnContext,
+};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};

@@ -4,10 +4,9 @@
 //! under the patterns' prefixes, and the [`ActivityIndex`]. The scan advances through both in turn
 //! and stops when one is exhausted. The pages are then a k-way merge of the channels that it found.
 
-use super::history::{HistoryPage, message_bytes, to_messages};
-use super::lists::{ENTRY_COST, SCAN_CHUNK};
+use super::page::{HistoryPage, message_bytes, to_messages};
 use hubbub_hub::quota::memory;
-use hubbub_hub::{ActivityIndex, Channel, Hub, ReadStart, RecordBuffer, TurnContext};
+use hubbub_hub::{ActivityIndex, Channel, ENTRY_COST, Hub, ReadStart, RecordBuffer, TurnContext};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::Pattern;
 use std::collections::BTreeSet;
@@ -19,7 +18,9 @@ pub const PAGE_MESSAGES: usize = 1_000;
 /// The approximate maximum size of a page, in bytes. The requester holds one page per server.
 const PAGE_BYTES: usize = 2 << 20;
 /// A page ends at the first message of this many new channels.
-pub(super) const PAGE_CHANNELS: usize = 4_096;
+pub const PAGE_CHANNELS: usize = 4_096;
+/// The number of channels that are fetched from an index at a time.
+const SCAN_CHUNK: usize = 64;
 /// The activity index is used only if the prefixes cover more channels than this.
 const MAX_FOUND_BY_NAME: usize = 1_024;
 /// The approximate memory per remembered channel, in bytes.
