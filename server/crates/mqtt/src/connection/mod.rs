@@ -22,7 +22,7 @@ use crate::codec::packet::*;
 use crate::session::LiveSession;
 use crate::sessions::Mqtt;
 use crate::sessions::buffer::SessionWrite;
-use hubbub_core::{Caller, Server};
+use hubbub_core::Caller;
 use hubbub_hub::{Client, CloseReason, PendingCommand, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESHOLD, Protocol};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -117,13 +117,12 @@ impl ActiveConnection {
         input: Input<'b>,
         turn: &mut TurnContext,
     ) -> Result<(), MqttError> {
-        let server = self.mqtt.server.clone();
         let mut pending = PendingPublishes::new(input.receive_buffer());
         self.respond(turn)?;
         while self.read_state != ReadState::Blocked {
             // The packets that precede an error still take effect, and are answered.
-            let pause = self.process_packets(unread, &mut pending, &server, turn);
-            let flushed = self.flush(&mut pending, &server, turn);
+            let pause = self.process_packets(unread, &mut pending, turn);
+            let flushed = self.flush(&mut pending, turn);
             self.submit_changes(turn);
             let responded = self.respond(turn);
             flushed?;
@@ -150,7 +149,6 @@ impl ActiveConnection {
         &mut self,
         unread: &mut &'b [u8],
         pending: &mut PendingPublishes<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<Pause, MqttError> {
         self.index_state = match self.index_state {
@@ -171,7 +169,7 @@ impl ActiveConnection {
                 return Ok(Pause::ForResponses);
             }
 
-            let max_packet = server.hub.limits.max_packet;
+            let max_packet = self.mqtt.server.hub.limits.max_packet;
             let Some((packet, length)) = decode::decode(unread, self.version, max_packet)? else {
                 break;
             };
@@ -182,9 +180,9 @@ impl ActiveConnection {
             self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
 
             if let Packet::Publish(message, packet_id) = &packet {
-                self.publish(message, *packet_id, pending, server, turn)?;
+                self.publish(message, *packet_id, pending, turn)?;
             } else {
-                self.flush(pending, server, turn)?;
+                self.flush(pending, turn)?;
                 self.handle_packet(packet, turn)?;
                 turn.record_command();
             }

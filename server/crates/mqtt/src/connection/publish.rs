@@ -88,15 +88,14 @@ impl ActiveConnection {
         incoming: &ApplicationMessage<'b>,
         packet_id: u16,
         pending: &mut PendingPublishes<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<(), MqttError> {
         let topic = self.resolve_topic(incoming)?;
-        let mut message = convert(incoming, server, turn);
+        let mut message = convert(incoming, &self.mqtt.server, turn);
         let is_duplicate = incoming.qos == 2 && self.session.is_unreleased(packet_id);
         let fits = (message.as_ref()).is_ok_and(|message| pending.batch.accepts(&topic, message));
         if !fits || incoming.retain || is_duplicate {
-            self.flush(pending, server, turn)?;
+            self.flush(pending, turn)?;
             validate_topic(&topic)?;
             if is_duplicate {
                 self.responses
@@ -111,7 +110,7 @@ impl ActiveConnection {
             } else {
                 pending
                     .batch
-                    .begin(topic, &TOPICS, &self.caller, server, turn)
+                    .begin(topic, &TOPICS, &self.caller, &self.mqtt.server, turn)
                     .and(message)
             };
         }
@@ -126,7 +125,7 @@ impl ActiveConnection {
         }
 
         let published = match message {
-            Ok(message) if incoming.retain => self.publish_retained(message, pending, server, turn),
+            Ok(message) if incoming.retain => self.publish_retained(message, pending, turn),
             Ok(message) => {
                 pending.batch.messages.push(message);
                 return Ok(());
@@ -152,7 +151,6 @@ impl ActiveConnection {
         &self,
         message: ItemBuf<'b>,
         pending: &mut PendingPublishes<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<Option<PublishOutcome>, ProtocolError> {
         turn.record_command();
@@ -164,13 +162,13 @@ impl ActiveConnection {
         let batch = &mut pending.batch;
         batch.messages.push(message.clone());
         let Some(receipt) = receipt else {
-            let published = self.publish_batch(batch, None, server, turn)?;
+            let published = self.publish_batch(batch, None, turn)?;
             retained.set(owner, batch.channel(), message);
             return Ok(published);
         };
         let publisher = PendingCommand::with_receipt(&self.client, Some(&receipt));
         let staged = retained.stage(owner, batch.channel(), message, publisher);
-        self.publish_batch(batch, Some(&staged), server, turn)
+        self.publish_batch(batch, Some(&staged), turn)
     }
 
     /// Publishes the pending batch and queues its acknowledgments.
@@ -178,14 +176,13 @@ impl ActiveConnection {
     pub(super) fn flush(
         &mut self,
         pending: &mut PendingPublishes<'_>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<(), MqttError> {
         if pending.batch.messages.is_empty() {
             return Ok(());
         }
         let receipt = self.track_packet_ids(pending);
-        let published = self.publish_batch(&mut pending.batch, receipt.as_ref(), server, turn);
+        let published = self.publish_batch(&mut pending.batch, receipt.as_ref(), turn);
         self.finish_batch(published, pending, turn)
     }
 
@@ -195,7 +192,6 @@ impl ActiveConnection {
         &self,
         batch: &mut PublishBatch<'_>,
         receipt: Option<&CommitReceipt>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<Option<PublishOutcome>, ProtocolError> {
         // If the whole batch is stored in a single transaction, store its QoS 2 packet IDs in the
@@ -209,7 +205,7 @@ impl ActiveConnection {
             _ => None,
         };
         let echo = true;
-        let published = batch.publish(echo, receipt, &self.caller, server, turn);
+        let published = batch.publish(echo, receipt, &self.caller, &self.mqtt.server, turn);
         if let (Err(error), Some(receipt)) = (&published, receipt) {
             receipt.fail(error);
         }
