@@ -3,8 +3,9 @@
 //! It holds the QoS 1 and 2 messages that are in flight or waiting to be sent. It also holds
 //! *deferred* messages, which wait until a new subscription's retained messages have been sent.
 
-use super::codec::message::PublishFields;
+use super::codec::message::{MessageAttributes, PublishFields};
 use super::codec::packet::{PUBACK, PUBCOMP, PUBREC, reason};
+use super::filter::TopicFilter;
 use super::session::is_live_only;
 use super::sessions::hold::AckHold;
 use hubbub_hub::Item;
@@ -66,6 +67,20 @@ impl QueueEntry {
             id,
             delivery,
             ..QueueEntry::default()
+        }
+    }
+
+    /// Creates an entry without content, for a live message that matches `filter`. `group` is set
+    /// if the subscription is shared.
+    pub(super) fn for_filter(
+        id: MessageId,
+        attrs: &MessageAttributes,
+        filter: &TopicFilter,
+        group: Option<Box<SharedGroup>>,
+    ) -> QueueEntry {
+        QueueEntry {
+            group,
+            ..QueueEntry::new((id, filter.number), filter.delivery(attrs))
         }
     }
 

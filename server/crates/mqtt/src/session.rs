@@ -356,9 +356,8 @@ impl LiveSession {
             }
             state.superseded = HashSet::new();
             if let Some(fence) = self.fence {
-                let write =
-                    SessionWrite::Change(self.key, fence, vec![Mutation::RetainedSent], None);
-                self.buffer.push(write, turn.now.instant);
+                self.buffer
+                    .push_change(self.key, fence, Mutation::RetainedSent, turn.now.instant);
             }
         }
         self.send_deferred(&mut state, turn);
@@ -884,14 +883,8 @@ impl Handler for SubscriptionHandler {
                 // await an acknowledgment.
                 attrs.qos = 0;
             }
-            let entry = QueueEntry::new(
-                (message.id.unwrap_or_default(), filter.number),
-                filter.delivery(&attrs),
-            );
-            let entry = QueueEntry {
-                group: group.clone(),
-                ..entry
-            };
+            let id = message.id.unwrap_or_default();
+            let entry = QueueEntry::for_filter(id, &attrs, filter, group.clone());
             if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(message.channel) {
                 session.send_or_defer(
                     &mut state,

@@ -376,8 +376,8 @@ impl Protocol for ActiveConnection {
         }
         let seconds = self.keep_alive_s;
         let message = format!("no packet received within the keep-alive interval of {seconds} s");
-        let reason = CloseReason::Error(ProtocolError::new(Code::Timeout, message));
-        self.mqtt.server.hub.close(&self.client, reason, turn);
+        let error = ProtocolError::new(Code::Timeout, message);
+        self.mqtt.close(&self.client, error, turn);
     }
 
     fn on_disconnect(&mut self, mut reason: &'static str, turn: &mut TurnContext) {
@@ -407,8 +407,5 @@ fn close(
         _ => Code::BadCommand,
     };
     client.set_close_frame(close_frame.into());
-    let error = ProtocolError::new(code, message);
-    mqtt.server
-        .hub
-        .close(client, CloseReason::Error(error), turn);
+    mqtt.close(client, ProtocolError::new(code, message), turn);
 }

@@ -189,6 +189,11 @@ impl WriteBuffer {
         state.writes.push_back(write);
     }
 
+    /// Adds a change to a session that no client waits for, to be committed no later than `at`.
+    pub(crate) fn push_change(&self, key: SessionKey, fence: Fence, change: Mutation, at: Instant) {
+        self.push(SessionWrite::Change(key, fence, vec![change], None), at);
+    }
+
     /// Schedules the changes to a session's queue to be saved at `at`.
     pub(crate) fn schedule(&self, session: SessionKey, at: Instant) {
         let mut state = self.state.lock();

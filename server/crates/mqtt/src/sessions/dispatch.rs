@@ -355,12 +355,9 @@ impl Mqtt {
             }
             if state.has_filter(filter) && !is_echo {
                 for (id, attrs, item) in &messages {
-                    let entry = QueueEntry::new((*id, filter.number), filter.delivery(attrs));
-                    let entry = QueueEntry {
-                        hold: hold(),
-                        group: target.group.clone(),
-                        ..entry
-                    };
+                    let mut entry =
+                        QueueEntry::for_filter(*id, attrs, filter, target.group.clone());
+                    entry.hold = hold();
                     session.send_or_defer(&mut state, entry, batch.channel, item, turn);
                 }
                 if packet_ids().is_some() {

@@ -24,7 +24,7 @@ mod relay;
 mod sync;
 mod timers;
 
-use self::buffer::{SessionWrite, WriteBuffer};
+use self::buffer::WriteBuffer;
 use self::index::{SESSION_BYTES, SessionIndex, StoredSession};
 use self::record::{PendingWill, SessionKey, Will};
 use super::filter::TopicFilter;
@@ -174,6 +174,12 @@ impl Mqtt {
         turn.consume_budget(MESSAGE_COST);
         self.server.hub.counters.errors.add(1);
         self.server.hub.log_failure(client, &error.to_string());
+    }
+
+    /// Closes a client's connection with `error`.
+    pub(super) fn close(&self, client: &Arc<Client>, error: ProtocolError, turn: &mut TurnContext) {
+        let hub = &self.server.hub;
+        hub.close(client, CloseReason::Error(error), turn);
     }
 
     /// Logs the loss of a message from or to a session, which may have no connection.
@@ -374,6 +380,12 @@ impl Mqtt {
             .filter(|session| session.fence.is_some_and(|fence| fence.session == id))
     }
 
+    /// Returns the locally connected session for `key`, provided that it has this fencing token.
+    fn connected_session_by_token(&self, key: SessionKey, token: i64) -> Option<Arc<LiveSession>> {
+        let session = self.connected_session(key)?;
+        (session.fence?.token == token).then_some(session)
+    }
+
     fn stored_session(&self, key: SessionKey) -> Option<Arc<StoredSession>> {
         self.index.read().get(key).cloned()
     }
@@ -553,9 +565,7 @@ impl Mqtt {
     fn close_taken_over(&self, session: &Arc<LiveSession>, turn: &mut TurnContext) {
         let error =
             ProtocolError::new(Code::NameTaken, "another connection has the same client ID");
-        self.server
-            .hub
-            .close(&session.client, CloseReason::Error(error), turn);
+        self.close(&session.client, error, turn);
         self.detach(session, turn);
     }
 
@@ -624,10 +634,8 @@ impl Mqtt {
             expiry_s,
             will: delayed,
         };
-        self.buffer.push(
-            SessionWrite::Change(session.key, fence, vec![detach], None),
-            turn.now.instant,
-        );
+        self.buffer
+            .push_change(session.key, fence, detach, turn.now.instant);
     }
 }
 

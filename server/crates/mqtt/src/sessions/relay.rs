@@ -52,12 +52,8 @@ impl Mqtt {
                 _ => return true,
             };
             let entries = messages.iter().map(|(id, attrs, message)| {
-                let entry = QueueEntry::new((*id, filter.number), filter.delivery(attrs));
-                QueueEntry {
-                    group: target.group.clone(),
-                    ..entry
-                }
-                .with_message(channel, &message.item())
+                QueueEntry::for_filter(*id, attrs, filter, target.group.clone())
+                    .with_message(channel, &message.item())
             });
             let request = RelayRequest {
                 key: session.key.to_string(),

@@ -17,14 +17,14 @@ use crate::codec::message::output_format;
 use futures::future::select;
 use hubbub_engine::{Hint, POLL_INTERVAL, Poller, RefreshTrigger};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{CloseReason, Login, Now, PendingCommand, Principal, TurnContext};
+use hubbub_hub::{Login, Now, PendingCommand, Principal, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::Transaction;
 use hubbub_store::repository::FeedCursor;
-use hubbub_store::repository::mqtt::session_queue::{self, SessionBacklog};
+use hubbub_store::repository::mqtt::session_queue;
 use hubbub_store::repository::mqtt::sessions::{self, Mutation, SessionUpdate};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, HashSet};
@@ -321,11 +321,7 @@ impl SessionSync {
                     true
                 }
                 SessionWrite::Change(.., Some(pending)) => {
-                    mqtt.server.hub.close(
-                        pending.client(),
-                        CloseReason::Error(error.clone()),
-                        &mut turn,
-                    );
+                    mqtt.close(pending.client(), error.clone(), &mut turn);
                     false
                 }
                 SessionWrite::Change(.., None) => true,
@@ -361,11 +357,7 @@ impl SessionSync {
         let mut turn = TurnContext::new(Now::read());
         self.changed.clear();
         for pending in self.unconfirmed.drain(..) {
-            self.mqtt.server.hub.close(
-                pending.client(),
-                CloseReason::Error(error.clone()),
-                &mut turn,
-            );
+            self.mqtt.close(pending.client(), error.clone(), &mut turn);
         }
         let _ = self.mqtt.server.writer.submit(turn);
     }
@@ -453,18 +445,10 @@ impl SessionSync {
         *mqtt.index_expiry.lock() = expiry;
 
         // Disconnect the clients whose durable queues have overflowed.
-        for SessionBacklog {
-            key,
-            overflow_token,
-            ..
-        } in &backlogs
-        {
-            let session = SessionKey::parse(key).and_then(|key| mqtt.connected_session(key));
-            if let Some(session) = session.filter(|session| {
-                session
-                    .fence
-                    .is_some_and(|fence| fence.token == *overflow_token)
-            }) {
+        for backlog in &backlogs {
+            if let Some(key) = SessionKey::parse(&backlog.key)
+                && let Some(session) = mqtt.connected_session_by_token(key, backlog.overflow_token)
+            {
                 turn.record_push(&session.client, session.client.outbox.overflow());
             }
         }
@@ -628,10 +612,8 @@ impl SessionSync {
             // A peer detached the session while this server was unreachable.
             Some(new) if new.fence == fence && new.connected_server.is_none() => {
                 let reattach = Mutation::Reattach(mqtt.server.hub.origin.clone());
-                mqtt.buffer.push(
-                    SessionWrite::Change(key, fence, vec![reattach], None),
-                    turn.now.instant,
-                );
+                mqtt.buffer
+                    .push_change(key, fence, reattach, turn.now.instant);
             }
             None if fence.token <= version => self.evict(key, fence.token, turn),
             _ => {}
@@ -641,11 +623,7 @@ impl SessionSync {
     /// Closes the connection that holds a stale fencing token. Its will is discarded, because the
     /// client did not fail.
     fn evict(&self, key: SessionKey, token: i64, turn: &mut TurnContext) {
-        let session = self
-            .mqtt
-            .connected_session(key)
-            .filter(|session| session.fence.is_some_and(|fence| fence.token == token));
-        let Some(session) = session else {
+        let Some(session) = self.mqtt.connected_session_by_token(key, token) else {
             return;
         };
         session.state.lock().will = None;
@@ -655,10 +633,7 @@ impl SessionSync {
             Code::NameTaken,
             "the session was taken over by another connection, or deleted",
         );
-        self.mqtt
-            .server
-            .hub
-            .close(&session.client, CloseReason::Error(error), turn);
+        self.mqtt.close(&session.client, error, turn);
         self.mqtt.detach(&session, turn);
     }
 
@@ -709,9 +684,8 @@ impl SessionSync {
                     .or_insert(now.instant),
             ) >= GRACE_PERIOD
         {
-            let delete =
-                SessionWrite::Change(session.key, session.fence, vec![Mutation::Delete], None);
-            self.mqtt.buffer.push(delete, now.instant);
+            let buffer = &self.mqtt.buffer;
+            buffer.push_change(session.key, session.fence, Mutation::Delete, now.instant);
         } else {
             return;
         }
@@ -773,10 +747,8 @@ impl SessionSync {
                     expiry_s: session.expiry_s.max(GRACE_PERIOD.as_secs() as u32),
                     will: None,
                 };
-                mqtt.buffer.push(
-                    SessionWrite::Change(session.key, session.fence, vec![detach], None),
-                    now,
-                );
+                mqtt.buffer
+                    .push_change(session.key, session.fence, detach, now);
             }
         }
         self.missing_servers
