@@ -54,6 +54,15 @@ pub struct Item<'a> {
 }
 
 impl<'a> ItemBuf<'a> {
+    /// Creates a text message without a reply channel.
+    pub fn text(text: impl Into<Cow<'a, str>>, headers: Headers<'a>) -> ItemBuf<'a> {
+        ItemBuf {
+            payload: PayloadBuf::Text(text.into()),
+            headers,
+            reply: None,
+        }
+    }
+
     /// Creates a message from raw bytes.
     ///
     /// The payload is binary if `headers` contains [`BASE64`] or `bytes` is not UTF-8, in which
@@ -148,16 +157,18 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Copies the item into an owned [`ItemBuf`].
-    pub fn to_message(&self) -> ItemBuf<'static> {
-        let payload = self.payload.into();
-        let headers = Headers::trusted(self.headers);
+    /// Converts the item to an [`ItemBuf`] that borrows the same payload and headers.
+    pub fn to_borrowed_message(&self) -> ItemBuf<'a> {
         ItemBuf {
-            payload,
-            headers,
+            payload: self.payload.into(),
+            headers: Headers::trusted(self.headers),
             reply: self.reply.clone(),
         }
-        .into_owned()
+    }
+
+    /// Copies the item into an owned [`ItemBuf`].
+    pub fn to_message(&self) -> ItemBuf<'static> {
+        self.to_borrowed_message().into_owned()
     }
 }
 

@@ -9,7 +9,6 @@ use futures::channel::oneshot;
 use hubbub_core::{BlockingTask, Caller, MAX_PING_BYTES, Messages, PingSignal, Result};
 use hubbub_engine::attachments::UploadTarget;
 use hubbub_hub::{Client, CommitCallback, CommitReceipt, Now, Principal, TurnContext};
-use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -305,11 +304,7 @@ fn addresses(header: &str) -> impl Iterator<Item = &str> {
 
 fn message<'a>(caller: &Caller, text: &'a str, mut headers: Headers<'a>) -> ItemBuf<'a> {
     caller.add_hops(&mut headers);
-    ItemBuf {
-        payload: Payload::Text(text).into(),
-        headers,
-        reply: None,
-    }
+    ItemBuf::text(text, headers)
 }
 
 fn canceled(_: oneshot::Canceled) -> ProtocolError {

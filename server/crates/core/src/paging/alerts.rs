@@ -18,7 +18,6 @@ use hubbub_paging::delivery::coverage::Coverage;
 use hubbub_paging::delivery::{DeliveryTable, Skip, Wakeups, ack_denial, respond_permission};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
-use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS, Pattern, quote, strip_hash};
@@ -267,11 +266,7 @@ async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     let command = &call.command();
     let text = command.required("text")?;
     let headers = open_headers(&call.caller, command)?;
-    let message = ItemBuf {
-        payload: Payload::Text(&text).into(),
-        headers,
-        reply: None,
-    };
+    let message = ItemBuf::text(text, headers);
 
     let selector = AlertRef::Key(channel.clone(), key_of(&message.item()));
     let OwnedCall { server, caller, .. } = &*call;
@@ -430,11 +425,7 @@ fn resolve_for_deletion(
         title += &format!(": {own}");
     }
     headers.set("title", &title);
-    let message = ItemBuf {
-        payload: Payload::Text("Resolved, because the channel is being deleted").into(),
-        headers,
-        reply: None,
-    };
+    let message = ItemBuf::text("Resolved, because the channel is being deleted", headers);
 
     let reload = transition::reloader(alert);
     let author = AlertAuthor {
@@ -586,11 +577,7 @@ impl Server {
             by.name,
             transition::payload(alert).to_text()
         );
-        let message = ItemBuf {
-            payload: Payload::Text(&text).into(),
-            headers,
-            reply: None,
-        };
+        let message = ItemBuf::text(text, headers);
 
         self.quotas
             .charge(tenant, 0, message.byte_len(), turn.now.instant);

@@ -21,7 +21,6 @@ use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, watchdog};
 use hubbub_paging::oncall::policy::Policy;
 use hubbub_paging::time::{DAY_MS, Zone};
 use hubbub_persistence::acl::{self, SecretName};
-use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, URGENT_PRIORITY};
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -708,11 +707,7 @@ fn item(state: AlertState, priority: u8, text: &str) -> ItemBuf<'static> {
     let mut headers = Headers::default();
     headers.set(header::STATE, state.as_str());
     headers.set("priority", &priority.to_string());
-    ItemBuf {
-        payload: Payload::Text(text).to_buf(),
-        headers,
-        reply: None,
-    }
+    ItemBuf::text(text.to_owned(), headers)
 }
 
 /// Returns a message that is published only if the unresolved alert with this key is still `seen`,

@@ -12,7 +12,6 @@ use hubbub_paging::delivery::health::{self, PagingHealth};
 use hubbub_paging::delivery::watchdog::{self, Watchdog, WatchdogUrl};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
-use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::protocol::limits::MAX_PERMANENT_CHANNELS;
@@ -326,10 +325,6 @@ impl OutageDetector {
         let mut headers = Headers::default();
         headers.set("title", title);
         headers.set("priority", priority);
-        ItemBuf {
-            payload: Payload::Text(&text).to_buf(),
-            headers,
-            reply: None,
-        }
+        ItemBuf::text(text, headers)
     }
 }

@@ -13,7 +13,6 @@ use hubbub_paging::alerts::transition;
 use hubbub_paging::delivery::hand_over::{self, Announcer};
 use hubbub_paging::delivery::{Wakeups, reminder};
 use hubbub_shared::clock;
-use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_SENDER};
@@ -222,11 +221,7 @@ fn monitor_message(monitor: &Monitor, step: Step) -> TimerMessage {
         } else {
             ClientName::hub()
         },
-        message: ItemBuf {
-            payload: Payload::Text(&text).to_buf(),
-            headers,
-            reply: None,
-        },
+        message: ItemBuf::text(text, headers),
         precondition: Arc::new(move |sql| {
             let Some(mut monitor) = monitors::get(sql, &channel)? else {
                 return Ok(false);

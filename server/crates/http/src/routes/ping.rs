@@ -8,7 +8,7 @@ use crate::request::{HttpRequest, is_truthy};
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
 use hubbub_core::{Call, MAX_PING_BYTES, PingSignal, text_reply};
-use hubbub_shared::encoding::{Payload, lossy};
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::{ItemBuf, alert};
 use hubbub_shared::names::{quote, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
@@ -134,11 +134,7 @@ impl HttpSession {
         }
         let has_key = matches!(credential, PingCredential::Key(_));
         let text = signal.text(&end_of_text(&request.to_utf8(output.into()), max_bytes));
-        let message = ItemBuf {
-            payload: Payload::Text(&text).into(),
-            headers,
-            reply: None,
-        };
+        let message = ItemBuf::text(text, headers);
         let published = self.execute(|server, caller, turn| {
             let published = server.publish_ping(caller, channel, owner, has_key, &message, turn)?;
             let call = Call {

@@ -96,11 +96,7 @@ pub fn key_of(item: &Item<'_>) -> String {
 /// Applies a message to its alert. Returns the message as it is published, which shows the alert's
 /// resulting state, and has a quiet priority unless it is news.
 pub fn apply<'a>(pager: &mut Pager<'_>, message: &AlertMessage<'a>) -> Result<ItemBuf<'a>, Error> {
-    let mut item = ItemBuf {
-        payload: message.item.payload.into(),
-        headers: Headers::trusted(message.item.headers),
-        reply: message.item.reply.clone(),
-    };
+    let mut item = message.item.to_borrowed_message();
     for name in [header::ID, header::COUNT, header::DUPLICATE] {
         item.headers.remove(name);
     }

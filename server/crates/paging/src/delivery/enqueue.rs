@@ -373,11 +373,7 @@ fn can_carry(destination: &Destination, item: &Item<'_>) -> bool {
 /// Shortens a message for a target that people read.
 fn fit<'a>(item: &Item<'a>, destination: &Destination) -> ItemBuf<'a> {
     if destination.is_for_program() {
-        return ItemBuf {
-            payload: item.payload.into(),
-            headers: Headers::trusted(item.headers),
-            reply: item.reply.clone(),
-        };
+        return item.to_borrowed_message();
     }
     let headers = item
         .headers

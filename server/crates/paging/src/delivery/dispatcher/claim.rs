@@ -10,7 +10,6 @@ use crate::delivery::job::{self, AlertNotice, DeliveryJob, JobSubject, alert_job
 use crate::delivery::{Destination, ack_denial, hand_over, watchdog};
 use hubbub_auth::digest;
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
-use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -465,11 +464,7 @@ fn withhold(mut notification: OutboundMessage) -> OutboundMessage {
         message_id: None,
         channel: None,
         from: HUB_SENDER.to_owned(),
-        message: ItemBuf {
-            payload: Payload::Text("An alert in a private channel").to_buf(),
-            headers,
-            reply: None,
-        },
+        message: ItemBuf::text("An alert in a private channel", headers),
         ..notification
     }
 }
