@@ -3,6 +3,7 @@
 //!
 //! A timer that is left alone fires again when its lease expires, which is the polling interval.
 
+use super::timers::TimerMessage;
 use crate::context::{Result, Server};
 use futures::{StreamExt, stream};
 use hubbub_hub::quota::Tenant;
@@ -11,25 +12,29 @@ use hubbub_paging::delivery::coverage::Coverage;
 use hubbub_paging::delivery::emergency::EmergencyTimer;
 use hubbub_runtime::rt;
 use hubbub_shared::message::alert::AlertState;
-use hubbub_store::repository::queue::{self, Job};
+use hubbub_store::repository::queue::Job;
 use hubbub_store::repository::{self, alerts};
+use std::sync::Arc;
 
 /// Pushover asks for at most two requests at once.
 const CONCURRENCY: usize = 2;
 
 impl Server {
-    /// Handles timers of emergency messages, and deletes those that are done.
-    pub(super) async fn handle_emergency_timers(&self, timers: Vec<Job>) {
-        let handle = |job: Job| async move {
-            if let Ok(true) = self.follow_emergency(&job).await {
-                let store = &self.store;
-                let delete = store.transact_without_fsync(move |sql| queue::ack(sql, &[job.lease]));
-                let _ = delete.await;
-            }
-        };
-        stream::iter(timers)
-            .for_each_concurrent(CONCURRENCY, handle)
-            .await;
+    /// Handles timers of emergency messages, and deletes those that are done. Returns no messages.
+    pub(super) async fn handle_emergency_timers(
+        self: Arc<Self>,
+        timers: Vec<Job>,
+    ) -> Result<Vec<TimerMessage>> {
+        let handled = stream::iter(timers)
+            .for_each_concurrent(CONCURRENCY, |job| self.handle_emergency_timer(job));
+        handled.await;
+        Ok(Vec::new())
+    }
+
+    async fn handle_emergency_timer(&self, job: Job) {
+        if let Ok(true) = self.follow_emergency(&job).await {
+            let _ = self.ack_job(None, Some(job.lease)).await;
+        }
     }
 
     /// Polls or cancels the message of a timer. Returns `true` once it rings no more.

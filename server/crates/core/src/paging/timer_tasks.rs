@@ -41,49 +41,42 @@ pub(crate) async fn start(server: &Arc<Server>) {
     rt::spawn(keep_stamping(server.clone()));
     rt::spawn(ring_clients(server.clone()));
 
-    let handler = server.clone();
-    rt::spawn(run(server.clone(), alerts::TIMER_QUEUE, move |timers| {
-        let server = handler.clone();
-        async move { server.handle_alert_timers(timers).await }
-    }));
-    let handler = server.clone();
-    rt::spawn(run(server.clone(), monitors::TIMER_QUEUE, move |timers| {
-        let server = handler.clone();
-        async move { server.handle_monitor_timers(timers).await }
-    }));
-    let handler = server.clone();
-    rt::spawn(run(server.clone(), emergency::TIMER_QUEUE, move |timers| {
-        let server = handler.clone();
-        async move {
-            server.handle_emergency_timers(timers).await;
-            Ok(Vec::new())
-        }
-    }));
+    spawn_consumer(server, alerts::TIMER_QUEUE, Server::handle_alert_timers);
+    spawn_consumer(server, monitors::TIMER_QUEUE, Server::handle_monitor_timers);
+    spawn_consumer(
+        server,
+        emergency::TIMER_QUEUE,
+        Server::handle_emergency_timers,
+    );
 }
 
-/// Passes the due timers of a queue to `handle`, and publishes the messages that it returns, until
-/// the server drains.
+/// Starts a task that passes the due timers of a queue to `handle`, and publishes the messages that
+/// it returns, until the server drains.
 ///
 /// Errors are ignored, because the timers fire again when their leases expire.
-async fn run<F: Future<Output = Result<Vec<TimerMessage>>>>(
-    server: Arc<Server>,
+fn spawn_consumer<F>(
+    server: &Arc<Server>,
     queue: &'static str,
-    handle: impl Fn(Vec<Job>) -> F,
-) {
-    let consumer = server.engine.queue(queue).consumer().for_paging();
-    while !server.hub.is_draining() {
-        let messages = handle(consumer.claim(CLAIM).await)
-            .await
-            .unwrap_or_default();
+    handle: fn(Arc<Server>, Vec<Job>) -> F,
+) where
+    F: Future<Output = Result<Vec<TimerMessage>>> + Send + 'static,
+{
+    let server = server.clone();
+    rt::spawn(async move {
+        let consumer = server.engine.queue(queue).consumer().for_paging();
+        while !server.hub.is_draining() {
+            let timers = consumer.claim(CLAIM).await;
+            let messages = handle(server.clone(), timers).await.unwrap_or_default();
 
-        let mut turn = TurnContext::new(Now::read());
-        let mut receipts = Vec::new();
-        for message in messages {
-            receipts.extend(server.publish_timer_message(message, &mut turn));
+            let mut turn = TurnContext::new(Now::read());
+            let mut receipts = Vec::new();
+            for message in messages {
+                receipts.extend(server.publish_timer_message(message, &mut turn));
+            }
+            server.writer.finish_turn(turn).await;
+            join_all(receipts).await;
         }
-        server.writer.finish_turn(turn).await;
-        join_all(receipts).await;
-    }
+    });
 }
 
 /// Shows pages in people's open clients. Of those that come together, each person gets the worst.

@@ -40,7 +40,10 @@ impl Server {
     /// announces the hand-overs of their rotations.
     ///
     /// Returns the messages that reopen alerts; see [`transition::is_reopening_due`].
-    pub(super) async fn handle_alert_timers(&self, timers: Vec<Job>) -> Result<Vec<TimerMessage>> {
+    pub(super) async fn handle_alert_timers(
+        self: Arc<Self>,
+        timers: Vec<Job>,
+    ) -> Result<Vec<TimerMessage>> {
         let store = &self.store;
         let delivery = self.delivery.clone();
         let may_expire = store.may_expire();
@@ -105,7 +108,7 @@ impl Server {
     /// Returns the messages that open or resolve the alerts of the monitors of `timers`, and sets
     /// the other timers anew.
     pub(super) async fn handle_monitor_timers(
-        &self,
+        self: Arc<Self>,
         timers: Vec<Job>,
     ) -> Result<Vec<TimerMessage>> {
         // Pings are being rejected. The timers fire again when their leases expire.
