@@ -299,15 +299,13 @@ fn write(
     } else {
         let StoredUsage { total, own } =
             usage::get(sql, StoredResource::Monitors, &requested.tenant)?;
-        if total >= MAX_MONITORS
-            || call.tenant().is_limited() && own >= MAX_MONITORS_PER_TENANT
-            || !call.tenant().may_hold(own + 1, total, MAX_MONITORS)
-        {
+        let tenant = call.tenant();
+        if !tenant.may_add(own, MAX_MONITORS_PER_TENANT, total, MAX_MONITORS) {
             return Err(exceeded("monitors").into());
         }
         let channel = &requested.channel;
         let is_team = server.effects.is_team_channel(channel);
-        make_durable(sql, &server.hub, channel, call.tenant(), is_team)?;
+        make_durable(sql, &server.hub, channel, tenant, is_team)?;
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
         let alert = alerts::latest(sql, &requested.channel, HEARTBEAT_KEY)?;
         let monitor = Monitor {

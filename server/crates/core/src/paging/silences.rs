@@ -279,10 +279,7 @@ impl Change {
             .iter()
             .filter(|other| other.tenant == new.tenant)
             .count();
-        if others.len() >= MAX_SILENCES
-            || tenant.is_limited() && own >= MAX_SILENCES_PER_TENANT
-            || !tenant.may_hold(own + 1, others.len(), MAX_SILENCES)
-        {
+        if !tenant.may_add(own, MAX_SILENCES_PER_TENANT, others.len(), MAX_SILENCES) {
             return Err(exceeded("silences"));
         }
         Ok(Change {

@@ -62,6 +62,14 @@ impl Tenant {
         !self.is_limited() || requested <= capacity.div_ceil(2).min(capacity.saturating_sub(used))
     }
 
+    /// Returns `true` if the tenant may add one item to its `own`, while all tenants have `total`.
+    /// Besides [`Tenant::may_hold`], this enforces `capacity` and, for a limited tenant, `max_own`.
+    pub fn may_add(self, own: usize, max_own: usize, total: usize, capacity: usize) -> bool {
+        total < capacity
+            && (!self.is_limited() || own < max_own)
+            && self.may_hold(own + 1, total, capacity)
+    }
+
     /// Parses the [`Display`](fmt::Display) form, which is stored alongside the data charged to the
     /// tenant.
     pub fn parse(text: &str) -> Option<Tenant> {

@@ -60,10 +60,7 @@ pub fn make_durable(
             Some(tenant) => usage::get(sql, StoredResource::Channels, tenant)?.own,
             None => 0,
         };
-        if total >= MAX_PERMANENT_CHANNELS
-            || own >= MAX_CHANNELS_PER_TENANT
-            || !tenant.may_hold(own + 1, total, MAX_PERMANENT_CHANNELS)
-        {
+        if !tenant.may_add(own, MAX_CHANNELS_PER_TENANT, total, MAX_PERMANENT_CHANNELS) {
             return Err(exceeded("channels with alerts or monitors").into());
         }
         (metadata.is_permanent, metadata.tenant) = (true, charged);

@@ -68,8 +68,7 @@ fn describe_excess(StoredUsage { total, own }: StoredUsage, tenant: Tenant) -> O
             "the hub has reached its limit of {MAX_ALERTS} unresolved alerts; resolve some first"
         ));
     }
-    let is_over = tenant.is_limited() && own >= MAX_ALERTS_PER_TENANT
-        || !tenant.may_hold(own + 1, total, MAX_ALERTS);
+    let is_over = !tenant.may_add(own, MAX_ALERTS_PER_TENANT, total, MAX_ALERTS);
     is_over.then(|| {
         format!("you have {own} unresolved alerts, and may not open more; resolve some first")
     })
