@@ -4,6 +4,7 @@
 //! Each change is applied to a copy of the table as well as to the database. The reply can therefore
 //! say how it reduces coverage, and a dry run needs to write nothing.
 
+use super::lists;
 use super::oncall::reduction_warning;
 use super::policy_warnings::policy_warnings;
 use crate::context::{OwnedCall, Result, SqlResult};
@@ -124,7 +125,7 @@ pub(super) async fn change<T: Send + 'static>(
         warnings.extend(policy_warnings(&old, &new, &forecast, now_ms));
         Changed {
             value,
-            warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
+            warning: lists::warning(&warnings),
             table,
             forecast,
             observations,

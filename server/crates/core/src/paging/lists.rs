@@ -41,6 +41,11 @@ pub(super) fn owner_name(json: &str) -> Option<String> {
     Some(principal.account()?.name.to_string())
 }
 
+/// Joins the sentences of a reply's warning. Returns `None` if there are none.
+pub(super) fn warning(sentences: &[String]) -> Option<String> {
+    (!sentences.is_empty()).then(|| sentences.join("; "))
+}
+
 /// Returns the reply to a deletion, or to its preview.
 pub(super) fn deleted(what: &str, is_dry_run: bool) -> Done {
     let verb = if is_dry_run {

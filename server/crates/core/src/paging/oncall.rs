@@ -143,7 +143,7 @@ pub(crate) fn reduction_warning(
     if visible.next().is_some() {
         lines.push("the oncall command lists more".to_owned());
     }
-    (!lines.is_empty()).then(|| lines.join("; "))
+    lists::warning(&lines)
 }
 
 /// Returns `true` if `login` may read a channel, or some of those that a pattern matches.

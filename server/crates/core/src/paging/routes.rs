@@ -177,7 +177,7 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         route: describe(draft.sql, &draft.table, &[id])?.swap_remove(0),
         created: old.is_none(),
         secret: draft.new_secrets.pop().map(|(_, secret)| secret),
-        warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
+        warning: lists::warning(&warnings),
     })
 }
 
