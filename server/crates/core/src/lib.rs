@@ -52,7 +52,7 @@ pub use people::sso::finish_sso;
 pub use publish::effects::EffectContext;
 pub use publish::single::{PublishFuture, SingleMessage};
 pub use publish::submission::Acks;
-pub use publish::{Messages, PublishGrant, Published, Segment, needs_own_batch, publish_one};
+pub use publish::{Messages, PublishGrant, Published, Segment, needs_own_batch, publish_command};
 pub use replay::latest::replay_latest;
 pub use replay::{ReplayMode, ReplayStart, replay};
 pub use schedules::{

@@ -426,7 +426,7 @@ fn byte_len(item: &Item<'_>) -> usize {
 }
 
 /// Runs a single `publish` command, for protocols that do not batch.
-pub fn publish_one(
+pub fn publish_command(
     server: &Server,
     caller: &Caller,
     command: &Command<'_>,

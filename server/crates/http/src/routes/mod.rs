@@ -657,7 +657,7 @@ impl HttpSession {
                     },
                     due,
                 ),
-                None => hubbub_core::publish_one(server, caller, &command, scope, turn),
+                None => hubbub_core::publish_command(server, caller, &command, scope, turn),
             }
         });
         let result = published.await;
@@ -718,7 +718,7 @@ impl HttpSession {
                 return hubbub_core::reply_done("");
             }
             let command = publish_command(Op::Publish, &event, None);
-            hubbub_core::publish_one(server, caller, &command, DeliveryScope::Cluster, turn)
+            hubbub_core::publish_command(server, caller, &command, DeliveryScope::Cluster, turn)
         });
         Ok(match deleted.await? {
             Ok(reply) => echo(&reply, &event),
@@ -763,7 +763,7 @@ impl HttpSession {
     async fn execute_command(&mut self, command: &Command<'_>) -> Result<CommandResult, HttpError> {
         self.execute(|server, caller, turn| match command.spec.op {
             Op::Publish => {
-                hubbub_core::publish_one(server, caller, command, DeliveryScope::Cluster, turn)
+                hubbub_core::publish_command(server, caller, command, DeliveryScope::Cluster, turn)
             }
             _ => hubbub_core::run(Call {
                 server,
