@@ -10,6 +10,7 @@
 
 pub mod channel;
 mod client;
+mod commit;
 mod counters;
 pub mod dedup;
 pub mod groups;
@@ -30,12 +31,13 @@ pub use channel::metadata::{Metadata, MetadataCache};
 pub use channel::{Channel, Retention, UnsavedState};
 pub use client::admission::Admission;
 pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
-pub use client::pending::{CommitCallback, CommitReceipt, Concurrency, PendingCommand};
+pub use client::pending::{Concurrency, PendingCommand};
 pub use client::principal::{AccountId, Credential, Principal};
 pub use client::reply::{CommandResult, HttpReply};
 pub use client::{
     ChannelFilter, Client, ClientSubscription, Handler, HandlerAction, Login, MemberConfig, Owner,
 };
+pub use commit::{CommitCallback, CommitReceipt};
 pub use counters::{Counters, Traffic};
 pub use history::clock_monitor::ClockMonitor;
 pub use history::{

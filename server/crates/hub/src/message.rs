@@ -4,7 +4,8 @@
 //! [`MessageBatch`].
 
 use crate::client::Client;
-use crate::client::pending::{CommitReceipt, PendingCommand};
+use crate::client::pending::PendingCommand;
+use crate::commit::CommitReceipt;
 use crate::dedup::IdempotencyKeys;
 use crate::outbox::buffers::ReceiveBuffer;
 use crate::time::Timestamp;

@@ -233,7 +233,7 @@ impl Smtp {
         let published = self.run_turn(&caller, |turn| {
             // The permission may have been revoked while the files were stored.
             let grant = server.authorize_publish(&caller, channel, turn.now)?;
-            let receipt = CommitReceipt::with_completion(CommitSender(sender));
+            let receipt = CommitReceipt::with_callback(CommitSender(sender));
             let items = [message.item()];
             let messages = Messages {
                 receipt: Some(&receipt),

@@ -1,68 +1,12 @@
-//! Tracks a client's commands that complete in the background, and the outcome of their commits.
+//! The commands of a client that have started but not finished, and how it waits for them.
 
 use crate::client::Client;
+use crate::commit::CommitReceipt;
 use futures::task::AtomicWaker;
 use hubbub_shared::protocol::error::ProtocolError;
-use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::task::Waker;
-
-/// The combined outcome of the database commits for one message batch. A batch may need separate
-/// commits for the history, for consumer group jobs, and for MQTT sessions.
-///
-/// Used by protocols that send their own acknowledgments, and for pipelined commands whose order
-/// must be preserved. Clones share the outcome.
-#[derive(Clone, Default)]
-pub struct CommitReceipt(Arc<ReceiptInner>);
-
-#[derive(Default)]
-struct ReceiptInner {
-    failure: OnceLock<ProtocolError>,
-    completion: Option<Box<dyn CommitCallback>>,
-}
-
-/// A callback that receives the outcome of a [`CommitReceipt`].
-pub trait CommitCallback: Any + Send + Sync {
-    /// Runs when the last clone of the receipt is dropped, which may happen on any thread and with
-    /// locks held.
-    fn complete(self: Box<Self>, failure: Option<&ProtocolError>);
-}
-
-impl Drop for ReceiptInner {
-    fn drop(&mut self) {
-        if let Some(completion) = self.completion.take() {
-            completion.complete(self.failure.get());
-        }
-    }
-}
-
-impl CommitReceipt {
-    /// Creates a receipt that passes its outcome to `completion`.
-    pub fn with_completion(completion: impl CommitCallback) -> CommitReceipt {
-        CommitReceipt(Arc::new(ReceiptInner {
-            failure: OnceLock::new(),
-            completion: Some(Box::new(completion)),
-        }))
-    }
-
-    /// Returns the receipt's completion, if it is a `T`.
-    pub fn completion<T: CommitCallback>(&self) -> Option<&T> {
-        let completion: &dyn Any = self.0.completion.as_deref()?;
-        completion.downcast_ref()
-    }
-
-    /// Returns the first failure. The result is final once all of the publisher's
-    /// [`PendingCommand`] guards have been dropped.
-    pub fn failure(&self) -> Option<&ProtocolError> {
-        self.0.failure.get()
-    }
-
-    /// Records a failed commit. Only the first failure is retained.
-    pub fn fail(&self, error: &ProtocolError) {
-        self.0.failure.get_or_init(|| error.clone());
-    }
-}
 
 /// What a client may do while one of its commands is pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

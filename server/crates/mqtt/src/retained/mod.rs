@@ -288,7 +288,7 @@ impl RetainedStore {
         let mut state = self.state.lock();
         let number = state.cache.push(&channel, message, clock::now());
         state.staged.insert(number);
-        CommitReceipt::with_completion(StagedUpdate(
+        CommitReceipt::with_callback(StagedUpdate(
             self.clone(),
             AwaitedUpdate {
                 channel,

@@ -41,7 +41,7 @@ impl PacketIds {
             Some(fence) if ids.peek().is_some() => fence,
             _ => return receipt.clone(),
         };
-        CommitReceipt::with_completion(PacketIds {
+        CommitReceipt::with_callback(PacketIds {
             key: session.key,
             fence,
             buffer: session.buffer.clone(),
@@ -57,7 +57,7 @@ impl PacketIds {
     pub(crate) fn from_receipt(receipt: Option<&CommitReceipt>) -> Option<&PacketIds> {
         receipt
             .filter(|receipt| receipt.failure().is_none())?
-            .completion()
+            .downcast_callback()
     }
 
     /// Returns the changes that persist the IDs. The caller must either commit them or fail the
