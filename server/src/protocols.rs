@@ -7,8 +7,8 @@ use futures::future::BoxFuture;
 use hubbub_core::Server;
 use hubbub_engine::attachments::Attachments;
 use hubbub_http::{HttpConnection, HttpContext, WebConfig};
+use hubbub_hub::Format;
 use hubbub_hub::outbox::format;
-use hubbub_hub::{Format, Now, TurnContext};
 use hubbub_legacy::{blob, fleet, persistent, points};
 use hubbub_net::listener::{Port, ProtocolDetector, ProtocolFactory};
 use hubbub_runtime::rt;
@@ -92,9 +92,9 @@ impl Protocols {
 
     /// Notifies NATS clients that the server is draining.
     pub async fn announce_drain(&self) {
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.server.writer.turn();
         self.nats.broadcast_info(&mut turn);
-        self.server.writer.finish_turn(turn).await;
+        turn.finish().await;
     }
 
     /// Returns the main client port, which serves the native protocol unless the first bytes

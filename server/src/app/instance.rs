@@ -9,7 +9,7 @@ use hubbub_auth::AccessControl;
 use hubbub_cluster::LocalServer;
 use hubbub_cluster::peer_port::advertised_addr;
 use hubbub_core::{InvitationDefaults, Server, ServerConfig, Tasks, WatchdogUrl};
-use hubbub_hub::{Now, TurnContext};
+use hubbub_hub::Now;
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_notify::HttpOverride;
 use hubbub_runtime::files::data_dir::Marker;
@@ -185,16 +185,16 @@ async fn drain_clients(server: &Server, deadline: Instant) {
 
     loop {
         let progress = select(server.services.reply_sent.listen(), sockets.closed.listen());
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = writer.turn();
         server.drain_clients(/* skip_busy */ true, &mut turn);
-        writer.finish_turn(turn).await;
+        turn.finish().await;
         if clients.count() == 0 {
             break;
         }
         if rt::timeout_at(force_close_at, progress).await.is_none() {
-            let mut turn = TurnContext::new(Now::read());
+            let mut turn = writer.turn();
             server.drain_clients(/* skip_busy */ false, &mut turn);
-            writer.finish_turn(turn).await;
+            turn.finish().await;
             break;
         }
     }

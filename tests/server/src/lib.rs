@@ -88,9 +88,9 @@ impl Hub {
     /// Runs `f` with a new [`TurnContext`], the state of one scheduling slice. Then flushes the
     /// client output that `f` queued.
     fn with_turn<T>(&self, f: impl FnOnce(&hubbub_hub::Hub, &mut TurnContext) -> T) -> T {
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.server.writer.turn();
         let result = f(&self.server.hub, &mut turn);
-        let _ = self.server.writer.submit(turn);
+        drop(turn);
         result
     }
 

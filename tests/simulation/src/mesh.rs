@@ -126,9 +126,9 @@ fn link(first: &Rc<Host>, second: &Rc<Host>) {
 
 impl Host {
     async fn turn<T>(&self, work: impl FnOnce(&mut TurnContext) -> T) -> T {
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.writer.turn();
         let output = work(&mut turn);
-        self.writer.finish_turn(turn).await;
+        turn.finish().await;
         output
     }
 

@@ -205,7 +205,7 @@ pub(super) async fn services(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// Lists the services that this server provides, in alphabetical order.
 async fn list_local(server: &Server, visibility: &Visibility) -> ServicesReply {
-    let mut turn = server.writer.turn();
+    let mut turn = server.writer.command_turn();
     let mut services = BoundedRows::new(MAX_LIST_ROWS);
     let mut last = Arc::from("");
     while !services.truncated {

@@ -5,7 +5,7 @@ use crate::groups::tasks::GroupTasks;
 use crate::paging::{self_check, timer_tasks};
 use crate::schedules::scheduler;
 use futures::channel::oneshot;
-use hubbub_hub::{Now, SysEvent, TurnContext};
+use hubbub_hub::SysEvent;
 use hubbub_paging::delivery;
 use hubbub_paging::delivery::watchdog::WatchdogUrl;
 use hubbub_runtime::rt;
@@ -38,13 +38,13 @@ impl Tasks {
             ..
         } = &**server;
         server.channel_sync.start().await?;
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = writer.turn();
         let joined = SysEvent::ServerJoined {
             name: &hub.name,
             origin: &hub.origin,
         };
         hub.publish_sys_event(&joined, &mut turn);
-        writer.finish_turn(turn).await;
+        turn.finish().await;
 
         rt::spawn(expire_provisional(server.clone()));
         rt::spawn(expire_replies(server.clone()));
@@ -122,12 +122,12 @@ async fn expire_provisional(server: Arc<Server>) {
         if clients.is_empty() {
             added.await;
         }
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = server.writer.turn();
         for client in clients {
             server.expire_provisional(&client, &mut turn);
-            server.writer.yield_if_needed(&mut turn).await;
+            turn.yield_if_needed().await;
         }
-        server.writer.finish_turn(turn).await;
+        turn.finish().await;
         rt::sleep(INTERVAL).await;
     }
 }
@@ -135,11 +135,11 @@ async fn expire_provisional(server: Arc<Server>) {
 /// Delivers the results of the worker pool to the requesting clients.
 async fn deliver_results(server: Arc<Server>) {
     while let Some(outcome) = server.services.pool.next_outcome().await {
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = server.writer.turn();
         server
             .services
             .on_pool_outcome(&outcome, &server.hub, &mut turn);
-        server.writer.finish_turn(turn).await;
+        turn.finish().await;
     }
 }
 
@@ -150,9 +150,9 @@ async fn forward_hints(server: Arc<Server>) {
     let outgoing = peers.hints.outgoing();
     loop {
         let hints = outgoing.next().await.into_iter().collect();
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = server.writer.turn();
         peers.send_hints(hints, &mut turn);
-        server.writer.finish_turn(turn).await;
+        turn.finish().await;
     }
 }
 
@@ -164,7 +164,7 @@ async fn enforce_acls(server: Arc<Server>) {
     let mut next_expiry = None;
     loop {
         let changed = server.access.changed.listen();
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = server.writer.turn();
         let waiters = Arc::new(server.acl.take_enforcement_waiters());
         let now_ms = turn.now.unix_ms;
         let has_expired = next_expiry.is_some_and(|at_ms| at_ms <= now_ms);
@@ -174,13 +174,13 @@ async fn enforce_acls(server: Arc<Server>) {
             rt::spawn(scheduler::delete_revoked(server.clone(), waiters.clone()));
             for client in server.hub.clients.all() {
                 server.enforce_acl(&client, &mut turn);
-                server.writer.yield_if_needed(&mut turn).await;
+                turn.yield_if_needed().await;
             }
         }
         // ACL changes that wait for enforcement complete when both this task and `delete_revoked`
         // have dropped `waiters`.
         drop(waiters);
-        server.writer.finish_turn(turn).await;
+        turn.finish().await;
         let remaining = next_expiry.map_or(MAX_SLEEP, |at_ms| {
             Duration::from_millis(u64::try_from(at_ms - clock::unix_ms()).unwrap_or_default())
         });
@@ -197,9 +197,9 @@ async fn expire_replies(server: Arc<Server>) {
             None => deadline_changed.await,
             Some(deadline) => {
                 if rt::timeout_at(deadline, deadline_changed).await.is_none() {
-                    let mut turn = TurnContext::new(Now::read());
+                    let mut turn = server.writer.turn();
                     services.expire(&server.hub, &mut turn);
-                    server.writer.finish_turn(turn).await;
+                    turn.finish().await;
                     rt::acquire_time_slice().await;
                 }
             }

@@ -69,10 +69,10 @@ fn task_publishes_and_reads_history_in_both_directions() {
     let login = server.access.login(Principal::Anonymous);
     let caller = Caller::deferred(name, login.into(), &server.access, 0).unwrap();
     let publish = |channel: &str, message: &ItemBuf<'_>| {
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = server.writer.turn();
         let message = server.authorize_message(&caller, channel, message, turn.now)?;
         let receipt = server.publish_message(message, &mut turn);
-        block_on(server.writer.finish_turn(turn));
+        block_on(turn.finish());
         block_on(receipt?).map(|published| published.unwrap().first_id)
     };
 

@@ -11,7 +11,6 @@ use futures::future::join_all;
 use futures::lock::Mutex;
 use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::{ALL_CHANNELS, Store, to_message};
 use hubbub_runtime::rt;
@@ -151,9 +150,9 @@ impl Conversations {
         clients.retain(|client| seen.insert(client.key));
 
         let access = &self.cluster.access;
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = writer.turn();
         for client in clients {
-            writer.yield_if_needed(&mut turn).await;
+            turn.yield_if_needed().await;
             let login = client.login();
             if access.allows(
                 login.as_deref(),
@@ -164,7 +163,7 @@ impl Conversations {
                 hub.send(&client, &Outgoing::Amended(message), 0, &mut turn);
             }
         }
-        writer.finish_turn(turn).await;
+        turn.finish().await;
     }
 }
 

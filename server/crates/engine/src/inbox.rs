@@ -10,7 +10,7 @@ use super::{ClaimOutcome, Engine, POLL_INTERVAL};
 use event_listener::Event;
 use futures::future::{Either, select};
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_hub::{AccountId, Client, Now, Timestamp, TurnContext};
+use hubbub_hub::{AccountId, Client, Timestamp};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -202,7 +202,7 @@ async fn send(
     jobs: Vec<Job>,
 ) {
     let hub = &writer.hub;
-    let mut turn = TurnContext::new(Now::read());
+    let mut turn = writer.turn();
     let is_queued = can_receive(&client, account)
         && jobs.iter().all(|job| match envelope::decode(job) {
             Ok((
@@ -229,7 +229,7 @@ async fn send(
                 true
             }
         });
-    writer.finish_turn(turn).await;
+    turn.finish().await;
 
     let leases: Vec<Lease> = jobs.iter().map(|job| job.lease).collect();
     if is_queued && wait_until_written(engine, &client, &leases).await {

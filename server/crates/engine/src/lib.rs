@@ -23,7 +23,6 @@ pub use queue::{ClaimOutcome, Consumer, Queue};
 pub use tail::{await_commits, follow_commits};
 
 use hubbub_cluster::peers::hints::Hints;
-use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
 use std::sync::Arc;
@@ -48,11 +47,11 @@ pub struct Engine {
 /// Runs the callbacks of completed database operations on the executor until the store is closed.
 pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<Writer>) {
     while let Some(callbacks) = store.next_callbacks().await {
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = writer.turn();
         for callback in callbacks {
-            writer.yield_if_needed(&mut turn).await;
+            turn.yield_if_needed().await;
             callback(&writer.hub, &mut turn);
         }
-        writer.finish_turn(turn).await;
+        turn.finish().await;
     }
 }

@@ -7,7 +7,7 @@
 
 use super::POLL_INTERVAL;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{CloseReason, Hub, MessageBatch, Now, Timestamp, TurnContext};
+use hubbub_hub::{CloseReason, Hub, MessageBatch, Timestamp, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
@@ -101,7 +101,7 @@ async fn deliver_page(
 ) {
     writer.input_gate.wait().await;
     let hub = &writer.hub;
-    let mut turn = TurnContext::new(Now::read());
+    let mut turn = writer.turn();
     let tail = &hub.channels.tail;
     let Some(origin) = tail.origin() else {
         return;
@@ -118,7 +118,7 @@ async fn deliver_page(
     };
     for mut remaining in messages.chunk_by(is_same_batch) {
         while let Some((channel, first)) = remaining.first() {
-            writer.yield_if_needed(&mut turn).await;
+            turn.yield_if_needed().await;
             // Consecutive messages from two connections that share a name look like one batch.
             // Split them at the original boundary, so that each batch is matched with its own
             // publisher.
@@ -156,7 +156,7 @@ async fn deliver_page(
     if !tail.lock().try_advance_to(previous, end) || page.has_more() {
         tail.request_catch_up();
     }
-    writer.finish_turn(turn).await;
+    turn.finish().await;
 }
 
 /// Disconnects the clients that missed messages during a database outage. When they reconnect, they

@@ -3,7 +3,7 @@
 use super::subscription::{is_websocket, send};
 use event_listener::Event;
 use hubbub_core::Server;
-use hubbub_hub::{Client, Now, TurnContext};
+use hubbub_hub::{Client, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use parking_lot::Mutex;
@@ -89,9 +89,9 @@ impl Nats {
                 .chain(serving_peers.filter_map(|peer| peer.nats_addr.get().copied()))
                 .collect();
             if std::mem::replace(&mut *self.addrs.lock(), addrs.clone()) != addrs {
-                let mut turn = TurnContext::new(Now::read());
+                let mut turn = self.server.writer.turn();
                 self.broadcast_info(&mut turn);
-                self.server.writer.finish_turn(turn).await;
+                turn.finish().await;
             }
             changed.await;
         }
@@ -101,9 +101,9 @@ impl Nats {
     /// disconnected or the grace period ends.
     pub async fn lame_duck(&self) {
         self.is_lame_duck.store(true, Ordering::Relaxed);
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.server.writer.turn();
         self.broadcast_info(&mut turn);
-        self.server.writer.finish_turn(turn).await;
+        turn.finish().await;
 
         let deadline = clock::now() + GRACE_PERIOD;
         loop {

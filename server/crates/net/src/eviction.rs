@@ -3,7 +3,7 @@
 
 use super::writer::Writer;
 use hubbub_hub::quota::{memory, network};
-use hubbub_hub::{Client, CloseReason, Now, TurnContext};
+use hubbub_hub::{Client, CloseReason};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::net::Shutdown;
@@ -55,12 +55,12 @@ impl Writer {
     pub(crate) fn evict(self: &Arc<Self>, client: &Arc<Client>) {
         let message = "this server is full; log in right after connecting";
         let reason = CloseReason::Error(ProtocolError::new(Code::TooMany, message));
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.turn();
         self.hub.close(client, reason, &mut turn);
         if turn.take_dirty(client) {
             self.flush(client);
         }
-        let _ = self.submit(turn);
+        drop(turn);
         // Otherwise the connection would linger, and keep its socket and its memory.
         if let Some(stream) = client.stream() {
             stream.shutdown(Shutdown::Both);

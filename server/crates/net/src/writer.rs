@@ -128,7 +128,7 @@ impl Turn<'_> {
 
     async fn flush(&mut self) {
         if let Some(context) = self.context.take() {
-            self.writer.finish_turn(context).await;
+            self.writer.submit(context).wait(self.writer).await;
         }
     }
 }
@@ -191,8 +191,17 @@ impl Writer {
         turn
     }
 
-    /// Begins a turn for a task. Under overload, it has a reduced budget.
+    /// Begins a turn for a task.
     pub fn turn(&self) -> Turn<'_> {
+        Turn {
+            writer: self,
+            context: Some(TurnContext::new(Now::read())),
+        }
+    }
+
+    /// Begins a turn for a long command. Like [`Writer::begin_turn`], it has a reduced budget under
+    /// overload.
+    pub fn command_turn(&self) -> Turn<'_> {
         let mut context = self.begin_turn();
         context.start_timing();
         Turn {
@@ -266,20 +275,6 @@ impl Writer {
         let result = catch_unwind(AssertUnwindSafe(|| work(&mut turn)));
         let flush = self.submit(turn);
         (result.unwrap_or_else(|panic| resume_unwind(panic)), flush)
-    }
-
-    /// Ends a turn and waits until its output is flushed.
-    pub async fn finish_turn(&self, turn: TurnContext) {
-        self.submit(turn).wait(self).await;
-    }
-
-    /// If the turn's budget is exhausted, finishes it, yields to other tasks and begins a new turn.
-    pub async fn yield_if_needed(&self, turn: &mut TurnContext) {
-        if turn.should_yield() {
-            self.finish_turn(std::mem::replace(turn, TurnContext::new(Now::read())))
-                .await;
-            rt::acquire_time_slice().await;
-        }
     }
 
     /// Runs the flush cycles of one queue forever.

@@ -8,7 +8,7 @@ use crate::reply::is_temporary;
 use futures::channel::oneshot;
 use hubbub_core::{BlockingTask, Caller, MAX_PING_BYTES, Messages, PingSignal, Result};
 use hubbub_engine::attachments::UploadTarget;
-use hubbub_hub::{Client, CommitCallback, CommitReceipt, Now, Principal, TurnContext};
+use hubbub_hub::{Client, CommitCallback, CommitReceipt, Principal, TurnContext};
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -259,12 +259,14 @@ impl Smtp {
     ) -> Result<T> {
         let server = &self.server;
         server.writer.input_gate.wait().await;
-        let now = Now::read();
+        let mut turn = server.writer.turn();
         if let Some(login) = &caller.login {
-            server.access.validate_login(login, None, now.unix_ms)?;
+            server
+                .access
+                .validate_login(login, None, turn.now.unix_ms)?;
         }
-        let (result, flush) = server.writer.run_turn(TurnContext::new(now), work);
-        flush.wait(&server.writer).await;
+        let result = work(&mut turn);
+        turn.finish().await;
         result
     }
 }

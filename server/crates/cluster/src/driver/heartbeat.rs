@@ -50,7 +50,7 @@ pub(super) async fn send_heartbeats(driver: Arc<NodeDriver>) {
             }
         }
 
-        let mut turn = TurnContext::new(now);
+        let mut turn = driver.writer.turn();
         driver
             .view
             .peers
@@ -58,7 +58,7 @@ pub(super) async fn send_heartbeats(driver: Arc<NodeDriver>) {
         if let Some(store) = &driver.store {
             exchange_store_status(&driver, store, &mut turn);
         }
-        driver.writer.finish_turn(turn).await;
+        turn.finish().await;
 
         let load = measure_load(&driver, cpu_per_mille as u16, now);
         driver.view.set_load(load);

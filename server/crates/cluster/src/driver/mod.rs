@@ -296,9 +296,9 @@ impl NodeDriver {
     /// `deadline`.
     pub async fn leave(self: &Arc<Self>, deadline: Instant) {
         self.leaving.store(true, Ordering::Release);
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.writer.turn();
         self.view.peers.send_leaving(&mut turn);
-        self.writer.finish_turn(turn).await;
+        turn.finish().await;
 
         let links: Vec<_> = self.links.lock().values().cloned().collect();
         for peer in links {

@@ -13,7 +13,7 @@ use super::driver::NodeDriver;
 use super::peers::CONGESTION_BACKOFF;
 use super::peers::peer::Peer;
 use futures::{AsyncReadExt, AsyncWriteExt};
-use hubbub_hub::{Hub, Now, Remote, Stream, TurnContext};
+use hubbub_hub::{Hub, Remote, Stream};
 use hubbub_net::tcp::Tcp;
 use hubbub_runtime::rt::{self, Socket};
 use hubbub_shared::clock;
@@ -373,7 +373,7 @@ impl LinkReader {
         let mut consumed = 0;
         loop {
             self.driver.writer.input_gate.wait().await;
-            let mut turn = TurnContext::new(Now::read());
+            let mut turn = self.driver.writer.turn();
             let start = consumed;
             let mut adopted = false;
             while consumed - start < MAX_BYTES_PER_TURN && !turn.should_yield() && !adopted {
@@ -389,7 +389,7 @@ impl LinkReader {
             }
 
             let should_yield = turn.should_yield();
-            self.driver.writer.finish_turn(turn).await;
+            turn.finish().await;
             if should_yield {
                 rt::yield_now().await;
             }

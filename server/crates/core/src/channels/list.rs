@@ -119,7 +119,7 @@ impl ChannelQuery {
     /// Lists the channels in this server's memory, in alphabetical order.
     async fn read_memory(&self, server: &Server) -> ChannelsReply {
         let hub = &server.hub;
-        let mut turn = server.writer.turn();
+        let mut turn = server.writer.command_turn();
         let mut channels = BoundedRows::new(MAX_LIST_ROWS);
         let first = self.prefix().max(self.scan_start());
         let mut chunk = hub.channels.list_from(Bound::Included(first), SCAN_CHUNK);

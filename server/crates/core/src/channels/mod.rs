@@ -202,7 +202,7 @@ pub(super) async fn subscribe(call: Arc<OwnedCall>) -> Result<Reply> {
 async fn add_subscriptions(call: &OwnedCall, subscriptions: &[ClientSubscription]) -> Result<()> {
     let OwnedCall { server, client, .. } = call;
     let previous = client.subscriptions();
-    let mut turn = server.writer.turn();
+    let mut turn = server.writer.command_turn();
     let mut added = 0;
     for chunk in subscriptions.chunks(SUBSCRIBE_CHUNK) {
         turn.yield_if_needed().await;

@@ -209,7 +209,7 @@ impl<'a> ClientList<'a> {
         ClientList {
             server,
             visibility,
-            turn: server.writer.turn(),
+            turn: server.writer.command_turn(),
             clients: BoundedRows::new(limit.min(MAX_LIST_ROWS)),
         }
     }

@@ -18,7 +18,7 @@ use futures::future::{BoxFuture, Either, select};
 use hubbub_auth::Visibility;
 use hubbub_cluster::rpc::{Procedure, Responses, Targets};
 use hubbub_hub::quota::{QuotaLease, Tenant, memory};
-use hubbub_hub::{Client, Concurrency, Login, Now, PendingCommand, TurnContext};
+use hubbub_hub::{Client, Concurrency, Login, PendingCommand, TurnContext};
 use hubbub_net::connection_handler::lease_input;
 use hubbub_runtime::rt;
 use hubbub_runtime::supervisor;
@@ -346,8 +346,7 @@ impl OwnedCall {
 
     /// Runs `work` in a turn of its own.
     pub fn turn<T>(&self, work: impl FnOnce(&mut TurnContext) -> T) -> T {
-        let turn = TurnContext::new(Now::read());
-        self.server.writer.run_turn(turn, work).0
+        work(&mut self.server.writer.turn())
     }
 
     /// Fails with `not-allowed` unless the caller is an admin. The error names the `action`.

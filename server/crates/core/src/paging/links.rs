@@ -8,7 +8,7 @@ use super::alerts::{AlertChange, describe};
 use crate::context::{Result, Server};
 use futures::future::try_join_all;
 use hubbub_auth::digest;
-use hubbub_hub::{Login, Now, TurnContext};
+use hubbub_hub::Login;
 use hubbub_notify::LinkKey;
 use hubbub_paging::delivery::ack_denial;
 use hubbub_runtime::logging::audit::Actor;
@@ -153,13 +153,13 @@ impl Server {
 
         let mut count = 0;
         for batch in pending.chunks(BATCH) {
-            let mut turn = TurnContext::new(Now::read());
+            let mut turn = self.writer.turn();
             self.quotas.charge(tenant, batch.len(), 0, turn.now.instant);
             let published: Result<Vec<_>> = batch
                 .iter()
                 .map(|alert| self.change_alert(&alert.row, change.clone(), &mut turn))
                 .collect();
-            self.writer.finish_turn(turn).await;
+            turn.finish().await;
             count += try_join_all(published?).await?.iter().flatten().count();
         }
         Ok(count)

@@ -13,8 +13,8 @@ use crate::publish::single::PublishFuture;
 use crate::schedules::scheduler::Rejection;
 use hubbub_auth::digest;
 use hubbub_auth::records::Role;
+use hubbub_hub::Principal;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, Principal, TurnContext};
 use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, watchdog};
@@ -496,9 +496,9 @@ impl Server {
     /// # Errors
     /// `too-many` if the server has no memory or channels left.
     pub(super) async fn publish_hub_alert(&self, message: TimerMessage) -> Result<PublishFuture> {
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.writer.turn();
         let published = self.publish_timer_message(message, &mut turn);
-        self.writer.finish_turn(turn).await;
+        turn.finish().await;
         published
     }
 

@@ -4,8 +4,8 @@
 use super::timers::TimerMessage;
 use crate::context::{Result, Server};
 use futures::future::join_all;
+use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, TurnContext};
 use hubbub_paging::delivery::emergency;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -68,12 +68,12 @@ fn spawn_consumer<F>(
             let timers = consumer.claim(CLAIM).await;
             let messages = handle(server.clone(), timers).await.unwrap_or_default();
 
-            let mut turn = TurnContext::new(Now::read());
+            let mut turn = server.writer.turn();
             let mut receipts = Vec::new();
             for message in messages {
                 receipts.extend(server.publish_timer_message(message, &mut turn));
             }
-            server.writer.finish_turn(turn).await;
+            turn.finish().await;
             join_all(receipts).await;
         }
     });
@@ -93,14 +93,14 @@ async fn ring_clients(server: Arc<Server>) {
             }
         }
 
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = server.writer.turn();
         for (person, (mut page, mut ids)) in worst {
             ids.remove(&page.alert_id);
             page.more = ids.len() as u64;
             page.more_ids.extend(ids);
             server.announce_conversation(&person, &ConversationChange::Paged(page), &mut turn);
         }
-        server.writer.finish_turn(turn).await;
+        turn.finish().await;
         rt::sleep(RING_INTERVAL).await;
     }
 }

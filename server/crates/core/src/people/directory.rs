@@ -26,7 +26,7 @@ pub(crate) async fn people(call: Arc<OwnedCall>) -> Result<Reply> {
     }
 
     let access = &server.access;
-    let mut turn = server.writer.turn();
+    let mut turn = server.writer.command_turn();
     let mut people = BoundedRows::new(MAX_LIST_ROWS);
     let mut last = String::new();
     while !people.truncated {

@@ -345,7 +345,7 @@ impl<'a> Replay<'a> {
     }
 
     async fn read_cache(&mut self, patterns: &[Pattern], hlc: Hlc) -> HistoryPage {
-        let mut turn = self.call.server.writer.turn();
+        let mut turn = self.call.server.writer.command_turn();
         loop {
             if let Some(page) = self
                 .memory_pages

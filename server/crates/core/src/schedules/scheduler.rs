@@ -12,7 +12,7 @@ use futures::future::{Either, select};
 use hubbub_engine::schedules::Schedule;
 use hubbub_engine::{Consumer, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, Principal, TurnContext, escaped_len};
+use hubbub_hub::{Principal, escaped_len};
 use hubbub_paging::alerts::transition::requested_priority;
 use hubbub_runtime::rt;
 use hubbub_shared::message::Headers;
@@ -128,7 +128,7 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
     let mut due = due.into_iter().peekable();
     while due.peek().is_some() {
         server.writer.input_gate.wait().await;
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = server.writer.turn();
         let mut bytes = 0;
         let mut receipts = Vec::new();
         while let Some((lease, schedule)) =
@@ -138,9 +138,9 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
             bytes += escaped_len(&item.payload.to_str()) + item.headers.map_or(0, escaped_len);
             let receipt = server.publish_scheduled(&schedule, lease, &mut turn);
             receipts.push((lease, schedule, receipt));
-            server.writer.yield_if_needed(&mut turn).await;
+            turn.yield_if_needed().await;
         }
-        server.writer.finish_turn(turn).await;
+        turn.finish().await;
 
         let mut rejected = Vec::new();
         let mut over_capacity = Vec::new();

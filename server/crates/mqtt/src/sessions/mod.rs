@@ -36,7 +36,7 @@ use futures::future::{FutureExt, ready};
 use hubbub_core::Server;
 use hubbub_engine::{Hint, await_commits};
 use hubbub_hub::quota::{Tenant, Tier, exceeded};
-use hubbub_hub::{Client, CloseReason, LogLimit, Now, TurnContext};
+use hubbub_hub::{Client, CloseReason, LogLimit, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::SubjectKind;
@@ -152,13 +152,13 @@ impl Mqtt {
     /// Detaches all connected sessions and flushes the write-behind buffers.
     pub async fn flush(&self) {
         let writer = &self.server.writer;
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = writer.turn();
         let connected: Vec<_> = self.connected.lock().values().cloned().collect();
         for session in connected {
             self.detach(&session, &mut turn);
-            writer.yield_if_needed(&mut turn).await;
+            turn.yield_if_needed().await;
         }
-        let _ = writer.submit(turn);
+        drop(turn);
         let _ = self.buffer.sync().await;
         self.retained.flush().await;
     }
@@ -246,14 +246,13 @@ impl Mqtt {
         if let Some((old, will)) = request.replaced.take_if(|_| attached.is_err()) {
             // Another connection attempt may have succeeded in the meantime.
             if self.connected_session(old.key).is_none() {
-                let mut turn = TurnContext::new(Now::read());
+                let mut turn = server.writer.turn();
                 self.restore_will(&old, will, &mut turn);
-                let _ = server.writer.submit(turn);
             }
         }
 
         let opened = attached.map(|mut attached| {
-            let mut turn = TurnContext::new(Now::read());
+            let mut turn = server.writer.turn();
             if let Some(will) = attached
                 .will
                 .take()
@@ -267,7 +266,7 @@ impl Mqtt {
                 // handler found nothing to detach.
                 self.detach(&opened.session, &mut turn);
             }
-            let _ = server.writer.submit(turn);
+            drop(turn);
             opened
         });
         self.opening.fetch_sub(1, Ordering::Relaxed);

@@ -14,7 +14,7 @@ use super::timers::CLAIM_LIMITS;
 use super::{Mqtt, record};
 use crate::codec::message::{self, MessageAttributes};
 use hubbub_engine::Hint;
-use hubbub_hub::{AcceptedBatch, Item, MessageBatch, Now, Principal, TurnContext};
+use hubbub_hub::{AcceptedBatch, Item, MessageBatch, Principal, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
@@ -110,15 +110,15 @@ impl Mqtt {
                 return;
             }
 
-            let mut turn = TurnContext::new(Now::read());
+            let mut turn = writer.turn();
             let mut is_congested = false;
             let mut outcomes = Vec::new();
             for job in &jobs {
                 outcomes.push(self.redeliver_job(job, &mut turn));
                 is_congested |= turn.congested;
-                writer.yield_if_needed(&mut turn).await;
+                turn.yield_if_needed().await;
             }
-            writer.finish_turn(turn).await;
+            turn.finish().await;
 
             let mut done = Vec::new();
             let mut failed = Vec::new();

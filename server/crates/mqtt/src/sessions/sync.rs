@@ -147,13 +147,14 @@ impl SessionSync {
             let now = clock::now();
             let is_awaited = !waiters.is_empty();
 
-            let mut turn = TurnContext::new(Now::read());
+            let mut turn = server.writer.turn();
             while let Some(key) = buffer.take_dirty(now) {
                 if let Some(session) = mqtt.connected_session(key) {
                     session.save_if_due(self.is_failing, &mut turn);
                 }
-                server.writer.yield_if_needed(&mut turn).await;
+                turn.yield_if_needed().await;
             }
+            drop(turn);
             self.commit_buffer(is_awaited).await;
 
             let mut is_refreshed = false;
@@ -239,7 +240,8 @@ impl SessionSync {
 
     fn on_committed(&mut self, writes: Vec<SessionWrite>, stale_tokens: &HashSet<i64>) {
         let mut should_notify_peers = false;
-        let mut turn = TurnContext::new(Now::read());
+        let writer = self.mqtt.server.writer.clone();
+        let mut turn = writer.turn();
         for write in writes {
             match write {
                 SessionWrite::Enqueue(batch) => {
@@ -283,7 +285,7 @@ impl SessionSync {
         }
 
         let server = &self.mqtt.server;
-        let _ = server.writer.submit(turn);
+        drop(turn);
         if should_notify_peers {
             server.engine.hints.broadcast(Hint::Sessions);
         }
@@ -299,7 +301,7 @@ impl SessionSync {
         error: &ProtocolError,
     ) {
         let mqtt = &self.mqtt;
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = mqtt.server.writer.turn();
         let retries = writes.filter_map(|mut write| {
             let should_retry = match &mut write {
                 SessionWrite::Enqueue(batch) => {
@@ -331,7 +333,6 @@ impl SessionSync {
         let retries: Vec<_> = retries.collect();
         self.is_failing = !retries.is_empty();
         mqtt.buffer.retry(retries, clock::now() + POLL_INTERVAL);
-        let _ = mqtt.server.writer.submit(turn);
     }
 
     /// Sends the withheld `SUBACK` and `UNSUBACK` packets once the peers have applied the changes.
@@ -354,12 +355,11 @@ impl SessionSync {
     /// Closes the connections that await a `SUBACK` or `UNSUBACK`, because their changes could not
     /// be indexed.
     fn reject_subscriptions(&mut self, error: &ProtocolError) {
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.mqtt.server.writer.turn();
         self.changed.clear();
         for pending in self.unconfirmed.drain(..) {
             self.mqtt.close(pending.client(), error.clone(), &mut turn);
         }
-        let _ = self.mqtt.server.writer.submit(turn);
     }
 
     /// Applies changed sessions to the index, and loads newly queued messages into connected
@@ -382,7 +382,7 @@ impl SessionSync {
             .await
             .inspect_err(|error| self.reject_subscriptions(error))?;
 
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = server.writer.turn();
         let present: HashSet<_> = changes
             .rows
             .iter()
@@ -404,7 +404,7 @@ impl SessionSync {
         };
         for key in deleted.into_iter().filter(|key| !present.contains(key)) {
             self.apply(key, None, changes.cursor.version, &mut turn);
-            server.writer.yield_if_needed(&mut turn).await;
+            turn.yield_if_needed().await;
         }
         for SessionUpdate {
             session: mut row,
@@ -437,7 +437,7 @@ impl SessionSync {
                     self.apply(key, Some(stored), changes.cursor.version, &mut turn);
                 }
             }
-            server.writer.yield_if_needed(&mut turn).await;
+            turn.yield_if_needed().await;
         }
 
         self.cursor = changes.cursor;
@@ -452,7 +452,7 @@ impl SessionSync {
                 turn.record_push(&session.client, session.client.outbox.overflow());
             }
         }
-        let _ = server.writer.submit(turn);
+        drop(turn);
 
         // Read the messages that were queued for connected sessions since their last load.
         let queue_reads = backlogs.into_iter().filter_map(|backlog| {
@@ -477,9 +477,11 @@ impl SessionSync {
         });
         for (read, session, last_queued) in queue_reads.collect::<Vec<_>>() {
             let (entries, position) = read.await?;
-            let mut turn = TurnContext::new(Now::read());
-            session.load_stored(entries, position.max(last_queued), &mut turn);
-            let _ = server.writer.submit(turn);
+            session.load_stored(
+                entries,
+                position.max(last_queued),
+                &mut server.writer.turn(),
+            );
         }
         Ok(())
     }

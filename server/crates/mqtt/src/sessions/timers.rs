@@ -8,8 +8,8 @@ use crate::codec::message::{self, MessageAttributes};
 use futures::future::join_all;
 use hubbub_core::{Caller, PublishFuture};
 use hubbub_engine::{Engine, Hint};
+use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -49,7 +49,7 @@ impl Mqtt {
                 return;
             }
 
-            let mut turn = TurnContext::new(Now::read());
+            let mut turn = writer.turn();
             let mut receipts = Vec::new();
             let mut dropped = Vec::new();
             for job in jobs {
@@ -58,9 +58,9 @@ impl Mqtt {
                     Some(receipt) => receipts.push(receipt),
                     None => dropped.push(job.lease),
                 }
-                writer.yield_if_needed(&mut turn).await;
+                turn.yield_if_needed().await;
             }
-            writer.finish_turn(turn).await;
+            turn.finish().await;
 
             // A timer whose commit fails is claimed again when its lease expires.
             join_all(receipts).await;

@@ -14,7 +14,7 @@ use futures::future::{Either, FutureExt, select};
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
 use hubbub_engine::{Envelope, JobFailure};
 use hubbub_hub::groups::{ConsumerGroup, Disposition, FinishedJob, GroupId, LeasedJob};
-use hubbub_hub::{Now, Timestamp, TurnContext};
+use hubbub_hub::{Timestamp, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::MessageRef;
@@ -110,9 +110,8 @@ impl GroupDispatcher {
             let hints = self.hints.next().now_or_never().unwrap_or_default();
             self.mark_due(hints);
 
-            let mut turn = TurnContext::new(Now::read());
-            let now = turn.now.instant;
-            let next_ack_deadline = hub.groups.deliveries.expire(&mut turn);
+            let now = clock::now();
+            let next_ack_deadline = hub.groups.deliveries.expire(&mut self.server.writer.turn());
             for group in hub.groups.take_groups_with_new_members() {
                 self.due.insert(group, now);
             }
@@ -298,7 +297,7 @@ impl GroupDispatcher {
             .await;
         self.has_failed = result.is_err();
         self.server.writer.input_gate.wait().await;
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.server.writer.turn();
 
         for (index, completion) in completions.iter_mut().enumerate() {
             if let Some(on_commit) = completion.on_commit.take() {
@@ -321,7 +320,7 @@ impl GroupDispatcher {
                 .groups
                 .deliveries
                 .restore_completions(completions);
-            return self.server.writer.finish_turn(turn).await;
+            return turn.finish().await;
         };
 
         for names in discarded.chunk_by(|a, b| a == b) {
@@ -357,11 +356,11 @@ impl GroupDispatcher {
                 None => self.due.remove(&group.id),
             };
             for job in &jobs {
-                self.server.writer.yield_if_needed(&mut turn).await;
+                turn.yield_if_needed().await;
                 self.dispatch_job(&group, job, &mut turn);
             }
         }
-        self.server.writer.finish_turn(turn).await;
+        turn.finish().await;
     }
 
     fn dispatch_job(&self, group: &Arc<ConsumerGroup>, job: &Job, turn: &mut TurnContext) {

@@ -15,7 +15,6 @@ use hubbub_cluster::peers::hints::Hint;
 use hubbub_engine::{ALL_CHANNELS, ClaimOutcome, Consumer, Engine, POLL_INTERVAL, Poller};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Now, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
@@ -150,7 +149,7 @@ impl TaskContext {
         let (version, snapshot) = read.await?;
 
         let hub = &self.server.hub;
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.server.writer.turn();
         let previous_owners: Vec<_> = hub
             .groups
             .all()
@@ -165,10 +164,10 @@ impl TaskContext {
         {
             for member in group.members() {
                 self.server.reauthorize(&member, &mut turn);
-                self.server.writer.yield_if_needed(&mut turn).await;
+                turn.yield_if_needed().await;
             }
         }
-        self.server.writer.finish_turn(turn).await;
+        turn.finish().await;
         Ok(())
     }
 
@@ -268,13 +267,13 @@ impl TaskContext {
     /// be retried.
     async fn publish_dead_letters(&self, consumer: &Consumer, jobs: Vec<Job>) -> bool {
         let mut receipts = Vec::new();
-        let mut turn = TurnContext::new(Now::read());
+        let mut turn = self.server.writer.turn();
         for job in &jobs {
-            self.server.writer.yield_if_needed(&mut turn).await;
+            turn.yield_if_needed().await;
             let receipt = self.server.publish_dead_letter(job, &mut turn);
             receipts.push(async move { receipt?.await });
         }
-        self.server.writer.finish_turn(turn).await;
+        turn.finish().await;
 
         let mut corrupt = Vec::new();
         let mut failed = Vec::new();
