@@ -7,7 +7,7 @@ use futures::executor::block_on;
 use hubbub_core::{Caller, Server};
 use hubbub_engine::Engine;
 use hubbub_engine::history::{ForwardRead, read_before};
-use hubbub_hub::{Now, Principal, Retention, TurnContext};
+use hubbub_hub::{Principal, Retention};
 use hubbub_persistence::RetentionPolicy;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::message::{Headers, ItemBuf};

@@ -407,7 +407,7 @@ impl Server {
     ///
     /// If `skip_busy` is set, a client stays connected while it is waiting for a service response,
     /// or still owes a response or a job acknowledgment. Call this method again as those complete.
-    /// If `skip_busy` is not set, pending requests and pipelined commands fail with `draining`.
+    /// If `skip_busy` is not set, pending requests and reads fail with `draining`.
     /// Any other command gets no reply, because it may yet commit.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
         let Server {
@@ -419,7 +419,7 @@ impl Server {
         hub.begin_drain(turn);
         if !skip_busy {
             services.fail_all(&hub.draining_error(), hub, turn);
-            self.running.fail_pipelined(turn);
+            self.running.cancel_all(turn);
         }
 
         for client in hub.clients.all() {

@@ -55,6 +55,8 @@ pub struct OwnedCall {
     /// Each argument, with whether it is JSON.
     arguments: [Option<(String, bool)>; MAX_ARGS],
     has_committed: AtomicBool,
+    /// Whether the command is waiting in [`OwnedCall::until_closed`].
+    is_cancelable: AtomicBool,
     /// Set from the command's first wait until its reply.
     pending: Mutex<Option<PendingCommand>>,
     read_ticket: Mutex<Option<ReadTicket>>,
@@ -97,11 +99,11 @@ pub(super) struct RunningCommands {
 }
 
 impl RunningCommands {
-    /// Replies to the pipelined commands with `draining`.
-    pub(super) fn fail_pipelined(&self, turn: &mut TurnContext) {
+    /// Replies to the commands that can be canceled with `draining`.
+    pub(super) fn cancel_all(&self, turn: &mut TurnContext) {
         let calls = std::mem::take(&mut *self.calls.lock());
         for call in calls.values().filter_map(Weak::upgrade) {
-            if call.concurrency() == Some(Concurrency::Pipelined) {
+            if call.is_cancelable.load(Ordering::Relaxed) {
                 call.reply(Err(call.server.hub.draining_error()), turn);
             }
         }
@@ -126,6 +128,7 @@ impl OwnedCall {
             id: call.command.id.map(Box::from),
             arguments,
             has_committed: AtomicBool::new(false),
+            is_cancelable: AtomicBool::new(false),
             pending: Mutex::default(),
             read_ticket: Mutex::default(),
             _memory: lease_input(client, bytes)?,
@@ -148,7 +151,7 @@ impl OwnedCall {
         }
 
         let mut outcome = Outcome::Deferred;
-        if self.concurrency().is_none() {
+        if self.pending.lock().is_none() {
             self.set_concurrency(Concurrency::Exclusive);
             outcome = Outcome::Running;
         }
@@ -184,13 +187,6 @@ impl OwnedCall {
         *self.read_ticket.lock() = None;
     }
 
-    fn concurrency(&self) -> Option<Concurrency> {
-        self.pending
-            .lock()
-            .as_ref()
-            .map(PendingCommand::concurrency)
-    }
-
     fn set_concurrency(&self, concurrency: Concurrency) {
         *self.pending.lock() = Some(PendingCommand::with_concurrency(&self.client, concurrency));
     }
@@ -198,13 +194,16 @@ impl OwnedCall {
 
 /// Waiting, without authorizing the caller again.
 impl OwnedCall {
-    /// Awaits `future`. Drops it and fails as soon as the client is closed.
+    /// Awaits `future`. Drops it and fails as soon as the client is closed. If a drain closes it,
+    /// the reply is `draining`, so the command must have no commit ahead.
     pub(crate) async fn until_closed<T>(&self, future: impl Future<Output = T>) -> Result<T> {
-        until_closed(&self.client, future).await.ok_or_else(closed)
+        self.is_cancelable.store(true, Ordering::Relaxed);
+        let output = until_closed(&self.client, future).await;
+        self.is_cancelable.store(false, Ordering::Relaxed);
+        output.ok_or_else(closed)
     }
 
-    /// Like [`OwnedCall::until_closed`], but lets the caller's later commands run from now on. The
-    /// command must change nothing afterwards, because a drain may fail it with `draining`.
+    /// Like [`OwnedCall::until_closed`], but lets the caller's later commands run from now on.
     pub(crate) async fn pipelined<T>(&self, future: impl Future<Output = T>) -> Result<T> {
         let mut future = pin!(future);
         if let Poll::Ready(output) = futures::poll!(&mut future) {

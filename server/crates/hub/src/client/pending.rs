@@ -49,10 +49,6 @@ impl PendingCommand {
         pending
     }
 
-    pub fn concurrency(&self) -> Concurrency {
-        self.concurrency
-    }
-
     pub fn client(&self) -> &Arc<Client> {
         &self.client
     }
