@@ -1,7 +1,7 @@
 //! Follows the server's background work in the database, as a second server could.
 
 use anyhow::{Result, ensure};
-use hubbub_store::{Database, Durability, Reader, Sql, ToParam};
+use hubbub_store::{Database, Durability, Reader, Sql, SqlExt, ToParam};
 use hubbub_tests::{Storage, wait};
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ pub(crate) fn stored_messages(sql: &mut dyn Sql) -> Result<usize> {
     let select = "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT)
             + (SELECT count(*) FROM staged_message)
         FROM channel";
-    Ok(sql.query_one(select, &[])?.get(0)?)
+    Ok(sql.query_one(select, &[])?)
 }
 
 impl Observer {
@@ -32,8 +32,7 @@ impl Observer {
 
     /// Returns the pid of the PostgreSQL process that answers the queries.
     pub(crate) fn backend_pid(&mut self) -> Result<u32> {
-        let row = self.reader.query_one("SELECT pg_backend_pid()", &[])?;
-        Ok(row.get(0)?)
+        Ok(self.reader.query_one("SELECT pg_backend_pid()", &[])?)
     }
 
     pub(crate) fn stored_messages(&mut self) -> Result<usize> {
@@ -47,7 +46,7 @@ impl Observer {
                 WHERE channel IN (SELECT id FROM channel WHERE name = ANY($1)))
             FROM channel
             WHERE name = ANY($1)";
-        Ok(self.reader.query_one(select, &[&channels])?.get(0)?)
+        Ok(self.reader.query_one(select, &[&channels])?)
     }
 
     /// Returns `true` if the server has nothing to add to the search index.
@@ -60,7 +59,7 @@ impl Observer {
             UNION ALL SELECT 1 FROM search_queue, search_progress
             WHERE hlc <= CASE WHEN server = 0 THEN durable_hlc ELSE write_behind_hlc END
             LIMIT $1) AS backlog";
-        let backlog: usize = self.reader.query_one(select, &[&INDEX_BATCH])?.get(0)?;
+        let backlog: usize = self.reader.query_one(select, &[&INDEX_BATCH])?;
         Ok(backlog < INDEX_BATCH)
     }
 
@@ -68,7 +67,7 @@ impl Observer {
     pub(crate) fn has_expired(&mut self) -> Result<bool> {
         let select = "SELECT 1 FROM channel WHERE is_durable AND oldest_ms + max_age_ms < now_ms()
             ORDER BY oldest_ms + max_age_ms LIMIT 1";
-        Ok(self.reader.query_opt(select, &[])?.is_some())
+        Ok(self.reader.exists(select, &[])?)
     }
 
     /// Makes all messages of `channels` expire at the same moment, by shortening their retention.

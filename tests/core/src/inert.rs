@@ -108,7 +108,7 @@ impl Sql for Inert {
         unreachable!()
     }
 
-    fn query(&mut self, _: &'static str, _: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
+    fn query_rows(&mut self, _: &'static str, _: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
         unreachable!()
     }
 

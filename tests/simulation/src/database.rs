@@ -79,7 +79,7 @@ impl Injector {
             && *now_ms != clock::unix_ms()
         {
             *now_ms = clock::unix_ms();
-            connection.query("SELECT setval('virtual_clock', $1)", &[&*now_ms])?;
+            connection.query_rows("SELECT setval('virtual_clock', $1)", &[&*now_ms])?;
         }
         Ok(())
     }
@@ -202,7 +202,7 @@ impl<T: Sql + ?Sized> Sql for Faulty<T> {
     }
 
     delegate! {
-        fn query(sql: &'static str, params: &[&dyn ToParam]) -> Vec<Row>;
+        fn query_rows(sql: &'static str, params: &[&dyn ToParam]) -> Vec<Row>;
         fn execute(sql: &'static str, params: &[&dyn ToParam]) -> u64;
         fn query_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<Vec<Row>>;
         fn execute_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<u64>;

@@ -15,7 +15,7 @@ use hubbub_runtime::files::data_dir::{Location, Marker};
 use hubbub_server::app::{Instance, Resources};
 use hubbub_server::config::{self, Config, HostInfo};
 use hubbub_shared::{Encoding, clock};
-use hubbub_store::{Reader, Replication};
+use hubbub_store::{Reader, Replication, SqlExt};
 use hubbub_tests::client::http::{self, Response};
 use hubbub_tests::{Client, Socket};
 use std::cell::RefCell;
@@ -232,7 +232,7 @@ impl Hub {
     /// Runs a query that counts rows, with `id` as its parameter. Faults do not affect it.
     pub fn count(&self, select: &'static str, id: u64) -> i64 {
         let row = self.reader.borrow_mut().query_one(select, &[&(id as i64)]);
-        row.and_then(|row| row.get(0)).expect("failed to count")
+        row.expect("failed to count")
     }
 
     /// Suspends the server for the next `duration`, like `SIGSTOP`.

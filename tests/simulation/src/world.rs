@@ -6,7 +6,7 @@ use crate::logger::FailureReport;
 use crate::mesh::Mesh;
 use crate::{Builder, DatabaseFault, SECOND, dump, receiver};
 use hubbub_shared::clock::{self, Reading};
-use hubbub_store::{DiskSpace, Reader};
+use hubbub_store::{DiskSpace, Reader, SqlExt};
 use hubbub_tests::{Backend, Storage};
 use parking_lot::Mutex;
 use std::cell::RefCell;
@@ -221,9 +221,7 @@ impl World {
                     WHERE paused_until_ms > $1 AND error_ms + 60000 > $1
             ) AS events";
         let row = self.reader.borrow_mut().query_one(select, &[&since_ms]);
-        let next_ms: Option<i64> = row
-            .and_then(|row| row.get(0))
-            .expect("failed to read the jobs");
+        let next_ms: Option<i64> = row.expect("failed to read the jobs");
         next_ms.map_or(Duration::MAX, |at_ms| {
             Duration::from_millis((at_ms - clock::unix_ms()).try_into().unwrap_or(0))
         })

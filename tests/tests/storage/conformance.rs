@@ -87,13 +87,13 @@ fn values_round_trip(storage: &Storage) {
     let select = "SELECT metadata, payload, owner, is_leased FROM job \
                   WHERE key = ANY($2) AND queue = ANY($1)";
     let keys = vec!["it's $1".to_owned(), "\0".to_owned()];
-    let row = database
+    let row: Vec<SqlValue> = database
         .reader()
         .unwrap()
         .query_one(select, &[&vec![id, -1], &keys])
         .unwrap();
     assert_eq!(
-        row.0,
+        row,
         [
             SqlValue::Text("büro".into()),
             SqlValue::Bytes(payload),
@@ -183,7 +183,7 @@ fn jobs_are_deleted_with_owner_channel_or_queue(storage: &Storage) {
 
         assert!(queue::delete(sql, id)?);
         queue::enqueue(sql, id, &jobs)?;
-        assert_eq!(sql.query("SELECT id FROM job", &[])?, []);
+        assert!(!sql.exists("SELECT id FROM job", &[])?);
         assert_ne!(queue::open(sql, "test")?, id);
         Ok(())
     });
@@ -296,8 +296,9 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
         channels::delete(sql, "b")?;
         channels::delete(sql, "c")?;
         expect(sql, 0, 0)?;
-        let left = sql.query("SELECT tenant FROM quota_usage WHERE tenant <> '*'", &[])?;
-        assert_eq!(left, []);
+        let left: Vec<String> =
+            sql.query("SELECT tenant FROM quota_usage WHERE tenant <> '*'", &[])?;
+        assert!(left.is_empty(), "{left:?}");
         Ok(())
     };
     run(&mut *transaction).unwrap();
@@ -360,7 +361,7 @@ fn savepoint_undoes_only_its_own_writes(storage: &Storage) {
         assert!(queue::find(sql, "kept")?.is_some());
         assert!(!sql.exists("SELECT 1 FROM channel WHERE name = 'new'", &[])?);
         assert_eq!(
-            sql.query_one_as::<i64>("SELECT count(*) FROM message", &[])?,
+            sql.query_one::<i64>("SELECT count(*) FROM message", &[])?,
             2
         );
         assert_eq!(sql.last_position()?, Position::new(11));

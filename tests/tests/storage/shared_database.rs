@@ -1,7 +1,7 @@
 //! All servers of a hub share one database. Any server can be replaced, and a server can join the
 //! cluster only if it uses the same database.
 
-use hubbub_store::{Sql, SqliteReader};
+use hubbub_store::{SqlExt, SqliteReader};
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::cluster::{view, wait_converged};
 use hubbub_tests::environment::storage::Backend;
@@ -370,15 +370,8 @@ fn eviction_spares_channel_with_remote_subscribers() {
     cluster.wait_joined();
     let mut database = SqliteReader::open(cluster.hub(0).data_dir()).unwrap();
     let mut stored = || {
-        let rows = database
-            .query(
-                "SELECT channel FROM history WHERE message = 'old' ORDER BY 1",
-                &[],
-            )
-            .unwrap();
-        rows.iter()
-            .map(|row| row.get(0).unwrap())
-            .collect::<Vec<String>>()
+        let select = "SELECT channel FROM history WHERE message = 'old' ORDER BY 1";
+        database.query::<String>(select, &[]).unwrap()
     };
     let mut publisher = cluster.hub(0).operator();
     let mut subscriber = cluster.hub(1).operator();

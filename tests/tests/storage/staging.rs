@@ -6,8 +6,8 @@ use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::{channels, retention, search};
 use hubbub_store::{
-    BatchSize, Budget, Database, Durability, Expiry, HlcRange, Page, Payload, Record, Sqlite,
-    Transaction, check,
+    BatchSize, Budget, Database, Durability, Expiry, HlcRange, Page, Payload, Record, SqlExt,
+    Sqlite, Transaction, check,
 };
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -296,8 +296,8 @@ fn small_batches_merge_a_backlog_in_steps() {
 
 fn staged_count(database: &Sqlite) -> u64 {
     let mut reader = database.reader().unwrap();
-    let row = reader.query_one("SELECT count(*) FROM staged_message", &[]);
-    row.unwrap().get(0).unwrap()
+    let count = reader.query_one("SELECT count(*) FROM staged_message", &[]);
+    count.unwrap()
 }
 
 /// Returns the `n`th durable message, with sequence number `seq`.

@@ -101,7 +101,7 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
         rows.names.entry(grantee.clone()).or_default();
     }
 
-    let state = sql.query_opt_as("SELECT had_acl, had_account FROM acl_state", &[])?;
+    let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
     let (had_acl, had_account) = state.unwrap_or((false, false));
     if had_account && rows.names.is_empty() {
         return Err(Error::new(
@@ -232,7 +232,7 @@ pub fn write_authors(
 /// Returns the account that set each `rule/GRANTEE/SUBJECT` and `ban/TARGET`. These names are not
 /// cached.
 pub fn authors(sql: &mut dyn Sql) -> Result<BTreeMap<String, String>, Error> {
-    let rows = sql.query_as("SELECT object, author FROM acl_author", &[])?;
+    let rows = sql.query("SELECT object, author FROM acl_author", &[])?;
     Ok(rows.into_iter().collect())
 }
 
@@ -246,7 +246,7 @@ pub fn authored_by(
 ) -> Result<Vec<String>, Error> {
     let select = "SELECT object FROM acl_author
         WHERE author = $1 AND coalesce(token, '') = coalesce($2, token, '') ORDER BY object";
-    sql.query_as(select, &[&account, &token])
+    sql.query(select, &[&account, &token])
 }
 
 /// Sets the flags that record whether the database has ever had access control or an account, and
@@ -295,10 +295,12 @@ pub fn record_rejections(
     sql.execute(update, &[&ids, &REJECTED_MS])?;
     let select = "SELECT id, owner, name FROM secret_use
         WHERE id = ANY($1) AND used_ms > now_ms() - $2 AND rejected_ms < now_ms() - $3";
-    sql.query_map(select, &[&ids, &IN_USE_MS, &REJECTED_MS], |row| {
-        let (owner, text) = (row.get(1)?, row.get(2)?);
-        Ok((row.get(0)?, SecretName { owner, text }))
-    })
+    let rows = sql
+        .query(select, &[&ids, &IN_USE_MS, &REJECTED_MS])?
+        .into_iter();
+    Ok(rows
+        .map(|(id, owner, text)| (id, SecretName { owner, text }))
+        .collect())
 }
 
 /// Records that the rejection of a secret is being reported. Returns `false` if it was already.
@@ -312,17 +314,17 @@ pub fn mark_rejection_reported(sql: &mut dyn Sql, id: &str) -> Result<bool, Erro
 pub fn is_being_rejected(sql: &mut dyn Sql, id: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM secret_use
         WHERE id = $1 AND rejected_ms >= now_ms() - $2)";
-    sql.query_one_as(select, &[&id, &REJECTED_MS])
+    sql.query_one(select, &[&id, &REJECTED_MS])
 }
 
 /// Returns the last-used time of each token by ID, optionally for one account only.
 pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<String, i64>, Error> {
     let rows = match account {
-        Some(name) => sql.query_as(
+        Some(name) => sql.query(
             "SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0",
             &[&&*fold_case(name)],
         )?,
-        None => sql.query_as("SELECT id, used_ms FROM token WHERE used_ms > 0", &[])?,
+        None => sql.query("SELECT id, used_ms FROM token WHERE used_ms > 0", &[])?,
     };
     Ok(rows.into_iter().collect())
 }
@@ -369,19 +371,22 @@ fn merge_keys(changes: Vec<ChangedKeys>) -> Option<ChangedKeys> {
 /// Reads the rows with the given keys, or all rows if `keys` is `None`. Keys without a row are
 /// reported as deletions.
 fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Error> {
-    /// Selects and decodes rows whose first column is their key.
+    /// Selects and decodes rows, each with its key from `$column`.
     macro_rules! rows {
         ($table:literal, $select:literal, $column:literal, $keys:expr, $decode:expr) => {{
             let rows = match keys.as_ref().map($keys) {
-                None => sql.query($select, &[])?,
+                None => sql.query_rows($select, &[])?,
                 Some(keys) if Vec::<String>::is_empty(&keys) => Vec::new(),
                 Some(keys) => {
-                    sql.query(concat!($select, " WHERE ", $column, " = ANY($1)"), &[&keys])?
+                    sql.query_rows(concat!($select, " WHERE ", $column, " = ANY($1)"), &[&keys])?
                 }
             };
-            let decode = |row: Row| {
-                let key: String = row.get(0).map_err(|_| corrupt_row_error($table, "?"))?;
-                let value = $decode(&row).map_err(|_: Error| corrupt_row_error($table, &key))?;
+            let decode = |mut row: Row| {
+                let key: String = row
+                    .take($column)
+                    .map_err(|_| corrupt_row_error($table, "?"))?;
+                let value =
+                    $decode(&mut row).map_err(|_: Error| corrupt_row_error($table, &key))?;
                 Ok((key, value))
             };
             rows.into_iter()
@@ -411,7 +416,7 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
         "SELECT key, deleted_ms FROM account_name",
         "key",
         |keys| list(&keys.accounts),
-        |row: &Row| row.get::<Option<i64>>(1)
+        |row: &mut Row| row.take::<Option<i64>>("deleted_ms")
     ));
     changes.accounts.extend(rows!(
         "account",
@@ -435,9 +440,9 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
         "SELECT target, until_ms, reason FROM ban",
         "target",
         |keys| list(&keys.bans),
-        |row: &Row| Ok(Some(Ban {
-            until_ms: row.get(1)?,
-            reason: row.get(2)?
+        |row: &mut Row| Ok(Some(Ban {
+            until_ms: row.take("until_ms")?,
+            reason: row.take("reason")?
         }))
     ));
     changes.invitations.extend(rows!(
@@ -464,7 +469,10 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
             .iter()
             .map(|(grantee, _)| grantee.clone())
             .collect(),
-        |row: &Row| Ok((row.get::<String>(1)?, row.get::<String>(2)?))
+        |row: &mut Row| Ok((
+            row.take::<String>("subject")?,
+            row.take::<String>("access")?
+        ))
     );
     for (grantee, (subject, access)) in rules {
         let (Ok(parsed), Ok(access)) = (subject.parse(), access.parse()) else {
@@ -478,7 +486,7 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
             changes.rules.insert(key, Some(access));
         }
     }
-    changes.welcome = sql.query_opt_as("SELECT welcome FROM acl_state", &[])?;
+    changes.welcome = sql.query_opt("SELECT welcome FROM acl_state", &[])?;
     Ok(changes)
 }
 
@@ -487,33 +495,37 @@ fn deletions<T>(keys: &BTreeSet<String>) -> BTreeMap<String, Option<T>> {
     keys.iter().map(|key| (key.clone(), None)).collect()
 }
 
-fn decode_account(row: &Row) -> Result<Account, Error> {
-    let role: &str = row.get(3)?;
-    let role = Role::parse(role).ok_or_else(|| Error::new(ErrorKind::Corrupt, role))?;
+fn decode_account(row: &mut Row) -> Result<Account, Error> {
+    let role: String = row.take("role")?;
+    let role = Role::parse(&role).ok_or_else(|| Error::new(ErrorKind::Corrupt, role))?;
     Ok(Account {
-        name: row.get(1)?,
-        serial: row.get::<i64>(2)? as u64,
+        name: row.take("name")?,
+        serial: row.take::<i64>("serial")? as u64,
         role,
-        password: row.get(4)?,
-        password_version: row.get::<i64>(5)? as u64,
-        name_reused_ms: row.get(6)?,
-        created_ms: row.get(7)?,
-        display_name: row.get(8)?,
-        oidc_id: row.get(9)?,
+        password: row.take("password")?,
+        password_version: row.take::<i64>("password_version")? as u64,
+        name_reused_ms: row.take("name_reused_ms")?,
+        created_ms: row.take("created_ms")?,
+        display_name: row.take("display_name")?,
+        oidc_id: row.take("oidc_id")?,
     })
 }
 
-fn decode_token(row: &Row) -> Result<Token, Error> {
+fn decode_token(row: &mut Row) -> Result<Token, Error> {
     Ok(Token {
-        account: row.get(1)?,
-        serial: row.get::<i64>(2)? as u64,
-        hash: row.get(3)?,
-        label: row.get(4)?,
-        expires_ms: row.get(5)?,
-        restrictions: row.get::<Option<&str>>(6)?.map(from_json).transpose()?,
-        issued_by: from_json(row.get(7)?)?,
-        logged_out: row.get(8)?,
-        created_ms: row.get(9)?,
+        account: row.take("name")?,
+        serial: row.take::<i64>("serial")? as u64,
+        hash: row.take("hash")?,
+        label: row.take("label")?,
+        expires_ms: row.take("expires_ms")?,
+        restrictions: row
+            .take::<Option<String>>("restrictions")?
+            .as_deref()
+            .map(from_json)
+            .transpose()?,
+        issued_by: from_json(&row.take::<String>("issued_by")?)?,
+        logged_out: row.take("logged_out")?,
+        created_ms: row.take("created_ms")?,
     })
 }
 

@@ -6,26 +6,23 @@ use hubbub_auth::records::{AclChanges, Invitation, PrivateChannel};
 use hubbub_store::repository::conversations;
 use hubbub_store::{Error, Row, Sql};
 
-/// Decodes the columns `id, token, label, channels, issued_by, created_ms, expires_ms, uses,
-/// max_uses`.
-pub(super) fn decode_invitation(row: &Row) -> Result<Invitation, Error> {
+pub(super) fn decode_invitation(row: &mut Row) -> Result<Invitation, Error> {
     Ok(Invitation {
-        token: row.get(1)?,
-        label: row.get(2)?,
-        channels: from_json(row.get(3)?)?,
-        issued_by: from_json(row.get(4)?)?,
-        created_ms: row.get(5)?,
-        expires_ms: row.get(6)?,
-        uses: row.get::<i64>(7)? as u32,
-        max_uses: row.get::<i64>(8)? as u32,
+        token: row.take("token")?,
+        label: row.take("label")?,
+        channels: from_json(&row.take::<String>("channels")?)?,
+        issued_by: from_json(&row.take::<String>("issued_by")?)?,
+        created_ms: row.take("created_ms")?,
+        expires_ms: row.take("expires_ms")?,
+        uses: row.take::<i64>("uses")? as u32,
+        max_uses: row.take::<i64>("max_uses")? as u32,
     })
 }
 
-/// Decodes the columns `name, owner, members`.
-pub(super) fn decode_private_channel(row: &Row) -> Result<PrivateChannel, Error> {
+pub(super) fn decode_private_channel(row: &mut Row) -> Result<PrivateChannel, Error> {
     Ok(PrivateChannel {
-        owner: row.get(1)?,
-        members: from_json(row.get(2)?)?,
+        owner: row.take("owner")?,
+        members: from_json(&row.take::<String>("members")?)?,
     })
 }
 

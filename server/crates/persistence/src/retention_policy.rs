@@ -37,11 +37,8 @@ impl RetentionPolicy {
         let mut stored = HashMap::new();
         let select =
             "SELECT key, entry FROM access WHERE key LIKE 'policy/%' AND entry IS NOT NULL";
-        for row in database.reader()?.query(select, &[])? {
-            stored.insert(
-                row.get::<&str>(0)?[KEY_PREFIX.len()..].to_owned(),
-                row.get(1)?,
-            );
+        for (key, entry) in database.reader()?.query::<(String, String)>(select, &[])? {
+            stored.insert(key[KEY_PREFIX.len()..].to_owned(), entry);
         }
         let configured = rules
             .iter()
@@ -193,7 +190,7 @@ pub fn stored_rules(sql: &mut dyn Sql) -> Result<Vec<(Pattern, Retention)>, Erro
         ))
     };
     let select = "SELECT key FROM access WHERE key LIKE 'policy/keep/%' ORDER BY at_ms DESC";
-    let keys: Vec<String> = sql.query_as(select, &[])?;
+    let keys: Vec<String> = sql.query(select, &[])?;
     Ok(keys.iter().filter_map(|key| parse(key)).collect())
 }
 

@@ -8,8 +8,8 @@ use crate::repository::channels;
 use crate::repository::history::{self, HistoryQuery};
 use crate::sql::SqlDialect;
 use crate::{
-    ChannelRow, Database, Durability, Error, ErrorKind, Reader, Sql, Sqlite, ToParam, Transaction,
-    WriteIntent,
+    ChannelRow, Database, Durability, Error, ErrorKind, Reader, Sql, SqlExt, SqlValue, Sqlite,
+    ToParam, Transaction, WriteIntent,
 };
 use hubbub_shared::message::id::{Hlc, Position};
 
@@ -54,7 +54,7 @@ pub fn copy(
 
     let select =
         "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT) FROM channel WHERE name IS NOT NULL";
-    let total = reader.query_one(select, &[])?.get::<u64>(0)?;
+    let total: u64 = reader.query_one(select, &[])?;
     let mut stats = CopyStats::default();
     let mut result = Ok(());
     channel_reader.for_each_channel(&mut |channel| {
@@ -199,20 +199,11 @@ struct TableCopier {
 
 impl TableCopier {
     fn for_table(schema: &mut dyn Sql, table: &str) -> Result<TableCopier, Error> {
-        let rows = schema.query(
-            "SELECT name, pk FROM pragma_table_info($1) ORDER BY pk = 0, pk, cid",
-            &[&table],
-        )?;
-        let names = rows
-            .iter()
-            .map(|row| row.get(0))
-            .collect::<Result<Vec<&str>, _>>()?;
+        let select = "SELECT name, pk FROM pragma_table_info($1) ORDER BY pk = 0, pk, cid";
+        let rows: Vec<(String, bool)> = schema.query(select, &[&table])?;
+        let names: Vec<&str> = rows.iter().map(|(name, _)| name.as_str()).collect();
         // If a table has no primary key, its first column is used as the key and must be unique.
-        let key_columns = rows
-            .iter()
-            .filter(|row| row.get(1).unwrap_or(false))
-            .count()
-            .max(1);
+        let key_columns = rows.iter().filter(|(_, is_key)| *is_key).count().max(1);
 
         let params = |count| {
             (1..=count)
@@ -240,19 +231,19 @@ impl TableCopier {
 
     /// Copies all rows and returns their count.
     fn copy(&self, source: &mut dyn Sql, target: &mut dyn Database) -> Result<u64, Error> {
-        let mut page = source.query(self.first_page, &[])?;
+        let mut page: Vec<Vec<SqlValue>> = source.query(self.first_page, &[])?;
         let mut copied = 0;
         while let Some(last) = page.last() {
             let rows: Vec<_> = page
                 .iter()
-                .map(|row| row.0.iter().map(ToParam::to_param).collect())
+                .map(|row| row.iter().map(ToParam::to_param).collect())
                 .collect();
             transact(target, Durability::Relaxed, |sql| {
                 sql.execute_many(self.insert, &rows).map(drop)
             })?;
             copied += rows.len() as u64;
 
-            let key: Vec<_> = last.0[..self.key_columns]
+            let key: Vec<_> = last[..self.key_columns]
                 .iter()
                 .map(|value| value as &dyn ToParam)
                 .collect();

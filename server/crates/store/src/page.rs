@@ -1,19 +1,21 @@
 //! Pages of stored messages, and the mapping between messages and columns.
 
-use crate::{Error, Payload, Record, Row};
+use crate::{Error, FromRow, Payload, Record, Row};
+use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
 
-/// Expands to the start of a `SELECT` whose rows [`Page::push`] accepts. `$2` and `$3` are the
-/// fields of [`crate::Expiry`].
+/// Selects a channel's name, a [`StoredMessage`] and the channel's id. `$rest` follows the `FROM`.
+/// `$2` and `$3` are the fields of [`crate::Expiry`].
 macro_rules! select_messages {
-    ($($extra_column:literal)?) => {
+    ($rest:literal) => {
         concat!(
             "SELECT (SELECT name FROM channel WHERE id = message.channel), ",
             is_live!(),
-            ", hlc, server, seq, (SELECT name FROM origin WHERE id = message.origin),
-                at_ms, sender, is_json, payload, payload_bytes, headers, reply",
-            $(", ", $extra_column,)?
-            " FROM "
+            " AS is_live, hlc, server, seq,
+                (SELECT name FROM origin WHERE id = message.origin) AS origin_name,
+                at_ms, sender, is_json, payload, payload_bytes, headers, reply, channel
+            FROM ",
+            $rest
         )
     };
 }
@@ -33,7 +35,7 @@ pub(crate) use select_messages;
 /// A page of stored messages, ordered by id.
 #[derive(Debug, Default, Clone)]
 pub struct Page {
-    rows: Vec<(MessageId, Row)>,
+    rows: Vec<(String, StoredMessage)>,
     /// The HLC value at which the page ends, if the query's message or byte limit truncated it.
     pub(crate) end: Option<Hlc>,
     /// The channel and id of each message that was omitted because it has expired.
@@ -45,7 +47,7 @@ impl Page {
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&str, Record<'_>)> + ExactSizeIterator {
         self.rows
             .iter()
-            .map(|(_, row)| decode(row).expect("rows are validated on insertion"))
+            .map(|(channel, message)| (channel.as_str(), message.record()))
     }
 
     pub fn len(&self) -> usize {
@@ -67,43 +69,52 @@ impl Page {
         self.end
     }
 
-    /// Adds a row selected by [`select_messages`]. Fails with [`crate::ErrorKind::Corrupt`] if it
-    /// is not a valid message.
-    pub(crate) fn push(&mut self, row: Row) -> Result<(), Error> {
-        let (channel, record) = decode(&row)?;
-        let id = MessageId {
-            hlc: record.hlc,
-            server: row.get(3)?,
-        };
-        let is_live: bool = row.get(1)?;
-        if is_live {
-            self.rows.push((id, row));
+    /// Adds a message, or notes it in [`Page::expired`].
+    pub(crate) fn push(&mut self, channel: String, message: StoredMessage) {
+        if message.is_live {
+            self.rows.push((channel, message));
         } else {
-            self.expired.push((channel.to_owned(), id));
+            self.expired.push((channel, message.id));
         }
-        Ok(())
     }
 
     /// Sorts the messages by id and keeps the last `limit` of them.
     pub(crate) fn sort_and_keep_last(&mut self, limit: usize) {
-        self.rows.sort_by_key(|(id, _)| *id);
+        self.rows.sort_by_key(|(_, message)| message.id);
         self.rows.drain(..self.rows.len().saturating_sub(limit));
     }
 }
 
-fn decode(row: &Row) -> Result<(&str, Record<'_>), Error> {
-    let record = Record {
-        hlc: row.get(2)?,
-        server: row.get(3)?,
-        seq: row.get(4)?,
-        origin: row.get(5)?,
-        at_ms: row.get(6)?,
-        from: row.get(7)?,
-        payload: from_columns(row.get(8)?, row.get(9)?, row.get(10)?),
-        headers: row.get(11)?,
-        reply: row.get(12)?,
-    };
-    Ok((row.get(0)?, record))
+/// A row of [`select_messages`].
+#[derive(Debug, Clone)]
+pub(crate) struct StoredMessage {
+    pub id: MessageId,
+    is_live: bool,
+    seq: Seq,
+    origin: String,
+    at_ms: i64,
+    sender: String,
+    is_json: bool,
+    payload: String,
+    payload_bytes: Option<Vec<u8>>,
+    headers: Option<String>,
+    reply: Option<String>,
+}
+
+impl StoredMessage {
+    fn record(&self) -> Record<'_> {
+        Record {
+            hlc: self.id.hlc,
+            server: Some(self.id.server),
+            seq: self.seq,
+            origin: &self.origin,
+            at_ms: self.at_ms,
+            from: &self.sender,
+            payload: from_columns(self.is_json, &self.payload, self.payload_bytes.as_deref()),
+            headers: self.headers.as_deref(),
+            reply: self.reply.as_deref(),
+        }
+    }
 }
 
 /// Restores a payload from the columns `is_json`, `payload` and `payload_bytes`.
@@ -125,5 +136,23 @@ pub(crate) fn to_columns(payload: Payload<'_>) -> (bool, &str, Option<&[u8]>) {
         Payload::Text(text) => (false, text, None),
         Payload::Json(raw) => (true, raw, None),
         Payload::Bytes(bytes) => (false, "", Some(bytes)),
+    }
+}
+
+impl FromRow for StoredMessage {
+    fn from_row(row: &mut Row) -> Result<StoredMessage, Error> {
+        Ok(StoredMessage {
+            is_live: row.take("is_live")?,
+            id: MessageId::from_row(row)?,
+            seq: row.take("seq")?,
+            origin: row.take("origin_name")?,
+            at_ms: row.take("at_ms")?,
+            sender: row.take("sender")?,
+            is_json: row.take("is_json")?,
+            payload: row.take("payload")?,
+            payload_bytes: row.take("payload_bytes")?,
+            headers: row.take("headers")?,
+            reply: row.take("reply")?,
+        })
     }
 }

@@ -19,10 +19,18 @@
 //! PostgreSQL runs transactions at `READ COMMITTED`, so lock any rows that a decision depends on.
 //! It also requires a cast around sums, as in `CAST(sum(x) AS BIGINT)`, and cannot store U+0000 in
 //! text, so store payloads as bytes.
+//!
+//! [`SqlExt`] returns typed rows. Decode the few columns of a single statement as a tuple, and a
+//! record by the names of its columns, with [`FromRow`].
 
 use crate::{Error, ErrorKind};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
+use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
+use serde::de::DeserializeOwned;
+use serde::de::value::{self, StrDeserializer};
+use std::any::type_name;
+use std::sync::Arc;
 
 /// Runs SQL statements on a connection, or inside a transaction. After an error, a transaction can
 /// only be rolled back.
@@ -34,8 +42,9 @@ pub trait Sql {
     /// Routine deletions, such as those of acknowledged jobs, are too frequent for that.
     fn request_scrub(&mut self) {}
 
-    /// Runs a statement and returns its rows.
-    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error>;
+    /// Runs a statement and returns its rows, undecoded. See [`SqlExt::query`].
+    fn query_rows(&mut self, sql: &'static str, params: &[&dyn ToParam])
+    -> Result<Vec<Row>, Error>;
 
     /// Runs a statement that returns no rows, and returns the number of affected rows.
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error>;
@@ -60,79 +69,60 @@ pub trait Sql {
         rows: &[Vec<Param<'_>>],
     ) -> Result<Vec<Vec<Row>>, Error> {
         rows.iter()
-            .map(|row| self.query(sql, &as_dyn(row)))
+            .map(|row| self.query_rows(sql, &as_dyn(row)))
             .collect()
-    }
-
-    /// Runs a statement and returns its first row, if any.
-    fn query_opt(
-        &mut self,
-        sql: &'static str,
-        params: &[&dyn ToParam],
-    ) -> Result<Option<Row>, Error> {
-        Ok(self.query(sql, params)?.into_iter().next())
     }
 
     /// Runs a query and returns `true` if it has any row.
     fn exists(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<bool, Error> {
-        Ok(self.query_opt(sql, params)?.is_some())
-    }
-
-    /// Runs a statement and returns its first row. Fails with [`ErrorKind::Corrupt`] if there is
-    /// none.
-    fn query_one(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Row, Error> {
-        let row = self.query_opt(sql, params)?;
-        row.ok_or_else(|| {
-            Error::new(
-                ErrorKind::Corrupt,
-                format!("a required row is missing: {sql}"),
-            )
-        })
+        Ok(!self.query_rows(sql, params)?.is_empty())
     }
 }
 
 /// The queries of [`Sql`] that decode their rows. They are generic, so a trait object cannot have them.
 pub trait SqlExt: Sql {
-    /// Runs a statement and decodes each of its rows with `decode`.
-    fn query_map<T, C: FromIterator<T>>(
-        &mut self,
-        sql: &'static str,
-        params: &[&dyn ToParam],
-        decode: impl FnMut(&Row) -> Result<T, Error>,
-    ) -> Result<C, Error> {
-        self.query(sql, params)?.iter().map(decode).collect()
-    }
-
-    /// Runs a statement and decodes its rows.
-    fn query_as<T: FromRow>(
+    /// Runs a statement and returns its rows.
+    fn query<T: FromRow>(
         &mut self,
         sql: &'static str,
         params: &[&dyn ToParam],
     ) -> Result<Vec<T>, Error> {
-        self.query_map(sql, params, T::from_row)
+        decode_rows(self.query_rows(sql, params)?)
     }
 
-    /// Runs a statement and decodes its first row, if any.
-    fn query_opt_as<T: FromRow>(
+    /// Runs a statement and returns its first row, if any.
+    fn query_opt<T: FromRow>(
         &mut self,
         sql: &'static str,
         params: &[&dyn ToParam],
     ) -> Result<Option<T>, Error> {
-        let row = self.query_opt(sql, params)?;
-        row.as_ref().map(T::from_row).transpose()
+        let mut rows = self.query_rows(sql, params)?;
+        rows.first_mut().map(T::from_row).transpose()
     }
 
-    /// Runs a statement and decodes its first row. Fails like [`Sql::query_one`].
-    fn query_one_as<T: FromRow>(
+    /// Runs a statement and returns its first row. Fails with [`ErrorKind::Corrupt`] if there is
+    /// none.
+    fn query_one<T: FromRow>(
         &mut self,
         sql: &'static str,
         params: &[&dyn ToParam],
     ) -> Result<T, Error> {
-        T::from_row(&self.query_one(sql, params)?)
+        self.query_opt(sql, params)?.ok_or_else(|| {
+            let message = format!("a required row is missing: {sql}");
+            Error::new(ErrorKind::Corrupt, message)
+        })
     }
 }
 
 impl<S: Sql + ?Sized> SqlExt for S {}
+
+pub(crate) fn decode_rows<T: FromRow>(rows: Vec<Row>) -> Result<Vec<T>, Error> {
+    let mut decoded = Vec::with_capacity(rows.len());
+    for mut row in rows {
+        decoded.push(T::from_row(&mut row)?);
+    }
+    Ok(decoded)
+}
 
 fn as_dyn<'a>(params: &'a [Param<'_>]) -> Vec<&'a dyn ToParam> {
     params.iter().map(|param| param as &dyn ToParam).collect()
@@ -238,64 +228,93 @@ pub enum SqlValue {
     Bytes(Vec<u8>),
 }
 
-/// One row of a result.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Row(pub Vec<SqlValue>);
+/// The names of a statement's columns, which all of its rows share.
+pub(crate) type ColumnNames = Arc<[Box<str>]>;
+
+/// One row of a result. Decoding a column moves its value out, so each can be taken only once.
+#[derive(Debug)]
+pub struct Row {
+    pub(crate) names: ColumnNames,
+    /// `None` for a column that has been taken.
+    pub(crate) values: Vec<Option<SqlValue>>,
+}
 
 impl Row {
-    /// Returns the column at a zero-based index.
+    /// Takes the column with this name. Use `AS` to name an expression.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::Corrupt`] if the column is missing, has the wrong type or is out of range.
-    pub fn get<'a, T: FromValue<'a>>(&'a self, index: usize) -> Result<T, Error> {
-        self.0.get(index).and_then(T::from_value).ok_or_else(|| {
-            let message = format!(
-                "column {index} is not a valid {}",
-                std::any::type_name::<T>()
-            );
-            Error::new(ErrorKind::Corrupt, message)
-        })
-    }
-
-    /// Returns the id whose HLC value is the column at `index`, and whose server is the next one.
-    /// Fails like [`Row::get`].
-    pub fn message_id(&self, index: usize) -> Result<MessageId, Error> {
-        Ok(MessageId {
-            hlc: self.get(index)?,
-            server: self.get(index + 1)?,
-        })
+    pub fn take<T: FromValue>(&mut self, name: &str) -> Result<T, Error> {
+        let mut columns = self.values.iter_mut().zip(&*self.names);
+        let column = columns.find(|(value, column)| value.is_some() && ***column == *name);
+        let decoded = column.and_then(|(value, _)| T::from_value(value.take()?));
+        decoded.ok_or_else(|| invalid_column(name, type_name::<T>()))
     }
 }
 
-/// A type that can be decoded from the leading columns of a row: one value, a pair, or a record.
+fn invalid_column(column: &str, expected: &str) -> Error {
+    let message = format!("column {column} is not a valid {expected}");
+    Error::new(ErrorKind::Corrupt, message)
+}
+
+/// A type that can be decoded from the columns of a row.
+///
+/// A record takes its columns by name, and a single value takes the column after the last one that
+/// was taken. A tuple decodes its elements in order.
 pub trait FromRow: Sized {
-    /// Fails like [`Row::get`].
-    fn from_row(row: &Row) -> Result<Self, Error>;
+    /// Fails like [`Row::take`].
+    fn from_row(row: &mut Row) -> Result<Self, Error>;
 }
 
-impl<T: for<'a> FromValue<'a>> FromRow for T {
-    fn from_row(row: &Row) -> Result<T, Error> {
-        row.get(0)
+impl<T: FromValue> FromRow for T {
+    fn from_row(row: &mut Row) -> Result<T, Error> {
+        let last_taken = row.values.iter().rposition(Option::is_none);
+        let index = last_taken.map_or(0, |index| index + 1);
+        let value = row.values.get_mut(index).and_then(Option::take);
+        let value = value.and_then(T::from_value);
+        value.ok_or_else(|| invalid_column(&index.to_string(), type_name::<T>()))
     }
 }
 
-impl<A: for<'a> FromValue<'a>, B: for<'a> FromValue<'a>> FromRow for (A, B) {
-    fn from_row(row: &Row) -> Result<(A, B), Error> {
-        Ok((row.get(0)?, row.get(1)?))
+/// All columns that are left.
+impl FromRow for Vec<SqlValue> {
+    fn from_row(row: &mut Row) -> Result<Vec<SqlValue>, Error> {
+        Ok(row.values.iter_mut().filter_map(Option::take).collect())
     }
 }
+
+impl FromRow for MessageId {
+    fn from_row(row: &mut Row) -> Result<MessageId, Error> {
+        Ok(MessageId {
+            hlc: row.take("hlc")?,
+            server: row.take("server")?,
+        })
+    }
+}
+
+macro_rules! from_row_for_tuples {
+    ($(($($element:ident),*))*) => {
+        $(impl<$($element: FromRow),*> FromRow for ($($element,)*) {
+            fn from_row(row: &mut Row) -> Result<Self, Error> {
+                Ok(($($element::from_row(row)?,)*))
+            }
+        })*
+    };
+}
+
+from_row_for_tuples! { (A, B) (A, B, C) (A, B, C, D) }
 
 /// A type that can be decoded from a column value.
-pub trait FromValue<'a>: Sized {
+pub trait FromValue: Sized {
     /// Returns `None` if the value has the wrong type or is out of range.
-    fn from_value(value: &'a SqlValue) -> Option<Self>;
+    fn from_value(value: SqlValue) -> Option<Self>;
 }
 
 macro_rules! from_value {
     ($($type:ty => $pattern:pat => $result:expr;)*) => {
-        $(impl<'a> FromValue<'a> for $type {
-            fn from_value(value: &'a SqlValue) -> Option<Self> {
+        $(impl FromValue for $type {
+            fn from_value(value: SqlValue) -> Option<Self> {
                 let $pattern = value else { return None };
                 $result
             }
@@ -304,27 +323,34 @@ macro_rules! from_value {
 }
 
 from_value! {
-    i64 => SqlValue::Int(number) => Some(*number);
-    u64 => SqlValue::Int(number) => (*number).try_into().ok();
-    u32 => SqlValue::Int(number) => (*number).try_into().ok();
-    u16 => SqlValue::Int(number) => (*number).try_into().ok();
-    u8 => SqlValue::Int(number) => (*number).try_into().ok();
-    usize => SqlValue::Int(number) => (*number).try_into().ok();
-    Seq => SqlValue::Int(number) => (*number).try_into().ok().map(Seq::new);
-    Hlc => SqlValue::Int(number) => (*number).try_into().ok().map(Hlc::new);
-    Position => SqlValue::Int(number) => (*number).try_into().ok().map(Position::new);
-    bool => SqlValue::Int(number) => Some(*number != 0);
-    &'a str => SqlValue::Text(text) => Some(text);
-    String => SqlValue::Text(text) => Some(text.clone());
-    &'a [u8] => SqlValue::Bytes(bytes) => Some(bytes);
-    Vec<u8> => SqlValue::Bytes(bytes) => Some(bytes.clone());
+    i64 => SqlValue::Int(number) => Some(number);
+    i32 => SqlValue::Int(number) => number.try_into().ok();
+    u64 => SqlValue::Int(number) => number.try_into().ok();
+    u32 => SqlValue::Int(number) => number.try_into().ok();
+    u16 => SqlValue::Int(number) => number.try_into().ok();
+    u8 => SqlValue::Int(number) => number.try_into().ok();
+    usize => SqlValue::Int(number) => number.try_into().ok();
+    Seq => SqlValue::Int(number) => number.try_into().ok().map(Seq::new);
+    Hlc => SqlValue::Int(number) => number.try_into().ok().map(Hlc::new);
+    Position => SqlValue::Int(number) => number.try_into().ok().map(Position::new);
+    bool => SqlValue::Int(number) => Some(number != 0);
+    String => SqlValue::Text(text) => Some(text);
+    Vec<u8> => SqlValue::Bytes(bytes) => Some(bytes);
+    DeliveryReason => SqlValue::Text(name) => parse_variant(&name);
+    DeliveryState => SqlValue::Text(name) => parse_variant(&name);
+    PagingStatus => SqlValue::Text(name) => parse_variant(&name);
 }
 
-impl<'a, T: FromValue<'a>> FromValue<'a> for Option<T> {
-    fn from_value(value: &'a SqlValue) -> Option<Self> {
+impl<T: FromValue> FromValue for Option<T> {
+    fn from_value(value: SqlValue) -> Option<Self> {
         match value {
             SqlValue::Null => Some(None),
             value => T::from_value(value).map(Some),
         }
     }
+}
+
+/// Parses the name of an enum variant.
+fn parse_variant<T: DeserializeOwned>(name: &str) -> Option<T> {
+    T::deserialize(StrDeserializer::<value::Error>::new(name)).ok()
 }

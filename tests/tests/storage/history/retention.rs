@@ -567,8 +567,12 @@ impl Sql for RacingReader<'_> {
         self.reader.dialect()
     }
 
-    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
-        let rows = self.reader.query(sql, params);
+    fn query_rows(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<Vec<Row>, Error> {
+        let rows = self.reader.query_rows(sql, params);
         *self.commits += 1;
         save(self.writer, &[("ops".into(), record(*self.commits))]);
         rows

@@ -59,7 +59,7 @@ fn every_statement_can_be_prepared(storage: &Storage) {
         } else {
             format!("EXPLAIN QUERY PLAN {sql}")
         };
-        if let Err(error) = reader.query(prepare.leak(), &[]) {
+        if let Err(error) = reader.query_rows(prepare.leak(), &[]) {
             failures.push(format!("{path}: {error}\n{sql}"));
         }
     }

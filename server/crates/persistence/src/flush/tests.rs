@@ -11,7 +11,7 @@ use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::token_bucket::TokenBucket;
-use hubbub_store::{BatchSize, Durability, Sqlite, Transaction};
+use hubbub_store::{BatchSize, Durability, SqlExt, Sqlite, Transaction};
 use parking_lot::Mutex;
 
 /// Returns a hub with `limits`, and its writer on a database in memory.
@@ -38,7 +38,7 @@ fn publish(hub: &Hub, name: &str, text: &str, count: usize) {
 fn stored(writer: &Writer, name: &str) -> u64 {
     let select = "SELECT count(*) FROM history WHERE channel = $1";
     let mut reader = writer.database.reader().unwrap();
-    reader.query_one(select, &[&name]).unwrap().get(0).unwrap()
+    reader.query_one(select, &[&name]).unwrap()
 }
 
 /// Makes `writer` use small batches until the returned time.
@@ -91,10 +91,10 @@ fn concurrent_requests_share_one_transaction() {
         let commits = format!("{:?}", hub.counters.commit_latency.0);
         assert!(commits.contains(&format!("count: {round},")), "{commits}");
         let mut reader = writer.database.reader().unwrap();
-        let stored = reader
+        let stored: u64 = reader
             .query_one("SELECT count(*) FROM history", &[])
             .unwrap();
-        assert_eq!(stored.get::<u64>(0).unwrap(), 3 * round);
+        assert_eq!(stored, 3 * round);
     }
 }
 
@@ -128,8 +128,8 @@ impl WriteOp for Observer {
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
-        let row = transaction.query_one("SELECT count(*) FROM history", &[])?;
-        self.counts.lock().push(row.get(0)?);
+        let count = transaction.query_one("SELECT count(*) FROM history", &[])?;
+        self.counts.lock().push(count);
         clock::set(after(self.commit_time));
         self.shared.queue.lock().ops.push(Box::new(self.clone()));
         Ok(())
@@ -219,7 +219,7 @@ fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
 
     let mut reader = writer.database.reader().unwrap();
     let largest = reader.query_one("SELECT max(messages) FROM channel", &[]);
-    let largest: usize = largest.unwrap().get(0).unwrap();
+    let largest: usize = largest.unwrap();
     assert!((LIMIT..=LIMIT * 3 / 2).contains(&largest), "{largest}");
 }
 

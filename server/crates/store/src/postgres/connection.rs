@@ -9,7 +9,7 @@ use super::timeline::{Timeline, TimelineFence};
 use super::tls::Connector;
 use super::url::{Host, PostgresUrl};
 use crate::sql::SqlDialect;
-use crate::{Error, ErrorKind, Param, Sql, ToParam};
+use crate::{Error, ErrorKind, Param, Row, Sql, ToParam};
 use futures::future::{join, poll_fn};
 use futures::stream::FuturesOrdered;
 use futures::{StreamExt, TryStreamExt};
@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{AsyncMessage, Client, Error as PgError, Row, SimpleQueryMessage, Statement};
+use tokio_postgres::{AsyncMessage, Client, Error as PgError, SimpleQueryMessage, Statement};
 
 /// The default connect timeout per host. Allows for several round trips on a slow network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -337,29 +337,6 @@ impl PgConnection {
         Ok(statement)
     }
 
-    /// Runs a statement and returns its rows.
-    pub(super) fn fetch_all(
-        &mut self,
-        sql: &'static str,
-        values: &[&(dyn ToSql + Sync)],
-    ) -> Result<Vec<Row>, Error> {
-        let statement = self.prepare(sql)?;
-        self.run(STATEMENT_TIMEOUT, |client| async move {
-            client.query(&statement, values).await
-        })
-    }
-
-    /// Runs a statement that must return a row.
-    pub(super) fn fetch_one(
-        &mut self,
-        sql: &'static str,
-        values: &[&(dyn ToSql + Sync)],
-    ) -> Result<Row, Error> {
-        let mut rows = self.fetch_all(sql, values)?;
-        rows.pop()
-            .ok_or_else(|| Error::new(ErrorKind::Other, "the query returned no rows"))
-    }
-
     /// Runs one or more statements without parameters.
     pub(super) fn execute_batch(&mut self, sql: &str) -> Result<(), Error> {
         self.run(STATEMENT_TIMEOUT, |client| client.batch_execute(sql))
@@ -384,12 +361,13 @@ impl PgConnection {
             prepared.push((self.prepare(sql)?, values));
         }
         let prepared = &prepared;
-        self.run(STATEMENT_TIMEOUT, |client| async move {
+        let results = self.run(STATEMENT_TIMEOUT, |client| async move {
             let requests = prepared
                 .iter()
                 .map(|(statement, values)| client.query(statement, values));
             send_all(requests).await
-        })
+        })?;
+        results.iter().map(|rows| dialect::decode(rows)).collect()
     }
 
     /// Returns and clears the first warning received since the last call.
@@ -420,17 +398,13 @@ impl Sql for PgConnection {
         SqlDialect::Postgres
     }
 
-    fn query(
+    fn query_rows(
         &mut self,
         sql: &'static str,
         params: &[&dyn ToParam],
-    ) -> Result<Vec<crate::Row>, Error> {
-        let params: Vec<Param<'_>> = params.iter().map(|param| param.to_param()).collect();
-        let params: Vec<&(dyn ToSql + Sync)> = params.iter().map(|param| param as _).collect();
-        self.fetch_all(sql, &params)?
-            .iter()
-            .map(dialect::decode)
-            .collect()
+    ) -> Result<Vec<Row>, Error> {
+        let params = params.iter().map(|param| param.to_param()).collect();
+        Ok(self.query_many(sql, &[params])?.pop().unwrap_or_default())
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
@@ -453,15 +427,14 @@ impl Sql for PgConnection {
         &mut self,
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<crate::Row>>, Error> {
+    ) -> Result<Vec<Vec<Row>>, Error> {
         let statement = &self.prepare(sql)?;
-        let results: Vec<Vec<Row>> = self.run(STATEMENT_TIMEOUT, |client| async move {
+        let results: Vec<Vec<_>> = self.run(STATEMENT_TIMEOUT, |client| async move {
             let query =
                 |row| async move { client.query_raw(statement, row).await?.try_collect().await };
             send_all(rows.iter().map(query)).await
         })?;
-        let decode = |rows: &Vec<Row>| rows.iter().map(dialect::decode).collect();
-        results.iter().map(decode).collect()
+        results.iter().map(|rows| dialect::decode(rows)).collect()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Converts between the values of [`crate::sql`] and PostgreSQL's types.
 
+use crate::sql::ColumnNames;
 use crate::{Error, ErrorKind, Param, Row, SqlValue};
 use bytes::BytesMut;
 use std::borrow::Cow;
@@ -67,12 +68,26 @@ impl<'a> FromSql<'a> for SqlValue {
     }
 }
 
-pub(super) fn decode(row: &tokio_postgres::Row) -> Result<Row, Error> {
-    let values: Result<_, _> = (0..row.len()).map(|index| row.try_get(index)).collect();
-    values.map(Row).map_err(|error| {
+/// Converts the rows of one statement.
+pub(super) fn decode(rows: &[tokio_postgres::Row]) -> Result<Vec<Row>, Error> {
+    let Some(first) = rows.first() else {
+        return Ok(Vec::new());
+    };
+    let names: ColumnNames = first.columns().iter().map(|it| it.name().into()).collect();
+    rows.iter()
+        .map(|row| decode_row(row, names.clone()))
+        .collect()
+}
+
+fn decode_row(row: &tokio_postgres::Row, names: ColumnNames) -> Result<Row, Error> {
+    let values: Result<_, _> = (0..row.len())
+        .map(|index| row.try_get(index).map(Some))
+        .collect();
+    let values = values.map_err(|error| {
         let source = std::error::Error::source(&error)
             .map(ToString::to_string)
             .unwrap_or_default();
         Error::new(ErrorKind::Other, format!("{error}: {source}"))
-    })
+    })?;
+    Ok(Row { names, values })
 }

@@ -26,8 +26,8 @@ pub use url::PostgresUrl;
 use crate::repository::peers::{self, PeerRow};
 use crate::repository::retention::Cleaner;
 use crate::{
-    BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch,
-    WriteIntent,
+    BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Sql, SqlExt,
+    Transaction, Watch, WriteIntent,
 };
 use connection::PgConnection;
 use hubbub_shared::message::id::Hlc;
@@ -43,10 +43,10 @@ pub struct Postgres {
     /// `None` after a connection failure. The next transaction reconnects.
     session: Option<PgSession>,
     /// The number that identifies this server in message ids.
-    server: i32,
+    server: u16,
     /// The pid of the PostgreSQL backend process that served the latest session, or `None` for a
     /// [`Database::concurrent_writer`], which does not hold the server's advisory lock.
-    backend_pid: Option<i32>,
+    backend_pid: Option<i64>,
     /// The greatest hybrid logical clock (HLC) value that was stored when the database was opened.
     last_hlc: Hlc,
     /// The name that identifies this database as the source of sequence numbers.
@@ -79,7 +79,7 @@ impl Postgres {
             WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number)
             ORDER BY n LIMIT 1
             ON CONFLICT (name) DO NOTHING";
-        connection.fetch_all(insert, &[&name])?;
+        connection.execute(insert, &[&name])?;
         wait_for_previous_session(&mut connection, name)?;
 
         // Remove stopped servers from the `peer` table. If this also removes a server that is
@@ -95,10 +95,7 @@ impl Postgres {
                 (SELECT coalesce(max(last_hlc), 0) FROM hubbub.channel)
             FROM hubbub.server
             WHERE name = $1";
-        let row = connection.fetch_one(select, &[&name])?;
-        let server = row.get(0);
-        let origin = row.get(1);
-        let last_hlc = Hlc::new(row.get::<_, i64>(2) as u64);
+        let (server, origin, last_hlc) = connection.query_one(select, &[&name])?;
         let Some(backend_pid) = try_lock_server(&mut connection, server)? else {
             let message = format!(
                 "a server called {name} is already using this database; stop it or choose a \
@@ -169,7 +166,7 @@ impl Postgres {
             "SELECT pg_terminate_backend(pid, 2000) FROM pg_locks JOIN pg_stat_activity USING (pid)
             WHERE pid = $1 AND locktype = 'advisory' AND classid = 7411 AND objid = $2::integer::oid
             AND wait_event_type IN ('Client', 'Lock')";
-        connection.fetch_all(terminate, &[&previous_pid, &self.server])?;
+        connection.query_rows(terminate, &[&previous_pid, &self.server])?;
         let message = "PostgreSQL is still processing the previous commit, or another server with \
                        this name is connected";
         let backend_pid = try_lock_server(&mut connection, self.server)?
@@ -182,9 +179,8 @@ impl Postgres {
 /// Waits, for at most `lock_timeout`, until no session holds this server's advisory lock. A session
 /// can briefly outlive its client process.
 fn wait_for_previous_session(connection: &mut PgConnection, name: &str) -> Result<(), Error> {
-    let server: i32 = connection
-        .fetch_one("SELECT number FROM hubbub.server WHERE name = $1", &[&name])?
-        .get(0);
+    let select = "SELECT number FROM hubbub.server WHERE name = $1";
+    let server: u16 = connection.query_one(select, &[&name])?;
     connection.execute_batch(&format!(
         "DO $$ BEGIN PERFORM pg_advisory_xact_lock(7411, {server}); EXCEPTION WHEN \
          lock_not_available THEN NULL; END $$"
@@ -193,17 +189,14 @@ fn wait_for_previous_session(connection: &mut PgConnection, name: &str) -> Resul
 
 /// Acquires the advisory lock that marks a server as running. The lock is held until the connection
 /// closes. Returns the backend pid, or `None` if another session holds the lock.
-fn try_lock_server(connection: &mut PgConnection, server: i32) -> Result<Option<i32>, Error> {
-    let rows = connection.fetch_all(
-        "SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)",
-        &[&server],
-    )?;
-    Ok(rows.first().map(|row| row.get(0)))
+fn try_lock_server(connection: &mut PgConnection, server: u16) -> Result<Option<i64>, Error> {
+    let select = "SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)";
+    connection.query_opt(select, &[&server])
 }
 
 impl Database for Postgres {
     fn server(&self) -> u16 {
-        self.server as u16
+        self.server
     }
 
     fn last_hlc(&self) -> Hlc {
@@ -274,9 +267,8 @@ impl Database for Postgres {
         let mut clean = || {
             connection.execute_batch("BEGIN; SET LOCAL synchronous_commit = off")?;
             // Skip this round if another server is already cleaning.
-            let has_lock: bool = connection
-                .fetch_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?
-                .get(0);
+            let has_lock =
+                connection.query_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?;
             Ok(has_lock && cleaner.clean(connection, expiry, limit)?)
         };
 

@@ -2,10 +2,10 @@
 
 use super::connection::PgConnection;
 use super::url::PostgresUrl;
+use crate::repository::channels::take_retention;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Row, Sql, ToParam};
+use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, Row, Sql, ToParam};
 use hubbub_shared::clock;
-use hubbub_shared::message::Seq;
 use std::time::{Duration, Instant};
 
 /// How long reads fail fast after a failed connect. Otherwise, each queued read would block for
@@ -24,11 +24,11 @@ pub(super) struct PostgresReader {
     is_in_snapshot: bool,
     expiry: Expiry,
     /// The number that identifies this server in message ids.
-    server: i32,
+    server: u16,
 }
 
 impl PostgresReader {
-    pub(super) fn new(url: PostgresUrl, server: i32) -> PostgresReader {
+    pub(super) fn new(url: PostgresUrl, server: u16) -> PostgresReader {
         PostgresReader {
             url,
             connection: None,
@@ -65,8 +65,12 @@ impl Sql for PostgresReader {
         SqlDialect::Postgres
     }
 
-    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
-        self.connection()?.query(sql, params)
+    fn query_rows(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<Vec<Row>, Error> {
+        self.connection()?.query_rows(sql, params)
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
@@ -104,9 +108,9 @@ impl Reader for PostgresReader {
 
     fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
         let select =
-            "SELECT name, created_ms, coalesce(channel_counter.last_seq, 0), coalesce(published, 0),
-                is_permanent, is_durable, max_age_ms, max_bytes, messages > 0, id,
-                    disk_share IS NOT NULL
+            "SELECT id, name, created_ms, coalesce(channel_counter.last_seq, 0) AS last_seq,
+                coalesce(published, 0) AS published, is_permanent, is_durable, max_age_ms, max_bytes,
+                messages > 0 AS has_messages, disk_share IS NOT NULL AS has_disk_share
             FROM hubbub.channel
             LEFT JOIN hubbub.channel_counter
                 ON channel_counter.channel = id AND channel_counter.channel > $2 AND server = $1
@@ -115,36 +119,23 @@ impl Reader for PostgresReader {
         let server = self.server;
         let mut after = 0_i64;
         loop {
-            let rows = self
-                .connection()?
-                .fetch_all(select, &[&server, &after, &PAGE_CHANNELS])?;
-            let Some(last) = rows.last() else {
+            let rows = self.query_rows(select, &[&server, &after, &PAGE_CHANNELS])?;
+            if rows.is_empty() {
                 return Ok(());
-            };
-            after = last.get(9);
-            for row in &rows {
-                visit(decode_channel(row));
+            }
+            for mut row in rows {
+                after = row.take("id")?;
+                visit(ChannelRow {
+                    name: &row.take::<String>("name")?,
+                    created_ms: row.take("created_ms")?,
+                    last_seq: row.take("last_seq")?,
+                    published: row.take("published")?,
+                    is_permanent: row.take("is_permanent")?,
+                    retention: take_retention(&mut row)?,
+                    has_messages: row.take("has_messages")?,
+                    has_disk_share: row.take("has_disk_share")?,
+                });
             }
         }
-    }
-}
-
-fn decode_channel(row: &tokio_postgres::Row) -> ChannelRow<'_> {
-    let number = |column| {
-        row.get::<_, Option<i64>>(column)
-            .map(|number| number as u64)
-    };
-    ChannelRow {
-        name: row.get(0),
-        created_ms: row.get(1),
-        last_seq: number(2).map_or(Seq::ZERO, Seq::new),
-        published: number(3).unwrap_or_default(),
-        is_permanent: row.get(4),
-        retention: row.get::<_, bool>(5).then(|| RetentionLimits {
-            max_age_ms: number(6),
-            max_bytes: number(7),
-        }),
-        has_messages: row.get(8),
-        has_disk_share: row.get(10),
     }
 }

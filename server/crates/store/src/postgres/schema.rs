@@ -1,8 +1,8 @@
 //! PostgreSQL schema creation and migration. All tables are in the `hubbub` schema.
 
 use super::connection::PgConnection;
-use crate::Error;
 use crate::migrations::{self, MIGRATIONS};
+use crate::{Error, SqlExt};
 
 /// Serializes the migrations of servers that start concurrently.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
@@ -19,15 +19,13 @@ pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
 pub(super) fn exists(connection: &mut PgConnection) -> Result<bool, Error> {
     let select =
         "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
-    Ok(connection.fetch_one(select, &[])?.get(0))
+    connection.query_one(select, &[])
 }
 
 fn apply_migrations(connection: &mut PgConnection) -> Result<(), Error> {
     connection.execute_batch(LOCK)?;
     let version = if exists(connection)? {
-        connection
-            .fetch_one("SELECT version FROM hubbub.hub", &[])?
-            .get::<_, i32>(0) as u32
+        connection.query_one("SELECT version FROM hubbub.hub", &[])?
     } else {
         connection.execute_batch("CREATE SCHEMA IF NOT EXISTS hubbub")?;
         0

@@ -10,18 +10,18 @@ use super::columns::{
 };
 use super::connection::{PgConnection, Values};
 use crate::page::{from_columns, to_columns};
+use crate::repository::history::to_strings;
 use crate::repository::queue::{NewJob, QueueId};
-use crate::sql::SqlDialect;
+use crate::sql::{SqlDialect, decode_rows};
 use crate::{
-    ChannelState, DedupRecord, Durability, Error, ErrorKind, Param, Payload, Record, Sql, ToParam,
-    Transaction, WriteIntent,
+    ChannelState, DedupRecord, Durability, Error, ErrorKind, FromRow, Param, Payload, Record, Row,
+    Sql, SqlExt, ToParam, Transaction, WriteIntent,
 };
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::rc::Rc;
-use tokio_postgres::Row;
 
 /// A PostgreSQL write transaction. Rolled back if it is dropped.
 pub(super) struct PostgresTransaction<'a> {
@@ -89,7 +89,7 @@ struct BufferedRows {
 /// stops the planner from scanning the primary key index to obtain the order.
 const LOCK_CHANNELS: &str =
     "SELECT name, id, last_seq, last_hlc, messages, bytes, is_durable, deleted_version,
-        monitored <> 0
+        monitored <> 0 AS is_monitored
     FROM hubbub.channel
     WHERE name = ANY((SELECT $1::text[])::text[])
     ORDER BY id + 0 FOR UPDATE";
@@ -117,13 +117,13 @@ impl<'a> PostgresTransaction<'a> {
             connection,
             origins,
         }: &'a mut PgSession,
-        server: i32,
+        server: u16,
         durability: Durability,
         intents: &[WriteIntent],
     ) -> Result<PostgresTransaction<'a>, Error> {
         let mut this = PostgresTransaction {
             connection,
-            server,
+            server: server.into(),
             origins,
             locked: Rc::default(),
             locked_at_savepoint: None,
@@ -189,35 +189,16 @@ impl<'a> PostgresTransaction<'a> {
         ];
         statements.extend(lookups.take());
         let mut results = self.connection.pipeline(&statements)?.into_iter().skip(1);
+        let mut next_rows = || results.next().unwrap_or_default();
 
         self.locked = Rc::default();
-        let position = results
-            .next()
-            .unwrap_or_default()
-            .first()
-            .and_then(|row| row.get::<_, Option<i64>>(0));
-        self.locked_mut().position =
-            position.map(|position| (Position::new(position as u64), false));
-        self.cache_channels(&results.next().unwrap_or_default());
-        let versions = results.next().unwrap_or_default();
-        (self.groups_version, self.sessions_version) = versions
-            .first()
-            .map_or((-1, -1), |row| (row.get(0), row.get(1)));
-
-        for row in results.next().unwrap_or_default() {
-            let number = |column| row.get::<_, i64>(column) as u64;
-            let record = DedupRecord {
-                number: number(2),
-                count: number(3),
-                seq: Seq::new(number(4)),
-                hlc: Hlc::new(number(5)),
-                server: Some(row.get::<_, i32>(6) as u16),
-            };
-            self.locked_mut()
-                .dedup_records
-                .entry((row.get::<_, &str>(0).into(), row.get::<_, &str>(1).into()))
-                .or_default()
-                .push(record);
+        let position: Option<Position> = decode_rows(next_rows())?.pop().flatten();
+        self.locked_mut().position = position.map(|position| (position, false));
+        self.cache_channels(next_rows())?;
+        (self.groups_version, self.sessions_version) =
+            decode_rows(next_rows())?.pop().unwrap_or((-1, -1));
+        for (channel, prefix, record) in decode_rows::<(String, String, _)>(next_rows())? {
+            self.cache_dedup_record(&channel, &prefix, record);
         }
 
         names.retain(|name| !self.locked.channels.contains_key(name.as_str()));
@@ -228,22 +209,19 @@ impl<'a> PostgresTransaction<'a> {
         Rc::make_mut(&mut self.locked)
     }
 
-    fn cache_channels(&mut self, rows: &[Row]) {
-        for row in rows {
-            let locked = LockedChannel {
-                id: row.get(1),
-                last_seq: row.get(2),
-                last_hlc: row.get(3),
-                messages: row.get(4),
-                bytes: row.get(5),
-                is_durable: row.get(6),
-                is_monitored: row.get(8),
-                deleted_version: row.get(7),
-            };
-            self.locked_mut()
-                .channels
-                .insert(row.get::<_, &str>(0).into(), locked);
+    fn cache_channels(&mut self, rows: Vec<Row>) -> Result<(), Error> {
+        for (name, channel) in decode_rows::<(String, LockedChannel)>(rows)? {
+            self.locked_mut().channels.insert(name.into(), channel);
         }
+        Ok(())
+    }
+
+    fn cache_dedup_record(&mut self, channel: &str, prefix: &str, record: DedupRecord) {
+        let records = &mut self.locked_mut().dedup_records;
+        records
+            .entry((channel.into(), prefix.into()))
+            .or_default()
+            .push(record);
     }
 
     /// Returns a channel's row. If no [`WriteIntent`] declared the channel, the row is locked now,
@@ -254,8 +232,8 @@ impl<'a> PostgresTransaction<'a> {
             let results = self
                 .connection
                 .pipeline(&[(CREATE_CHANNELS, names()), (LOCK_CHANNELS, names())])?;
-            for rows in &results {
-                self.cache_channels(rows);
+            for rows in results {
+                self.cache_channels(rows)?;
             }
         }
         self.locked_mut().channels.get_mut(name).ok_or_else(|| {
@@ -275,16 +253,14 @@ impl<'a> PostgresTransaction<'a> {
                 INSERT INTO hubbub.origin (name) VALUES ($1)
                 ON CONFLICT (name) DO NOTHING RETURNING id)
             SELECT id FROM new UNION ALL SELECT id FROM hubbub.origin WHERE name = $1 LIMIT 1";
-        let mut rows = self.connection.fetch_all(insert, &[&name])?;
-        if rows.is_empty() {
+        let id = match self.connection.query_opt(insert, &[&name])? {
+            Some(id) => id,
             // Another transaction inserted it after this statement's snapshot was taken.
-            rows = self
-                .connection
-                .fetch_all("SELECT id FROM hubbub.origin WHERE name = $1", &[&name])?;
-        }
-        let id = rows.first().map(|row| row.get(0));
-        let id =
-            id.ok_or_else(|| Error::new(ErrorKind::Other, "cannot assign an id to the origin"))?;
+            None => {
+                let select = "SELECT id FROM hubbub.origin WHERE name = $1";
+                self.connection.query_one(select, &[&name])?
+            }
+        };
         self.origins.insert(name.into(), id);
         Ok(id)
     }
@@ -331,12 +307,12 @@ impl Sql for PostgresTransaction<'_> {
         SqlDialect::Postgres
     }
 
-    fn query(
+    fn query_rows(
         &mut self,
         sql: &'static str,
         params: &[&dyn ToParam],
-    ) -> Result<Vec<crate::Row>, Error> {
-        self.flush()?.query(sql, params)
+    ) -> Result<Vec<Row>, Error> {
+        self.flush()?.query_rows(sql, params)
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
@@ -355,7 +331,7 @@ impl Sql for PostgresTransaction<'_> {
         &mut self,
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<crate::Row>>, Error> {
+    ) -> Result<Vec<Vec<Row>>, Error> {
         self.flush()?.query_many(sql, rows)
     }
 }
@@ -409,8 +385,8 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn last_position(&mut self) -> Result<Position, Error> {
         if self.locked.position.is_none() {
-            let row = self.connection.fetch_one(LOCK_POSITION, &[])?;
-            self.locked_mut().position = Some((Position::new(row.get::<_, i64>(0) as u64), false));
+            let position = self.connection.query_one(LOCK_POSITION, &[])?;
+            self.locked_mut().position = Some((position, false));
         }
         Ok(self
             .locked
@@ -441,23 +417,18 @@ impl Transaction for PostgresTransaction<'_> {
         locked.bytes += i64::from(bytes);
 
         let id = locked.id;
-        let seq = record.seq.get() as i64;
-        let at_ms = record.at_ms;
-        let from = record.from.to_owned();
-        let headers = record.headers.map(str::to_owned);
-        let reply = record.reply.map(str::to_owned);
         self.rows.messages.push(
             id,
             hlc,
             server,
-            seq,
+            record.seq.get() as i64,
             origin,
-            at_ms,
+            record.at_ms,
             bytes,
             is_json,
-            from,
-            headers,
-            reply,
+            record.from.to_owned(),
+            record.headers.map(str::to_owned),
+            record.reply.map(str::to_owned),
             payload,
             payload_bytes,
         );
@@ -569,11 +540,7 @@ impl Transaction for PostgresTransaction<'_> {
             server,
             now_ms,
         );
-        self.locked_mut()
-            .dedup_records
-            .entry((channel.into(), prefix.into()))
-            .or_default()
-            .push(*record);
+        self.cache_dedup_record(channel, prefix, *record);
         Ok(())
     }
 
@@ -593,24 +560,19 @@ impl Transaction for PostgresTransaction<'_> {
                 DELETE FROM hubbub.incoming
                 WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
             SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
-        for row in self.connection.fetch_all(
-            dequeue,
-            &[&channels, &(max_messages as i64), &(max_bytes as i64)],
-        )? {
-            let payload = from_columns(row.get(4), row.get(5), None);
-            let from = row.get(1);
-            let headers = row.get(2);
-            let reply = row.get(3);
-            visit(
-                row.get(0),
-                Record {
-                    from,
-                    headers,
-                    reply,
-                    payload,
-                    ..Record::default()
-                },
-            );
+        let params: [&dyn ToParam; 3] = [&to_strings(channels), &max_messages, &max_bytes];
+        for mut row in self.connection.query_rows(dequeue, &params)? {
+            let text: String = row.take("payload")?;
+            let headers: Option<String> = row.take("headers")?;
+            let reply: Option<String> = row.take("reply")?;
+            let record = Record {
+                from: &row.take::<String>("sender")?,
+                headers: headers.as_deref(),
+                reply: reply.as_deref(),
+                payload: from_columns(row.take("is_json")?, &text, None),
+                ..Record::default()
+            };
+            visit(&row.take::<String>("channel")?, record);
         }
         Ok(())
     }
@@ -621,8 +583,7 @@ impl Transaction for PostgresTransaction<'_> {
             FROM information_schema.columns
             WHERE table_schema = 'hubbub' AND column_name = 'id'
                 AND column_default LIKE 'nextval%'";
-        for row in self.connection.fetch_all(select, &[])? {
-            let table: &str = row.get(0);
+        for table in self.connection.query::<String>(select, &[])? {
             self.connection.execute_batch(&format!(
                 "SELECT setval(pg_get_serial_sequence('{table}', 'id'), max(id)) FROM {table}"
             ))?;
@@ -697,5 +658,32 @@ fn to_owned_columns(payload: Payload<'_>) -> (bool, String, Option<Vec<u8>>) {
             (true, serde_json::Value::from(text).to_string(), None)
         }
         (is_json, text, bytes) => (is_json, text.to_owned(), bytes.map(<[u8]>::to_vec)),
+    }
+}
+
+impl FromRow for LockedChannel {
+    fn from_row(row: &mut Row) -> Result<LockedChannel, Error> {
+        Ok(LockedChannel {
+            id: row.take("id")?,
+            last_seq: row.take("last_seq")?,
+            last_hlc: row.take("last_hlc")?,
+            messages: row.take("messages")?,
+            bytes: row.take("bytes")?,
+            is_durable: row.take("is_durable")?,
+            is_monitored: row.take("is_monitored")?,
+            deleted_version: row.take("deleted_version")?,
+        })
+    }
+}
+
+impl FromRow for DedupRecord {
+    fn from_row(row: &mut Row) -> Result<DedupRecord, Error> {
+        Ok(DedupRecord {
+            number: row.take::<i64>("number")? as u64,
+            count: row.take("count")?,
+            seq: row.take("seq")?,
+            hlc: row.take("hlc")?,
+            server: row.take("server")?,
+        })
     }
 }

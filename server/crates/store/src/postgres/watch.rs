@@ -4,7 +4,7 @@
 
 use super::connection::PgConnection;
 use super::url::PostgresUrl;
-use crate::{Error, Replication, Watch};
+use crate::{Error, Replication, SqlExt, Watch};
 use std::time::Duration;
 
 /// The [`Watch`] implementation for PostgreSQL.
@@ -48,20 +48,15 @@ impl Watch for PostgresWatch {
     fn channels_with_sql_messages(&mut self, limit: usize) -> Result<Vec<String>, Error> {
         // The server that holds this advisory lock is the leader.
         if !self.is_leader {
-            self.is_leader = self
-                .connection()?
-                .fetch_one("SELECT pg_try_advisory_lock(7411, -3)", &[])?
-                .get(0);
+            let lock = "SELECT pg_try_advisory_lock(7411, -3)";
+            self.is_leader = self.connection()?.query_one(lock, &[])?;
         }
         // Other servers pick up messages that are older than two seconds, in case the leader hangs.
         let select = "SELECT DISTINCT channel
             FROM (SELECT channel, at FROM hubbub.incoming ORDER BY id LIMIT $1) AS first
             WHERE $2 OR at < now() - interval '2 seconds'";
         let is_leader = self.is_leader;
-        let rows = self
-            .connection()?
-            .fetch_all(select, &[&(limit as i64), &is_leader])?;
-        Ok(rows.iter().map(|row| row.get(0)).collect())
+        self.connection()?.query(select, &[&limit, &is_leader])
     }
 
     fn replication(&mut self) -> Result<Replication, Error> {
@@ -76,10 +71,8 @@ impl Watch for PostgresWatch {
                 AND application_name <> 'pg_receivewal'
                 AND NOT EXISTS (SELECT FROM pg_replication_slots
                     WHERE active_pid = pid AND slot_type = 'logical')";
-        let row = self.connection()?.fetch_one(select, &[])?;
-        let requires_sync = row.get(0);
-        let has_sync_replica = row.get(1);
-        let has_replica = row.get(2);
+        let (requires_sync, has_sync_replica, has_replica) =
+            self.connection()?.query_one(select, &[])?;
         Ok(match (requires_sync, has_sync_replica, has_replica) {
             (true, true, _) => Replication::Sync,
             (true, false, _) => Replication::ReplicaDown,

@@ -4,11 +4,10 @@
 //! [`TIMER_QUEUE`]. Functions that write require [`super::lock_hub`].
 
 use super::queue::{self, NewJob, QueueId};
-use crate::{Error, ErrorKind, FromRow, Row, Sql, SqlExt};
+use crate::{Error, FromRow, Row, Sql, SqlExt};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
-use serde::de::{DeserializeOwned, IntoDeserializer, value};
 use std::collections::HashMap;
 
 /// The name of the queue of alert timers. A timer's key is the alert's id.
@@ -195,13 +194,13 @@ macro_rules! may_have_paged {
 
 /// Returns the occurrence with this id.
 pub fn get(sql: &mut dyn Sql, id: AlertId) -> Result<Option<Alert>, Error> {
-    sql.query_opt_as(select!("id = $1"), &[&id])
+    sql.query_opt(select!("id = $1"), &[&id])
 }
 
 /// Returns the latest occurrence of an alert. All earlier ones are resolved.
 pub fn latest(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Alert>, Error> {
     let select = select!("channel = $1 AND key = $2 ORDER BY id DESC LIMIT 1");
-    sql.query_opt_as(select, &[&channel, &key])
+    sql.query_opt(select, &[&channel, &key])
 }
 
 /// Returns the open occurrence that has followed a resolved one.
@@ -215,7 +214,7 @@ pub fn successor(sql: &mut dyn Sql, alert: &Alert) -> Result<Option<Alert>, Erro
 
 /// Returns the occurrences with these ids, newest first.
 pub fn load(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<Vec<Alert>, Error> {
-    sql.query_as(select!("id = ANY($1) ORDER BY id DESC"), &[&ids])
+    sql.query(select!("id = ANY($1) ORDER BY id DESC"), &[&ids])
 }
 
 /// Returns the ids of the newest `limit` alerts whose channels pass `accept`, among those that are
@@ -234,33 +233,31 @@ pub fn newest(
         ORDER BY id DESC LIMIT $2"
     };
     let rows = super::first_accepted(limit, accept, |last| {
-        let before = last.map_or(Ok(AlertId::MAX), |row| row.get(1))?;
+        let before = last.map_or(AlertId::MAX, |(_, id)| *id);
         sql.query(select, &[&before, &super::PAGE_ROWS])
     })?;
-    rows.iter().map(|row| row.get(1)).collect()
+    Ok(rows.into_iter().map(|(_, id)| id).collect())
 }
 
 /// Returns up to `limit` of a channel's unresolved alerts, the open ones first.
 pub fn unresolved_in(sql: &mut dyn Sql, channel: &str, limit: usize) -> Result<Vec<Alert>, Error> {
     let select =
         select!("channel = $1 AND resolved_ms IS NULL ORDER BY acked_ms IS NOT NULL LIMIT $2");
-    sql.query_as(select, &[&channel, &limit])
+    sql.query(select, &[&channel, &limit])
 }
 
 /// Returns `true` if anybody but `tenant` has reported one of a channel's unresolved alerts.
 pub fn has_other_reporters(sql: &mut dyn Sql, channel: &str, tenant: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM alert
         WHERE channel = $1 AND resolved_ms IS NULL AND (tenant <> $2 OR reporters LIKE '% %'))";
-    sql.query_one_as(select, &[&channel, &tenant])
+    sql.query_one(select, &[&channel, &tenant])
 }
 
 /// Returns the id, the channel and the acknowledgment's principal of each acknowledged alert.
 pub fn acknowledged(sql: &mut dyn Sql) -> Result<Vec<(AlertId, String, String)>, Error> {
     let select = "SELECT id, channel, acked_principal FROM alert
         WHERE resolved_ms IS NULL AND acked_ms IS NOT NULL AND acked_principal IS NOT NULL";
-    sql.query_map(select, &[], |row| {
-        Ok((row.get(0)?, row.get(1)?, row.get(2)?))
-    })
+    sql.query(select, &[])
 }
 
 /// Records a reminder of the unresolved alerts that `author` has acknowledged without a time limit,
@@ -269,7 +266,7 @@ pub fn mark_reminded(sql: &mut dyn Sql, author: &str) -> Result<Vec<AlertId>, Er
     let update = "UPDATE alert SET reminded_ms = now_ms()
         WHERE resolved_ms IS NULL AND acked_by = $1 AND acked_until_ms IS NULL AND channel <> $2
         RETURNING id";
-    sql.query_as(update, &[&author, &HUB_ALERTS])
+    sql.query(update, &[&author, &HUB_ALERTS])
 }
 
 /// Makes the acknowledgment of an alert expire now, so that its timer reopens it.
@@ -282,22 +279,22 @@ pub fn expire_acknowledgment(sql: &mut dyn Sql, id: AlertId) -> Result<(), Error
 pub fn count_unresolved(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
     let select = "SELECT count(*) - count(acked_ms), count(acked_ms) FROM alert
         WHERE resolved_ms IS NULL";
-    let row = sql.query_one(select, &[])?;
-    Ok([row.get(0)?, row.get(1)?])
+    let (open, acked) = sql.query_one(select, &[])?;
+    Ok([open, acked])
 }
 
 /// Returns the number of a tenant's unresolved alerts that have at least this priority.
 pub fn count_urgent(sql: &mut dyn Sql, tenant: &str, priority: u8) -> Result<usize, Error> {
     let select =
         "SELECT count(*) FROM alert WHERE tenant = $1 AND priority >= $2 AND resolved_ms IS NULL";
-    sql.query_one_as(select, &[&tenant, &priority])
+    sql.query_one(select, &[&tenant, &priority])
 }
 
 /// Returns who opened the oldest of a tenant's unresolved alerts.
 pub fn first_author(sql: &mut dyn Sql, tenant: &str) -> Result<Option<String>, Error> {
     let select = "SELECT opened_by FROM alert WHERE tenant = $1 AND resolved_ms IS NULL
         ORDER BY id LIMIT 1";
-    sql.query_opt_as(select, &[&tenant])
+    sql.query_opt(select, &[&tenant])
 }
 
 /// Returns the channels whose open alerts have paged nobody since `since_ms` or longer, each with
@@ -309,7 +306,7 @@ pub fn unpaged_channels(sql: &mut dyn Sql, since_ms: i64) -> Result<Vec<(String,
         is_unpaged!(),
         r#" GROUP BY channel ORDER BY channel COLLATE "C""#
     );
-    sql.query_as(select, &[&since_ms, &HUB_ALERTS])
+    sql.query(select, &[&since_ms, &HUB_ALERTS])
 }
 
 /// Returns the `limit` most urgent alerts that [`unpaged_channels`]
@@ -320,7 +317,7 @@ pub fn unpaged(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec<Ale
         is_unpaged!(),
         " ORDER BY priority DESC, id DESC LIMIT $3"
     );
-    sql.query_as(select, &[&since_ms, &HUB_ALERTS, &limit])
+    sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])
 }
 
 /// Like [`unpaged`], for the alerts of which no page of this round has arrived, because their
@@ -336,7 +333,7 @@ pub fn undelivered(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec
                     AND (state IN ('accepted', 'bundled') OR state = 'queued' AND queued_ms > $1))
         ORDER BY priority DESC, id DESC LIMIT $3"
     );
-    sql.query_as(select, &[&since_ms, &HUB_ALERTS, &limit])
+    sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])
 }
 
 /// Stores a new occurrence, and sets its id.
@@ -345,7 +342,7 @@ pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
         "INSERT INTO alert (channel, key, tenant, opened_by, opened_ms, message_id, payload,
             is_json, priority, members, open_count, round)
         VALUES ($1, $2, $3, $4, $5, '', '', false, 0, '', 0, 0) RETURNING id";
-    alert.id = sql.query_one_as(
+    alert.id = sql.query_one(
         insert,
         &[
             &alert.channel,
@@ -437,7 +434,7 @@ pub fn expedite_timers(sql: &mut dyn Sql, patterns: &[Pattern]) -> Result<(), Er
     } else {
         let channels: Vec<String> = patterns.iter().map(ToString::to_string).collect();
         let select = "SELECT id FROM alert WHERE channel = ANY($1) AND resolved_ms IS NULL";
-        sql.query_as(select, &[&channels])?
+        sql.query(select, &[&channels])?
     };
 
     let keys: Vec<String> = alerts.iter().map(ToString::to_string).collect();
@@ -473,7 +470,7 @@ pub fn trim_resolved(sql: &mut dyn Sql, tenant: &str, retained: usize) -> Result
         ) AS old
         WHERE NOT EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON destination.queue = destination + 0
             WHERE alert = old.id AND state NOT IN ('accepted', 'bundled', 'failed', 'canceled'))";
-    let ids = sql.query_as(select, &[&tenant, &retained])?;
+    let ids = sql.query(select, &[&tenant, &retained])?;
     delete(sql, &ids)
 }
 
@@ -485,7 +482,7 @@ pub fn paged_in(sql: &mut dyn Sql, channel: &str) -> Result<Vec<AlertId>, Error>
         may_have_paged!(),
         ")"
     );
-    sql.query_as(select, &[&channel])
+    sql.query(select, &[&channel])
 }
 
 /// Returns the ids of the jobs that tell a target of the resolution of one of a channel's alerts,
@@ -500,11 +497,11 @@ pub(super) fn pending_resolutions(sql: &mut dyn Sql, channel: &str) -> Result<Ve
         WHERE channel = $1 AND key LIKE 'alert-%-resolved'
             AND key NOT IN (SELECT 'alert-' || id || '-resolved' FROM alert WHERE channel = $1)"
     );
-    sql.query_as(select, &[&channel])
+    sql.query(select, &[&channel])
 }
 
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
-    let ids = sql.query_as("SELECT id FROM alert WHERE channel = $1", &[&channel])?;
+    let ids = sql.query("SELECT id FROM alert WHERE channel = $1", &[&channel])?;
     delete(sql, &ids)
 }
 
@@ -525,7 +522,7 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
             OR alert_delivery.state IN ('canceled', 'failed')
                 AND NOT EXISTS (SELECT 1 FROM destination WHERE queue = alert_delivery.destination)
         RETURNING id";
-    sql.query_opt_as(
+    sql.query_opt(
         insert,
         &[
             &delivery.alert,
@@ -554,7 +551,7 @@ pub fn carry_over_forwards(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error
 pub fn is_in_current_round(sql: &mut dyn Sql, record: i64) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery JOIN alert ON alert.id = alert
         WHERE alert_delivery.id = $1 AND alert_delivery.round = alert.round)";
-    sql.query_one_as(select, &[&record])
+    sql.query_one(select, &[&record])
 }
 
 /// Returns the highest step of the pages that `policy` has sent about an alert after `since_ms`, in
@@ -567,7 +564,7 @@ pub fn last_step(
 ) -> Result<Option<u64>, Error> {
     let select = "SELECT max(step) FROM alert_delivery
         WHERE alert = $1 AND policy = $2 AND queued_ms > $3 AND step >= 0";
-    sql.query_one_as(select, &[&alert, &policy, &since_ms])
+    sql.query_one(select, &[&alert, &policy, &since_ms])
 }
 
 /// Returns `true` if an escalation policy has paged the account with this case-folded name about an
@@ -580,7 +577,7 @@ pub fn has_paged(
 ) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery
         WHERE alert = $1 AND person = $2 AND policy IS NOT NULL AND queued_ms > $3)";
-    sql.query_one_as(select, &[&alert, &person, &since_ms])
+    sql.query_one(select, &[&alert, &person, &since_ms])
 }
 
 /// Records the outcome of an attempt to send a notification.
@@ -655,9 +652,9 @@ pub fn add_bundle(
 
 /// Returns the alerts that [`add_bundle`] has recorded for `link`, if any.
 pub fn bundled(sql: &mut dyn Sql, link: &str) -> Result<Vec<AlertId>, Error> {
-    let row = sql.query_opt("SELECT counted FROM alert_bundle WHERE link = $1", &[&link])?;
-    let json = row.as_ref().map_or(Ok("[]"), |row| row.get(0))?;
-    Ok(serde_json::from_str(json).unwrap_or_default())
+    let select = "SELECT counted FROM alert_bundle WHERE link = $1";
+    let json: String = sql.query_opt(select, &[&link])?.unwrap_or_default();
+    Ok(serde_json::from_str(&json).unwrap_or_default())
 }
 
 /// Marks the pending notifications of unresolved alerts to deleted destinations as canceled.
@@ -683,13 +680,7 @@ pub fn pending_notices(
     destination: QueueId,
 ) -> Result<Vec<PendingNotice>, Error> {
     let select = select_thread!("state IN ('queued', 'retrying') ORDER BY id");
-    sql.query_map(select, &[&alert, &destination], |row| {
-        Ok(PendingNotice {
-            record: row.get(0)?,
-            alert: row.get(1)?,
-            reason: decode_variant(row.get(2)?)?,
-        })
-    })
+    sql.query(select, &[&alert, &destination])
 }
 
 /// Returns `true` if a destination's target may have received a page about any occurrence of an alert,
@@ -703,13 +694,13 @@ pub fn wants_follow_up(
         "(state = 'accepted' OR is_unconfirmed AND step >= 0 OR state = 'bundled' AND alert > $1)
         ORDER BY id DESC LIMIT 1"
     );
-    let Some(row) = sql.query_opt(select, &[&alert, &destination])? else {
+    let last: Option<(PendingNotice, DeliveryState)> =
+        sql.query_opt(select, &[&alert, &destination])?;
+    let Some((notice, state)) = last else {
         return Ok(false);
     };
-    let reason: DeliveryReason = decode_variant(row.get(2)?)?;
-    let state: DeliveryState = decode_variant(row.get(3)?)?;
-    let is_superseded = state == DeliveryState::Bundled && row.get::<AlertId>(1)? > alert;
-    Ok(reason != DeliveryReason::Resolved && !is_superseded)
+    let is_superseded = state == DeliveryState::Bundled && notice.alert > alert;
+    Ok(notice.reason != DeliveryReason::Resolved && !is_superseded)
 }
 
 /// Returns the pages of an alert's current round, by the fingerprint of their destination.
@@ -718,22 +709,16 @@ pub fn page_summaries(
     alert: &Alert,
 ) -> Result<HashMap<String, PageSummary>, Error> {
     let select = "SELECT fingerprint, count, first_ms,
-            CASE WHEN state = 'canceled' AND error IS NOT NULL THEN queued_ms ELSE updated_ms END,
+            CASE WHEN state = 'canceled' AND error IS NOT NULL THEN queued_ms ELSE updated_ms END
+                AS last_ms,
             last_step
         FROM (
             SELECT count(*) AS count, min(updated_ms) AS first_ms, max(id) AS last,
                 max(step) AS last_step
             FROM alert_delivery WHERE alert = $1 AND round = $2 AND step >= 0 GROUP BY fingerprint
         ) AS summary JOIN alert_delivery ON id = last";
-    sql.query_map(select, &[&alert.id, &alert.round], |row| {
-        let summary = PageSummary {
-            count: row.get(1)?,
-            first_ms: row.get(2)?,
-            last_ms: row.get(3)?,
-            last_step: row.get(4)?,
-        };
-        Ok((row.get(0)?, summary))
-    })
+    sql.query(select, &[&alert.id, &alert.round])
+        .map(HashMap::from_iter)
 }
 
 /// Finds the open alerts whose first page of the round was queued before `before_ms`, and which have
@@ -755,9 +740,7 @@ pub fn overdue_pages(
                 WHERE page.alert = alert.id AND page.round = alert.round AND page.step >= 0
                     AND page.state IN ('accepted', 'bundled')
                     AND (page.policy IS NOT NULL OR page.person IS NULL))";
-    sql.query_map(select, &[&before_ms], |row| {
-        Ok((row.get(0)?, row.get(1)?, row.get(2)?))
-    })
+    sql.query(select, &[&before_ms])
 }
 
 /// Returns when a failed page about each of `alerts` is next attempted, in milliseconds since the
@@ -766,7 +749,7 @@ pub fn next_retries(sql: &mut dyn Sql, alerts: &[AlertId]) -> Result<HashMap<Ale
     let select = "SELECT alert, min(CASE WHEN due_ms > updated_ms THEN due_ms ELSE updated_ms END)
         FROM alert_delivery JOIN job ON job.queue = destination AND job.key = 'page-' || alert
         WHERE alert = ANY($1) AND state = 'retrying' AND policy IS NOT NULL GROUP BY alert";
-    sql.query_map(select, &[&alerts], FromRow::from_row)
+    sql.query(select, &[&alerts]).map(HashMap::from_iter)
 }
 
 /// Returns the latest `limit` notifications about an alert, oldest first.
@@ -776,8 +759,9 @@ pub fn deliveries(
     limit: usize,
 ) -> Result<Vec<DeliveryRecord>, Error> {
     let select = select_deliveries!("alert = $1 ORDER BY id DESC LIMIT $2");
-    let rows = sql.query(select, &[&alert, &limit])?;
-    rows.iter().rev().map(decode_delivery).collect()
+    let mut rows = sql.query(select, &[&alert, &limit])?;
+    rows.reverse();
+    Ok(rows)
 }
 
 /// Returns the latest notification about an alert on each destination.
@@ -785,7 +769,7 @@ pub fn recipients(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<NewDelivery>,
     let select = select_deliveries!(
         "id IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY destination) ORDER BY id"
     );
-    sql.query_map(select, &[&alert], |row| Ok(decode_delivery(row)?.details))
+    sql.query(select, &[&alert])
 }
 
 /// Deletes the record of an alert's older notifications, so that it stays bounded. What remains are
@@ -803,71 +787,94 @@ pub fn trim_deliveries(
     sql.execute(delete, &[&alert, &round, &retained]).map(drop)
 }
 
-impl FromRow for Alert {
-    fn from_row(row: &Row) -> Result<Alert, Error> {
-        let reporters: &str = row.get(21)?;
-        let status = row.get::<Option<&str>>(23)?.map(decode_variant);
-        Ok(Alert {
-            id: row.get(0)?,
-            channel: row.get(1)?,
-            key: row.get(2)?,
-            tenant: row.get(3)?,
-            opened_by: row.get(4)?,
-            opened_ms: row.get(5)?,
-            message_id: row.get(6)?,
-            payload: row.get(7)?,
-            is_json: row.get(8)?,
-            headers: row.get(9)?,
-            priority: row.get(10)?,
-            members: row.get(11)?,
-            open_count: row.get(12)?,
-            round: row.get(13)?,
-            paging_since_ms: row.get(14)?,
-            paused_after_ms: row.get(29)?,
-            policy_digest: row.get(30)?,
-            reminded_ms: row.get(31)?,
-            escalated_by: row.get(32)?,
-            escalated_ms: row.get(33)?,
-            paging: status.transpose()?.zip(row.get(24)?),
-            acked_by: row.get(15)?,
-            acked_principal: row.get(22)?,
-            announced_priority: row.get(25)?,
-            next_news_ms: row.get(26)?,
-            has_deferred_news: row.get(27)?,
-            skipped: row.get(28)?,
-            acked_ms: row.get(16)?,
-            acked_until_ms: row.get(17)?,
-            resolved_by: row.get(18)?,
-            resolved_ms: row.get(19)?,
-            reporters: reporters.split_whitespace().map(str::to_owned).collect(),
-            sender: row.get(20)?,
+impl FromRow for PendingNotice {
+    fn from_row(row: &mut Row) -> Result<PendingNotice, Error> {
+        Ok(PendingNotice {
+            record: row.take("id")?,
+            alert: row.take("alert")?,
+            reason: row.take("reason")?,
         })
     }
 }
 
-fn decode_delivery(row: &Row) -> Result<DeliveryRecord, Error> {
-    Ok(DeliveryRecord {
-        details: NewDelivery {
-            alert: row.get(0)?,
-            round: row.get(1)?,
-            step: row.get(2)?,
-            fingerprint: row.get(3)?,
-            destination: row.get(4)?,
-            policy: row.get(5)?,
-            kind: row.get(6)?,
-            person: row.get(7)?,
-            reason: decode_variant(row.get(8)?)?,
-        },
-        state: decode_variant(row.get(9)?)?,
-        attempts: row.get(10)?,
-        error: row.get(11)?,
-        queued_ms: row.get(12)?,
-        updated_ms: row.get(13)?,
-    })
+impl FromRow for PageSummary {
+    fn from_row(row: &mut Row) -> Result<PageSummary, Error> {
+        Ok(PageSummary {
+            count: row.take("count")?,
+            first_ms: row.take("first_ms")?,
+            last_ms: row.take("last_ms")?,
+            last_step: row.take("last_step")?,
+        })
+    }
 }
 
-/// Parses the name of an enum variant.
-fn decode_variant<T: DeserializeOwned>(name: &str) -> Result<T, Error> {
-    T::deserialize(name.into_deserializer())
-        .map_err(|error: value::Error| Error::new(ErrorKind::Corrupt, error.to_string()))
+impl FromRow for Alert {
+    fn from_row(row: &mut Row) -> Result<Alert, Error> {
+        let reporters: String = row.take("reporters")?;
+        let status: Option<PagingStatus> = row.take("paging_status")?;
+        Ok(Alert {
+            id: row.take("id")?,
+            channel: row.take("channel")?,
+            key: row.take("key")?,
+            tenant: row.take("tenant")?,
+            opened_by: row.take("opened_by")?,
+            opened_ms: row.take("opened_ms")?,
+            message_id: row.take("message_id")?,
+            sender: row.take("sender")?,
+            payload: row.take("payload")?,
+            is_json: row.take("is_json")?,
+            headers: row.take("headers")?,
+            priority: row.take("priority")?,
+            announced_priority: row.take("announced_priority")?,
+            members: row.take("members")?,
+            next_news_ms: row.take("next_news_ms")?,
+            has_deferred_news: row.take("has_deferred_news")?,
+            open_count: row.take("open_count")?,
+            reporters: reporters.split_whitespace().map(str::to_owned).collect(),
+            round: row.take("round")?,
+            paging_since_ms: row.take("paging_since_ms")?,
+            paused_after_ms: row.take("paused_after_ms")?,
+            policy_digest: row.take("policy_digest")?,
+            paging: status.zip(row.take("paging_status_ms")?),
+            skipped: row.take("skipped")?,
+            escalated_by: row.take("escalated_by")?,
+            escalated_ms: row.take("escalated_ms")?,
+            acked_by: row.take("acked_by")?,
+            acked_principal: row.take("acked_principal")?,
+            acked_ms: row.take("acked_ms")?,
+            acked_until_ms: row.take("acked_until_ms")?,
+            reminded_ms: row.take("reminded_ms")?,
+            resolved_by: row.take("resolved_by")?,
+            resolved_ms: row.take("resolved_ms")?,
+        })
+    }
+}
+
+impl FromRow for NewDelivery {
+    fn from_row(row: &mut Row) -> Result<NewDelivery, Error> {
+        Ok(NewDelivery {
+            alert: row.take("alert")?,
+            round: row.take("round")?,
+            step: row.take("step")?,
+            fingerprint: row.take("fingerprint")?,
+            destination: row.take("destination")?,
+            policy: row.take("policy")?,
+            kind: row.take("kind")?,
+            person: row.take("person")?,
+            reason: row.take("reason")?,
+        })
+    }
+}
+
+impl FromRow for DeliveryRecord {
+    fn from_row(row: &mut Row) -> Result<DeliveryRecord, Error> {
+        Ok(DeliveryRecord {
+            details: NewDelivery::from_row(row)?,
+            state: row.take("state")?,
+            attempts: row.take("attempts")?,
+            error: row.take("error")?,
+            queued_ms: row.take("queued_ms")?,
+            updated_ms: row.take("updated_ms")?,
+        })
+    }
 }

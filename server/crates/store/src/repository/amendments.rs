@@ -4,9 +4,9 @@
 //! server can update its history cache and its subscribers. It has at most one row for each stored
 //! message.
 
-use super::{FeedCursor, feed, search};
+use super::{FeedCursor, feed, prefix_end, search};
 use crate::page::{is_live, select_messages, to_columns};
-use crate::{Error, Expiry, Page, Reader, Record, Sql, SqlExt, Transaction};
+use crate::{Error, Expiry, FromRow, Page, Reader, Record, Row, Sql, SqlExt, ToParam, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use std::collections::BTreeMap;
 
@@ -24,19 +24,15 @@ pub struct Amendment {
 /// Returns a page with one message, or an empty page if there is no such message. To find a staged
 /// message, call [`Transaction::flush_channel`] first.
 pub fn get(sql: &mut dyn Sql, channel: &str, id: MessageId) -> Result<Page, Error> {
-    let select = concat!(
-        select_messages!(),
+    let select = select_messages!(
         "message WHERE channel = (SELECT id FROM channel WHERE name = $1)
             AND hlc = $4 AND server + 0 = $5"
     );
     let Expiry { now_ms, max_age_ms } = Expiry::NEVER;
-    let row = sql.query_opt(
-        select,
-        &[&channel, &now_ms, &max_age_ms, &id.hlc, &id.server],
-    )?;
+    let params: [&dyn ToParam; 5] = [&channel, &now_ms, &max_age_ms, &id.hlc, &id.server];
     let mut page = Page::default();
-    if let Some(row) = row {
-        page.push(row)?;
+    if let Some((channel, message)) = sql.query_opt(select, &params)? {
+        page.push(channel, message);
     }
     Ok(page)
 }
@@ -70,9 +66,7 @@ pub fn find_by_header(
         " ORDER BY hlc LIMIT 200"
     );
     let header = format!(r#"{name}":{}"#, serde_json::Value::from(value));
-    sql.query_map(select, &[&after, &header, &channel], |row| {
-        Ok((row.get(0)?, row.message_id(1)?))
-    })
+    sql.query(select, &[&after, &header, &channel])
 }
 
 /// Replaces the payload, headers and reply channel of the message `old` with those of `new`. The
@@ -129,13 +123,7 @@ pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
 pub fn after(sql: &mut dyn Sql, version: i64, limit: usize) -> Result<Vec<Amendment>, Error> {
     let select = "SELECT channel, hlc, server, version FROM amendment
         WHERE version > $1 ORDER BY version LIMIT $2";
-    sql.query_map(select, &[&version, &limit], |row| {
-        Ok(Amendment {
-            channel: row.get(0)?,
-            id: row.message_id(1)?,
-            version: row.get(3)?,
-        })
-    })
+    sql.query(select, &[&version, &limit])
 }
 
 /// Returns the number of edits and deletions in the channels that start with `prefix` and pass
@@ -147,14 +135,9 @@ pub fn revision(
 ) -> Result<u64, Error> {
     let select = r#"SELECT name, revision FROM channel
         WHERE revision > 0 AND name COLLATE "C" >= $1 AND name COLLATE "C" < $2"#;
-    // `char::MAX` is a noncharacter, which no name contains.
-    let mut total = 0;
-    for row in sql.query(select, &[&prefix, &format!("{prefix}{}", char::MAX)])? {
-        if accept(row.get(0)?) {
-            total += row.get::<u64>(1)?;
-        }
-    }
-    Ok(total)
+    let mut rows: Vec<(String, u64)> = sql.query(select, &[&prefix, &prefix_end(prefix)])?;
+    rows.retain(|(name, _)| accept(name));
+    Ok(rows.iter().map(|(_, revision)| revision).sum())
 }
 
 /// Deletes the amendments of messages that retention has deleted. `evicted` maps the id of each
@@ -164,8 +147,8 @@ pub(super) fn prune(sql: &mut dyn Sql, evicted: &BTreeMap<i64, i64>) -> Result<(
         AND (SELECT 1 FROM amendment WHERE amendment.channel = channel.name LIMIT 1) IS NOT NULL";
     let delete = "DELETE FROM amendment WHERE channel = $1 AND hlc <= $2";
     let ids: Vec<i64> = evicted.keys().copied().collect();
-    for row in sql.query(select_amended, &[&ids])? {
-        sql.execute(delete, &[&row.get::<&str>(1)?, &evicted.get(&row.get(0)?)])?;
+    for (id, name) in sql.query::<(i64, String)>(select_amended, &[&ids])? {
+        sql.execute(delete, &[&name, &evicted.get(&id)])?;
     }
     Ok(())
 }
@@ -173,4 +156,14 @@ pub(super) fn prune(sql: &mut dyn Sql, evicted: &BTreeMap<i64, i64>) -> Result<(
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     sql.execute("DELETE FROM amendment WHERE channel = $1", &[&channel])
         .map(drop)
+}
+
+impl FromRow for Amendment {
+    fn from_row(row: &mut Row) -> Result<Amendment, Error> {
+        Ok(Amendment {
+            channel: row.take("channel")?,
+            id: MessageId::from_row(row)?,
+            version: row.take("version")?,
+        })
+    }
 }

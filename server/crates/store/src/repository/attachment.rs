@@ -58,13 +58,13 @@ pub struct EvictionCandidate {
 pub fn lock_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
     let upsert = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, 0)
         ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes RETURNING bytes";
-    sql.query_one_as(upsert, &[&ALL_OWNERS])
+    sql.query_one(upsert, &[&ALL_OWNERS])
 }
 
 /// Returns an owner's quota usage, in bytes.
 pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
     let select = "SELECT bytes FROM attachment_usage WHERE owner = $1";
-    Ok(sql.query_opt_as(select, &[&owner])?.unwrap_or(0))
+    Ok(sql.query_opt(select, &[&owner])?.unwrap_or(0))
 }
 
 /// Like [`lock_usage`], but without taking the lock.
@@ -98,7 +98,7 @@ pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
     let insert =
         "INSERT INTO attachment (name, channel, owner, created_ms, size, charged, filename)
         VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING id";
-    sql.query_one_as(
+    sql.query_one(
         insert,
         &[
             &name,
@@ -139,7 +139,7 @@ pub fn complete(sql: &mut dyn Sql, id: i64, size: usize) -> Result<Option<i64>, 
         WHERE id = $1 AND state = 0
             AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $3
         RETURNING created_ms";
-    sql.query_opt_as(update, &[&id, &size, &size.div_ceil(CHUNK_BYTES)])
+    sql.query_opt(update, &[&id, &size, &size.div_ceil(CHUNK_BYTES)])
 }
 
 /// Charges `bytes` to the owner of a complete attachment, without checking quotas. Returns `false`
@@ -147,10 +147,10 @@ pub fn complete(sql: &mut dyn Sql, id: i64, size: usize) -> Result<Option<i64>, 
 pub fn set_charge(sql: &mut dyn Sql, id: i64, bytes: usize) -> Result<bool, Error> {
     let update = "UPDATE attachment SET charged = $2
         WHERE id = $1 AND state = 1 AND charged = 0 RETURNING owner";
-    let Some(row) = sql.query_opt(update, &[&id, &bytes])? else {
+    let Some(owner) = sql.query_opt::<String>(update, &[&id, &bytes])? else {
         return Ok(false);
     };
-    charge(sql, row.get(0)?, bytes)?;
+    charge(sql, &owner, bytes)?;
     Ok(true)
 }
 
@@ -163,21 +163,13 @@ pub fn find(
     let select = "SELECT id, size, filename
         FROM attachment
         WHERE name = $1 AND state = 1 AND created_ms > now_ms() - $2";
-    sql.query_opt(select, &[&name, &max_age_ms])?
-        .map(|row| {
-            Ok(StoredAttachment {
-                id: row.get(0)?,
-                size: row.get(1)?,
-                filename: row.get(2)?,
-            })
-        })
-        .transpose()
+    sql.query_opt(select, &[&name, &max_age_ms])
 }
 
 /// Returns the chunk that starts at an offset, unless it was purged.
 pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Vec<u8>>, Error> {
     let select = "SELECT data FROM attachment_chunk WHERE attachment = $1 AND start = $2";
-    sql.query_opt_as(select, &[&id, &offset])
+    sql.query_opt(select, &[&id, &offset])
 }
 
 /// Returns the next page of `owner`'s attachments that count toward its quota, oldest first.
@@ -190,7 +182,7 @@ pub fn oldest_by_owner(
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
         ORDER BY created_ms, id LIMIT 64";
-    sql.query_as(select, &[&owner, &after.0, &after.1])
+    sql.query(select, &[&owner, &after.0, &after.1])
 }
 
 /// Like [`oldest_by_owner`], but returns the complete attachments of all other owners.
@@ -203,7 +195,7 @@ pub fn oldest_by_other_owners(
         FROM attachment
         WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3)
         ORDER BY created_ms, id LIMIT 64";
-    sql.query_as(select, &[&owner, &after.0, &after.1])
+    sql.query(select, &[&owner, &after.0, &after.1])
 }
 
 /// Returns the ids of up to 500 attachments that are older than `max_age_ms`, or are incomplete and
@@ -212,7 +204,7 @@ pub fn expired(sql: &mut dyn Sql, max_age_ms: i64, max_upload_ms: i64) -> Result
     let select = "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
         UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1
         LIMIT 500";
-    sql.query_as(select, &[&max_age_ms, &max_upload_ms])
+    sql.query(select, &[&max_age_ms, &max_upload_ms])
 }
 
 /// Deletes attachments, and releases their quota.
@@ -225,11 +217,11 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
         SET state = 2, name = NULL
         WHERE id = ANY($1) AND state <> 2
         RETURNING owner, charged";
-    let rows = sql.query(update, &[&ids])?;
+    let rows: Vec<(String, i64)> = sql.query(update, &[&ids])?;
     let mut released = BTreeMap::<&str, i64>::new();
-    for row in &rows {
-        for owner in [ALL_OWNERS, row.get(0)?] {
-            *released.entry(owner).or_default() += row.get::<i64>(1)?;
+    for (owner, charged) in &rows {
+        for owner in [ALL_OWNERS, owner] {
+            *released.entry(owner).or_default() += charged;
         }
     }
 
@@ -252,7 +244,7 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
 
 /// Deletes the attachment with this name, if there is one.
 pub fn delete_by_name(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
-    let ids = sql.query_as("SELECT id FROM attachment WHERE name = $1", &[&name])?;
+    let ids = sql.query("SELECT id FROM attachment WHERE name = $1", &[&name])?;
     delete(sql, &ids)
 }
 
@@ -266,13 +258,13 @@ pub fn delete_upload(
 ) -> Result<(), Error> {
     let select = "SELECT id FROM attachment
         WHERE name = $1 AND coalesce(channel, '') = $2 AND owner = coalesce($3, owner)";
-    let ids = sql.query_as(select, &[&name, &channel.unwrap_or_default(), &owner])?;
+    let ids = sql.query(select, &[&name, &channel.unwrap_or_default(), &owner])?;
     delete(sql, &ids)
 }
 
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     let select = "SELECT id FROM attachment WHERE channel = $1 AND state < 2";
-    let ids = sql.query_as(select, &[&channel])?;
+    let ids = sql.query(select, &[&channel])?;
     delete(sql, &ids)
 }
 
@@ -288,7 +280,7 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
         FROM attachment
         WHERE state = 2
         ORDER BY created_ms, id LIMIT 16 FOR UPDATE SKIP LOCKED";
-    let ids: Vec<i64> = sql.query_as(select, &[])?;
+    let ids: Vec<i64> = sql.query(select, &[])?;
     if ids.is_empty() {
         return Ok(false);
     }
@@ -305,10 +297,20 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
 }
 
 impl FromRow for EvictionCandidate {
-    fn from_row(row: &Row) -> Result<EvictionCandidate, Error> {
+    fn from_row(row: &mut Row) -> Result<EvictionCandidate, Error> {
         Ok(EvictionCandidate {
-            cursor: (row.get(0)?, row.get(1)?),
-            charged: row.get(2)?,
+            cursor: (row.take("created_ms")?, row.take("id")?),
+            charged: row.take("charged")?,
+        })
+    }
+}
+
+impl FromRow for StoredAttachment {
+    fn from_row(row: &mut Row) -> Result<StoredAttachment, Error> {
+        Ok(StoredAttachment {
+            id: row.take("id")?,
+            size: row.take("size")?,
+            filename: row.take("filename")?,
         })
     }
 }

@@ -13,12 +13,12 @@ pub fn ensure(
         ON CONFLICT DO NOTHING";
     sql.execute(insert, &[&account, &secret, &digest])?;
     let select = "SELECT secret FROM calendar WHERE account = $1";
-    sql.query_one_as(select, &[&account])
+    sql.query_one(select, &[&account])
 }
 
 /// Returns the account whose secret has this digest.
 pub fn account(sql: &mut dyn Sql, digest: &str) -> Result<Option<String>, Error> {
-    sql.query_opt_as("SELECT account FROM calendar WHERE digest = $1", &[&digest])
+    sql.query_opt("SELECT account FROM calendar WHERE digest = $1", &[&digest])
 }
 
 /// Deletes an account's secret. Returns `false` if it has none.

@@ -57,13 +57,8 @@ pub fn register(sql: &mut dyn Sql, name: &str, account_key: &str) -> Result<(), 
 /// Returns the state of a certificate, which is empty before its first order.
 pub fn state(sql: &mut dyn Sql, name: &str) -> Result<CertificateState, Error> {
     let select = "SELECT pem, error FROM certificate WHERE name = $1";
-    let Some(row) = sql.query_opt(select, &[&name])? else {
-        return Ok(CertificateState::default());
-    };
-    Ok(CertificateState {
-        pem: row.get(0)?,
-        error: row.get(1)?,
-    })
+    let (pem, error) = sql.query_opt(select, &[&name])?.unwrap_or_default();
+    Ok(CertificateState { pem, error })
 }
 
 /// Returns the time until the next order is due and allowed, or zero while one is in progress.
@@ -83,7 +78,7 @@ pub fn idle_time(sql: &mut dyn Sql, name: &str) -> Result<Duration, Error> {
 pub fn time_until_allowed(sql: &mut dyn Sql, name: &str) -> Result<Duration, Error> {
     let select = "SELECT allowed_ms FROM certificate WHERE name = $1";
     match sql.query_opt(select, &[&name])? {
-        Some(row) => time_until(sql, row.get(0)?),
+        Some(allowed_ms) => time_until(sql, allowed_ms),
         None => Ok(Duration::ZERO),
     }
 }
@@ -115,14 +110,14 @@ pub fn claim(
     };
 
     let select = "SELECT account_key, allowed_ms FROM certificate WHERE name = $1";
-    let row = sql.query_one(select, &[&name])?;
-    let allowed_ms = count_order(row.get(1)?, now_ms(sql)?);
+    let (account_key, allowed_ms) = sql.query_one(select, &[&name])?;
+    let allowed_ms = count_order(allowed_ms, now_ms(sql)?);
     let update = "UPDATE certificate SET allowed_ms = $2 WHERE name = $1";
     sql.execute(update, &[&name, &allowed_ms])?;
     Ok(Some(Renewal {
         lease: timer.lease,
         attempts: timer.attempts,
-        account_key: row.get(0)?,
+        account_key,
     }))
 }
 
@@ -149,7 +144,7 @@ pub fn set_challenge(
 /// Returns the response to the HTTP-01 challenge with this token.
 pub fn challenge_response(sql: &mut dyn Sql, token: &str) -> Result<Option<String>, Error> {
     let select = "SELECT key_authorization FROM certificate WHERE token = $1";
-    sql.query_opt_as(select, &[&token])
+    sql.query_opt(select, &[&token])
 }
 
 /// Stores a new key and chain, and makes their renewal due after `delay`. Needs no lease, because a
@@ -187,7 +182,7 @@ pub fn record_failure(
 pub fn current_error(sql: &mut dyn Sql) -> Result<Option<String>, Error> {
     let select = "SELECT error FROM certificate
         WHERE error IS NOT NULL AND retry_ms > now_ms() - $1 ORDER BY name LIMIT 1";
-    sql.query_opt_as(select, &[&ABANDONED_MS])
+    sql.query_opt(select, &[&ABANDONED_MS])
 }
 
 fn time_until(sql: &mut dyn Sql, at_ms: i64) -> Result<Duration, Error> {

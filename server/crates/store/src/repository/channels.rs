@@ -6,10 +6,11 @@
 //! [`crate::WriteIntent`].
 
 use super::mqtt::{retained, session_queue};
-use super::{FeedCursor, alerts, attachment, feed, monitors, queue};
+use super::{FeedCursor, alerts, attachment, feed, monitors, prefix_end, queue};
 use crate::sql::SqlDialect;
 use crate::{
-    Error, FromRow, Param, Reader, RetentionLimits, Row, Sql, SqlExt, ToParam, Transaction,
+    Error, FromRow, Param, Reader, RetentionLimits, Row, Sql, SqlExt, SqlValue, ToParam,
+    Transaction,
 };
 use hubbub_shared::Topic;
 use hubbub_shared::message::Seq;
@@ -85,7 +86,7 @@ macro_rules! select {
         concat!(
             "SELECT name, is_permanent, topic, topic_by, topic_at_ms, is_durable,
                 max_age_ms, max_bytes,
-                owner, tenant, messages > 0, deleted_version, id, disk_share
+                owner, tenant, messages > 0 AS has_messages, deleted_version, disk_share, id
             FROM channel
             WHERE name IS NOT NULL AND ",
             $condition
@@ -100,13 +101,11 @@ pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
 
 /// Returns a channel, with default settings if it has no row.
 pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
-    match sql.query_opt(select!("name = $1"), &[&name])? {
-        Some(row) => StoredChannel::from_row(&row),
-        None => Ok(StoredChannel {
-            name: name.to_owned(),
-            ..StoredChannel::default()
-        }),
-    }
+    let stored = sql.query_opt(select!("name = $1"), &[&name])?;
+    Ok(stored.unwrap_or_else(|| StoredChannel {
+        name: name.to_owned(),
+        ..StoredChannel::default()
+    }))
 }
 
 /// Returns a page of the non-empty channels whose names start with `prefix` and sort after `after`,
@@ -118,52 +117,39 @@ pub fn with_messages(
 ) -> Result<Vec<ChannelSummary>, Error> {
     // For a channel that was deleted and then reused, the column `created_ms` holds the time of the
     // deletion, so the time of its oldest message is returned instead.
-    let select = r#"SELECT name, coalesce(topic, ''), is_durable, max_age_ms, max_bytes, messages,
+    let select = r#"SELECT name, coalesce(topic, '') AS topic, is_durable, max_age_ms, max_bytes,
+            messages,
             CASE WHEN deleted_version > 0 THEN coalesce(oldest_ms, created_ms) ELSE created_ms END
+                AS created_ms
         FROM channel
         WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3 AND messages > 0
         ORDER BY name COLLATE "C" LIMIT $4"#;
-    // `char::MAX` is a noncharacter, which no name contains.
     let start = prefix.max(after);
-    let end = format!("{prefix}{}", char::MAX);
-    sql.query_map(select, &[&start, &end, &after, &PAGE_ROWS], |row| {
-        Ok(ChannelSummary {
-            name: row.get(0)?,
-            topic: row.get(1)?,
-            retention: row.get::<bool>(2)?.then_some(RetentionLimits {
-                max_age_ms: row.get(3)?,
-                max_bytes: row.get(4)?,
-            }),
-            messages: row.get(5)?,
-            created_ms: row.get(6)?,
-        })
-    })
+    let end = prefix_end(prefix);
+    sql.query(select, &[&start, &end, &after, &PAGE_ROWS])
 }
 
 /// Returns the channels that were changed or deleted after a version.
 pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<StoredChannel>, Error> {
     // `<> 0` matches the partial index. With `> 0`, SQLite would scan from 0 instead of from
     // `version`.
-    sql.query_as(select!("version <> 0 AND version > $1"), &[&version])
+    sql.query(select!("version <> 0 AND version > $1"), &[&version])
 }
 
 /// Calls `visit` for every permanent, durable or deleted channel.
 pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Result<(), Error> {
+    let select = select!(
+        "(is_permanent OR is_durable OR deleted_version > 0) AND id > $1 ORDER BY id LIMIT $2"
+    );
     let mut after = 0_i64;
     loop {
-        let rows = sql.query(
-            select!(
-                "(is_permanent OR is_durable OR deleted_version > 0) AND id > $1
-                ORDER BY id LIMIT $2"
-            ),
-            &[&after, &PAGE_ROWS],
-        )?;
-        let Some(last) = rows.last() else {
+        let rows = sql.query(select, &[&after, &PAGE_ROWS])?;
+        if rows.is_empty() {
             return Ok(());
-        };
-        after = last.get(12)?;
-        for row in &rows {
-            visit(StoredChannel::from_row(row)?);
+        }
+        for (channel, id) in rows {
+            visit(channel);
+            after = id;
         }
     }
 }
@@ -173,7 +159,7 @@ pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Resu
 pub fn count_owned(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<usize, Error> {
     let select =
         "SELECT count(*) FROM channel WHERE tenant = $1 AND owner = $2 AND name IS NOT NULL";
-    sql.query_one_as(select, &[&tenant, &owner])
+    sql.query_one(select, &[&tenant, &owner])
 }
 
 /// Returns whether a channel has a stored message from anybody but `sender`.
@@ -189,7 +175,7 @@ pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
     // Every channel with an owner also has a tenant, and only `tenant` is indexed.
     let select =
         "SELECT name FROM channel WHERE tenant IS NOT NULL AND owner = $1 AND name IS NOT NULL";
-    let mut names: Vec<String> = sql.query_as(select, &[&owner])?;
+    let mut names: Vec<String> = sql.query(select, &[&owner])?;
     names.sort_unstable();
     Ok(names)
 }
@@ -200,7 +186,7 @@ pub fn has_pending_work(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM job WHERE channel = $1
             AND (priority = 0 OR NOT EXISTS (SELECT 1 FROM destination WHERE destination.queue = job.queue)))
         OR EXISTS (SELECT 1 FROM mqtt_retained WHERE channel = $1)";
-    sql.query_one_as(select, &[&name])
+    sql.query_one(select, &[&name])
 }
 
 /// Returns `true` if a flushed channel can grow by `bytes` and keep a quarter of its size limit
@@ -213,7 +199,7 @@ pub fn has_room(
 ) -> Result<bool, Error> {
     let select = "SELECT NOT EXISTS (SELECT 1 FROM channel
         WHERE name = $1 AND bytes + $2 > CASE WHEN is_durable THEN max_bytes ELSE $3 END / 4 * 3)";
-    sql.query_one_as(select, &[&name, &bytes, &default_limit])
+    sql.query_one(select, &[&name, &bytes, &default_limit])
 }
 
 /// Replaces the settings of a channel.
@@ -311,7 +297,7 @@ pub(super) fn release_abandoned(
             AND last_hlc >> 13 < $1 AND created_ms < $1
             AND NOT EXISTS (SELECT 1 FROM alert WHERE alert.channel = channel.name)
         LIMIT $2 FOR UPDATE SKIP LOCKED";
-    let ids: Vec<i64> = sql.query_as(select, &[&(now_ms - idle_ms), &limit])?;
+    let ids: Vec<i64> = sql.query(select, &[&(now_ms - idle_ms), &limit])?;
     if ids.is_empty() {
         return Ok(false);
     }
@@ -338,7 +324,7 @@ pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
     let select = "SELECT seq FROM eviction_watermark WHERE id = 1 AND seq > 0 AND NOT EXISTS (
         SELECT 1 FROM message
         WHERE channel = (SELECT id FROM channel WHERE name = $1) AND server + 0 = 0)";
-    let stored = sql.query_opt_as(select, &[&name])?;
+    let stored = sql.query_opt(select, &[&name])?;
     Ok(stored.unwrap_or(Seq::ZERO))
 }
 
@@ -373,7 +359,7 @@ pub(crate) fn durable_seq(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
         SqlDialect::Sqlite => "SELECT durable_seq FROM channel WHERE name = $1",
         SqlDialect::Postgres => "SELECT last_seq FROM channel WHERE name = $1",
     };
-    sql.query_one_as(select, &[&name])
+    sql.query_one(select, &[&name])
 }
 
 /// Copies a channel's settings, and the state that outlives its messages, to its row in another
@@ -396,10 +382,10 @@ pub(crate) fn copy(
             last_hlc = CASE WHEN last_hlc < $15 THEN $15 ELSE last_hlc END, disk_share = $16,
             revision = $17
         WHERE name = $1";
-    let row = source.query_one(select, &[&name])?;
+    let row: Vec<SqlValue> = source.query_one(select, &[&name])?;
     target.flush_channel(name)?;
     target
-        .execute_many(update, &[row.0.iter().map(ToParam::to_param).collect()])
+        .execute_many(update, &[row.iter().map(ToParam::to_param).collect()])
         .map(drop)
 }
 
@@ -413,32 +399,49 @@ fn retention_params(
         .map(|limit| limit.map_or(Param::Null, |limit| Param::Int(limit.min(MAX_LIMIT) as i64)))
 }
 
+/// Takes a channel's retention limits from its row. Returns `None` if it is not durable.
+pub(crate) fn take_retention(row: &mut Row) -> Result<Option<RetentionLimits>, Error> {
+    let limits = RetentionLimits {
+        max_age_ms: row.take("max_age_ms")?,
+        max_bytes: row.take("max_bytes")?,
+    };
+    Ok(row.take::<bool>("is_durable")?.then_some(limits))
+}
+
 impl FromRow for StoredChannel {
-    fn from_row(row: &Row) -> Result<StoredChannel, Error> {
-        let topic = match row.get(2)? {
+    fn from_row(row: &mut Row) -> Result<StoredChannel, Error> {
+        let topic = match row.take("topic")? {
             Some(text) => Some(Topic {
                 text,
-                by: row.get(3)?,
-                at_ms: row.get(4)?,
+                by: row.take("topic_by")?,
+                at_ms: row.take("topic_at_ms")?,
             }),
             None => None,
         };
-        let retention = row.get::<bool>(5)?.then_some(RetentionLimits {
-            max_age_ms: row.get(6)?,
-            max_bytes: row.get(7)?,
-        });
         Ok(StoredChannel {
-            name: row.get(0)?,
+            name: row.take("name")?,
             metadata: StoredMetadata {
-                is_permanent: row.get(1)?,
+                is_permanent: row.take("is_permanent")?,
                 topic,
-                retention,
-                owner: row.get(8)?,
-                tenant: row.get(9)?,
-                disk_share: row.get(13)?,
+                retention: take_retention(row)?,
+                owner: row.take("owner")?,
+                tenant: row.take("tenant")?,
+                disk_share: row.take("disk_share")?,
             },
-            has_messages: row.get(10)?,
-            deleted_version: row.get(11)?,
+            has_messages: row.take("has_messages")?,
+            deleted_version: row.take("deleted_version")?,
+        })
+    }
+}
+
+impl FromRow for ChannelSummary {
+    fn from_row(row: &mut Row) -> Result<ChannelSummary, Error> {
+        Ok(ChannelSummary {
+            name: row.take("name")?,
+            topic: row.take("topic")?,
+            retention: take_retention(row)?,
+            messages: row.take("messages")?,
+            created_ms: row.take("created_ms")?,
         })
     }
 }

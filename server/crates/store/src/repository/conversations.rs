@@ -32,7 +32,7 @@ macro_rules! select {
 
 /// Returns an account's conversations, in no particular order.
 pub fn list(sql: &mut dyn Sql, account: &str) -> Result<Vec<ConversationRow>, Error> {
-    sql.query_as(select!("AND is_listed"), &[&account])
+    sql.query(select!("AND is_listed"), &[&account])
 }
 
 /// Returns those of an account's conversations that are `channel` or any pattern.
@@ -43,7 +43,7 @@ pub fn channel_and_patterns(
 ) -> Result<Vec<ConversationRow>, Error> {
     let select =
         select!("AND is_listed AND (channel = $2 OR channel LIKE '%*%' OR channel LIKE '%>')");
-    sql.query_as(select, &[&account, &channel])
+    sql.query(select, &[&account, &channel])
 }
 
 /// Returns a closed direct conversation to an account's list. Returns `false` if the account has no
@@ -74,10 +74,8 @@ pub fn add(
         let select =
             "SELECT count(*), count(CASE WHEN channel LIKE '%*%' OR channel LIKE '%>' THEN 1 END)
             FROM conversation WHERE account = $1 AND channel NOT LIKE '$dm.%'";
-        let usage = sql.query_one(select, &[&account])?;
-        if usage.get::<usize>(0)? >= MAX_CONVERSATIONS
-            || is_pattern && usage.get::<usize>(1)? >= MAX_CONVERSATION_PATTERNS
-        {
+        let (count, patterns): (usize, usize) = sql.query_one(select, &[&account])?;
+        if count >= MAX_CONVERSATIONS || is_pattern && patterns >= MAX_CONVERSATION_PATTERNS {
             return Ok(false);
         }
     }
@@ -174,7 +172,7 @@ pub fn mark_read(
 pub fn followers(sql: &mut dyn Sql, channel: &str) -> Result<Vec<String>, Error> {
     let select = r#"SELECT account FROM conversation WHERE channel = $1 AND is_listed
         ORDER BY account COLLATE "C""#;
-    sql.query_as(select, &[&channel])
+    sql.query(select, &[&channel])
 }
 
 /// Returns the number of [`followers`] of the first `limit` channels that pass `accept`.
@@ -187,10 +185,10 @@ pub fn follower_counts(
         WHERE channel > $1 AND channel NOT LIKE '$%'
         GROUP BY channel ORDER BY channel LIMIT $2";
     let rows = super::first_accepted(limit, accept, |last| {
-        let after = last.map_or(Ok(""), |row| row.get(0))?;
+        let after = last.map_or("", |(channel, _)| channel);
         sql.query(select, &[&after, &super::PAGE_ROWS])
     })?;
-    rows.iter().map(FromRow::from_row).collect()
+    Ok(HashMap::from_iter(rows))
 }
 
 /// Lets the messages expire of every direct conversation whose last participant is `account`. Call
@@ -204,11 +202,14 @@ pub fn expire_abandoned(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
 }
 
 impl FromRow for ConversationRow {
-    fn from_row(row: &Row) -> Result<ConversationRow, Error> {
+    fn from_row(row: &mut Row) -> Result<ConversationRow, Error> {
         Ok(ConversationRow {
-            channel: row.get(0)?,
-            read: row.message_id(1)?,
-            notify: NotifyLevel::parse(row.get(3)?).unwrap_or_default(),
+            channel: row.take("channel")?,
+            read: MessageId {
+                hlc: row.take("read_hlc")?,
+                server: row.take("read_server")?,
+            },
+            notify: NotifyLevel::parse(&row.take::<String>("notify")?).unwrap_or_default(),
         })
     }
 }

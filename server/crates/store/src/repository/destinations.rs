@@ -93,6 +93,7 @@ macro_rules! select {
                 after_s, label, is_trusted, is_verified,
                 (SELECT string_agg(notify || ' ' || channel, '\n') FROM conversation
                     WHERE account = person AND notify <> 'muted' AND channel NOT LIKE '$dm.%')
+                    AS followed
             FROM destination ",
             $condition
         )
@@ -143,12 +144,12 @@ pub fn changed_between(
 
 /// Returns all destinations.
 pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
-    sql.query_as(select!(""), &[])
+    sql.query(select!(""), &[])
 }
 
 /// Returns the destinations with these ids, oldest first.
 pub fn load(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<Vec<StoredDestination>, Error> {
-    sql.query_as(select!("WHERE queue = ANY($1) ORDER BY queue"), &[&ids])
+    sql.query(select!("WHERE queue = ANY($1) ORDER BY queue"), &[&ids])
 }
 
 /// Returns the destinations that lead to one address.
@@ -156,24 +157,24 @@ pub fn with_fingerprint(
     sql: &mut dyn Sql,
     fingerprint: &str,
 ) -> Result<Vec<StoredDestination>, Error> {
-    sql.query_as(select!("WHERE fingerprint = $1"), &[&fingerprint])
+    sql.query(select!("WHERE fingerprint = $1"), &[&fingerprint])
 }
 
 /// Returns the destinations that the principal `author` has added, oldest first.
 pub fn added_by(sql: &mut dyn Sql, author: &str) -> Result<Vec<StoredDestination>, Error> {
-    sql.query_as(select!("WHERE author = $1 ORDER BY queue"), &[&author])
+    sql.query(select!("WHERE author = $1 ORDER BY queue"), &[&author])
 }
 
 /// Returns the ids of the contact methods of the account with this case-folded name.
 pub fn contacts_of(sql: &mut dyn Sql, account: &str) -> Result<Vec<DestinationId>, Error> {
     let select = "SELECT queue FROM destination WHERE person = $1";
-    sql.query_as(select, &[&account])
+    sql.query(select, &[&account])
 }
 
 /// Returns the destinations whose latest attempt has failed, each with that error.
 pub fn all_failing(sql: &mut dyn Sql) -> Result<HashMap<DestinationId, Option<String>>, Error> {
     let select = "SELECT queue, error FROM destination WHERE is_failing";
-    sql.query_as(select, &[]).map(HashMap::from_iter)
+    sql.query(select, &[]).map(HashMap::from_iter)
 }
 
 /// Returns those of `destinations` whose latest attempt has failed, at `since_ms` or later, in
@@ -185,7 +186,7 @@ pub fn failing(
 ) -> Result<Vec<DestinationId>, Error> {
     let select =
         "SELECT queue FROM destination WHERE queue = ANY($1) AND is_failing AND error_ms >= $2";
-    sql.query_as(select, &[&destinations, &since_ms])
+    sql.query(select, &[&destinations, &since_ms])
 }
 
 /// Returns the number of destinations that are unverified, untested, working, failing and ended.
@@ -194,8 +195,8 @@ pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 5], Error> {
             WHEN is_failing THEN 3 WHEN success_ms IS NULL THEN 1 ELSE 2 END AS BIGINT), count(*)
         FROM destination GROUP BY 1";
     let mut counts = [0; 5];
-    for row in sql.query(select, &[])? {
-        counts[row.get::<usize>(0)?] = row.get(1)?;
+    for (state, count) in sql.query::<(usize, u64)>(select, &[])? {
+        counts[state] = count;
     }
     Ok(counts)
 }
@@ -287,7 +288,7 @@ pub fn attempt_code(
 ) -> Result<Option<String>, Error> {
     let update = "UPDATE destination SET code_attempts = code_attempts + 1
         WHERE queue = $1 AND code_expires_ms > now_ms() AND code_attempts < $2 RETURNING code";
-    sql.query_opt_as(update, &[&id, &max_attempts])
+    sql.query_opt(update, &[&id, &max_attempts])
 }
 
 /// Deletes destinations. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
@@ -321,7 +322,7 @@ pub fn remove_account(
     delete(sql, &contacts)?;
 
     let update = "UPDATE destination SET author = $2 WHERE author = $1 RETURNING queue";
-    let transferred: Vec<DestinationId> = sql.query_as(update, &[&author, &new_author])?;
+    let transferred: Vec<DestinationId> = sql.query(update, &[&author, &new_author])?;
     if !transferred.is_empty() {
         bump_version(sql, &transferred)?;
     }
@@ -338,7 +339,7 @@ pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, bool)>, Er
         WHERE (SELECT min(due_ms) FROM job WHERE job.queue = destination.queue) <= now_ms() AND ",
         may_send!()
     );
-    sql.query_as(select, &[&MAX_PAGE_PAUSE_MS])
+    sql.query(select, &[&MAX_PAGE_PAUSE_MS])
 }
 
 /// Returns the subset of `destinations` that exist and are not paused.
@@ -350,7 +351,7 @@ pub fn active(
         "SELECT queue FROM destination WHERE queue = ANY($2) AND ",
         may_send!()
     );
-    sql.query_as(select, &[&MAX_PAGE_PAUSE_MS, &destinations])
+    sql.query(select, &[&MAX_PAGE_PAUSE_MS, &destinations])
 }
 
 /// Returns the number of a destination's due pages that have exactly this priority, and of their owners.
@@ -363,7 +364,7 @@ pub fn count_due_pages(
         "SELECT count(*), count(DISTINCT owner) FROM job WHERE priority = $2 AND ",
         due_pages!("$1")
     );
-    sql.query_one_as(select, &[&destination, &priority])
+    sql.query_one(select, &[&destination, &priority])
 }
 
 /// Returns when the oldest of the pages that [`hold_pages`] would select was created, in
@@ -379,7 +380,7 @@ pub fn oldest_due_page_ms(
         WHERE priority <= $2 AND owner = coalesce($3, owner) AND NOT is_leased AND ",
         due_pages!("$1")
     );
-    sql.query_one_as(select, &[&destination, &priority, &owner])
+    sql.query_one(select, &[&destination, &priority, &owner])
 }
 
 /// Returns `true` if the latest attempt of a destination has failed, at `since_ms` or later. The time is
@@ -391,14 +392,14 @@ pub fn has_failed_since(
 ) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM destination
         WHERE queue = $1 AND is_failing AND error_ms BETWEEN $2 AND now_ms())";
-    sql.query_one_as(select, &[&destination, &since_ms])
+    sql.query_one(select, &[&destination, &since_ms])
 }
 
 /// Returns when a destination's token bucket for pages is full again, in milliseconds since the Unix
 /// epoch.
 pub fn bucket_full_ms(sql: &mut dyn Sql, destination: DestinationId) -> Result<i64, Error> {
     let select = "SELECT bucket_full_ms FROM destination WHERE queue = $1";
-    sql.query_one_as(select, &[&destination])
+    sql.query_one(select, &[&destination])
 }
 
 /// Sets [`bucket_full_ms`].
@@ -415,7 +416,7 @@ pub fn set_bucket_full_ms(
 /// milliseconds since the Unix epoch.
 pub fn paid_pages(sql: &mut dyn Sql, destination: DestinationId) -> Result<Vec<i64>, Error> {
     let select = "SELECT paid_pages FROM destination WHERE queue = $1";
-    let times: Option<String> = sql.query_opt_as(select, &[&destination])?;
+    let times: Option<String> = sql.query_opt(select, &[&destination])?;
     let times = times.unwrap_or_default();
     Ok(times.split(' ').flat_map(str::parse).collect())
 }
@@ -449,12 +450,12 @@ pub fn hold_pages(
         due_pages!("$1"),
         " RETURNING id, fence"
     );
-    sql.query_as(update, &[&destination, &priority, &until_ms, &owner])
+    sql.query(update, &[&destination, &priority, &until_ms, &owner])
 }
 
 /// Returns the number of a destination's deliveries. The cost is linear in their number.
 pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, Error> {
-    sql.query_one_as("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
+    sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
 }
 
 /// Returns the ids of a destination's oldest deliveries, without which the rest fit into `max_bytes`. The
@@ -467,7 +468,7 @@ pub fn excess_jobs(
     let select = "SELECT id FROM (
             SELECT id, sum(bytes) OVER (ORDER BY id DESC) AS total FROM job WHERE queue = $1
         ) AS newer WHERE total > CAST($2 AS BIGINT) ORDER BY id";
-    sql.query_as(select, &[&destination, &max_bytes])
+    sql.query(select, &[&destination, &max_bytes])
 }
 
 /// Records that the targets of `destinations` have accepted a delivery. If one had been failing, the
@@ -513,7 +514,7 @@ pub fn record_failed_page(
 pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, u8)>, Error> {
     let select =
         "SELECT queue, failed_priority FROM destination WHERE failed_priority > 0 ORDER BY queue";
-    sql.query_as(select, &[])
+    sql.query(select, &[])
 }
 
 /// Records a failed attempt, and stops the destination's deliveries for `pause`. Unless it has also
@@ -558,7 +559,7 @@ pub fn in_outage(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
         "WHERE is_failing AND is_outage AND NOT EXISTS (SELECT 1 FROM job
             WHERE priority > 0 AND job.queue = destination.queue AND key LIKE 'page-%')"
     );
-    sql.query_as(select, &[])
+    sql.query(select, &[])
 }
 
 /// Records that the outage of `destinations` had ended at `at_ms`, in
@@ -594,7 +595,7 @@ pub fn retry_now(sql: &mut dyn Sql, destination: DestinationId) -> Result<(), Er
 
 /// Returns the signing key with this name, if it has been generated.
 pub fn signing_key(sql: &mut dyn Sql, name: &str) -> Result<Option<String>, Error> {
-    sql.query_opt_as("SELECT secret FROM signing_key WHERE name = $1", &[&name])
+    sql.query_opt("SELECT secret FROM signing_key WHERE name = $1", &[&name])
 }
 
 /// Stores `secret` as the signing key with this name, unless there already is one.
@@ -613,38 +614,38 @@ pub(super) fn bump_version(sql: &mut dyn Sql, changed: &[DestinationId]) -> Resu
 }
 
 impl FromRow for StoredDestination {
-    fn from_row(row: &Row) -> Result<StoredDestination, Error> {
-        let followed: Option<&str> = row.get(20)?;
-        let followed = followed.unwrap_or_default().lines().filter_map(|line| {
+    fn from_row(row: &mut Row) -> Result<StoredDestination, Error> {
+        let followed = row.take::<Option<String>>("followed")?.unwrap_or_default();
+        let followed = followed.lines().filter_map(|line| {
             let (level, channel) = line.split_once(' ')?;
             Some((channel.to_owned(), NotifyLevel::parse(level)?))
         });
         Ok(StoredDestination {
             followed: followed.collect(),
-            id: row.get(0)?,
+            id: row.take("queue")?,
             definition: Definition {
-                author: row.get(1)?,
-                after_s: row.get(16)?,
-                label: row.get(17)?,
-                is_trusted: row.get(18)?,
-                is_verified: row.get(19)?,
-                source: row.get(2)?,
-                target: row.get(3)?,
-                fingerprint: row.get(4)?,
-                person: row.get(5)?,
-                conditions: row.get(6)?,
-                secret: row.get(7)?,
-                is_device: row.get(8)?,
-                token: row.get(9)?,
-                is_ended: row.get(10)?,
+                author: row.take("author")?,
+                after_s: row.take("after_s")?,
+                label: row.take("label")?,
+                is_trusted: row.take("is_trusted")?,
+                is_verified: row.take("is_verified")?,
+                source: row.take("source")?,
+                target: row.take("target")?,
+                fingerprint: row.take("fingerprint")?,
+                person: row.take("person")?,
+                conditions: row.take("conditions")?,
+                secret: row.take("secret")?,
+                is_device: row.take("is_device")?,
+                token: row.take("token")?,
+                is_ended: row.take("is_ended")?,
             },
             status: DestinationStatus {
-                is_failing: row.get(11)?,
-                success_ms: row.get(12)?,
-                error: row.get(13)?,
-                error_ms: row.get(14)?,
+                is_failing: row.take("is_failing")?,
+                success_ms: row.take("success_ms")?,
+                error: row.take("error")?,
+                error_ms: row.take("error_ms")?,
             },
-            created_ms: row.get(15)?,
+            created_ms: row.take("created_ms")?,
         })
     }
 }

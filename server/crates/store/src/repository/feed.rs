@@ -88,19 +88,19 @@ pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<FeedVersi
         ON CONFLICT (name) DO UPDATE
         SET version = feed.version + 1, etag = $2
         RETURNING version, now_ms()";
-    let row = sql.query_one(upsert, &[&feed, &etag])?;
+    let (number, now_ms) = sql.query_one(upsert, &[&feed, &etag])?;
     Ok(FeedVersion {
         feed,
-        number: row.get(0)?,
+        number,
         etag,
-        now_ms: row.get(1)?,
+        now_ms,
     })
 }
 
 /// Returns a random number that identifies a feed's latest version, or 0 before the first. Unlike
 /// the version's number, it is not reused after a rollback, a failover or a restore.
 pub fn etag(sql: &mut dyn Sql, feed: &str) -> Result<i64, Error> {
-    let stored = sql.query_opt_as("SELECT etag FROM feed WHERE name = $1", &[&feed])?;
+    let stored = sql.query_opt("SELECT etag FROM feed WHERE name = $1", &[&feed])?;
     Ok(stored.unwrap_or(0))
 }
 
@@ -128,12 +128,12 @@ pub fn keys_between<K: DeserializeOwned>(
             ORDER BY version DESC LIMIT 1)
         ORDER BY version";
     let mut changes = Vec::new();
-    for row in sql.query(select, &[&feed, &from])? {
-        let Some(Ok(keys)) = row.get::<Option<&str>>(1)?.map(serde_json::from_str) else {
+    for (etag, json) in sql.query::<(i64, Option<String>)>(select, &[&feed, &from])? {
+        let Some(Ok(keys)) = json.as_deref().map(serde_json::from_str) else {
             break;
         };
         changes.push(keys);
-        if row.get::<i64>(0)? == to {
+        if etag == to {
             return Ok(Some(changes));
         }
     }
@@ -173,7 +173,7 @@ impl FeedVersion {
         if keys.len() > 1 {
             let nth_newest =
                 sql.query_opt(select_nth, &[&self.feed, &(5 * DELETION_LOG_VERSIONS)])?;
-            horizon = horizon.max(nth_newest.map_or(Ok(0), |row| row.get(0))?);
+            horizon = horizon.max(nth_newest.unwrap_or(0));
         }
         let prune = "DELETE FROM feed_tombstone WHERE feed = $1 AND version <= $2";
         if sql.execute(prune, &[&self.feed, &horizon])? > 0 {
@@ -207,7 +207,7 @@ pub(super) fn changes<T>(
 
     if cursor.is_reachable_from(since) && horizon <= since.version {
         let select = "SELECT key FROM feed_tombstone WHERE feed = $1 AND version > $2";
-        let keys = sql.query_as(select, &[&feed, &since.version])?;
+        let keys = sql.query(select, &[&feed, &since.version])?;
         // Check the horizon again, because the log may have been pruned in the meantime.
         if version_and_horizon(sql, feed)?.1 <= since.version {
             changes.deleted = keys;
@@ -236,5 +236,5 @@ pub(super) fn cursor(sql: &mut dyn Reader, feed: &str) -> Result<(FeedCursor, i6
 /// been pruned.
 pub(super) fn version_and_horizon(sql: &mut dyn Sql, feed: &str) -> Result<(i64, i64), Error> {
     let select = "SELECT version, horizon FROM feed WHERE name = $1";
-    Ok(sql.query_opt_as(select, &[&feed])?.unwrap_or((0, 0)))
+    Ok(sql.query_opt(select, &[&feed])?.unwrap_or((0, 0)))
 }

@@ -62,31 +62,31 @@ pub fn status(sql: &mut dyn Sql) -> Result<GroupsStatus, Error> {
     let select = "SELECT coalesce((SELECT etag FROM feed WHERE name = $1), 0),
             EXISTS (SELECT 1 FROM group_backfill)
                 OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)";
-    let row = sql.query_one(select, &[&FEED])?;
+    let (version, needs_maintenance) = sql.query_one(select, &[&FEED])?;
     Ok(GroupsStatus {
-        version: row.get(0)?,
-        needs_maintenance: row.get(1)?,
+        version,
+        needs_maintenance,
     })
 }
 
 /// Returns all groups.
 pub fn all(sql: &mut dyn Sql) -> Result<Vec<GroupRow>, Error> {
     let select = "SELECT queue, name, pattern, owner FROM consumer_group WHERE name IS NOT NULL";
-    sql.query_as(select, &[])
+    sql.query(select, &[])
 }
 
 /// Returns the groups that might match a channel: exact matches and all wildcard groups.
 pub fn candidates(sql: &mut dyn Sql, channel: &str) -> Result<Vec<GroupRow>, Error> {
     let select = "SELECT queue, name, pattern, owner FROM consumer_group
         WHERE name IS NOT NULL AND (pattern = $1 OR pattern LIKE '%*%' OR pattern LIKE '%>')";
-    sql.query_as(select, &[&channel])
+    sql.query(select, &[&channel])
 }
 
 /// Returns the group with this name and pattern.
 pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<GroupRow>, Error> {
     let select =
         "SELECT queue, name, pattern, owner FROM consumer_group WHERE name = $1 AND pattern = $2";
-    sql.query_opt_as(select, &[&name, &pattern])
+    sql.query_opt(select, &[&name, &pattern])
 }
 
 /// Returns the total number of groups and the number owned by `owner`.
@@ -94,7 +94,7 @@ pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), E
     let select = "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END)
         FROM consumer_group
         WHERE name IS NOT NULL";
-    sql.query_one_as(select, &[&owner])
+    sql.query_one(select, &[&owner])
 }
 
 /// Creates a group, which must not exist yet.
@@ -151,10 +151,10 @@ pub fn delete(sql: &mut dyn Sql, group: QueueId) -> Result<(), Error> {
 pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
     let select =
         "SELECT queue FROM consumer_group WHERE name IS NULL LIMIT 1 FOR UPDATE SKIP LOCKED";
-    let Some(row) = sql.query_opt(select, &[])? else {
+    let Some(group) = sql.query_opt(select, &[])? else {
         return Ok(false);
     };
-    queue::purge(sql, row.get(0)?, limit)?;
+    queue::purge(sql, group, limit)?;
     Ok(true)
 }
 
@@ -179,7 +179,7 @@ pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<GroupRow>, Er
 
     let select = "SELECT queue, name, pattern, owner FROM consumer_group
         WHERE name IS NOT NULL AND used_ms < now_ms() - $1 FOR UPDATE";
-    let expired: Vec<GroupRow> = sql.query_as(select, &[&lifetime])?;
+    let expired: Vec<GroupRow> = sql.query(select, &[&lifetime])?;
     for group in &expired {
         delete(sql, group.queue)?;
     }
@@ -191,9 +191,7 @@ pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<GroupRow>, Er
 pub fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64), Error> {
     let select = "SELECT (SELECT count(*) FROM job WHERE queue = $1),
         (SELECT count(*) FROM job WHERE queue = $1 AND due_ms > now_ms() AND is_leased)";
-    let row = sql.query_one(select, &[&group])?;
-    let total: u64 = row.get(0)?;
-    let leased: u64 = row.get(1)?;
+    let (total, leased): (u64, u64) = sql.query_one(select, &[&group])?;
     Ok((total - leased, leased))
 }
 
@@ -210,9 +208,7 @@ pub fn job_sizes(
 ) -> Result<Vec<(JobOrder, usize)>, Error> {
     let select = "SELECT due_ms, id, bytes FROM job WHERE queue = $1 AND (due_ms, id) < ($2, $3)
         ORDER BY due_ms DESC, id DESC LIMIT $4";
-    sql.query_map(select, &[&group, &before.0, &before.1, &limit], |row| {
-        Ok(((row.get(0)?, row.get(1)?), row.get(2)?))
-    })
+    sql.query(select, &[&group, &before.0, &before.1, &limit])
 }
 
 /// Locks a group's first `limit` jobs that are not leased and sort no later than `until`. Returns a
@@ -226,9 +222,7 @@ pub fn lock_waiting(
     let select = "SELECT id, fence, attempts FROM job
         WHERE queue = $1 AND (due_ms, id) <= ($2, $3) AND NOT (is_leased AND due_ms > now_ms())
         ORDER BY due_ms, id LIMIT $4 FOR UPDATE SKIP LOCKED";
-    sql.query_map(select, &[&group, &until.0, &until.1, &limit], |row| {
-        Ok((Lease::from_row(row)?, row.get(2)?))
-    })
+    sql.query(select, &[&group, &until.0, &until.1, &limit])
 }
 
 /// Returns the subset of `groups` that have a due job.
@@ -237,7 +231,7 @@ pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<Vec<QueueI
         FROM queue
         WHERE id = ANY($1)
             AND (SELECT min(due_ms) FROM job WHERE job.queue = queue.id) <= now_ms()";
-    sql.query_as(select, &[&groups])
+    sql.query(select, &[&groups])
 }
 
 /// Adds `jobs` to each group, skipping any job whose key is already in that group's queue. See
@@ -272,7 +266,7 @@ pub fn shorten_leases(sql: &mut dyn Sql, amount: Duration) -> Result<(), Error> 
 /// is invalid.
 pub fn lock_job(sql: &mut dyn Sql, lease: Lease) -> Result<Option<(String, u64)>, Error> {
     let select = "SELECT metadata, bytes FROM job WHERE id = $1 AND fence = $2 FOR UPDATE";
-    sql.query_opt_as(select, &[&lease.job, &lease.fence])
+    sql.query_opt(select, &[&lease.job, &lease.fence])
 }
 
 /// Moves a locked job to [`DEAD_LETTER_QUEUE`], with new metadata.
@@ -305,7 +299,7 @@ pub fn charge_dead_letter(
 /// group was deleted.
 pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<Hlc>, Error> {
     let select = "SELECT retried_hlc FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
-    sql.query_opt_as(select, &[&group])
+    sql.query_opt(select, &[&group])
 }
 
 /// Sets [`retried_hlc`] to `to` if it still equals `from`. Returns whether it was updated.
@@ -328,7 +322,7 @@ pub fn add_backfill(
 ) -> Result<Backfill, Error> {
     let insert = "INSERT INTO group_backfill (queue, after_hlc, until_hlc)
         VALUES ($1, $2, $3) RETURNING id";
-    let id = sql.query_one_as(insert, &[&group.queue, &after, &until])?;
+    let id = sql.query_one(insert, &[&group.queue, &after, &until])?;
     Ok(Backfill {
         id,
         queue: group.queue,
@@ -342,15 +336,7 @@ pub fn add_backfill(
 pub fn backfills(sql: &mut dyn Sql, hlc: Hlc) -> Result<Vec<Backfill>, Error> {
     let select = "SELECT id, queue, pattern, after_hlc, until_hlc
         FROM group_backfill JOIN consumer_group USING (queue) WHERE until_hlc < $1 ORDER BY id";
-    sql.query_map(select, &[&hlc], |row| {
-        Ok(Backfill {
-            id: row.get(0)?,
-            queue: row.get(1)?,
-            pattern: row.get(2)?,
-            after: row.get(3)?,
-            until: row.get(4)?,
-        })
-    })
+    sql.query(select, &[&hlc])
 }
 
 /// Advances a backfill to the HLC value `after`, or completes the backfill if `after` is `None`.
@@ -374,12 +360,24 @@ pub fn advance_backfill(
 }
 
 impl FromRow for GroupRow {
-    fn from_row(row: &Row) -> Result<GroupRow, Error> {
+    fn from_row(row: &mut Row) -> Result<GroupRow, Error> {
         Ok(GroupRow {
-            queue: row.get(0)?,
-            name: row.get(1)?,
-            pattern: row.get(2)?,
-            owner: row.get(3)?,
+            queue: row.take("queue")?,
+            name: row.take("name")?,
+            pattern: row.take("pattern")?,
+            owner: row.take("owner")?,
+        })
+    }
+}
+
+impl FromRow for Backfill {
+    fn from_row(row: &mut Row) -> Result<Backfill, Error> {
+        Ok(Backfill {
+            id: row.take("id")?,
+            queue: row.take("queue")?,
+            pattern: row.take("pattern")?,
+            after: row.take("after_hlc")?,
+            until: row.take("until_hlc")?,
         })
     }
 }

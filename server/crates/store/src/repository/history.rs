@@ -48,7 +48,7 @@ pub struct HistoryQuery<'a> {
 /// Returns the position of the last committed durable message. Later commits have greater
 /// positions.
 pub fn last_position(sql: &mut dyn Sql) -> Result<Position, Error> {
-    let stored = sql.query_opt_as("SELECT position FROM durable_position", &[])?;
+    let stored = sql.query_opt("SELECT position FROM durable_position", &[])?;
     Ok(stored.unwrap_or(Position::ZERO))
 }
 
@@ -72,7 +72,7 @@ pub fn import(
             FROM message
             WHERE channel = (SELECT id FROM channel WHERE name = $1)";
         if limits.is_some_and(is_full)
-            && sql.query_one_as(select_is_oldest, &[&channel, &record.hlc])?
+            && sql.query_one(select_is_oldest, &[&channel, &record.hlc])?
         {
             return Ok(false);
         }
@@ -82,7 +82,7 @@ pub fn import(
             FROM message
             WHERE channel = (SELECT id FROM channel WHERE name = $1)
                 AND hlc = $2 AND server = $3";
-        while let Some(row) = sql.query_opt(
+        while let Some(is_same) = sql.query_opt(
             select_is_same,
             &[
                 &channel,
@@ -92,7 +92,7 @@ pub fn import(
                 &record.origin,
             ],
         )? {
-            if row.get(0)? {
+            if is_same {
                 return Ok(false);
             }
             record.hlc += 1;
@@ -130,7 +130,7 @@ pub fn record_evicted_channels(
         .map(|(name, ..)| (*name).to_owned())
         .collect();
     let select = "SELECT name FROM channel WHERE name = ANY($1)";
-    let names_with_row = HashSet::<String>::from_iter(sql.query_as(select, &[&names])?);
+    let names_with_row = HashSet::<String>::from_iter(sql.query(select, &[&names])?);
 
     let mut watermark = Hlc::ZERO;
     for &(name, unsaved, stored) in channels {
@@ -171,7 +171,7 @@ pub fn possible_evictions<'a>(
     after: Hlc,
 ) -> Result<Vec<(String, MessageId)>, Error> {
     let select = "SELECT hlc FROM eviction_watermark WHERE hlc > $1";
-    let Some(hlc) = sql.query_opt_as(select, &[&after])? else {
+    let Some(hlc) = sql.query_opt(select, &[&after])? else {
         return Ok(Vec::new());
     };
     let id = MessageId {
@@ -185,7 +185,7 @@ pub fn possible_evictions<'a>(
             AND created_ms < $3
         OR (SELECT min(hlc) FROM message WHERE message.channel = channel.id) <= $2)";
     // Add one, because `after` may lie just before the message at which the client resumes.
-    let intact = sql.query_as(select, &[&patterns, &(after + 1), &after.unix_ms()])?;
+    let intact = sql.query(select, &[&patterns, &(after + 1), &after.unix_ms()])?;
     let intact = HashSet::<String>::from_iter(intact);
     patterns.retain(|pattern| !intact.contains(pattern.as_str()));
     Ok(patterns.into_iter().map(|pattern| (pattern, id)).collect())
@@ -194,7 +194,7 @@ pub fn possible_evictions<'a>(
 /// Returns the HLC value up to which a channel has lost messages, or 0.
 pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<Hlc, Error> {
     let select = "SELECT evicted_hlc FROM channel WHERE name = $1";
-    Ok(sql.query_opt_as(select, &[&channel])?.unwrap_or(Hlc::ZERO))
+    Ok(sql.query_opt(select, &[&channel])?.unwrap_or(Hlc::ZERO))
 }
 
 /// Returns `true` if a channel has had messages before the HLC value `before`, whether or not they
@@ -215,7 +215,7 @@ pub fn evictions(
     query: &HistoryQuery<'_>,
 ) -> Result<Vec<(String, MessageId)>, Error> {
     let after = query.after.unwrap_or(Hlc::MAX);
-    let rows = match query.names {
+    let rows: Vec<(String, Hlc, bool)> = match query.names {
         Some(names) => {
             let select = "SELECT name, evicted_hlc, is_durable FROM channel WHERE name = ANY($1)";
             sql.query(select, &[&to_strings(names)])?
@@ -234,17 +234,14 @@ pub fn evictions(
     };
 
     let mut evicted = Vec::new();
-    for row in rows {
-        let name = row.get(0)?;
-        let hlc = row.get(1)?;
-        let is_durable = row.get(2)?;
+    for (name, hlc, is_durable) in rows {
         let (start, server) = if is_durable {
             (query.position.hlc(), MessageId::DURABLE)
         } else {
             (after, u16::MAX)
         };
-        if hlc > start && (query.accept)(name) {
-            evicted.push((name.to_owned(), MessageId { hlc, server }));
+        if hlc > start && (query.accept)(&name) {
+            evicted.push((name, MessageId { hlc, server }));
         }
     }
     Ok(evicted)
@@ -291,7 +288,7 @@ pub fn newest(
             " ORDER BY hlc DESC LIMIT $6) AS newest"
         )
     );
-    let mut keys: Vec<(Hlc, usize)> = reader.query_as(
+    let mut keys: Vec<(Hlc, usize)> = reader.query(
         select,
         &[
             &channel,
@@ -309,9 +306,11 @@ pub fn newest(
     if count > 0 {
         let after = keys[count - 1].0 - 1;
         let before = keys[0].0 + 1;
-        let select = from_both!(select_messages!(), "");
-        for row in reader.query(select, &[&channel, &now_ms, &max_age_ms, &after, &before])? {
-            page.push(row)?;
+        let select = from_both!(select_messages!(""), "");
+        for (channel, message) in
+            reader.query(select, &[&channel, &now_ms, &max_age_ms, &after, &before])?
+        {
+            page.push(channel, message);
         }
     }
     page.end = keys.get(count).map(|(hlc, _)| *hlc);
@@ -378,7 +377,7 @@ fn count_fitting(
 }
 
 /// Copies channel names into a list that can be a statement parameter.
-pub(super) fn to_strings(names: &[&str]) -> Vec<String> {
+pub(crate) fn to_strings(names: &[&str]) -> Vec<String> {
     names.iter().map(|&name| name.to_owned()).collect()
 }
 
@@ -389,6 +388,17 @@ enum HlcIndex {
     WriteBehind,
     /// SQLite's staging table, which holds recent write-behind messages.
     Staged,
+}
+
+impl HlcIndex {
+    /// Returns the statement that selects the messages with the HLC values in `$1`.
+    fn select(self) -> &'static str {
+        match self {
+            Self::Durable => select_messages!("message WHERE server = 0 AND hlc = ANY($1)"),
+            Self::WriteBehind => select_messages!("message WHERE server <> 0 AND hlc = ANY($1)"),
+            Self::Staged => select_messages!("staged_message AS message WHERE hlc = ANY($1)"),
+        }
+    }
 }
 
 /// Selects the HLC value, size and channel name of the first `$3` messages with HLC values in
@@ -535,12 +545,10 @@ impl PageSearch<'_> {
             let mut hlcs: Vec<(Hlc, i64)> = Vec::new();
             let until = self.end.map_or(until, |end| end.min(until));
             for chunk in busiest.chunks(MAX_CHANNELS) {
-                for row in self
+                let rows: Vec<(i64, Option<Hlc>)> = self
                     .sql
-                    .query(select_nth, &[&chunk, &after, &(n - 1), &until])?
-                {
-                    hlcs.extend(row.get::<Option<Hlc>>(1)?.zip(Some(row.get(0)?)));
-                }
+                    .query(select_nth, &[&chunk, &after, &(n - 1), &until])?;
+                hlcs.extend(rows.into_iter().filter_map(|(id, hlc)| Some((hlc?, id))));
             }
             hlcs.sort_unstable();
 
@@ -590,20 +598,20 @@ impl PageSearch<'_> {
     ) -> Result<Option<Hlc>, Error> {
         let until = self.end.map_or(until, |end| end.min(until));
         let limit = self.query.max_messages + 1;
-        let rows = self.sql.query(
+        let rows: Vec<(Hlc, usize, Option<String>)> = self.sql.query(
             select,
             &[&[&after as &dyn ToParam, &until, &limit], params].concat(),
         )?;
-        for (count, row) in (1..).zip(&rows) {
-            if row.get::<Option<&str>>(2)?.is_some_and(self.query.accept) {
-                self.found.push((row.get(0)?, row.get(1)?, source));
+        for (count, (hlc, size, channel)) in (1..).zip(&rows) {
+            if channel.as_deref().is_some_and(self.query.accept) {
+                self.found.push((*hlc, *size, source));
             } else if count == limit {
                 // This message does not match, but the limit may have cut off a matching one with
                 // the same HLC value. Record the value so that `fetch` looks it up.
-                self.found.push((row.get(0)?, 0, source));
+                self.found.push((*hlc, 0, source));
             }
         }
-        rows.get(limit - 1).map(|row| row.get(0)).transpose()
+        Ok(rows.get(limit - 1).map(|(hlc, ..)| *hlc))
     }
 
     /// Lowers the end of the page to `end`, unless it is already lower.
@@ -630,29 +638,7 @@ impl PageSearch<'_> {
         }
 
         let mut page = Page::default();
-        for (source, select) in [
-            (
-                HlcIndex::Durable,
-                concat!(
-                    select_messages!(),
-                    "message WHERE server = 0 AND hlc = ANY($1)"
-                ),
-            ),
-            (
-                HlcIndex::WriteBehind,
-                concat!(
-                    select_messages!(),
-                    "message WHERE server <> 0 AND hlc = ANY($1)"
-                ),
-            ),
-            (
-                HlcIndex::Staged,
-                concat!(
-                    select_messages!(),
-                    "staged_message AS message WHERE hlc = ANY($1)"
-                ),
-            ),
-        ] {
+        for source in [HlcIndex::Durable, HlcIndex::WriteBehind, HlcIndex::Staged] {
             let keys = self
                 .found
                 .iter()
@@ -661,9 +647,12 @@ impl PageSearch<'_> {
             if hlcs.is_empty() {
                 continue;
             }
-            for row in self.sql.query(select, &[&hlcs, &now_ms, &max_age_ms])? {
-                if row.get::<Option<&str>>(0)?.is_some_and(accept) {
-                    page.push(row)?;
+            let rows: Vec<(Option<String>, _)> = self
+                .sql
+                .query(source.select(), &[&hlcs, &now_ms, &max_age_ms])?;
+            for (channel, message) in rows {
+                if let Some(channel) = channel.filter(|name| accept(name)) {
+                    page.push(channel, message);
                 }
             }
         }

@@ -45,7 +45,7 @@ pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
     let select = "SELECT queue
         FROM inbox JOIN account ON key = inbox.account
         WHERE key = $1 AND serial = $2";
-    sql.query_opt_as(select, &[&account, &(serial as i64)])
+    sql.query_opt(select, &[&account, &(serial as i64)])
 }
 
 /// Like [`find`], but creates the inbox if necessary. Returns `None` if the account does not exist.
@@ -96,11 +96,8 @@ pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<InboxUsag
         "SELECT owner = $1, inbox.queue = $2, count(*), CAST(sum(length(payload)) AS BIGINT)
         FROM inbox CROSS JOIN job WHERE job.queue = inbox.queue GROUP BY 1, 2";
     let mut usage = InboxUsage::default();
-    for row in sql.query(select, &[&owner(sender), &inbox])? {
-        let is_sender: bool = row.get(0)?;
-        let is_recipient: bool = row.get(1)?;
-        let messages: usize = row.get(2)?;
-        let bytes: usize = row.get(3)?;
+    let rows: Vec<(bool, bool, usize, usize)> = sql.query(select, &[&owner(sender), &inbox])?;
+    for (is_sender, is_recipient, messages, bytes) in rows {
         usage.messages += messages;
         usage.bytes += bytes;
         if is_sender {

@@ -26,7 +26,7 @@ pub fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
         OR EXISTS (SELECT 1 FROM silence WHERE NOT is_planned OR since_ms <= now_ms())
         OR EXISTS (SELECT 1 FROM alert WHERE resolved_ms IS NULL)
         OR EXISTS (SELECT 1 FROM hub WHERE alive_ms > now_ms() + $1)";
-    sql.query_one_as(select, &[&MAX_GAP_MS])
+    sql.query_one(select, &[&MAX_GAP_MS])
 }
 
 /// Takes the hub lock, and records that the hub is available. Returns the database time, in
@@ -35,9 +35,8 @@ pub fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
 /// If the caller knows that the hub `was_down`, even a short gap is recorded as an outage.
 pub fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
     lock_hub(sql)?;
-    let row = sql.query_one("SELECT alive_ms, now_ms() FROM hub", &[])?;
-    let alive_ms: i64 = row.get(0)?;
-    let now_ms: i64 = row.get(1)?;
+    let (alive_ms, now_ms): (i64, i64) =
+        sql.query_one("SELECT alive_ms, now_ms() FROM hub", &[])?;
     sql.execute("UPDATE hub SET alive_ms = $1", &[&now_ms])?;
 
     // A clock that is set back must not revive a silence that has ended.
@@ -69,7 +68,7 @@ pub fn ensure_stamp(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
 /// Returns the time of the latest [`stamp`], in milliseconds since the Unix epoch. If it is in the
 /// future, the stored times have yet to be corrected for a clock that was set back.
 pub fn last_stamp_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
-    sql.query_one_as("SELECT alive_ms FROM hub", &[])
+    sql.query_one("SELECT alive_ms FROM hub", &[])
 }
 
 fn is_outage(sql: &mut dyn Sql, gap_ms: i64) -> Result<bool, Error> {
@@ -77,13 +76,14 @@ fn is_outage(sql: &mut dyn Sql, gap_ms: i64) -> Result<bool, Error> {
         return Ok(gap_ms >= MAX_STALL_MS);
     }
     let select = "SELECT EXISTS (SELECT 1 FROM monitor WHERE grace_s * 1000 < $1)";
-    sql.query_one_as(select, &[&(2 * gap_ms)])
+    sql.query_one(select, &[&(2 * gap_ms)])
 }
 
 /// Returns the latest outages, oldest first, in milliseconds since the Unix epoch.
 pub fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<i64>>, Error> {
     let select = "SELECT start_ms, end_ms FROM outage ORDER BY end_ms";
-    sql.query_map(select, &[], |row| Ok(row.get(0)?..row.get(1)?))
+    let rows = sql.query(select, &[])?;
+    Ok(rows.into_iter().map(|(start, end)| start..end).collect())
 }
 
 /// Brings back what was postponed by a clock that was `step_ms` ahead. Timers fire now, so that

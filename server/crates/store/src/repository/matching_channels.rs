@@ -1,7 +1,7 @@
 //! Lists the channels that match a history [`HistoryQuery`], a few at a time.
 
 use super::history::{HistoryQuery, to_strings};
-use crate::{Error, Row, Sql};
+use crate::{Error, FromRow, Row, Sql, SqlExt};
 use hubbub_shared::message::id::Hlc;
 
 /// The channels that a query accepts, as far as they have been listed.
@@ -15,6 +15,7 @@ pub(super) struct MatchingChannels<'a> {
 }
 
 /// A channel's id, and the hybrid logical clock (HLC) values of its newest messages.
+#[derive(Clone, Copy)]
 struct ListedChannel {
     id: i64,
     last_hlc: Hlc,
@@ -45,7 +46,7 @@ impl<'a> MatchingChannels<'a> {
         {
             let select =
                 "SELECT name, id, last_hlc, write_behind_hlc FROM channel WHERE name = ANY($1)";
-            self.add(&sql.query(select, &[&to_strings(names)])?)?;
+            self.add(&sql.query(select, &[&to_strings(names)])?);
             self.prefixes.clear();
         }
 
@@ -53,13 +54,12 @@ impl<'a> MatchingChannels<'a> {
             WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3
             ORDER BY name COLLATE "C" LIMIT $4"#;
         while let Some(&prefix) = self.prefixes.last() {
-            // `char::MAX` is a noncharacter, which no name contains.
             let start = prefix.max(&self.last_name);
-            let end = format!("{prefix}{}", char::MAX);
+            let end = super::prefix_end(prefix);
             let rows = sql.query(select, &[&start, &end, &self.last_name, &limit])?;
-            self.add(&rows)?;
-            if let Some(last) = rows.get(limit - 1) {
-                self.last_name = last.get(0)?;
+            self.add(&rows);
+            if let Some((last, _)) = rows.get(limit - 1) {
+                self.last_name.clone_from(last);
                 return Ok(false);
             }
             limit -= rows.len();
@@ -84,16 +84,18 @@ impl<'a> MatchingChannels<'a> {
         selected.map(|channel| channel.id).collect()
     }
 
-    fn add(&mut self, rows: &[Row]) -> Result<(), Error> {
-        for row in rows {
-            if (self.query.accept)(row.get(0)?) {
-                self.listed.push(ListedChannel {
-                    id: row.get(1)?,
-                    last_hlc: row.get(2)?,
-                    write_behind_hlc: row.get(3)?,
-                });
-            }
-        }
-        Ok(())
+    fn add(&mut self, rows: &[(String, ListedChannel)]) {
+        let accepted = rows.iter().filter(|(name, _)| (self.query.accept)(name));
+        self.listed.extend(accepted.map(|(_, channel)| *channel));
+    }
+}
+
+impl FromRow for ListedChannel {
+    fn from_row(row: &mut Row) -> Result<ListedChannel, Error> {
+        Ok(ListedChannel {
+            id: row.take("id")?,
+            last_hlc: row.take("last_hlc")?,
+            write_behind_hlc: row.take("write_behind_hlc")?,
+        })
     }
 }

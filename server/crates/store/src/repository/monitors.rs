@@ -77,19 +77,19 @@ macro_rules! select {
 
 /// Returns a channel's monitor.
 pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Monitor>, Error> {
-    sql.query_opt_as(select!("channel = $1"), &[&channel])
+    sql.query_opt(select!("channel = $1"), &[&channel])
 }
 
 /// Returns the monitors of these channels, in no particular order.
 pub fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<Monitor>, Error> {
-    sql.query_as(select!("channel = ANY($1)"), &[&channels])
+    sql.query(select!("channel = ANY($1)"), &[&channels])
 }
 
 /// Returns the channels of all monitors: first those that are down, then the others, each in byte
 /// order.
 pub fn channels(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     let select = r#"SELECT channel FROM monitor ORDER BY is_down DESC, channel COLLATE "C""#;
-    sql.query_as(select, &[])
+    sql.query(select, &[])
 }
 
 /// Returns the number of monitors that are not down, and the number that are.
@@ -97,8 +97,8 @@ pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
     let select =
         "SELECT count(CASE WHEN NOT is_down THEN 1 END), count(CASE WHEN is_down THEN 1 END)
         FROM monitor";
-    let row = sql.query_one(select, &[])?;
-    Ok([row.get(0)?, row.get(1)?])
+    let (up, down) = sql.query_one(select, &[])?;
+    Ok([up, down])
 }
 
 /// Stores a new monitor. The channel's row must exist, and the transaction must have declared a
@@ -171,9 +171,7 @@ pub fn delete(sql: &mut dyn Transaction, channel: &str) -> Result<(), Error> {
 /// Returns the channel, [`Monitor::owner`] and [`Monitor::token`] of every monitor.
 pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, String, Option<String>)>, Error> {
     let select = "SELECT channel, owner, token FROM monitor ORDER BY channel";
-    sql.query_map(select, &[], |row| {
-        Ok((row.get(0)?, row.get(1)?, row.get(2)?))
-    })
+    sql.query(select, &[])
 }
 
 /// Stores the ping key of an existing monitor, and who has created that key.
@@ -196,27 +194,27 @@ fn mark_channel(sql: &mut dyn Transaction, channel: &str, is_monitored: bool) ->
 }
 
 impl FromRow for Monitor {
-    fn from_row(row: &Row) -> Result<Monitor, Error> {
+    fn from_row(row: &mut Row) -> Result<Monitor, Error> {
         Ok(Monitor {
-            channel: row.get(0)?,
-            owner: row.get(1)?,
-            token: row.get(18)?,
-            tenant: row.get(2)?,
-            ping_key: row.get(3)?,
-            every_s: row.get(4)?,
-            cron: row.get(5)?,
-            tz: row.get(6)?,
-            grace_s: row.get(7)?,
-            priority: row.get(8)?,
-            created_ms: row.get(9)?,
-            armed_ms: row.get(10)?,
-            success_ms: row.get(11)?,
-            excused_ms: row.get(12)?,
-            failure: row.get(13)?,
-            is_passing: row.get(14)?,
-            is_down: row.get(15)?,
-            counts_activity: row.get(16)?,
-            runs: serde_json::from_str(row.get(17)?)
+            channel: row.take("channel")?,
+            owner: row.take("owner")?,
+            token: row.take("token")?,
+            tenant: row.take("tenant")?,
+            ping_key: row.take("ping_key")?,
+            every_s: row.take("every_s")?,
+            cron: row.take("cron")?,
+            tz: row.take("tz")?,
+            grace_s: row.take("grace_s")?,
+            priority: row.take("priority")?,
+            created_ms: row.take("created_ms")?,
+            armed_ms: row.take("armed_ms")?,
+            success_ms: row.take("success_ms")?,
+            excused_ms: row.take("excused_ms")?,
+            failure: row.take("failure")?,
+            is_passing: row.take("is_passing")?,
+            is_down: row.take("is_down")?,
+            counts_activity: row.take("counts_activity")?,
+            runs: serde_json::from_str(&row.take::<String>("runs")?)
                 .map_err(|error| Error::new(ErrorKind::Other, format!("invalid runs: {error}")))?,
         })
     }

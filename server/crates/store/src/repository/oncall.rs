@@ -8,7 +8,7 @@ use crate::{Error, Sql, SqlExt};
 
 /// Returns the definitions of all escalation policies.
 pub fn policies(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
-    sql.query_as("SELECT definition FROM escalation_policy", &[])
+    sql.query("SELECT definition FROM escalation_policy", &[])
 }
 
 /// Creates or replaces an escalation policy, or deletes it if `definition` is `None`.
@@ -24,7 +24,7 @@ pub fn set_policy(sql: &mut dyn Sql, name: &str, definition: Option<&str>) -> Re
 
 /// Returns the definitions of all rotations.
 pub fn rotations(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
-    sql.query_as("SELECT definition FROM rotation", &[])
+    sql.query("SELECT definition FROM rotation", &[])
 }
 
 /// Creates or replaces a rotation, or deletes it if `definition` is `None`.

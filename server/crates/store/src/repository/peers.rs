@@ -4,7 +4,7 @@
 //! admit a server only if they find that ID in their own database. A server that uses a restored
 //! copy of the database therefore cannot join, even though it has the secret.
 
-use crate::{Error, Sql, SqlExt};
+use crate::{Error, FromRow, Row, Sql, SqlExt};
 use std::time::Duration;
 
 /// How often a server that has peers renews its row.
@@ -62,14 +62,7 @@ pub fn expire(sql: &mut dyn Sql) -> Result<(), Error> {
 /// Returns all registered servers.
 pub fn list(sql: &mut dyn Sql) -> Result<Vec<PeerRow>, Error> {
     let select = "SELECT id, name, address, renewed_ms FROM peer";
-    sql.query_map(select, &[], |row| {
-        Ok(PeerRow {
-            id: row.get(0)?,
-            name: row.get(1)?,
-            address: row.get(2)?,
-            renewed_ms: row.get(3)?,
-        })
-    })
+    sql.query(select, &[])
 }
 
 /// Returns the currently valid secrets, starting with the one to use for new connections.
@@ -80,7 +73,7 @@ pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
             WHERE active_ms <= now_ms() - $1)
         ORDER BY active_ms <= now_ms() DESC, active_ms DESC";
     let overlap = ROTATION_OVERLAP.as_millis() as i64;
-    sql.query_as(select, &[&overlap])
+    sql.query(select, &[&overlap])
 }
 
 /// Starts rotating to a new secret, which completes after [`ROTATION_DELAY`] plus
@@ -94,4 +87,15 @@ pub fn rotate_secret(sql: &mut dyn Sql, secret: &str) -> Result<(), Error> {
     let insert = "INSERT INTO cluster_secret (secret, active_ms) VALUES ($1, now_ms() + $2)";
     sql.execute(insert, &[&secret, &(ROTATION_DELAY.as_millis() as i64)])
         .map(drop)
+}
+
+impl FromRow for PeerRow {
+    fn from_row(row: &mut Row) -> Result<PeerRow, Error> {
+        Ok(PeerRow {
+            id: row.take("id")?,
+            name: row.take("name")?,
+            address: row.take("address")?,
+            renewed_ms: row.take("renewed_ms")?,
+        })
+    }
 }

@@ -4,7 +4,7 @@
 //! Changing them requires [`super::lock_hub`].
 
 use super::destinations;
-use crate::{Error, Sql, SqlExt};
+use crate::{Error, FromRow, Row, Sql, SqlExt};
 
 /// A stored provider.
 #[derive(Clone)]
@@ -27,17 +27,7 @@ pub struct StoredProvider {
 /// Returns all providers, by kind.
 pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredProvider>, Error> {
     let select = "SELECT kind, url, sender, updated_ms, is_tested, error, is_outage FROM provider ORDER BY kind";
-    sql.query_map(select, &[], |row| {
-        Ok(StoredProvider {
-            kind: row.get(0)?,
-            url: row.get(1)?,
-            sender: row.get(2)?,
-            updated_ms: row.get(3)?,
-            is_tested: row.get(4)?,
-            error: row.get(5)?,
-            is_outage: row.get(6)?,
-        })
-    })
+    sql.query(select, &[])
 }
 
 /// Returns the provider of this kind, if it is set.
@@ -85,4 +75,18 @@ pub fn charge_tests(sql: &mut dyn Sql, count: u64, limit: u64) -> Result<bool, E
     let upsert = "INSERT INTO paid_test (day, count) VALUES (now_ms() / 86400000, $1)
         ON CONFLICT (day) DO UPDATE SET count = paid_test.count + $1 WHERE paid_test.count + $1 <= $2";
     Ok(count <= limit && sql.execute(upsert, &[&count, &limit])? > 0)
+}
+
+impl FromRow for StoredProvider {
+    fn from_row(row: &mut Row) -> Result<StoredProvider, Error> {
+        Ok(StoredProvider {
+            kind: row.take("kind")?,
+            url: row.take("url")?,
+            sender: row.take("sender")?,
+            updated_ms: row.take("updated_ms")?,
+            is_tested: row.take("is_tested")?,
+            error: row.take("error")?,
+            is_outage: row.take("is_outage")?,
+        })
+    }
 }

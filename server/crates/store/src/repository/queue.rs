@@ -6,6 +6,7 @@
 //! invalidates all earlier leases. A timer is a job with a key and a due time. All times come from
 //! the database clock.
 
+use crate::sql::decode_rows;
 use crate::{Error, FromRow, Param, Row, Sql, SqlExt, ToParam};
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -123,6 +124,13 @@ macro_rules! columns {
     };
 }
 
+/// Selects the jobs that meet a condition.
+macro_rules! select {
+    ($condition:literal) => {
+        concat!("SELECT ", columns!(), " FROM job WHERE ", $condition)
+    };
+}
+
 /// Returns the queue with this name, creating it if necessary.
 pub fn open(sql: &mut dyn Sql, name: &str) -> Result<QueueId, Error> {
     if let Some(id) = find(sql, name)? {
@@ -130,12 +138,12 @@ pub fn open(sql: &mut dyn Sql, name: &str) -> Result<QueueId, Error> {
     }
     let insert = "INSERT INTO queue (name) VALUES ($1) ON CONFLICT (name) DO UPDATE SET name = $1 \
          RETURNING id";
-    sql.query_one_as(insert, &[&name])
+    sql.query_one(insert, &[&name])
 }
 
 /// Returns the queue with this name, if it exists.
 pub fn find(sql: &mut dyn Sql, name: &str) -> Result<Option<QueueId>, Error> {
-    sql.query_opt_as("SELECT id FROM queue WHERE name = $1", &[&name])
+    sql.query_opt("SELECT id FROM queue WHERE name = $1", &[&name])
 }
 
 /// Deletes a queue with its jobs. Returns whether it existed.
@@ -232,12 +240,12 @@ pub fn claim_many(
     for rows in sql.query_many(select, &params)? {
         let mut ids = Vec::<i64>::new();
         let mut bytes = 0;
-        for row in rows {
-            bytes += row.get::<usize>(1)?;
+        for (id, size) in decode_rows::<(i64, usize)>(rows)? {
+            bytes += size;
             if bytes > max_bytes && !ids.is_empty() {
                 break;
             }
-            ids.push(row.get(0)?);
+            ids.push(id);
         }
         selected.push(ids);
     }
@@ -252,7 +260,7 @@ pub fn claim_many(
     let ids = selected.concat();
     let mut leased = HashMap::new();
     if !ids.is_empty() {
-        for job in sql.query_as::<Job>(update, &[&ids, &millis(lease_duration)])? {
+        for job in sql.query::<Job>(update, &[&ids, &millis(lease_duration)])? {
             leased.insert(job.lease.job, job);
         }
     }
@@ -312,9 +320,8 @@ pub fn ack_keyed(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<String>, Err
     let delete = "DELETE FROM job WHERE id = ANY($1) AND fence = $2 RETURNING key";
     let mut keys = Vec::new();
     for (fence, jobs) in by_fence(leases) {
-        for row in sql.query(delete, &[&jobs, &fence])? {
-            keys.extend(row.get::<Option<String>>(0)?);
-        }
+        let deleted: Vec<Option<String>> = sql.query(delete, &[&jobs, &fence])?;
+        keys.extend(deleted.into_iter().flatten());
     }
     Ok(keys)
 }
@@ -356,12 +363,8 @@ pub fn extend(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result
 
 /// Returns the job with this key.
 pub fn get(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<Option<Job>, Error> {
-    let select = concat!(
-        "SELECT ",
-        columns!(),
-        " FROM job WHERE queue = $1 AND key = $2"
-    );
-    sql.query_opt_as(select, &[&queue, &key])
+    let select = select!("queue = $1 AND key = $2");
+    sql.query_opt(select, &[&queue, &key])
 }
 
 /// Deletes the job with this key, even if it is leased. Returns whether it existed.
@@ -383,19 +386,15 @@ pub fn cancel_unleased(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<b
 
 /// Returns the jobs with these ids, in the order of their due times.
 pub fn load(sql: &mut dyn Sql, ids: &[i64]) -> Result<Vec<Job>, Error> {
-    let select = concat!(
-        "SELECT ",
-        columns!(),
-        " FROM job WHERE id = ANY($1) ORDER BY due_ms, id"
-    );
-    sql.query_as(select, &[&ids])
+    let select = select!("id = ANY($1) ORDER BY due_ms, id");
+    sql.query(select, &[&ids])
 }
 
 /// Returns the keys of the jobs that these leases are for, without reading their content.
 pub fn keys(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<String>, Error> {
     let ids: Vec<_> = leases.iter().map(|lease| lease.job).collect();
     let select = "SELECT key FROM job WHERE id = ANY($1) AND key IS NOT NULL ORDER BY id";
-    sql.query_as(select, &[&ids.as_slice()])
+    sql.query(select, &[&ids.as_slice()])
 }
 
 /// Returns at most `limit` jobs in the order of their due times, after the cursor `(due_ms, id)`.
@@ -405,12 +404,8 @@ pub fn list(
     after: (i64, i64),
     limit: usize,
 ) -> Result<Vec<Job>, Error> {
-    let select = concat!(
-        "SELECT ",
-        columns!(),
-        " FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3) ORDER BY due_ms, id LIMIT $4"
-    );
-    sql.query_as(select, &[&queue, &after.0, &after.1, &limit])
+    let select = select!("queue = $1 AND (due_ms, id) > ($2, $3) ORDER BY due_ms, id LIMIT $4");
+    sql.query(select, &[&queue, &after.0, &after.1, &limit])
 }
 
 /// Returns at most `limit` jobs that have neither a priority nor an attempt, in the order of
@@ -420,24 +415,17 @@ pub fn list_unattempted(
     queue: QueueId,
     limit: usize,
 ) -> Result<Vec<Job>, Error> {
-    let select = concat!(
-        "SELECT ",
-        columns!(),
-        " FROM job WHERE queue = $1 AND priority = 0 AND attempts = 0 ORDER BY due_ms, id LIMIT $2"
-    );
-    sql.query_as(select, &[&queue, &limit])
+    let select =
+        select!("queue = $1 AND priority = 0 AND attempts = 0 ORDER BY due_ms, id LIMIT $2");
+    sql.query(select, &[&queue, &limit])
 }
 
 /// Returns the time until the next job is due: zero if one is due now, and `None` if the queue is
 /// empty.
 pub fn next_due(sql: &mut dyn Sql, queue: QueueId) -> Result<Option<Duration>, Error> {
-    let row = sql.query_one(
-        "SELECT min(due_ms) - now_ms() FROM job WHERE queue = $1",
-        &[&queue],
-    )?;
-    Ok(row
-        .get::<Option<i64>>(0)?
-        .map(|ms| Duration::from_millis(ms.max(0) as u64)))
+    let select = "SELECT min(due_ms) - now_ms() FROM job WHERE queue = $1";
+    let delay_ms: Option<i64> = sql.query_one(select, &[&queue])?;
+    Ok(delay_ms.map(|ms| Duration::from_millis(ms.max(0) as u64)))
 }
 
 /// Returns `true` if a job in the queue named `queue` has been due since before `before_ms`, or has
@@ -453,7 +441,7 @@ pub fn is_overdue(
     let select = "SELECT EXISTS (SELECT 1 FROM job
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms < now_ms() + 60000
             AND (due_ms < $2 AND due_ms <> created_ms OR attempts > $3))";
-    sql.query_one_as(select, &[&queue, &before_ms, &max_attempts])
+    sql.query_one(select, &[&queue, &before_ms, &max_attempts])
 }
 
 /// Counts the jobs in all queues whose names match a `LIKE` pattern. Stops counting at `limit`.
@@ -461,7 +449,7 @@ pub fn depth(sql: &mut dyn Sql, name_pattern: &str, limit: usize) -> Result<u64,
     let select = "SELECT count(*)
         FROM (SELECT 1 FROM queue JOIN job ON job.queue = queue.id
             WHERE queue.name LIKE $1 LIMIT $2) AS channel_counter";
-    sql.query_one_as(select, &[&name_pattern, &limit])
+    sql.query_one(select, &[&name_pattern, &limit])
 }
 
 /// Deletes an owner's jobs in all queues, and returns their number.
@@ -471,13 +459,11 @@ pub fn delete_by_owner(sql: &mut dyn Sql, owner: &str) -> Result<u64, Error> {
 
 /// Locks and returns a channel's jobs that have one of these keys, from all queues.
 pub fn find_by_keys(sql: &mut dyn Sql, channel: &str, keys: &[String]) -> Result<Vec<Job>, Error> {
-    let select = concat!(
-        "SELECT ",
-        columns!(),
+    let select = select!(
         // `groups::dead_letter` prefixes a key with a number and a space.
-        " FROM job WHERE channel = $1 AND substr(key, strpos(key, ' ') + 1) = ANY($2) FOR UPDATE"
+        "channel = $1 AND substr(key, strpos(key, ' ') + 1) = ANY($2) FOR UPDATE"
     );
-    sql.query_as(select, &[&channel, &keys])
+    sql.query(select, &[&channel, &keys])
 }
 
 /// Replaces the metadata and the payload of a job, without affecting its lease or due time.
@@ -534,27 +520,27 @@ fn millis(duration: Duration) -> i64 {
 }
 
 impl FromRow for Lease {
-    fn from_row(row: &Row) -> Result<Lease, Error> {
+    fn from_row(row: &mut Row) -> Result<Lease, Error> {
         Ok(Lease {
-            job: row.get(0)?,
-            fence: row.get(1)?,
+            job: row.take("id")?,
+            fence: row.take("fence")?,
         })
     }
 }
 
 impl FromRow for Job {
-    fn from_row(row: &Row) -> Result<Job, Error> {
+    fn from_row(row: &mut Row) -> Result<Job, Error> {
         Ok(Job {
             lease: Lease::from_row(row)?,
-            key: row.get(2)?,
-            owner: row.get(3)?,
-            channel: row.get(4)?,
-            created_ms: row.get(5)?,
-            due_ms: row.get(6)?,
-            is_leased: row.get(10)?,
-            attempts: row.get(7)?,
-            metadata: row.get(8)?,
-            payload: row.get(9)?,
+            key: row.take("key")?,
+            owner: row.take("owner")?,
+            channel: row.take("channel")?,
+            created_ms: row.take("created_ms")?,
+            due_ms: row.take("due_ms")?,
+            is_leased: row.take("is_leased")?,
+            attempts: row.take("attempts")?,
+            metadata: row.take("metadata")?,
+            payload: row.take("payload")?,
         })
     }
 }

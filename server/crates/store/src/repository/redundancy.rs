@@ -39,7 +39,7 @@ pub fn update(sql: &mut dyn Sql, sighting: &Sighting<'_>) -> Result<(), Error> {
 /// Returns the names of the lost servers, and [`REPLICA`] if that is lost.
 pub fn lost(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     let select = "SELECT name FROM redundancy WHERE lost_ms <= now_ms() ORDER BY name";
-    sql.query_as(select, &[])
+    sql.query(select, &[])
 }
 
 /// Records that a server is being stopped on purpose. It is missed only if it leaves one other server
@@ -87,7 +87,7 @@ fn reconcile(sql: &mut dyn Sql, mut parts: Parts, sighting: &Sighting<'_>) -> Re
 }
 
 fn load(sql: &mut dyn Sql) -> Result<Parts, Error> {
-    let rows = sql.query_as("SELECT name, lost_ms FROM redundancy", &[])?;
+    let rows = sql.query("SELECT name, lost_ms FROM redundancy", &[])?;
     Ok(rows.into_iter().collect())
 }
 

@@ -1,7 +1,7 @@
 //! Scheduled messages, stored as timers in the durable [`queue`] and indexed by id and by sender.
 
 use super::queue::{self, Job, NewJob, QueueId};
-use crate::{Error, Sql, SqlExt};
+use crate::{Error, FromRow, Row, Sql, SqlExt};
 
 /// The name of the queue.
 pub const QUEUE: &str = "schedules";
@@ -39,17 +39,17 @@ pub fn put(
 
 /// Returns the job of the schedule with this id.
 pub fn get(sql: &mut dyn Sql, id: &str) -> Result<Option<Job>, Error> {
-    let Some(row) = sql.query_opt("SELECT job FROM schedule WHERE id = $1", &[&id])? else {
+    let Some(job) = sql.query_opt("SELECT job FROM schedule WHERE id = $1", &[&id])? else {
         return Ok(None);
     };
-    Ok(queue::load(sql, &[row.get(0)?])?.pop())
+    Ok(queue::load(sql, &[job])?.pop())
 }
 
 /// Returns `true` if a channel has a schedule whose [`NewJob::owner`] is not `owner`.
 pub fn has_other_owners(sql: &mut dyn Sql, channel: &str, owner: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM job JOIN schedule ON schedule.job = job.id
         WHERE job.channel = $1 AND schedule.owner <> $2)";
-    sql.query_one_as(select, &[&channel, &owner])
+    sql.query_one(select, &[&channel, &owner])
 }
 
 /// Returns up to `limit` schedules after a [`ScheduleSummary::cursor`], excluding any that are
@@ -63,13 +63,7 @@ pub fn summaries(
     let select =
         "SELECT due_ms, id, channel, bytes FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3)
         AND NOT (is_leased AND due_ms > now_ms()) ORDER BY due_ms, id LIMIT $4";
-    sql.query_map(select, &[&queue, &after.0, &after.1, &limit], |row| {
-        Ok(ScheduleSummary {
-            cursor: (row.get(0)?, row.get(1)?),
-            channel: row.get(2)?,
-            bytes: row.get(3)?,
-        })
-    })
+    sql.query(select, &[&queue, &after.0, &after.1, &limit])
 }
 
 /// Returns the distinct senders. This is a loose index scan, so the cost does not depend on the
@@ -80,7 +74,7 @@ pub fn senders(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
             UNION ALL SELECT (SELECT min(sender) FROM schedule WHERE sender > name)
             FROM found WHERE name IS NOT NULL
         ) SELECT name FROM found WHERE name IS NOT NULL";
-    sql.query_as(select, &[])
+    sql.query(select, &[])
 }
 
 /// Deletes the schedules of these senders, and returns their number.
@@ -89,4 +83,14 @@ pub fn delete_by_senders(sql: &mut dyn Sql, senders: &[String]) -> Result<u64, E
         "DELETE FROM job WHERE id IN (SELECT job FROM schedule WHERE sender = ANY($1))",
         &[&senders],
     )
+}
+
+impl FromRow for ScheduleSummary {
+    fn from_row(row: &mut Row) -> Result<ScheduleSummary, Error> {
+        Ok(ScheduleSummary {
+            cursor: (row.take("due_ms")?, row.take("id")?),
+            channel: row.take("channel")?,
+            bytes: row.take("bytes")?,
+        })
+    }
 }

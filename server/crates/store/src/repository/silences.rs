@@ -4,7 +4,7 @@
 //! write require [`super::lock_hub`]. [`super::liveness::stamp`] deletes those that have ended.
 
 use super::destinations;
-use crate::{Error, Sql, SqlExt};
+use crate::{Error, FromRow, Row, Sql, SqlExt};
 
 /// A stored silence. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,18 +35,7 @@ impl Silence {
 pub fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
     let select = "SELECT pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned
         FROM silence WHERE until_ms > now_ms() ORDER BY until_ms, pattern, since_ms";
-    sql.query_map(select, &[], |row| {
-        Ok(Silence {
-            pattern: row.get(0)?,
-            tenant: row.get(1)?,
-            author: row.get(2)?,
-            reason: row.get(3)?,
-            since_ms: row.get(4)?,
-            until_ms: row.get(5)?,
-            principal: row.get(6)?,
-            is_planned: row.get(7)?,
-        })
-    })
+    sql.query(select, &[])
 }
 
 /// Stores a silence, replacing any with the same identity.
@@ -85,4 +74,19 @@ pub fn delete(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
         return Ok(());
     }
     destinations::bump_version(sql, &[])
+}
+
+impl FromRow for Silence {
+    fn from_row(row: &mut Row) -> Result<Silence, Error> {
+        Ok(Silence {
+            pattern: row.take("pattern")?,
+            tenant: row.take("tenant")?,
+            author: row.take("author")?,
+            principal: row.take("principal")?,
+            reason: row.take("reason")?,
+            since_ms: row.take("since_ms")?,
+            until_ms: row.take("until_ms")?,
+            is_planned: row.take("is_planned")?,
+        })
+    }
 }

@@ -4,6 +4,7 @@
 //! sequence numbers, as those of a durable channel do, the count is a subtraction instead. That
 //! leaves non-durable channels with several origins, whose size retention keeps small.
 
+use crate::sql::FromValue;
 use crate::{Error, Row, Sql, SqlExt};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -21,33 +22,37 @@ pub struct Unread {
 }
 
 /// Selects a column of the channel's first message in an order, among those that meet a condition.
+/// The result is named `END_COLUMN`.
 macro_rules! first {
-    ($column:literal, $order:literal $(, $condition:literal)?) => {
+    ($end:literal, $column:literal, $order:literal $(, $condition:expr)?) => {
         concat!(
             "(SELECT message.", $column, " FROM message WHERE message.channel = channel.id ",
-            $($condition,)? " ORDER BY hlc ", $order, ", server ", $order, " LIMIT 1), "
+            $($condition,)? " ORDER BY hlc ", $order, ", server ", $order, " LIMIT 1) AS ",
+            $end, "_", $column, ", "
         )
     };
 }
 
-/// Selects the newest and the oldest message of some channels, and the first one after the marker
-/// `($2, $3)`.
+/// The condition that a message follows the marker `($2, $3)`.
+macro_rules! and_is_unread {
+    () => {
+        "AND hlc >= $2 AND (hlc > $2 OR server > $3)"
+    };
+}
+
+/// Selects the newest and the oldest message of some channels, and the next one after the marker.
 macro_rules! select_ends {
     ($condition:literal) => {
         concat!(
             "SELECT ",
-            first!("hlc", "DESC"),
-            first!("server", "DESC"),
-            first!("seq", "DESC"),
-            first!("origin", "DESC"),
-            first!("seq", "ASC"),
-            first!("origin", "ASC"),
-            first!("seq", "ASC", "AND hlc >= $2 AND (hlc > $2 OR server > $3)"),
-            first!(
-                "origin",
-                "ASC",
-                "AND hlc >= $2 AND (hlc > $2 OR server > $3)"
-            ),
+            first!("newest", "hlc", "DESC"),
+            first!("newest", "server", "DESC"),
+            first!("newest", "seq", "DESC"),
+            first!("newest", "origin", "DESC"),
+            first!("oldest", "seq", "ASC"),
+            first!("oldest", "origin", "ASC"),
+            first!("next", "seq", "ASC", and_is_unread!()),
+            first!("next", "origin", "ASC", and_is_unread!()),
             "id, messages, write_behind_hlc, revision
             FROM channel WHERE ",
             $condition
@@ -64,44 +69,45 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
     // PostgreSQL plans a statement with a list parameter anew each time, which here takes longer
     // than running it.
     let rows = match channels {
-        [name] => sql.query(
+        [name] => sql.query_rows(
             select_ends!("name = $1"),
             &[name, &marker.hlc, &marker.server],
         )?,
-        _ => sql.query(
+        _ => sql.query_rows(
             select_ends!("name = ANY($1)"),
             &[&channels, &marker.hlc, &marker.server],
         )?,
     };
     let mut unread = Unread::default();
     let mut uncounted = Vec::<i64>::new();
-    for row in rows {
-        unread.revision += row.get::<u64>(11)?;
-        unread.last = unread.last.max(decode_id(&row, 0)?);
-        let numbered = |index| -> Result<Option<Numbered>, Error> {
-            Ok(row.get::<Option<Seq>>(index)?.zip(row.get(index + 1)?))
-        };
-        let (Some(newest), Some(oldest), Some(next)) = (numbered(2)?, numbered(4)?, numbered(6)?)
-        else {
+    for mut row in rows {
+        unread.revision += row.take::<u64>("revision")?;
+        let last = take_pair(&mut row, "newest_hlc", "newest_server")?;
+        unread.last = unread
+            .last
+            .max(last.map(|(hlc, server)| MessageId { hlc, server }));
+        let newest = take_pair(&mut row, "newest_seq", "newest_origin")?;
+        let oldest = take_pair(&mut row, "oldest_seq", "oldest_origin")?;
+        let next = take_pair(&mut row, "next_seq", "next_origin")?;
+        let (Some(newest), Some(oldest), Some(next)) = (newest, oldest, next) else {
             continue;
         };
 
-        let stored: u64 = row.get(9)?;
-        let last_write_behind: Hlc = row.get(10)?;
+        let stored: u64 = row.take("messages")?;
+        let last_write_behind: Hlc = row.take("write_behind_hlc")?;
         let is_consecutive =
             last_write_behind <= marker.hlc || distance(oldest, newest) == Some(stored);
         match distance(next, newest) {
             _ if next == oldest => unread.count += stored,
             Some(count) if is_consecutive => unread.count += count,
-            _ => uncounted.push(row.get(8)?),
+            _ => uncounted.push(row.take("id")?),
         }
     }
 
     if !uncounted.is_empty() {
         let select = "SELECT count(*) FROM message
             WHERE channel = ANY($1) AND hlc >= $2 AND (hlc > $2 OR server > $3)";
-        let row = sql.query_one(select, &[&uncounted, &marker.hlc, &marker.server])?;
-        unread.count += row.get::<u64>(0)?;
+        unread.count += sql.query_one::<u64>(select, &[&uncounted, &marker.hlc, &marker.server])?;
     }
     if unread.count > 0 && unread.revision > 0 {
         let select = "SELECT count(*) FROM amendment
@@ -109,8 +115,8 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
                 AND (SELECT true FROM message
                     WHERE message.channel = (SELECT id FROM channel WHERE name = amendment.channel)
                         AND hlc = amendment.hlc AND server + 0 = amendment.server)";
-        let row = sql.query_one(select, &[&channels, &marker.hlc, &marker.server])?;
-        unread.count = unread.count.saturating_sub(row.get(0)?);
+        let deleted = sql.query_one(select, &[&channels, &marker.hlc, &marker.server])?;
+        unread.count = unread.count.saturating_sub(deleted);
     }
     Ok(unread)
 }
@@ -128,7 +134,7 @@ pub fn count_from(
             AND (SELECT true FROM amendment
                 WHERE amendment.channel = $1 AND amendment.hlc = message.hlc
                     AND amendment.server = message.server AND is_deleted) IS NULL";
-    sql.query_one_as(select, &[&channel, &marker.hlc, &marker.server, &sender])
+    sql.query_one(select, &[&channel, &marker.hlc, &marker.server, &sender])
 }
 
 /// Returns the id of a channel's newest message, staged or not.
@@ -149,17 +155,16 @@ pub fn changed_channels(
     limit: usize,
     accept: impl Fn(&str) -> bool,
 ) -> Result<Vec<String>, Error> {
-    let select = r#"SELECT name FROM channel
+    let select = r#"SELECT name, id FROM channel
         WHERE name COLLATE "C" > $1 AND name COLLATE "C" < $2 AND messages > 0
             AND (last_hlc >= $3 OR id IN (SELECT channel FROM staged_message))
         ORDER BY name COLLATE "C" LIMIT $4"#;
-    // `char::MAX` is a noncharacter, which no name contains.
-    let end = format!("{prefix}{}", char::MAX);
-    let rows = super::first_accepted(limit, accept, |last| {
-        let after = last.map_or(Ok(prefix), |row| row.get(0))?;
+    let end = super::prefix_end(prefix);
+    let rows = super::first_accepted::<i64>(limit, accept, |last| {
+        let after = last.map_or(prefix, |(name, _)| name);
         sql.query(select, &[&after, &end, &marker.hlc, &super::PAGE_ROWS])
     })?;
-    rows.iter().map(|row| row.get(0)).collect()
+    Ok(rows.into_iter().map(|(name, _)| name).collect())
 }
 
 /// The ids of the messages in SQLite's staging table, by channel. The table has no index by
@@ -173,10 +178,8 @@ impl Staged {
             "SELECT hlc, server, (SELECT name FROM channel WHERE id = staged_message.channel)
             FROM staged_message WHERE channel IN (SELECT id FROM channel WHERE name = ANY($1))";
         let mut ids = HashMap::<_, Vec<_>>::new();
-        for row in sql.query(select, &[&channels])? {
-            ids.entry(row.get(2)?)
-                .or_default()
-                .extend(decode_id(&row, 0)?);
+        for (id, channel) in sql.query(select, &[&channels])? {
+            ids.entry(channel).or_default().push(id);
         }
         Ok(Staged(ids))
     }
@@ -199,7 +202,11 @@ fn distance(first: Numbered, last: Numbered) -> Option<u64> {
     (first.1 == last.1).then(|| (last.0 + 1).get().checked_sub(first.0.get()))?
 }
 
-fn decode_id(row: &Row, index: usize) -> Result<Option<MessageId>, Error> {
-    let columns = row.get::<Option<Hlc>>(index)?.zip(row.get(index + 1)?);
-    Ok(columns.map(|(hlc, server)| MessageId { hlc, server }))
+/// Takes two columns that are `NULL` together.
+fn take_pair<A: FromValue, B: FromValue>(
+    row: &mut Row,
+    a: &str,
+    b: &str,
+) -> Result<Option<(A, B)>, Error> {
+    Ok(row.take::<Option<A>>(a)?.zip(row.take(b)?))
 }

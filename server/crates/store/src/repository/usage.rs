@@ -44,16 +44,13 @@ pub fn get(
     let select = "SELECT
         coalesce((SELECT used FROM quota_usage WHERE resource = $1 AND tenant = '*'), 0),
         coalesce((SELECT used FROM quota_usage WHERE resource = $1 AND tenant = $2), 0)";
-    let row = sql.query_one(select, &[&name, &tenant])?;
-    Ok(StoredUsage {
-        total: row.get(0)?,
-        own: row.get(1)?,
-    })
+    let (total, own) = sql.query_one(select, &[&name, &tenant])?;
+    Ok(StoredUsage { total, own })
 }
 
 /// Returns the tenants that have at least `count` unresolved alerts.
 pub fn tenants_with_alerts(sql: &mut dyn Sql, count: usize) -> Result<Vec<String>, Error> {
     let select = "SELECT tenant FROM quota_usage
         WHERE resource = 'alerts' AND tenant <> '*' AND used >= $1 ORDER BY tenant";
-    sql.query_as(select, &[&count])
+    sql.query(select, &[&count])
 }

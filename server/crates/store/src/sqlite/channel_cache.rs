@@ -45,21 +45,13 @@ pub(crate) struct CachedChannel {
 
 impl CachedChannel {
     pub(crate) fn state(&self) -> ChannelState {
-        let CachedChannel {
-            is_durable,
-            is_monitored,
-            deleted_version,
-            messages,
-            bytes,
-            ..
-        } = *self;
         ChannelState {
             has_durable_seq: self.durable_seq > Seq::ZERO,
-            is_durable,
-            is_monitored,
-            deleted_version,
-            messages,
-            bytes,
+            is_durable: self.is_durable,
+            is_monitored: self.is_monitored,
+            deleted_version: self.deleted_version,
+            messages: self.messages,
+            bytes: self.bytes,
         }
     }
 

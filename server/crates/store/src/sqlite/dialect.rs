@@ -1,6 +1,7 @@
 //! Translates the statements that both backends share (see [`crate::sql`]) to SQLite syntax, and
 //! runs them.
 
+use crate::sql::ColumnNames;
 use crate::{Param, Row, SqlValue, ToParam};
 use hubbub_shared::clock;
 use rusqlite::types::{Null, ValueRef};
@@ -17,21 +18,26 @@ pub(super) fn query(
     sql: &'static str,
     params: &[&dyn ToParam],
 ) -> Result<Vec<Row>> {
-    let mut statement = bind(connection, sql, params)?;
-    let columns = statement.column_count();
-    let decode = |row: &rusqlite::Row<'_>| {
-        let column = |index| {
-            Ok(match row.get_ref(index)? {
-                ValueRef::Null => SqlValue::Null,
-                ValueRef::Text(_) => SqlValue::Text(row.get(index)?),
-                ValueRef::Blob(bytes) => SqlValue::Bytes(bytes.to_vec()),
-                ValueRef::Integer(_) | ValueRef::Real(_) => SqlValue::Int(row.get(index)?),
-            })
-        };
-        (0..columns).map(column).collect::<Result<_>>().map(Row)
-    };
+    let (mut statement, names) = prepare(connection, sql)?;
+    set_params(&mut statement, params.iter().map(|param| param.to_param()))?;
+    statement
+        .raw_query()
+        .mapped(|row| decode(row, &names))
+        .collect()
+}
 
-    statement.raw_query().mapped(decode).collect()
+fn decode(row: &rusqlite::Row<'_>, names: &ColumnNames) -> Result<Row> {
+    let mut values = Vec::with_capacity(names.len());
+    for index in 0..names.len() {
+        values.push(Some(match row.get_ref(index)? {
+            ValueRef::Null => SqlValue::Null,
+            ValueRef::Text(_) => SqlValue::Text(row.get(index)?),
+            ValueRef::Blob(bytes) => SqlValue::Bytes(bytes.to_vec()),
+            ValueRef::Integer(_) | ValueRef::Real(_) => SqlValue::Int(row.get(index)?),
+        }));
+    }
+    let names = names.clone();
+    Ok(Row { names, values })
 }
 
 pub(super) fn execute(
@@ -39,7 +45,9 @@ pub(super) fn execute(
     sql: &'static str,
     params: &[&dyn ToParam],
 ) -> Result<u64> {
-    Ok(bind(connection, sql, params)?.raw_execute()? as u64)
+    let (mut statement, _) = prepare(connection, sql)?;
+    set_params(&mut statement, params.iter().map(|param| param.to_param()))?;
+    Ok(statement.raw_execute()? as u64)
 }
 
 pub(super) fn execute_many(
@@ -50,7 +58,7 @@ pub(super) fn execute_many(
     if rows.is_empty() {
         return Ok(Vec::new());
     }
-    let mut statement = prepare(connection, sql)?;
+    let (mut statement, _) = prepare(connection, sql)?;
     let execute_one = |row: &Vec<Param<'_>>| {
         set_params(&mut statement, row.iter().copied())?;
         Ok(statement.raw_execute()? as u64)
@@ -58,21 +66,24 @@ pub(super) fn execute_many(
     rows.iter().map(execute_one).collect()
 }
 
-fn bind<'c>(
+/// Prepares a shared statement. Its translation and the names of its columns are cached per thread.
+fn prepare<'c>(
     connection: &'c Connection,
     sql: &'static str,
-    params: &[&dyn ToParam],
-) -> Result<CachedStatement<'c>> {
-    let mut statement = prepare(connection, sql)?;
-    set_params(&mut statement, params.iter().map(|param| param.to_param()))?;
-    Ok(statement)
-}
-
-/// Prepares a shared statement, caching its translation per thread.
-fn prepare<'c>(connection: &'c Connection, sql: &'static str) -> Result<CachedStatement<'c>> {
-    thread_local!(static TRANSLATED: RefCell<HashMap<*const str, String>> = RefCell::default());
+) -> Result<(CachedStatement<'c>, ColumnNames)> {
+    type Cache = HashMap<*const str, (String, Option<ColumnNames>)>;
+    thread_local!(static TRANSLATED: RefCell<Cache> = RefCell::default());
     TRANSLATED.with_borrow_mut(|cache| {
-        connection.prepare_cached(cache.entry(sql).or_insert_with(|| translate(sql)))
+        let (translated, names) = cache.entry(sql).or_insert_with(|| (translate(sql), None));
+        let statement = connection.prepare_cached(translated)?;
+        let names = names.get_or_insert_with(|| {
+            statement
+                .column_names()
+                .into_iter()
+                .map(Box::from)
+                .collect()
+        });
+        Ok((statement, names.clone()))
     })
 }
 

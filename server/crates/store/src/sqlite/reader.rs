@@ -105,7 +105,7 @@ impl Sql for SqliteReader {
         SqlDialect::Sqlite
     }
 
-    fn query(
+    fn query_rows(
         &mut self,
         sql: &'static str,
         params: &[&dyn ToParam],

@@ -11,7 +11,7 @@ use super::SqliteTransaction;
 use super::transaction::MESSAGE_BYTES_SQL;
 use crate::page::to_columns;
 use crate::repository::retention::{MESSAGE_OVERHEAD_BYTES, disk_usage, needs_trim, trim_now};
-use crate::{BatchSize, Budget, Error, Expiry, Record, Sql};
+use crate::{BatchSize, Budget, Error, Expiry, Record, SqlExt};
 use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 
 /// The row count that triggers a merge. With 200 channels, a merge of this size was measured to
@@ -120,7 +120,7 @@ impl SqliteTransaction<'_> {
     /// Without that slack, a full history would be merged a few messages at a time.
     pub(super) fn is_staged_over_budget(&mut self, budget: &Budget) -> Result<bool, Error> {
         let select = "SELECT coalesce(sum(message.bytes + $1), 0) FROM staged_message";
-        let staged: u64 = self.query_one(select, &[&MESSAGE_OVERHEAD_BYTES])?.get(0)?;
+        let staged: u64 = self.query_one(select, &[&MESSAGE_OVERHEAD_BYTES])?;
         Ok(staged > budget.bytes / 16 && staged + disk_usage(self)? > budget.bytes)
     }
 
@@ -129,8 +129,8 @@ impl SqliteTransaction<'_> {
         if let Some(rows) = self.staged_rows {
             return Ok(rows);
         }
-        let row = self.query_one("SELECT count(*) FROM staged_message", &[])?;
-        Ok(*self.staged_rows.insert(row.get(0)?))
+        let rows = self.query_one("SELECT count(*) FROM staged_message", &[])?;
+        Ok(*self.staged_rows.insert(rows))
     }
 
     /// Trims channels so that they are within `limits` after the next merge. The merge then reuses
@@ -145,15 +145,11 @@ impl SqliteTransaction<'_> {
                 FROM staged_message GROUP BY channel
             ) AS staged ON staged.channel = channel.id
             WHERE name IS NOT NULL AND first > last_hlc";
-        let rows = self.query(select, &[])?;
-        let mut channels = Vec::new();
-        for row in &rows {
-            let limits = (
-                max_messages.saturating_sub(row.get(1)?),
-                max_bytes.saturating_sub(row.get(2)?),
-            );
-            channels.push((row.get(0)?, limits));
-        }
+        let rows: Vec<(String, u64, u64)> = self.query(select, &[])?;
+        let channels = rows.iter().map(|(name, messages, bytes)| {
+            let room = max_messages.saturating_sub(*messages);
+            (name.as_str(), (room, max_bytes.saturating_sub(*bytes)))
+        });
         trim_now(self, channels).map(drop)
     }
 
@@ -177,20 +173,10 @@ impl SqliteTransaction<'_> {
         };
         let mut insert = self.connection.prepare_cached(INSERT)?;
         for record in records {
-            let Record {
-                hlc,
-                seq,
-                at_ms,
-                from,
-                headers,
-                reply,
-                ..
-            } = *record;
             let origin = self.writer.origin_id(self.connection, record.origin)?;
             let server = record.server.unwrap_or(self.writer.server);
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
-            let hlc = hlc.get() as i64;
-            let seq = seq.get() as i64;
+            let hlc = record.hlc.get() as i64;
             id = hlc.max(id + 1);
             insert.execute(params![
                 id,
@@ -198,12 +184,12 @@ impl SqliteTransaction<'_> {
                 channel_id,
                 hlc,
                 server,
-                seq,
+                record.seq.get() as i64,
                 origin,
-                at_ms,
-                from,
-                headers,
-                reply,
+                record.at_ms,
+                record.from,
+                record.headers,
+                record.reply,
                 is_json,
                 payload,
                 payload_bytes

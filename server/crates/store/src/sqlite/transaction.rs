@@ -11,7 +11,7 @@ use crate::repository::search::Watermarks;
 use crate::sql::SqlDialect;
 use crate::{
     BatchSize, ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql,
-    ToParam, Transaction, Urgency,
+    SqlExt, ToParam, Transaction, Urgency,
 };
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -316,27 +316,22 @@ impl<'a> SqliteTransaction<'a> {
         let Some(cached) = self.writer.channels.find(self.connection, name)? else {
             return Ok((Seq::ZERO, Seq::ZERO));
         };
-        let CachedChannel {
-            id,
-            last_seq,
-            durable_seq,
-            messages,
-            last_hlc,
-            ..
-        } = *cached;
+        let cached = cached.clone();
         self.writer.channels.remove(name);
 
-        let statement = match messages {
+        let statement = match cached.messages {
             0 => "DELETE FROM channel WHERE id = ?1",
             _ => "UPDATE channel SET name = NULL, is_durable = 0 WHERE id = ?1",
         };
-        self.connection.prepare_cached(statement)?.execute([id])?;
+        self.connection
+            .prepare_cached(statement)?
+            .execute([cached.id])?;
 
         let update = "UPDATE server SET last_hlc = max(last_hlc, ?1)";
         self.connection
             .prepare_cached(update)?
-            .execute([last_hlc.get() as i64])?;
-        Ok((last_seq, durable_seq))
+            .execute([cached.last_hlc.get() as i64])?;
+        Ok((cached.last_seq, cached.durable_seq))
     }
 
     fn versions(&mut self) -> Result<Versions, Error> {
@@ -347,11 +342,11 @@ impl<'a> SqliteTransaction<'a> {
                 coalesce((SELECT etag FROM feed WHERE name = 'groups'), 0),
                 coalesce((SELECT version FROM feed WHERE name = 'sessions'), 0)
             FROM durable_position";
-        let row = self.query_one(select, &[])?;
+        let (position, groups, sessions) = self.query_one(select, &[])?;
         let versions = Versions {
-            position: row.get(0)?,
-            groups: row.get(1)?,
-            sessions: row.get(2)?,
+            position,
+            groups,
+            sessions,
         };
         Ok(*self.writer.versions.insert(versions))
     }
@@ -366,7 +361,11 @@ impl Sql for SqliteTransaction<'_> {
         self.writer.needs_scrub = true;
     }
 
-    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
+    fn query_rows(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<Vec<Row>, Error> {
         self.writer.versions = None;
         self.run(|this| dialect::query(this.connection, sql, params))
     }
@@ -537,14 +536,14 @@ impl Transaction for SqliteTransaction<'_> {
 
             let mut records = Vec::new();
             while let Some(row) = rows.next()? {
-                let [number, count, seq, hlc] =
-                    [0, 1, 2, 3].map(|column| row.get::<_, i64>(column));
+                let (number, count, seq, hlc, server): (i64, i64, i64, i64, u16) =
+                    row.try_into()?;
                 let record = DedupRecord {
-                    number: number? as u64,
-                    count: count? as u64,
-                    seq: Seq::new(seq? as u64),
-                    hlc: Hlc::new(hlc? as u64),
-                    server: Some(row.get(4)?),
+                    number: number as u64,
+                    count: count as u64,
+                    seq: Seq::new(seq as u64),
+                    hlc: Hlc::new(hlc as u64),
+                    server: Some(server),
                 };
                 if record.number + record.count <= numbers.start {
                     break;
@@ -562,20 +561,19 @@ impl Transaction for SqliteTransaction<'_> {
         record: &DedupRecord,
         now_ms: i64,
     ) -> Result<(), Error> {
-        let DedupRecord {
-            number,
-            count,
-            seq,
-            hlc,
-            ..
-        } = *record;
         self.run(|this| {
             let channels = &mut this.writer.channels;
             let id = channels
                 .find_or_create(this.connection, channel, now_ms)?
                 .id;
             let server = record.server.unwrap_or(this.writer.server);
-            let [number, count, seq, hlc] = [number, count, seq.get(), hlc.get()].map(|n| n as i64);
+            let [number, count, seq, hlc] = [
+                record.number,
+                record.count,
+                record.seq.get(),
+                record.hlc.get(),
+            ]
+            .map(|n| n as i64);
             let mut insert = this.connection.prepare_cached(
                 "INSERT OR REPLACE INTO idempotency_key
                     (channel, prefix, number, count, seq, hlc, at_ms, server)

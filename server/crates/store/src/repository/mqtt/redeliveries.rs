@@ -31,9 +31,7 @@ pub fn add(
     lock_hub(sql)?;
     let select = "SELECT CAST(coalesce(sum(CASE WHEN owner = $1 THEN bytes END), 0) AS BIGINT),
         CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage";
-    let row = sql.query_one(select, &[&owner])?;
-    let owner_bytes = row.get(0)?;
-    let total_bytes = row.get(1)?;
+    let (owner_bytes, total_bytes) = sql.query_one(select, &[&owner])?;
     let mut occupancy = Occupancy {
         owner,
         is_attached: false,
@@ -77,9 +75,9 @@ pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
     let mut freed = HashMap::<String, i64>::new();
     for (fence, jobs) in &queue::by_fence(leases) {
         let delete = "DELETE FROM job WHERE id = ANY($1) AND fence = $2 RETURNING owner, bytes";
-        for row in sql.query(delete, &[jobs, fence])? {
-            if let Some(owner) = row.get::<Option<String>>(0)? {
-                *freed.entry(owner).or_default() += row.get::<i64>(1)?;
+        for (owner, bytes) in sql.query::<(Option<String>, i64)>(delete, &[jobs, fence])? {
+            if let Some(owner) = owner {
+                *freed.entry(owner).or_default() += bytes;
             }
         }
     }
@@ -102,7 +100,7 @@ pub(crate) fn move_from_session(
     let id = queue::open(sql, QUEUE)?;
     let prefix = principal_prefix(principal);
     let pattern = format!("{REDELIVERABLE_PREFIX}%");
-    let sizes: Vec<i64> = sql.query_as(update, &[&session, &id, &owner, &prefix, &pattern])?;
+    let sizes: Vec<i64> = sql.query(update, &[&session, &id, &owner, &prefix, &pattern])?;
     Ok(sizes.iter().sum())
 }
 
@@ -118,16 +116,16 @@ pub(super) fn amend_message(
     let select = "SELECT id, owner, bytes, CAST(length(payload) AS BIGINT) FROM job
         WHERE channel = $1 AND strpos(key, $2) = 1
             AND queue = (SELECT id FROM queue WHERE name = $3)";
-    for row in sql.query(select, &[&channel, &key_prefix, &QUEUE])? {
-        let job: i64 = row.get(0)?;
+    let jobs: Vec<(i64, String, i64, i64)> = sql.query(select, &[&channel, &key_prefix, &QUEUE])?;
+    for (job, owner, bytes, old_len) in jobs {
         if let Some(payload) = payload {
-            let growth = payload.len() as i64 - row.get::<i64>(3)?;
+            let growth = payload.len() as i64 - old_len;
             let update = "UPDATE job SET payload = $2, bytes = bytes + $3 WHERE id = $1";
             sql.execute(update, &[&job, &payload, &growth])?;
-            charge(sql, row.get(1)?, growth)?;
+            charge(sql, &owner, growth)?;
         } else {
             sql.execute("DELETE FROM job WHERE id = $1", &[&job])?;
-            charge(sql, row.get(1)?, -row.get::<i64>(2)?)?;
+            charge(sql, &owner, -bytes)?;
         }
     }
     Ok(())
@@ -139,8 +137,8 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
         FROM job JOIN queue ON queue.id = job.queue
         WHERE job.channel = $1 AND queue.name = $2 AND job.owner IS NOT NULL
         GROUP BY job.owner";
-    for row in sql.query(select, &[&channel, &QUEUE])? {
-        charge(sql, row.get(0)?, -row.get::<i64>(1)?)?;
+    for (owner, bytes) in sql.query::<(String, i64)>(select, &[&channel, &QUEUE])? {
+        charge(sql, &owner, -bytes)?;
     }
     Ok(())
 }

@@ -107,7 +107,7 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
     let select =
         "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained WHERE channel = $1";
     let stored_message = |update: &Update<'_>| {
-        let stored = sql.query_opt_as(select, &[&update.channel])?;
+        let stored = sql.query_opt(select, &[&update.channel])?;
         Ok((update.channel.to_owned(), stored))
     };
     Ok(SaveOutcome {
@@ -151,7 +151,7 @@ pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
 pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Retained>, Error> {
     let select = "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained
         WHERE channel = $1 AND (expires_ms IS NULL OR expires_ms > now_ms())";
-    sql.query_opt_as(select, &[&channel])
+    sql.query_opt(select, &[&channel])
 }
 
 /// Deletes expired messages. Each deletion is logged with the message's publish time, so that it
@@ -160,14 +160,14 @@ pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
     lock_hub(sql)?;
     let delete =
         "DELETE FROM mqtt_retained WHERE expires_ms <= now_ms() RETURNING channel, updated_ms";
-    let rows = sql.query(delete, &[])?;
+    let rows: Vec<(String, i64)> = sql.query(delete, &[])?;
     if rows.is_empty() {
         return Ok(());
     }
 
     let version = feed::advance(sql, FEED)?;
-    let deleted = rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?)));
-    version.log_deletions(sql, &deleted.collect::<Result<Vec<_>, Error>>()?)
+    let deleted: Vec<_> = rows.iter().map(|(key, at_ms)| (&**key, *at_ms)).collect();
+    version.log_deletions(sql, &deleted)
 }
 
 /// Returns the changes after a cursor, with the channel of each message.
@@ -176,31 +176,21 @@ pub fn changes(
     since: FeedCursor,
 ) -> Result<FeedChanges<(String, Retained)>, Error> {
     feed::changes(sql, FEED, since, |sql, after| {
-        let select = "SELECT owner, expires_ms, headers, reply, payload, channel
+        let select = "SELECT channel, owner, expires_ms, headers, reply, payload
             FROM mqtt_retained
             WHERE version > $1";
-        sql.query_map(select, &[&after], |row| {
-            Ok((row.get(5)?, Retained::from_row(row)?))
-        })
+        sql.query(select, &[&after])
     })
 }
 
 /// Describes the unexpired messages of `channels`, in byte order.
 pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<RetainedSummary>, Error> {
-    let select = "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms,
-            CASE WHEN length(payload) <= CAST($2 AS BIGINT) THEN payload END
+    let select = "SELECT channel, CAST(length(payload) AS BIGINT) AS bytes, updated_ms, expires_ms,
+            CASE WHEN length(payload) <= CAST($2 AS BIGINT) THEN payload END AS preview
         FROM mqtt_retained
         WHERE channel = ANY($1) AND (expires_ms IS NULL OR expires_ms > now_ms())";
-    let summary = |row: &Row| {
-        Ok(RetainedSummary {
-            channel: row.get(0)?,
-            bytes: row.get(1)?,
-            updated_ms: row.get(2)?,
-            expires_ms: row.get(3)?,
-            preview: (row.get::<Option<Vec<u8>>>(4)?).and_then(|raw| String::from_utf8(raw).ok()),
-        })
-    };
-    let mut summaries: Vec<_> = sql.query_map(select, &[&channels, &MAX_PREVIEW_BYTES], summary)?;
+    let mut summaries: Vec<RetainedSummary> =
+        sql.query(select, &[&channels, &MAX_PREVIEW_BYTES])?;
     summaries.sort_by(|a, b| a.channel.cmp(&b.channel));
     Ok(summaries)
 }
@@ -209,7 +199,7 @@ pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<RetainedS
 fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String, i64>, Error> {
     let select = "SELECT key, deleted_ms FROM feed_tombstone WHERE feed = $2 AND key = ANY($1)
         UNION ALL SELECT channel, updated_ms FROM mqtt_retained WHERE channel = ANY($1) ORDER BY 2";
-    let rows = sql.query_as(select, &[&channels, &FEED])?;
+    let rows = sql.query(select, &[&channels, &FEED])?;
     Ok(rows.into_iter().collect())
 }
 
@@ -225,26 +215,21 @@ fn write(
         .map(|(_, row, _)| row.map(|row| row.message.to_bytes()))
         .collect();
     for (&(channel, row, at_ms), payload) in updates.iter().zip(&payloads) {
-        match row.zip(payload.as_deref()) {
-            Some((
-                Retained {
-                    owner,
-                    expires_ms,
-                    message,
-                },
-                payload,
-            )) => rows.push(vec![
-                Param::Text(channel),
-                Param::Int(version.number),
-                Param::Int(at_ms),
-                owner.to_param(),
-                expires_ms.to_param(),
-                message.headers.as_json().map_or(Param::Null, Param::Text),
-                message.reply.as_deref().map_or(Param::Null, Param::Text),
-                Param::Bytes(payload),
-            ]),
-            None => deleted.push((channel, at_ms)),
-        }
+        let Some((row, payload)) = row.zip(payload.as_deref()) else {
+            deleted.push((channel, at_ms));
+            continue;
+        };
+        let message = &row.message;
+        rows.push(vec![
+            Param::Text(channel),
+            Param::Int(version.number),
+            Param::Int(at_ms),
+            row.owner.to_param(),
+            row.expires_ms.to_param(),
+            message.headers.as_json().map_or(Param::Null, Param::Text),
+            message.reply.as_deref().map_or(Param::Null, Param::Text),
+            Param::Bytes(payload),
+        ]);
     }
 
     let upsert = "INSERT INTO mqtt_retained
@@ -264,18 +249,29 @@ fn write(
 }
 
 impl FromRow for Retained {
-    fn from_row(row: &Row) -> Result<Retained, Error> {
-        let headers: Option<&str> = row.get(2)?;
-        let reply: Option<&str> = row.get(3)?;
-        let message = ItemBuf::from_bytes(
-            row.get(4)?,
-            Headers::trusted(headers),
-            reply.map(Into::into),
-        );
+    fn from_row(row: &mut Row) -> Result<Retained, Error> {
+        let headers: Option<String> = row.take("headers")?;
+        let reply: Option<String> = row.take("reply")?;
+        let payload: Vec<u8> = row.take("payload")?;
+        let message =
+            ItemBuf::from_bytes(&payload, Headers::trusted(headers), reply.map(Into::into));
         Ok(Retained {
-            owner: row.get(0)?,
-            expires_ms: row.get(1)?,
+            owner: row.take("owner")?,
+            expires_ms: row.take("expires_ms")?,
             message: message.into_owned(),
+        })
+    }
+}
+
+impl FromRow for RetainedSummary {
+    fn from_row(row: &mut Row) -> Result<RetainedSummary, Error> {
+        let preview: Option<Vec<u8>> = row.take("preview")?;
+        Ok(RetainedSummary {
+            channel: row.take("channel")?,
+            bytes: row.take("bytes")?,
+            updated_ms: row.take("updated_ms")?,
+            expires_ms: row.take("expires_ms")?,
+            preview: preview.and_then(|raw| String::from_utf8(raw).ok()),
         })
     }
 }

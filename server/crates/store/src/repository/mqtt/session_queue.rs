@@ -13,7 +13,7 @@ use super::redeliveries;
 use super::sessions::SessionId;
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, Job, NewJob, QueueUsage};
-use crate::{Error, Param, Sql, SqlExt};
+use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The number of positions per millisecond of the database clock. No queue receives jobs this fast,
@@ -72,42 +72,43 @@ pub fn write(
         return Ok(missing);
     }
     lock_hub(sql)?;
-    let select = "SELECT id, mqtt_session.owner, connected_server IS NOT NULL, queued,
-            queued_bytes, last_position, coalesce(bytes, 0),
-            (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
+    let select = "SELECT id, mqtt_session.owner, connected_server IS NOT NULL AS is_attached,
+            queued, queued_bytes, last_position, coalesce(bytes, 0) AS owner_bytes,
+            (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage) AS total_bytes,
+            now_ms() AS now_ms
         FROM mqtt_session
         LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner
         WHERE id = ANY($1)";
-    let sessions = sql.query(select, &[&writes.keys().copied().collect::<Vec<_>>()])?;
+    let sessions = sql.query_rows(select, &[&writes.keys().copied().collect::<Vec<_>>()])?;
 
-    let mut growth = HashMap::<&str, i64>::new();
+    let mut growth = HashMap::<String, i64>::new();
     let mut total_growth = 0;
     let mut counters = Vec::new();
-    for row in &sessions {
-        let id: i64 = row.get(0)?;
-        let owner: &str = row.get(1)?;
-        let mut position: i64 = row.get(5)?;
+    for mut row in sessions {
+        let id: i64 = row.take("id")?;
+        let owner: String = row.take("owner")?;
+        let mut position: i64 = row.take("last_position")?;
         missing.remove(&id);
         let Writes {
             add,
             update,
             remove,
         } = &writes[&id];
-        let owner_growth = growth.entry(owner).or_default();
+        let owner_growth = growth.entry(owner.clone()).or_default();
         let before = QueueUsage {
-            jobs: row.get(3)?,
-            bytes: row.get(4)?,
+            jobs: row.take("queued")?,
+            bytes: row.take("queued_bytes")?,
         };
         let mut occupancy = Occupancy {
-            owner,
-            is_attached: row.get(2)?,
+            owner: &owner,
+            is_attached: row.take("is_attached")?,
             queue: before,
-            owner_bytes: (row.get::<i64>(6)? + *owner_growth).max(0) as usize,
-            total_bytes: (row.get::<i64>(7)? + total_growth).max(0) as usize,
+            owner_bytes: (row.take::<i64>("owner_bytes")? + *owner_growth).max(0) as usize,
+            total_bytes: (row.take::<i64>("total_bytes")? + total_growth).max(0) as usize,
         };
 
         let mut jobs = Vec::new();
-        let min_position = row.get::<i64>(8)? * POSITIONS_PER_MS;
+        let min_position = row.take::<i64>("now_ms")? * POSITIONS_PER_MS;
         for job in add {
             if has_capacity(id, &occupancy, job) {
                 position = min_position.max(position + 1);
@@ -134,9 +135,9 @@ pub fn write(
         let mut bytes = occupancy.queue.bytes as i64;
         if !remove.is_empty() {
             let delete = "DELETE FROM job WHERE queue = $1 AND key = ANY($2) RETURNING bytes";
-            for removed in sql.query(delete, &[&id, remove])? {
+            for removed in sql.query::<i64>(delete, &[&id, remove])? {
                 queued -= 1;
-                bytes -= removed.get::<i64>(0)?;
+                bytes -= removed;
             }
         }
 
@@ -155,7 +156,7 @@ pub fn write(
     sql.execute_many(update, &counters)?;
     growth
         .into_iter()
-        .try_for_each(|(owner, bytes)| charge(sql, owner, bytes))?;
+        .try_for_each(|(owner, bytes)| charge(sql, &owner, bytes))?;
     Ok(missing)
 }
 
@@ -165,9 +166,8 @@ pub fn remove_message(sql: &mut dyn Sql, channel: &str, key_prefix: &str) -> Res
     let select = "SELECT queue, job.key FROM job JOIN mqtt_session ON mqtt_session.id = job.queue
         WHERE channel = $1 AND strpos(job.key, $2) = 1";
     let mut writes = BTreeMap::<SessionId, Writes<'_>>::new();
-    for row in sql.query(select, &[&channel, &key_prefix])? {
-        let removed = &mut writes.entry(row.get(0)?).or_default().remove;
-        removed.push(row.get(1)?);
+    for (session, key) in sql.query(select, &[&channel, &key_prefix])? {
+        writes.entry(session).or_default().remove.push(key);
     }
     write(sql, &writes, |_, _, _| false)?;
     redeliveries::amend_message(sql, channel, key_prefix, None)
@@ -183,10 +183,10 @@ pub fn edit_message(
     let update = "UPDATE job SET bytes = bytes - length(payload) + $4, payload = $3
         WHERE channel = $1 AND strpos(key, $2) = 1 AND queue IN (SELECT id FROM mqtt_session)
         RETURNING queue";
-    for row in sql.query(update, &[&channel, &key_prefix, &payload, &payload.len()])? {
-        let session: SessionId = row.get(0)?;
-        let owner = sql.query_one("SELECT owner FROM mqtt_session WHERE id = $1", &[&session])?;
-        recount(sql, session, owner.get(0)?)?;
+    for session in sql.query(update, &[&channel, &key_prefix, &payload, &payload.len()])? {
+        let select = "SELECT owner FROM mqtt_session WHERE id = $1";
+        let owner: String = sql.query_one(select, &[&session])?;
+        recount(sql, session, &owner)?;
     }
     redeliveries::amend_message(sql, channel, key_prefix, Some(payload))
 }
@@ -213,13 +213,7 @@ pub struct SessionBacklog {
 pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<SessionBacklog>, Error> {
     let select = "SELECT key, last_position, overflow_token FROM mqtt_session
         WHERE connected_server = $1 AND (queued > 0 OR overflow_token = token)";
-    sql.query_map(select, &[&server_origin], |row| {
-        Ok(SessionBacklog {
-            key: row.get(0)?,
-            last_position: row.get(1)?,
-            overflow_token: row.get(2)?,
-        })
-    })
+    sql.query(select, &[&server_origin])
 }
 
 /// Records that the session's current connection, if any, missed a message because the queue was
@@ -236,12 +230,13 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
     let select = "SELECT mqtt_session.id, mqtt_session.owner, count(*), CAST(sum(bytes) AS BIGINT)
         FROM job JOIN mqtt_session ON mqtt_session.id = job.queue WHERE channel = $1
         GROUP BY mqtt_session.id, mqtt_session.owner";
-    for row in sql.query(select, &[&channel])? {
+    let sessions: Vec<(SessionId, String, i64, i64)> = sql.query(select, &[&channel])?;
+    for (id, owner, jobs, bytes) in sessions {
         let update = "UPDATE mqtt_session
             SET queued = queued - $2, queued_bytes = queued_bytes - $3
             WHERE id = $1";
-        sql.execute(update, &[&row.0[0], &row.0[2], &row.0[3]])?;
-        charge(sql, row.get(1)?, -row.get::<i64>(3)?)?;
+        sql.execute(update, &[&id, &jobs, &bytes])?;
+        charge(sql, &owner, -bytes)?;
     }
     redeliveries::release_channel_usage(sql, channel)
 }
@@ -249,18 +244,16 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
 /// Recomputes a session's queue usage and charges it to `owner`. This corrects the double counting
 /// of writes that were retried after an unconfirmed commit.
 pub(crate) fn recount(sql: &mut dyn Sql, session: SessionId, owner: &str) -> Result<(), Error> {
-    let old = sql.query_one(
-        "SELECT owner, queued_bytes FROM mqtt_session WHERE id = $1",
-        &[&session],
-    )?;
-    charge(sql, old.get(0)?, -old.get::<i64>(1)?)?;
+    let select = "SELECT owner, queued_bytes FROM mqtt_session WHERE id = $1";
+    let (old_owner, old_bytes): (String, i64) = sql.query_one(select, &[&session])?;
+    charge(sql, &old_owner, -old_bytes)?;
     let update = "UPDATE mqtt_session
         SET queued = (SELECT count(*) FROM job WHERE queue = $1),
             queued_bytes = (
                 SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE queue = $1)
         WHERE id = $1
         RETURNING queued_bytes";
-    let bytes = sql.query_one_as(update, &[&session])?;
+    let bytes = sql.query_one(update, &[&session])?;
     charge(sql, owner, bytes)
 }
 
@@ -271,8 +264,18 @@ pub(crate) fn charge(sql: &mut dyn Sql, owner: &str, bytes: i64) -> Result<(), E
     }
     let upsert = "INSERT INTO mqtt_usage (owner, bytes) VALUES ($1, $2)
         ON CONFLICT (owner) DO UPDATE SET bytes = mqtt_usage.bytes + $2 RETURNING bytes";
-    if sql.query_one(upsert, &[&owner, &bytes])?.get::<i64>(0)? <= 0 {
+    if sql.query_one::<i64>(upsert, &[&owner, &bytes])? <= 0 {
         sql.execute("DELETE FROM mqtt_usage WHERE owner = $1", &[&owner])?;
     }
     Ok(())
+}
+
+impl FromRow for SessionBacklog {
+    fn from_row(row: &mut Row) -> Result<SessionBacklog, Error> {
+        Ok(SessionBacklog {
+            key: row.take("key")?,
+            last_position: row.take("last_position")?,
+            overflow_token: row.take("overflow_token")?,
+        })
+    }
 }

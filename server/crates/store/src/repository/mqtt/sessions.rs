@@ -182,15 +182,16 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
     let identity = &request.identity;
     let select = "SELECT id, token, coalesce(disconnected_ms + 1000 * expiry_s <= now_ms(), false)
         FROM mqtt_session WHERE key = $1";
-    let row = sql.query_opt(select, &[&identity.key])?;
-    let stored = row.as_ref().map(Fence::from_row).transpose()?;
+    let (stored, is_expired) = sql
+        .query_opt::<(Fence, bool)>(select, &[&identity.key])?
+        .unzip();
     if stored.is_some() && stored != request.expected {
         return Ok(None);
     }
 
-    let is_expired: bool = row.map_or(Ok(false), |row| row.get(2))?;
-    let starts_fresh =
-        request.is_clean || stored.is_none() || is_expired && request.discard_if_expired;
+    let starts_fresh = request.is_clean
+        || stored.is_none()
+        || is_expired == Some(true) && request.discard_if_expired;
     let wills = queue::open(sql, WILLS)?;
     let will = queue::get(sql, wills, &identity.key)?;
     queue::cancel(sql, wills, &identity.key)?;
@@ -205,9 +206,9 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
             let select =
                 "SELECT number, filter, options, identifier, retained_pending FROM mqtt_subscription
                 WHERE session = $1 ORDER BY number";
-            outcome.subscriptions = sql.query_as(select, &[&session])?;
+            outcome.subscriptions = sql.query(select, &[&session])?;
             let select = "SELECT packet FROM mqtt_received WHERE session = $1";
-            outcome.received = sql.query_as(select, &[&session])?;
+            outcome.received = sql.query(select, &[&session])?;
             outcome.is_resumed = true;
             session_queue::recount(sql, session, &identity.owner)?;
             session
@@ -229,31 +230,21 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
         ON CONFLICT (id) DO UPDATE
         SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7,
             extra_bytes = $8, connected_server = $9, expiry_s = $10, disconnected_ms = NULL";
-    let MqttIdentity {
-        key,
-        client_id,
-        name,
-        principal,
-        owner,
-        extra_bytes,
-        connected_server,
-        expiry_s,
-    } = identity;
-    let extra_bytes = extra_bytes + PACKET_BYTES * outcome.received.len();
+    let extra_bytes = identity.extra_bytes + PACKET_BYTES * outcome.received.len();
     let number = version.number;
     sql.execute(
         upsert,
         &[
             &id,
-            key,
+            &identity.key,
             &number,
-            client_id,
-            name,
-            principal,
-            owner,
+            &identity.client_id,
+            &identity.name,
+            &identity.principal,
+            &identity.owner,
             &extra_bytes,
-            connected_server,
-            expiry_s,
+            &identity.connected_server,
+            &identity.expiry_s,
         ],
     )?;
     outcome.fence = Some(Fence {
@@ -269,7 +260,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
     lock_hub(sql)?;
     let id = fence.session;
     let select = "SELECT key FROM mqtt_session WHERE id = $1 AND token = $2";
-    let Some(row) = sql.query_opt(select, &[&id, &fence.token])? else {
+    let Some(key) = sql.query_opt::<String>(select, &[&id, &fence.token])? else {
         return Ok(false);
     };
 
@@ -283,7 +274,6 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
             "UPDATE mqtt_session SET version = $2 WHERE id = $1",
             &[&id, &version.number],
         )?;
-        let key: &str = row.get(0)?;
         let unsubscribed = changes.iter().filter_map(|change| match change {
             Mutation::Unsubscribe(number) => Some(format!("{key}/{number}")),
             _ => None,
@@ -301,13 +291,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
     write_packet_ids(sql, &[(fence, changes)])?;
     for change in changes {
         match change {
-            Mutation::Subscribe(SubscriptionRow {
-                number,
-                filter,
-                options,
-                identifier,
-                retained_pending,
-            }) => {
+            Mutation::Subscribe(subscription) => {
                 let upsert = "INSERT INTO mqtt_subscription
                         (session, number, filter, options, identifier, retained_pending, version)
                     VALUES ($1, $2, $3, $4, $5, $6, $7)
@@ -319,11 +303,11 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
                     upsert,
                     &[
                         &id,
-                        number,
-                        filter,
-                        options,
-                        identifier,
-                        retained_pending,
+                        &subscription.number,
+                        &subscription.filter,
+                        &subscription.options,
+                        &subscription.identifier,
+                        &subscription.retained_pending,
                         &version,
                     ],
                 )?;
@@ -344,9 +328,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
             Mutation::Detach { expiry_s: 0, .. } | Mutation::Delete => {
                 return version.map_or(Ok(false), |version| remove(sql, version, id));
             }
-            Mutation::Detach { expiry_s, will } => {
-                detach(sql, id, row.get(0)?, *expiry_s, will.as_ref())?
-            }
+            Mutation::Detach { expiry_s, will } => detach(sql, id, &key, *expiry_s, will.as_ref())?,
             Mutation::Reattach(server_origin) => {
                 sql.execute(
                     "UPDATE mqtt_session SET connected_server = $2, disconnected_ms = NULL
@@ -372,7 +354,7 @@ pub fn apply_packet_ids(
     lock_hub(sql)?;
     let ids: Vec<_> = changes.iter().map(|(fence, _)| fence.session).collect();
     let select = "SELECT id, token FROM mqtt_session WHERE id = ANY($1)";
-    let current = HashSet::<Fence>::from_iter(sql.query_as(select, &[&ids])?);
+    let current = HashSet::<Fence>::from_iter(sql.query(select, &[&ids])?);
 
     let (valid, stale): (Vec<_>, Vec<_>) = changes
         .iter()
@@ -402,17 +384,7 @@ pub fn delete(sql: &mut dyn Sql, session: SessionId) -> Result<bool, Error> {
     remove(sql, version, session)
 }
 
-/// Returns the fence and last disconnect time of the session with this key.
-pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>, Error> {
-    let row = sql.query_opt(
-        "SELECT id, token, disconnected_ms FROM mqtt_session WHERE key = $1",
-        &[&key],
-    )?;
-    row.map(|row| Ok((Fence::from_row(&row)?, row.get(2)?)))
-        .transpose()
-}
-
-/// Selects the columns that [`load_sessions`] expects.
+/// Selects the columns of a [`SessionRow`].
 macro_rules! select_sessions {
     ($rest:literal) => {
         concat!(
@@ -434,14 +406,13 @@ pub fn changes(
     since: FeedCursor,
 ) -> Result<FeedChanges<SessionUpdate>, Error> {
     let mut changes = feed::changes(sql, FEED, since, |sql, after| {
-        let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
-        let (updated, reattached): (Vec<_>, Vec<_>) = rows
-            .into_iter()
-            .partition(|row| Fence::from_row(row).is_ok_and(|fence| fence.token <= after));
-        let partial = load_sessions(sql, &updated, after)?
+        let rows: Vec<SessionRow> = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
+        let (updated, reattached): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| row.fence.token <= after);
+        let partial = load_subscriptions(sql, updated, after)?
             .into_iter()
             .map(|session| (session, Some(Vec::new())));
-        let full = load_sessions(sql, &reattached, ALL_VERSIONS)?
+        let full = load_subscriptions(sql, reattached, ALL_VERSIONS)?
             .into_iter()
             .map(|session| (session, None));
         Ok(partial
@@ -478,7 +449,7 @@ pub fn changes(
 /// Returns the sessions whose latest change is newer than `version`, with all their subscriptions.
 pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<SessionRow>, Error> {
     let rows = sql.query(select_sessions!("WHERE version > $1"), &[&version])?;
-    load_sessions(sql, &rows, ALL_VERSIONS)
+    load_subscriptions(sql, rows, ALL_VERSIONS)
 }
 
 /// Lists up to `limit` sessions in id order, optionally filtered by client id or name.
@@ -487,7 +458,7 @@ pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<S
         "WHERE CAST($1 AS TEXT) IS NULL OR client_id = $1 OR name = $1 ORDER BY id LIMIT $2"
     );
     let rows = sql.query(select, &[&name, &limit])?;
-    load_sessions(sql, &rows, ALL_VERSIONS)
+    load_subscriptions(sql, rows, ALL_VERSIONS)
 }
 
 /// Records and releases packet ids. Of several changes to one id, the last one applies.
@@ -529,7 +500,7 @@ fn detach(
         WHERE id = $1 RETURNING disconnected_ms";
     let will_bytes = will.map_or(0, |(_, will)| will.len());
     let disconnected_ms: i64 =
-        sql.query_one_as(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?;
+        sql.query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?;
 
     let mut set_timer = |name, key, seconds: u32, metadata| {
         let due_ms = Some(disconnected_ms + 1000 * i64::from(seconds.min(expiry_s)));
@@ -553,12 +524,12 @@ fn detach(
 fn remove(sql: &mut dyn Sql, version: FeedVersion, id: SessionId) -> Result<bool, Error> {
     let delete =
         "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
-    let Some(row) = sql.query_opt(delete, &[&id])? else {
+    let row: Option<(String, String, i64, String)> = sql.query_opt(delete, &[&id])?;
+    let Some((key, owner, queued_bytes, principal)) = row else {
         return Ok(false);
     };
-    let key: &str = row.get(0)?;
-    let moved = redeliveries::move_from_session(sql, id, row.get(1)?, row.get(3)?)?;
-    session_queue::charge(sql, row.get(1)?, moved - row.get::<i64>(2)?)?;
+    let moved = redeliveries::move_from_session(sql, id, &owner, &principal)?;
+    session_queue::charge(sql, &owner, moved - queued_bytes)?;
     queue::delete(sql, id)?;
 
     cancel_expiry(sql, id)?;
@@ -566,76 +537,77 @@ fn remove(sql: &mut dyn Sql, version: FeedVersion, id: SessionId) -> Result<bool
         "UPDATE job SET due_ms = now_ms() WHERE queue = $1 AND key = $2 AND NOT is_leased";
     let wills = queue::open(sql, WILLS)?;
     sql.execute(make_due, &[&wills, &key])?;
-    version.log_deletions(sql, &[(key, version.now_ms)])?;
+    version.log_deletions(sql, &[(&key, version.now_ms)])?;
     Ok(true)
 }
 
-/// Decodes sessions, with the subscriptions whose version exceeds `after`.
-fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<SessionRow>, Error> {
-    if rows.is_empty() {
-        return Ok(Vec::new());
+/// Adds to each session its subscriptions whose version exceeds `after`.
+fn load_subscriptions(
+    sql: &mut dyn Sql,
+    mut sessions: Vec<SessionRow>,
+    after: i64,
+) -> Result<Vec<SessionRow>, Error> {
+    if sessions.is_empty() {
+        return Ok(sessions);
     }
-    let ids = rows
-        .iter()
-        .map(|row| row.get(0))
-        .collect::<Result<Vec<i64>, _>>()?;
-    let select = "SELECT number, filter, options, identifier, retained_pending, session
-            FROM mqtt_subscription
+    let ids: Vec<_> = sessions.iter().map(|row| row.fence.session).collect();
+    let select = "SELECT session, number, filter, options, identifier, retained_pending
+        FROM mqtt_subscription
         WHERE session = ANY($1) AND version > $2";
-    let mut subscriptions = HashMap::<i64, Vec<SubscriptionRow>>::new();
-    for row in sql.query(select, &[&ids, &after])? {
-        subscriptions
-            .entry(row.get(5)?)
-            .or_default()
-            .push(SubscriptionRow::from_row(&row)?);
-    }
-    // Sort here, because `ORDER BY` could make the planner choose the primary key and read every
-    // subscription.
-    for list in subscriptions.values_mut() {
-        list.sort_by_key(|subscription| subscription.number);
+    let mut subscriptions = HashMap::<SessionId, Vec<SubscriptionRow>>::new();
+    for (session, subscription) in sql.query(select, &[&ids, &after])? {
+        subscriptions.entry(session).or_default().push(subscription);
     }
 
-    let session = |row: &Row| {
+    for row in &mut sessions {
+        row.subscriptions = subscriptions.remove(&row.fence.session).unwrap_or_default();
+        // Sort here, because `ORDER BY` could make the planner choose the primary key and read every
+        // subscription.
+        row.subscriptions.sort_by_key(|it| it.number);
+    }
+    Ok(sessions)
+}
+
+/// Leaves the subscriptions empty.
+impl FromRow for SessionRow {
+    fn from_row(row: &mut Row) -> Result<SessionRow, Error> {
         Ok(SessionRow {
             fence: Fence::from_row(row)?,
-            version: row.get(2)?,
+            version: row.take("version")?,
             identity: MqttIdentity {
-                key: row.get(3)?,
-                client_id: row.get(4)?,
-                name: row.get(5)?,
-                principal: row.get(6)?,
-                owner: row.get(7)?,
-                extra_bytes: row.get(8)?,
-                connected_server: row.get(9)?,
-                expiry_s: row.get(10)?,
+                key: row.take("key")?,
+                client_id: row.take("client_id")?,
+                name: row.take("name")?,
+                principal: row.take("principal")?,
+                owner: row.take("owner")?,
+                extra_bytes: row.take("extra_bytes")?,
+                connected_server: row.take("connected_server")?,
+                expiry_s: row.take("expiry_s")?,
             },
-            disconnected_ms: row.get(11)?,
-            queued: row.get(12)?,
-            subscriptions: subscriptions
-                .remove(&row.get::<i64>(0)?)
-                .unwrap_or_default(),
+            disconnected_ms: row.take("disconnected_ms")?,
+            queued: row.take("queued")?,
+            subscriptions: Vec::new(),
         })
-    };
-    rows.iter().map(session).collect()
+    }
 }
 
 impl FromRow for Fence {
-    fn from_row(row: &Row) -> Result<Fence, Error> {
+    fn from_row(row: &mut Row) -> Result<Fence, Error> {
         Ok(Fence {
-            session: row.get(0)?,
-            token: row.get(1)?,
+            session: row.take("id")?,
+            token: row.take("token")?,
         })
     }
 }
 
 impl FromRow for SubscriptionRow {
-    fn from_row(row: &Row) -> Result<SubscriptionRow, Error> {
+    fn from_row(row: &mut Row) -> Result<SubscriptionRow, Error> {
         Ok(SubscriptionRow {
-            number: row.get(0)?,
-            filter: row.get(1)?,
-            options: row.get(2)?,
-            identifier: row.get(3)?,
-            retained_pending: row.get(4)?,
+            number: row.take("number")?,
+            filter: row.take("filter")?,
+            options: row.take("options")?,
+            identifier: row.take("identifier")?,
+            retained_pending: row.take("retained_pending")?,
         })
     }
 }

@@ -89,30 +89,15 @@ pub(super) struct Deleter<'a> {
 }
 
 impl<'a> Deleter<'a> {
-    /// Creates a deleter for the locked channels in `rows`, with a work budget of about `limit`
+    /// Creates a deleter for the locked `channels`, by id, with a work budget of about `limit`
     /// messages. [`Deleter::finish`] must be called before the commit.
-    pub(super) fn new(sql: &'a mut dyn Sql, rows: &[Row], limit: usize) -> Result<Self, Error> {
-        let decode = |row: &Row| {
-            let channel = LockedRow {
-                is_deleted: row.get(1)?,
-                is_durable: row.get(2)?,
-                is_budgeted: row.get(8)?,
-                max_age_ms: row.get(3)?,
-                max_bytes: row.get(4)?,
-                messages: row.get(5)?,
-                bytes: row.get(6)?,
-                oldest_ms: row.get(7)?,
-                evicted_hlc: 0,
-                is_changed: false,
-            };
-            Ok((row.get(0)?, channel))
-        };
-        Ok(Deleter {
+    pub(super) fn new(sql: &'a mut dyn Sql, channels: Vec<(i64, LockedRow)>, limit: usize) -> Self {
+        Deleter {
             sql,
-            channels: rows.iter().map(decode).collect::<Result<_, Error>>()?,
+            channels: BTreeMap::from_iter(channels),
             remaining: limit,
             deleted: Vec::new(),
-        })
+        }
     }
 
     /// Returns the current state of a channel, or `None` if it has no row.
@@ -230,24 +215,24 @@ impl<'a> Deleter<'a> {
 
     /// Deletes the expired messages whose timestamp does not match their HLC value.
     fn expire_skewed(&mut self, ids: &[i64], cutoff_ms: i64) -> Result<(), Error> {
-        let select = "SELECT channel, hlc, message.bytes
+        let select = "SELECT channel, hlc, message.bytes AS bytes
             FROM message
             WHERE channel = ANY($1) AND abs(at_ms - (hlc >> 13)) > 2000 AND at_ms < $2
             ORDER BY channel, at_ms LIMIT $3";
         let mut skewed = self
             .sql
-            .query_as(select, &[&ids, &cutoff_ms, &self.remaining])?;
+            .query(select, &[&ids, &cutoff_ms, &self.remaining])?;
         self.charge(&mut skewed);
 
         // Check the timestamp again, because messages from different servers can have the same HLC
         // value.
         let delete = "DELETE FROM message
             WHERE channel = $1 AND hlc = ANY($2) AND at_ms < $3
-            RETURNING channel, hlc, message.bytes";
+            RETURNING channel, hlc, message.bytes AS bytes";
         for victims in skewed.chunk_by(|a, b| a.channel == b.channel) {
             let hlcs: Vec<i64> = victims.iter().map(|victim| victim.hlc).collect();
             let channel = victims[0].channel;
-            let deleted = self.sql.query_as(delete, &[&channel, &hlcs, &cutoff_ms])?;
+            let deleted = self.sql.query(delete, &[&channel, &hlcs, &cutoff_ms])?;
             self.record_deletions(deleted);
         }
         Ok(())
@@ -261,20 +246,19 @@ impl<'a> Deleter<'a> {
         cutoff_ms: i64,
         limit: usize,
     ) -> Result<Vec<Victim>, Error> {
-        let select = "SELECT channel, hlc, message.bytes
+        let select = "SELECT channel, hlc, message.bytes AS bytes
             FROM message
             WHERE channel = ANY($1) AND hlc < $2 AND at_ms < $3
             ORDER BY channel, hlc LIMIT $4";
         let before = Hlc::at(cutoff_ms.saturating_add(MAX_SKEW_MS));
-        self.sql
-            .query_as(select, &[&ids, &before, &cutoff_ms, &limit])
+        self.sql.query(select, &[&ids, &before, &cutoff_ms, &limit])
     }
 
     /// Deletes a prefix of the result of [`Deleter::select_oldest`].
     fn delete_oldest(&mut self, victims: &[Victim], cutoff_ms: i64) -> Result<(), Error> {
         let delete = "DELETE FROM message
             WHERE channel = ANY($1) AND hlc <= $2 AND at_ms < $3
-            RETURNING channel, hlc, message.bytes";
+            RETURNING channel, hlc, message.bytes AS bytes";
         // Only the last channel can have further expired messages, so the others share one bound.
         let last_channel = victims.last().map(|victim| victim.channel);
         let split = victims.partition_point(|victim| Some(victim.channel) < last_channel);
@@ -284,7 +268,7 @@ impl<'a> Deleter<'a> {
             };
             let mut ids: Vec<i64> = part.iter().map(|victim| victim.channel).collect();
             ids.dedup();
-            let deleted = self.sql.query_as(delete, &[&ids, &until, &cutoff_ms])?;
+            let deleted = self.sql.query(delete, &[&ids, &until, &cutoff_ms])?;
             self.record_deletions(deleted);
         }
         Ok(())
@@ -322,12 +306,11 @@ impl<'a> Deleter<'a> {
             FROM channel
             WHERE id = ANY($1)";
         let start = Hlc::at(cutoff_ms - MAX_SKEW_MS);
-        for row in self.sql.query(select, &[&ids, &start])? {
-            let by_hlc = row
-                .get::<Option<i64>>(1)?
-                .map(|ms| (ms - MAX_SKEW_MS).max(cutoff_ms));
-            let oldest_ms = [by_hlc, row.get(2)?].into_iter().flatten().min();
-            self.update(row.get(0)?, |channel| channel.oldest_ms = oldest_ms);
+        let rows: Vec<(i64, Option<i64>, Option<i64>)> = self.sql.query(select, &[&ids, &start])?;
+        for (id, by_hlc, skewed) in rows {
+            let by_hlc = by_hlc.map(|ms| (ms - MAX_SKEW_MS).max(cutoff_ms));
+            let oldest_ms = [by_hlc, skewed].into_iter().flatten().min();
+            self.update(id, |channel| channel.oldest_ms = oldest_ms);
         }
         Ok(())
     }
@@ -341,11 +324,28 @@ impl<'a> Deleter<'a> {
 }
 
 impl FromRow for Victim {
-    fn from_row(row: &Row) -> Result<Victim, Error> {
+    fn from_row(row: &mut Row) -> Result<Victim, Error> {
         Ok(Victim {
-            channel: row.get(0)?,
-            hlc: row.get(1)?,
-            bytes: row.get(2)?,
+            channel: row.take("channel")?,
+            hlc: row.take("hlc")?,
+            bytes: row.take("bytes")?,
+        })
+    }
+}
+
+impl FromRow for LockedRow {
+    fn from_row(row: &mut Row) -> Result<LockedRow, Error> {
+        Ok(LockedRow {
+            is_deleted: row.take("is_deleted")?,
+            is_durable: row.take("is_durable")?,
+            is_budgeted: row.take("is_budgeted")?,
+            max_age_ms: row.take("max_age_ms")?,
+            max_bytes: row.take("max_bytes")?,
+            messages: row.take("messages")?,
+            bytes: row.take("bytes")?,
+            oldest_ms: row.take("oldest_ms")?,
+            evicted_hlc: 0,
+            is_changed: false,
         })
     }
 }

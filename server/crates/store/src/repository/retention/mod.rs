@@ -42,12 +42,12 @@ const MAX_CHANNELS: usize = 500;
 /// to find the oversized ones.
 const MAX_SWEEP_CHANNELS: usize = 10_000;
 
-/// Selects the columns that [`Deleter::new`] expects.
+/// Selects the id and the [`deleter::LockedRow`] of channels.
 macro_rules! select_channel {
     ($condition:literal) => {
         concat!(
-            "SELECT id, name IS NULL, is_durable, max_age_ms, max_bytes, messages, bytes, oldest_ms,
-                NOT is_durable OR disk_share IS NOT NULL
+            "SELECT id, name IS NULL AS is_deleted, is_durable, max_age_ms, max_bytes, messages,
+                bytes, oldest_ms, NOT is_durable OR disk_share IS NOT NULL AS is_budgeted
             FROM channel WHERE ",
             $condition
         )
@@ -109,7 +109,7 @@ impl Budget {
 pub(crate) fn disk_usage(sql: &mut dyn Sql) -> Result<u64, Error> {
     let select = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
         WHERE (NOT is_durable OR disk_share IS NOT NULL) AND name IS NOT NULL";
-    sql.query_one_as(select, &[&MESSAGE_OVERHEAD_BYTES])
+    sql.query_one(select, &[&MESSAGE_OVERHEAD_BYTES])
 }
 
 /// Returns `true` if the database has more than `max` channel rows.
@@ -123,7 +123,7 @@ fn excess_channels(sql: &mut dyn Sql, max: usize) -> Result<usize, Error> {
     let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1
             THEN (SELECT count(*) FROM channel)
             ELSE 0 END";
-    let count: usize = sql.query_one_as(select, &[&max])?;
+    let count: usize = sql.query_one(select, &[&max])?;
     Ok(count.saturating_sub(max))
 }
 
@@ -167,14 +167,14 @@ pub(crate) fn trim_now<'a>(
     let mut rows = Vec::new();
     let mut targets = Vec::new();
     for (name, (messages, bytes)) in channels {
-        if let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? {
-            targets.push((row.get(0)?, messages, bytes));
-            rows.push(row);
+        if let Some((id, row)) = sql.query_opt(select, &[&name, &messages, &bytes])? {
+            targets.push((id, messages, bytes));
+            rows.push((id, row));
         }
     }
 
     let budget = MAX_TRIMMED * rows.len();
-    let mut deleter = Deleter::new(sql, &rows, budget)?;
+    let mut deleter = Deleter::new(sql, rows, budget);
     for (id, messages, bytes) in targets {
         deleter.shrink(id, MESSAGES, messages as i64)?;
         deleter.shrink(id, BYTES, bytes as i64)?;
@@ -278,7 +278,7 @@ impl Cleaner {
             .collect();
         let oversized_count = ids.len();
         let room = MAX_CHANNELS - ids.len();
-        ids.extend(sql.query_as::<i64>(select_due, &[&expiry.now_ms, &default_cutoff, &room])?);
+        ids.extend(sql.query::<i64>(select_due, &[&expiry.now_ms, &default_cutoff, &room])?);
         ids.truncate(MAX_CHANNELS);
         if ids.is_empty() {
             return Ok(false);
@@ -286,7 +286,7 @@ impl Cleaner {
 
         let lock = select_channel!("id = ANY($1) ORDER BY id FOR UPDATE");
         let rows = sql.query(lock, &[&ids])?;
-        let mut deleter = Deleter::new(sql, &rows, limit)?;
+        let mut deleter = Deleter::new(sql, rows, limit);
         let is_done = self.shrink_oversized(&mut deleter, oversized_count)?
             && deleter.expire_all(expiry.now_ms, default_cutoff)?;
         deleter.finish()?;
@@ -307,10 +307,10 @@ impl Cleaner {
             // Unlike `is_durable`, the `CASE` cannot make the planner choose a partial index.
             let select = "SELECT id FROM channel
                 WHERE name = ANY($1) AND bytes > CASE WHEN is_durable THEN max_bytes END";
-            sql.query_as(select, &[&Vec::from_iter(written)])?
+            sql.query(select, &[&Vec::from_iter(written)])?
         } else {
             let select = "SELECT id FROM channel WHERE is_durable AND bytes > max_bytes LIMIT $1";
-            sql.query_as(select, &[&MAX_SWEEP_CHANNELS])?
+            sql.query(select, &[&MAX_SWEEP_CHANNELS])?
         };
         if ids.len() == MAX_SWEEP_CHANNELS {
             // There may be more.
@@ -392,13 +392,16 @@ fn strangers_channels(sql: &mut dyn Sql, budget: &Budget) -> Result<Vec<(i64, i6
         WHERE id > $2 AND name IS NOT NULL AND messages > 0
             AND (NOT is_durable OR disk_share = 'anonymous')
         ORDER BY id LIMIT $3";
-    let mut id = 0_i64;
+    let mut after = 0_i64;
     loop {
-        let rows = sql.query(select, &[&MESSAGE_OVERHEAD_BYTES, &id, &MAX_SWEEP_CHANNELS])?;
-        for row in &rows {
-            id = row.get(0)?;
-            if row.get(3)? || is_public(row.get(2)?) {
-                channels.push((id, row.get(1)?));
+        let rows: Vec<(i64, i64, String, bool)> = sql.query(
+            select,
+            &[&MESSAGE_OVERHEAD_BYTES, &after, &MAX_SWEEP_CHANNELS],
+        )?;
+        for (id, size, name, is_durable) in &rows {
+            after = *id;
+            if *is_durable || is_public(name) {
+                channels.push((*id, *size));
             }
         }
         if rows.len() < MAX_SWEEP_CHANNELS {
@@ -416,7 +419,7 @@ fn largest_share_channels(sql: &mut dyn Sql, excess: i64) -> Result<(Vec<(i64, i
         FROM channel
         WHERE (NOT is_durable OR disk_share IS NOT NULL) AND name IS NOT NULL AND messages > 0
         GROUP BY disk_share ORDER BY size DESC";
-    let shares: Vec<(String, i64)> = sql.query_as(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?;
+    let shares: Vec<(String, i64)> = sql.query(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?;
     let Some((share, share_excess)) = largest_share(&shares, excess) else {
         return Ok((Vec::new(), 0));
     };
@@ -428,7 +431,7 @@ fn largest_share_channels(sql: &mut dyn Sql, excess: i64) -> Result<(Vec<(i64, i
             AND ($4 OR NOT is_durable OR name NOT IN (SELECT name FROM private_channel))
         ORDER BY size DESC, last_hlc LIMIT $2";
     let mut select = |include_private: bool| {
-        sql.query_as(
+        sql.query(
             select_channels,
             &[
                 &MESSAGE_OVERHEAD_BYTES,
@@ -507,7 +510,7 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
         let limit = excess.min(MAX_SWEEP_CHANNELS);
         let grace_cutoff_ms = now_ms - RELEASE_GRACE_MS;
         let hlcs: Vec<Hlc> =
-            sql.query_as(delete, &[&limit, &grace_cutoff_ms, &tombstone_cutoff_ms])?;
+            sql.query(delete, &[&limit, &grace_cutoff_ms, &tombstone_cutoff_ms])?;
         purged = hlcs.len();
         evicted_hlc = hlcs.into_iter().max().unwrap_or(Hlc::ZERO);
     }

@@ -1,6 +1,6 @@
 //! The watermarks, which separate the indexed messages from the newer ones.
 
-use crate::{Error, Sql};
+use crate::{Error, Sql, SqlExt};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 
 /// The HLC values up to which messages are either indexed or queued.
@@ -13,10 +13,10 @@ pub(crate) struct Watermarks {
 impl Watermarks {
     pub(crate) fn read(sql: &mut dyn Sql) -> Result<Watermarks, Error> {
         let select = "SELECT durable_hlc, write_behind_hlc FROM search_progress";
-        let row = sql.query_one(select, &[])?;
+        let (durable, write_behind) = sql.query_one(select, &[])?;
         Ok(Watermarks {
-            durable: row.get(0)?,
-            write_behind: row.get(1)?,
+            durable,
+            write_behind,
         })
     }
 
@@ -47,7 +47,6 @@ pub(super) fn tail_start(sql: &mut dyn Sql) -> Result<Option<Hlc>, Error> {
             (SELECT hlc FROM message WHERE server <> 0 AND hlc > write_behind_hlc
                 ORDER BY hlc LIMIT 1)
         FROM search_progress";
-    let row = sql.query_one(select, &[])?;
-    let starts: [Option<Hlc>; 2] = [row.get(0)?, row.get(1)?];
-    Ok(starts.into_iter().flatten().min())
+    let (durable, write_behind): (Option<Hlc>, _) = sql.query_one(select, &[])?;
+    Ok([durable, write_behind].into_iter().flatten().min())
 }

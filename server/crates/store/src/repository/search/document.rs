@@ -3,21 +3,22 @@
 use super::terms::Term;
 use super::words::{self, FIELD_END, fold, json_text};
 use crate::page::from_columns;
-use crate::{Error, Payload, Row, Sql};
+use crate::{Error, FromRow, Payload, Row, Sql, SqlExt};
 use hubbub_shared::message::headers::Headers;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::mentions;
 use hubbub_shared::message::notification::Notification;
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 
-/// Expands to the start of a `SELECT` whose rows [`Document::decode`] accepts. A payload is cut to
+/// Expands to the start of a `SELECT` for [`Document`]s. A payload is cut to
 /// `$1` characters, and headers above 64 KiB are omitted.
 macro_rules! select_documents {
     ($($extra_column:literal)?) => {
         concat!(
-            "SELECT hlc, server, channel, at_ms, message.bytes, sender, is_json,
-                CASE WHEN octet_length(payload) > $1 THEN substr(payload, 1, $1) ELSE payload END,
-                CASE WHEN octet_length(headers) <= 65536 THEN headers END",
+            "SELECT hlc, server, channel, at_ms, message.bytes AS size, sender, is_json,
+                CASE WHEN octet_length(payload) > $1 THEN substr(payload, 1, $1) ELSE payload END
+                    AS searched_payload,
+                CASE WHEN octet_length(headers) <= 65536 THEN headers END AS searched_headers",
             $(", ", $extra_column,)?
             " FROM "
         )
@@ -32,14 +33,12 @@ pub(super) const WHOLE_PAYLOAD: usize = i32::MAX as usize;
 /// Identifies a message by its id and the id of its channel.
 pub(super) type DocumentKey = (MessageId, i64);
 
-/// Decodes the first three columns of a row: `hlc`, `server` and `channel`.
-pub(super) fn decode_key(row: &Row) -> Result<DocumentKey, Error> {
-    let id = row.message_id(0)?;
-    Ok((id, row.get(2)?))
-}
-
-/// Returns the rows of the messages with these HLC values, excluding staged ones.
-pub(super) fn load(sql: &mut dyn Sql, hlcs: &[i64], max_chars: usize) -> Result<Vec<Row>, Error> {
+/// Returns the messages with these HLC values, excluding staged ones.
+pub(super) fn load(
+    sql: &mut dyn Sql,
+    hlcs: &[i64],
+    max_chars: usize,
+) -> Result<Vec<Document>, Error> {
     if hlcs.is_empty() {
         return Ok(Vec::new());
     }
@@ -52,36 +51,32 @@ pub(super) fn load(sql: &mut dyn Sql, hlcs: &[i64], max_chars: usize) -> Result<
     sql.query(select, &[&max_chars, &hlcs])
 }
 
-/// A stored message, borrowed from a row.
-pub(super) struct Document<'a> {
+/// A stored message.
+pub(super) struct Document {
     pub id: MessageId,
     pub channel: i64,
     pub at_ms: i64,
     /// The message's [`crate::Record::bytes`].
     pub bytes: usize,
-    pub sender: &'a str,
+    pub sender: String,
+    is_json: bool,
     /// Empty for a binary payload.
-    payload: Payload<'a>,
-    headers: Option<&'a str>,
+    text: String,
+    headers: Option<String>,
 }
 
-impl<'a> Document<'a> {
-    pub(super) fn decode(row: &'a Row) -> Result<Document<'a>, Error> {
-        let (id, channel) = decode_key(row)?;
-        Ok(Document {
-            id,
-            channel,
-            at_ms: row.get(3)?,
-            bytes: row.get(4)?,
-            sender: row.get(5)?,
-            payload: from_columns(row.get(6)?, row.get(7)?, None),
-            headers: row.get(8)?,
-        })
+impl Document {
+    pub(super) fn key(&self) -> DocumentKey {
+        (self.id, self.channel)
+    }
+
+    fn payload(&self) -> Payload<'_> {
+        from_columns(self.is_json, &self.text, None)
     }
 
     /// Returns the number of bytes that were loaded to search this message.
     pub(super) fn text_bytes(&self) -> usize {
-        self.payload.len() + self.headers.map_or(0, str::len)
+        self.text.len() + self.headers.as_ref().map_or(0, String::len)
     }
 
     /// Appends the terms of the message's words, sender and channel.
@@ -92,13 +87,13 @@ impl<'a> Document<'a> {
         }
         // No query matches a message without words.
         if terms.len() > previous_len {
-            terms.extend([Term::sender(self.sender), Term::channel(self.channel)]);
+            terms.extend([Term::sender(&self.sender), Term::channel(self.channel)]);
         }
     }
 
     /// Returns the distinct, case-folded names that the message mentions.
     pub(super) fn mentions(&self) -> Vec<Box<str>> {
-        let mut names = mentions::candidates(self.payload).into_vec();
+        let mut names = mentions::candidates(self.payload()).into_vec();
         names.sort_unstable();
         names.dedup();
         names
@@ -107,14 +102,14 @@ impl<'a> Document<'a> {
     /// Returns the [folded](fold) text of the payload, the title and the name of the attachment.
     pub(super) fn folded_text(&self) -> String {
         let mut folded = String::new();
-        match self.payload {
+        match self.payload() {
             // Protocols such as MQTT publish JSON as text.
             Payload::Text(text) if !is_json_object(text) => fold(head(text), &mut folded),
             Payload::Text(json) | Payload::Json(json) => fold(&json_text(head(json)), &mut folded),
             Payload::Bytes(_) => {}
         }
 
-        let Some(headers) = self.headers else {
+        let Some(headers) = self.headers.as_deref() else {
             return folded;
         };
         let headers = Headers::trusted(Some(headers));
@@ -136,4 +131,19 @@ fn is_json_object(text: &str) -> bool {
 /// Returns the part of a text that is searched.
 fn head(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_SEARCHED_BYTES)]
+}
+
+impl FromRow for Document {
+    fn from_row(row: &mut Row) -> Result<Document, Error> {
+        Ok(Document {
+            id: MessageId::from_row(row)?,
+            channel: row.take("channel")?,
+            at_ms: row.take("at_ms")?,
+            bytes: row.take("size")?,
+            sender: row.take("sender")?,
+            is_json: row.take("is_json")?,
+            text: row.take("searched_payload")?,
+            headers: row.take("searched_headers")?,
+        })
+    }
 }

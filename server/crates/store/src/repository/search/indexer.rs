@@ -4,11 +4,11 @@
 //! locks the rows of its messages. It never waits for a lock, and gives up the batch instead.
 
 use super::backlog::Watermarks;
-use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD, decode_key};
+use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD};
 use super::inverted_index;
 use super::terms::Term;
 use crate::sql::SqlDialect;
-use crate::{BatchSize, Database, Durability, Error, Param, Row, Sql, SqlExt, Transaction};
+use crate::{BatchSize, Database, Durability, Error, Param, Sql, SqlExt, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 use std::collections::{BTreeMap, HashSet};
@@ -88,7 +88,7 @@ pub(crate) fn forget(sql: &mut dyn Sql, mut hlcs: Vec<i64>) -> Result<(), Error>
 
     let select_shared = "SELECT hlc FROM message WHERE server = 0 AND hlc = ANY($1)
         UNION ALL SELECT hlc FROM message WHERE server <> 0 AND hlc = ANY($1)";
-    let shared = HashSet::<i64>::from_iter(sql.query_as(select_shared, &[&hlcs])?);
+    let shared = HashSet::<i64>::from_iter(sql.query(select_shared, &[&hlcs])?);
     hlcs.retain(|hlc| !shared.contains(hlc));
     inverted_index::remove(sql, &hlcs)
 }
@@ -130,9 +130,10 @@ fn next_batch(
     let mut batch = Vec::new();
     let mut bytes = 0;
     for select in [select_new, select_queued] {
-        for row in sql.query(select, &[&durable, &write_behind, &max_messages])? {
-            batch.push(decode_key(&row)?);
-            let size: usize = row.get(3)?;
+        let rows: Vec<(DocumentKey, usize)> =
+            sql.query(select, &[&durable, &write_behind, &max_messages])?;
+        for (key, size) in rows {
+            batch.push(key);
             bytes += size.min(MAX_SEARCHED_BYTES) + size / LOAD_FACTOR;
             if batch.len() == max_messages || bytes >= max_bytes {
                 return Ok(Some(batch));
@@ -160,11 +161,8 @@ fn index_batch(
 
     let hlcs: Vec<i64> = batch.iter().map(|(id, _)| id.hlc.get() as i64).collect();
     let locked = lock_messages(sql, &hlcs)?;
-    let rows = document::load(sql, &hlcs, WHOLE_PAYLOAD)?;
-    let mut known = rows
-        .iter()
-        .map(decode_key)
-        .collect::<Result<HashSet<_>, _>>()?;
+    let documents = document::load(sql, &hlcs, WHOLE_PAYLOAD)?;
+    let mut known: HashSet<_> = documents.iter().map(Document::key).collect();
     if locked.is_some_and(|locked| !known.is_subset(&locked)) {
         return Ok(false);
     }
@@ -172,11 +170,12 @@ fn index_batch(
     // A queued message that is neither loaded nor in the batch was stored a moment ago.
     known.extend(batch);
     let dequeue = "DELETE FROM search_queue WHERE hlc = ANY($1) RETURNING hlc, server, channel";
-    if !are_known(&sql.query(dequeue, &[&hlcs])?, &known)? {
+    let dequeued: Vec<DocumentKey> = sql.query(dequeue, &[&hlcs])?;
+    if !dequeued.iter().all(|key| known.contains(key)) {
         return Ok(false);
     }
 
-    write_entries(sql, &rows)?;
+    write_entries(sql, &documents)?;
     for (id, _) in batch {
         watermarks.advance(*id);
     }
@@ -198,26 +197,16 @@ fn lock_messages(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<Option<HashSet<Docum
         "SELECT hlc, server, channel FROM message WHERE server <> 0 AND hlc = ANY($1)
             FOR UPDATE SKIP LOCKED",
     ] {
-        for row in sql.query(lock, &[&hlcs])? {
-            locked.insert(decode_key(&row)?);
-        }
+        locked.extend(sql.query::<DocumentKey>(lock, &[&hlcs])?);
     }
     Ok(Some(locked))
 }
 
-fn are_known(rows: &[Row], known: &HashSet<DocumentKey>) -> Result<bool, Error> {
-    rows.iter().try_fold(
-        true,
-        |all, row| Ok(all && known.contains(&decode_key(row)?)),
-    )
-}
-
-fn write_entries(sql: &mut dyn Sql, rows: &[Row]) -> Result<(), Error> {
+fn write_entries(sql: &mut dyn Sql, documents: &[Document]) -> Result<(), Error> {
     let mut entries: BTreeMap<Hlc, Vec<Term>> = BTreeMap::new();
     let mut mentions = Vec::new();
-    for row in rows {
-        let document = Document::decode(row)?;
-        let Document { id, channel, .. } = document;
+    for document in documents {
+        let (id, channel) = document.key();
         document.push_terms(entries.entry(id.hlc).or_default());
         mentions.extend(
             document

@@ -7,7 +7,7 @@
 
 use super::terms::{Term, join};
 use crate::sql::SqlDialect;
-use crate::{Error, HlcRange, Row, Sql};
+use crate::{Error, HlcRange, Sql, SqlExt};
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
 use std::collections::BTreeMap;
@@ -83,16 +83,13 @@ pub(super) struct Candidates {
 }
 
 impl Candidates {
-    /// Decodes the result of a query for the `limit` newest HLC values.
-    pub(super) fn from_rows(rows: &[Row], limit: usize) -> Result<Candidates, Error> {
-        Ok(Candidates {
-            hlcs: rows
-                .iter()
-                .map(|row| row.get(0))
-                .collect::<Result<_, _>>()?,
-            resume_before: rows.get(limit - 1).map(|row| row.get(0)).transpose()?,
+    /// Wraps the result of a query for the `limit` newest HLC values.
+    pub(super) fn new(hlcs: Vec<i64>, limit: usize) -> Candidates {
+        Candidates {
+            resume_before: hlcs.get(limit - 1).map(|hlc| Hlc::new(*hlc as u64)),
+            hlcs,
             is_over_budget: false,
-        })
+        }
     }
 }
 
@@ -128,7 +125,7 @@ impl Scan {
                 ORDER BY rowid DESC LIMIT $4";
             let query = self.expression(" AND ", " OR ");
             let rows = sql.query(select, &[&query, &range.after, &range.before, &limit])?;
-            return Candidates::from_rows(&rows, limit);
+            return Ok(Candidates::new(rows, limit));
         }
 
         let query = self.expression(" & ", " | ");
@@ -161,21 +158,18 @@ impl Scan {
         let select = "SELECT hlc, terms @@ (SELECT $1::text::tsquery) FROM search_index
             WHERE hlc > $2 AND hlc < $3
             ORDER BY hlc DESC LIMIT $4";
-        let rows = sql.query(
+        let rows: Vec<(i64, bool)> = sql.query(
             select,
             &[&query, &range.after, &range.before, &PROBED_ENTRIES],
         )?;
-        let mut candidates = Candidates::from_rows(&rows, PROBED_ENTRIES)?;
+        let probed = rows.iter().map(|(hlc, _)| *hlc).collect();
+        let mut candidates = Candidates::new(probed, PROBED_ENTRIES);
         if let (Some(newest), Some(oldest)) = (candidates.hlcs.first(), candidates.resume_before) {
             self.window = Some((Hlc::new(*newest as u64) - oldest) * WINDOW_GROWTH.pow(2));
         }
 
-        candidates.hlcs.clear();
-        for row in rows {
-            if row.get(1)? {
-                candidates.hlcs.push(row.get(0)?);
-            }
-        }
+        let matches = rows.iter().filter(|(_, is_match)| *is_match);
+        candidates.hlcs = matches.map(|(hlc, _)| *hlc).collect();
         Ok(candidates)
     }
 
@@ -220,11 +214,10 @@ impl Scan {
         let select_older = "SELECT hlc + 1 FROM search_index
             WHERE hlc > $1 AND hlc <= $2
             ORDER BY hlc DESC LIMIT 1";
-        let older = sql.query_opt(select_older, &[&range.after, &after])?;
         Ok(Candidates {
-            resume_before: older.map(|row| row.get(0)).transpose()?,
+            resume_before: sql.query_opt(select_older, &[&range.after, &after])?,
             is_over_budget,
-            ..Candidates::from_rows(&rows, limit)?
+            hlcs: rows,
         })
     }
 }
@@ -238,8 +231,8 @@ fn narrow(sql: &mut dyn Sql, query: &str, mut window: HlcRange) -> Result<Hlc, E
             ORDER BY hlc LIMIT 4) AS sample
         WHERE terms @@ (SELECT $1::text::tsquery)";
     for _ in 0..SAMPLING_ROUNDS {
-        let row = sql.query_one(select, &[&query, &window.after, &window.before])?;
-        let Some(after) = row.get(0)? else { break };
+        let newest = sql.query_one(select, &[&query, &window.after, &window.before])?;
+        let Some(after) = newest else { break };
         window.after = after;
     }
     Ok(window.after)

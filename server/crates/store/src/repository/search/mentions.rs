@@ -1,8 +1,8 @@
 //! Counts the unread messages that mention a name.
 
 use super::backlog::tail_start;
-use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD, decode_key, select_documents};
-use crate::{Error, Row, Sql, ToParam};
+use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD, select_documents};
+use crate::{Error, Sql, SqlExt, ToParam};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::fold_case;
 use std::collections::{HashMap, HashSet};
@@ -46,7 +46,7 @@ pub fn count_mentions(
         select_staged,
         &[&WHOLE_PAYLOAD, &oldest, &ids, &tag, &address, &escape],
     )?;
-    tally.add_messages(&rows, &name)?;
+    tally.add_messages(&rows, &name);
 
     let Some(oldest) = tally.oldest_unread else {
         return Ok(tally.counts);
@@ -81,7 +81,7 @@ pub fn count_mentions(
     for_each_key(sql, select_queued, oldest, &params, &mut add)?;
 
     for hlcs in Vec::from_iter(backlog.iter().copied()).chunks(PAGE_MESSAGES) {
-        tally.add_messages(&document::load(sql, hlcs, WHOLE_PAYLOAD)?, &name)?;
+        tally.add_messages(&document::load(sql, hlcs, WHOLE_PAYLOAD)?, &name);
     }
 
     let select_indexed = "SELECT hlc, server, channel FROM search_mention
@@ -105,12 +105,10 @@ fn for_each_key(
 ) -> Result<(), Error> {
     loop {
         let params = [&[&from as &dyn ToParam, &PAGE_KEYS], params].concat();
-        let rows = sql.query(select, &params)?;
+        let keys: Vec<DocumentKey> = sql.query(select, &params)?;
         // The limit may have split the keys with the last HLC value, so the next page repeats them.
-        let next: Option<Hlc> = rows.get(PAGE_KEYS - 1).map(|row| row.get(0)).transpose()?;
-        let next = next.map(|hlc| hlc.max(from + 1));
-        for row in &rows {
-            let key = decode_key(row)?;
+        let next = keys.get(PAGE_KEYS - 1).map(|(id, _)| id.hlc.max(from + 1));
+        for key in keys {
             if next.is_none_or(|hlc| key.0.hlc < hlc) {
                 visit(key);
             }
@@ -136,18 +134,14 @@ impl MentionCounts {
     fn new(sql: &mut dyn Sql, markers: &[(&str, MessageId)]) -> Result<MentionCounts, Error> {
         let names: Vec<String> = markers.iter().map(|(name, _)| (*name).to_owned()).collect();
         let select = "SELECT name, id, last_hlc FROM channel WHERE name = ANY($1)";
-        let rows = sql.query(select, &[&names])?;
-        let mut stored: HashMap<&str, (i64, Hlc)> = HashMap::new();
-        for row in &rows {
-            stored.insert(row.get(0)?, (row.get(1)?, row.get(2)?));
-        }
+        let stored: HashMap<String, (i64, Hlc)> = HashMap::from_iter(sql.query(select, &[&names])?);
 
         let mut tally = Self {
             counts: vec![0; markers.len()],
             ..Self::default()
         };
         for (index, (name, marker)) in markers.iter().enumerate() {
-            let Some(&(id, last_hlc)) = stored.get(name) else {
+            let Some(&(id, last_hlc)) = stored.get(*name) else {
                 continue;
             };
             tally.channels.entry(id).or_default().push((*marker, index));
@@ -166,14 +160,12 @@ impl MentionCounts {
         }
     }
 
-    /// Counts those messages among `rows` that mention `name`.
-    fn add_messages(&mut self, rows: &[Row], name: &str) -> Result<(), Error> {
-        for row in rows {
-            let document = Document::decode(row)?;
+    /// Counts those `documents` that mention `name`.
+    fn add_messages(&mut self, documents: &[Document], name: &str) {
+        for document in documents {
             if document.mentions().iter().any(|other| **other == *name) {
-                self.add((document.id, document.channel));
+                self.add(document.key());
             }
         }
-        Ok(())
     }
 }

@@ -9,8 +9,8 @@ use super::document::{self, Document, DocumentKey, select_documents};
 use super::inverted_index::{Candidates, Scan};
 use super::phrases::Phrases;
 use super::terms::Term;
-use crate::page::{is_live, select_messages};
-use crate::{Error, Expiry, HlcRange, Page, Reader, Row, Sql};
+use crate::page::{StoredMessage, is_live, select_messages};
+use crate::{Error, Expiry, HlcRange, Page, Reader, Sql, SqlExt};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 use std::cmp::Reverse;
@@ -100,10 +100,10 @@ impl IndexSearch<'_> {
         let mut channel = None;
         if let Some(name) = self.query.channel {
             let select = "SELECT id FROM channel WHERE name = $1";
-            let Some(row) = self.sql.query_opt(select, &[&name])? else {
+            channel = self.sql.query_opt(select, &[&name])?;
+            if channel.is_none() {
                 return Ok(());
-            };
-            channel = Some(row.get(0)?);
+            }
         }
 
         self.scan_staged(channel)?;
@@ -136,13 +136,14 @@ impl IndexSearch<'_> {
             let HlcRange { after, before } = self.range;
             let max_chars = MAX_SEARCHED_BYTES;
             let limit = STEP_MESSAGES;
-            let rows = self.sql.query(
+            let rows: Vec<(Document, i64)> = self.sql.query(
                 select,
                 &[&max_chars, &after, &before_id, &before, &channel, &limit],
             )?;
-            self.check(&rows, &mut work)?;
-            match rows.get(limit - 1) {
-                Some(last) => before_id = last.get(9)?,
+            let (documents, ids): (_, Vec<_>) = rows.into_iter().unzip();
+            self.check(documents, &mut work)?;
+            match ids.get(limit - 1) {
+                Some(last) => before_id = *last,
                 None => return Ok(()),
             }
         }
@@ -162,7 +163,7 @@ impl IndexSearch<'_> {
             let before = before.min(start.unwrap_or(Hlc::MAX));
             let limit = STEP_MESSAGES;
             let rows = this.sql.query(select_queued, &[&after, &before, &limit])?;
-            Candidates::from_rows(&rows, limit)
+            Ok(Candidates::new(rows, limit))
         })
     }
 
@@ -187,7 +188,7 @@ impl IndexSearch<'_> {
                     .query(select_channel, &[&after, &before, &limit, &id]),
                 None => this.sql.query(select_all, &[&after, &before, &limit]),
             };
-            Candidates::from_rows(&rows?, limit)
+            Ok(Candidates::new(rows?, limit))
         })
     }
 
@@ -204,7 +205,7 @@ impl IndexSearch<'_> {
                 may_list = false;
                 match this.accepted_channels()? {
                     Some(channels) if channels.is_empty() => {
-                        return Candidates::from_rows(&[], STEP_MESSAGES);
+                        return Ok(Candidates::new(Vec::new(), STEP_MESSAGES));
                     }
                     channels => scan.required.extend(channels),
                 }
@@ -224,8 +225,8 @@ impl IndexSearch<'_> {
             let after = self.range.after;
             let candidates = step(self, HlcRange { after, before })?;
             for hlcs in candidates.hlcs.chunks(LOADED_MESSAGES) {
-                let rows = document::load(self.sql, hlcs, MAX_SEARCHED_BYTES)?;
-                self.check(&rows, &mut work)?;
+                let documents = document::load(self.sql, hlcs, MAX_SEARCHED_BYTES)?;
+                self.check(documents, &mut work)?;
 
                 before = Hlc::new(hlcs[hlcs.len() - 1] as u64);
                 if before <= self.range.after + 1 {
@@ -246,12 +247,10 @@ impl IndexSearch<'_> {
         Ok(())
     }
 
-    /// Adds the matching messages among `rows` to the result, and their cost to the `work` of the
+    /// Adds the matching `documents` to the result, and their cost to the `work` of the
     /// scan. Ends the page at the message that uses up the budget.
-    fn check(&mut self, rows: &[Row], work: &mut usize) -> Result<(), Error> {
+    fn check(&mut self, mut documents: Vec<Document>, work: &mut usize) -> Result<(), Error> {
         let query = self.query;
-        let documents: Result<Vec<_>, _> = rows.iter().map(Document::decode).collect();
-        let mut documents = documents?;
         documents.sort_unstable_by_key(|document| Reverse(document.id));
         self.load_channels(&documents)?;
 
@@ -264,11 +263,10 @@ impl IndexSearch<'_> {
                 && (query.after < document.id && document.id < query.before)
                 && query
                     .from
-                    .is_none_or(|name| name.eq_ignore_ascii_case(document.sender))
+                    .is_none_or(|name| name.eq_ignore_ascii_case(&document.sender))
                 && query.phrases.are_in(&document.folded_text(), work)
             {
-                self.found
-                    .insert((document.id, document.channel), document.bytes);
+                self.found.insert(document.key(), document.bytes);
             }
             if *work >= MAX_SCAN_BYTES {
                 self.range.after = document.id.hlc - 1;
@@ -288,7 +286,7 @@ impl IndexSearch<'_> {
     }
 
     /// Adds the channels of `documents` to [`IndexSearch::channels`].
-    fn load_channels(&mut self, documents: &[Document<'_>]) -> Result<(), Error> {
+    fn load_channels(&mut self, documents: &[Document]) -> Result<(), Error> {
         let mut ids: Vec<i64> = documents.iter().map(|document| document.channel).collect();
         ids.retain(|id| !self.channels.contains_key(id));
         if ids.is_empty() {
@@ -298,14 +296,13 @@ impl IndexSearch<'_> {
         self.channels.extend(ids.iter().map(|id| (*id, None)));
         let select = "SELECT id, name, CASE WHEN is_durable THEN max_age_ms ELSE $2 END
             FROM channel WHERE id = ANY($1)";
-        for row in self.sql.query(select, &[&ids, &self.expiry.max_age_ms])? {
-            if row
-                .get::<Option<&str>>(1)?
-                .is_some_and(|name| self.accepts(name))
-            {
-                let max_age_ms = row.get::<Option<i64>>(2)?.unwrap_or(i64::MAX);
+        let rows: Vec<(i64, Option<String>, Option<i64>)> =
+            self.sql.query(select, &[&ids, &self.expiry.max_age_ms])?;
+        for (id, name, max_age_ms) in rows {
+            if name.is_some_and(|name| self.accepts(&name)) {
+                let max_age_ms = max_age_ms.unwrap_or(i64::MAX);
                 let cutoff_ms = self.expiry.now_ms.saturating_sub(max_age_ms);
-                self.channels.insert(row.get(0)?, Some(cutoff_ms));
+                self.channels.insert(id, Some(cutoff_ms));
             }
         }
         Ok(())
@@ -320,7 +317,8 @@ impl IndexSearch<'_> {
     fn accepted_channels(&mut self) -> Result<Option<Vec<Term>>, Error> {
         let select =
             "SELECT id, name, messages FROM channel WHERE messages > 0 ORDER BY id LIMIT $1";
-        let rows = self.sql.query(select, &[&MAX_LISTED_CHANNELS])?;
+        let rows: Vec<(i64, Option<String>, u64)> =
+            self.sql.query(select, &[&MAX_LISTED_CHANNELS])?;
         if rows.len() == MAX_LISTED_CHANNELS {
             return Ok(None);
         }
@@ -328,14 +326,10 @@ impl IndexSearch<'_> {
         let mut terms = Vec::new();
         let mut accepted = 0;
         let mut total = 0;
-        for row in rows {
-            let messages: u64 = row.get(2)?;
+        for (id, name, messages) in rows {
             total += messages;
-            if row
-                .get::<Option<&str>>(1)?
-                .is_some_and(|name| self.accepts(name))
-            {
-                terms.push(Term::channel(row.get(0)?));
+            if name.is_some_and(|name| self.accepts(&name)) {
+                terms.push(Term::channel(id));
                 accepted += messages;
             }
             if terms.len() > MAX_CHANNEL_TERMS {
@@ -371,24 +365,22 @@ impl IndexSearch<'_> {
             return Ok(SearchMatches { page, next });
         }
         let select = concat!(
-            select_messages!("channel"),
-            "message WHERE server = 0 AND hlc = ANY($1) UNION ALL ",
-            select_messages!("channel"),
-            "message WHERE server <> 0 AND hlc = ANY($1) UNION ALL ",
-            select_messages!("channel"),
-            "staged_message AS message WHERE id >= $4 AND hlc = ANY($1)"
+            select_messages!("message WHERE server = 0 AND hlc = ANY($1) UNION ALL "),
+            select_messages!("message WHERE server <> 0 AND hlc = ANY($1) UNION ALL "),
+            select_messages!("staged_message AS message WHERE id >= $4 AND hlc = ANY($1)")
         );
         let hlcs: Vec<i64> = keys.iter().map(|(id, _)| id.hlc.get() as i64).collect();
         let Expiry { now_ms, max_age_ms } = self.expiry;
         let oldest = hlcs.last().copied();
-        for row in self
+        let rows: Vec<(Option<String>, StoredMessage, i64)> = self
             .sql
-            .query(select, &[&hlcs, &now_ms, &max_age_ms, &oldest])?
-        {
-            let id = row.message_id(2)?;
+            .query(select, &[&hlcs, &now_ms, &max_age_ms, &oldest])?;
+        for (name, message, channel) in rows {
             // Messages of other channels, which the caller may not read, can have the same id.
-            if keys.contains(&(id, row.get(13)?)) {
-                page.push(row)?;
+            if let Some(name) = name
+                && keys.contains(&(message.id, channel))
+            {
+                page.push(name, message);
             }
         }
         page.sort_and_keep_last(usize::MAX);
