@@ -17,8 +17,10 @@ pub mod host;
 pub mod legacy;
 pub mod message;
 pub mod names;
+pub mod principal;
 pub mod protocol;
 pub mod run_file;
+pub mod tenant;
 pub mod token_bucket;
 mod topic;
 

@@ -32,7 +32,6 @@ pub use channel::{Channel, Retention, UnsavedState};
 pub use client::admission::Admission;
 pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
 pub use client::pending::{Concurrency, PendingCommand};
-pub use client::principal::{AccountId, Credential, Principal};
 pub use client::reply::{CommandResult, HttpReply};
 pub use client::{
     ChannelFilter, Client, ClientSubscription, Handler, HandlerAction, Login, MemberConfig, Owner,
@@ -43,6 +42,7 @@ pub use history::clock_monitor::ClockMonitor;
 pub use history::{
     ActivityIndex, Backlog, CachedRecord, History, HistoryLimits, ReadStart, RecordBuffer,
 };
+pub use hubbub_shared::principal::{AccountId, Credential, Principal};
 pub use message::{
     AcceptedBatch, Audience, CommitInfo, DeliveryScope, Item, MessageBatch, PublishOutcome,
     Publisher,

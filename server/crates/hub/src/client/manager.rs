@@ -237,8 +237,8 @@ impl ClientManager {
 mod tests {
     use super::*;
     use crate::client::Login;
-    use crate::client::principal::{AccountId, Credential, Principal};
     use crate::outbox::format::TEXT;
+    use hubbub_shared::principal::{AccountId, Credential, Principal};
 
     fn manager() -> (ClientManager, SocketAddr) {
         (

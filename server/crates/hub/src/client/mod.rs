@@ -3,12 +3,10 @@
 pub(crate) mod admission;
 pub(crate) mod manager;
 pub(crate) mod pending;
-pub(crate) mod principal;
 pub(crate) mod reply;
 
 use crate::client::admission::Admission;
 use crate::client::pending::{ClientWaker, Concurrency};
-use crate::client::principal::Principal;
 use crate::client::reply::ReplySlot;
 use crate::outbox::Outbox;
 use crate::outbox::format::Format;
@@ -21,6 +19,7 @@ use crossbeam_utils::atomic::AtomicCell;
 use event_listener::{Event, EventListener};
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::{ClientName, Pattern};
+use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::ClientInfo;
 use parking_lot::Mutex;

@@ -1,9 +1,9 @@
 //! A consumer group (a durable work queue) and the members that are connected to this server.
 
-use crate::client::principal::Principal;
 use crate::client::{Client, MemberConfig};
 use event_listener::Event;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::principal::Principal;
 use indexmap::IndexMap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -11,12 +11,11 @@ pub(crate) mod log_limit;
 pub mod memory;
 mod provisional;
 mod rate;
-mod tenant;
 mod window;
 
+pub use hubbub_shared::tenant::{Tenant, Tier, network};
 pub use provisional::{ProvisionalConnections, ProvisionalSlot};
 pub use rate::{RateLimiter, TenantLimits};
-pub use tenant::{Tenant, Tier, network};
 pub use window::WindowQuota;
 
 use hubbub_shared::protocol::error::{Code, ProtocolError};
