@@ -46,6 +46,11 @@ impl Principal {
         serde_json::to_string(self).expect("a principal serializes to JSON")
     }
 
+    /// Parses the result of [`Principal::to_json`]. Returns `None` for any other text.
+    pub fn from_json(json: &str) -> Option<Principal> {
+        serde_json::from_str(json).ok()
+    }
+
     /// Returns the account, unless the principal is anonymous or the operator.
     pub fn account(&self) -> Option<&AccountId> {
         match self {

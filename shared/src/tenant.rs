@@ -1,6 +1,7 @@
 //! Tenants (the accounts and networks that quotas are charged to), and the fair-share rule that
 //! limits their usage.
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -28,6 +29,12 @@ pub enum Tier {
 }
 
 impl Tenant {
+    /// Stands for a stored tenant that is corrupt. It has the smallest quota.
+    const UNKNOWN: Tenant = Tenant {
+        id: 0,
+        tier: Tier::Anonymous,
+    };
+
     /// Returns `true` if the fair-share rule applies.
     pub fn is_limited(self) -> bool {
         self.tier != Tier::Unlimited
@@ -71,8 +78,12 @@ impl Tenant {
     }
 
     /// Parses the [`Display`](fmt::Display) form, which is stored alongside the data charged to the
-    /// tenant.
-    pub fn parse(text: &str) -> Option<Tenant> {
+    /// tenant. Fails closed: any other text yields an anonymous tenant.
+    pub fn from_stored(text: &str) -> Tenant {
+        Tenant::parse(text).unwrap_or(Tenant::UNKNOWN)
+    }
+
+    fn parse(text: &str) -> Option<Tenant> {
         let (tier, id) = text.split_at_checked(1)?;
         let tier = match tier {
             "u" => Tier::Unlimited,
@@ -98,11 +109,43 @@ impl fmt::Display for Tenant {
     }
 }
 
+impl Serialize for Tenant {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Tenant {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Tenant, D::Error> {
+        Ok(Tenant::from_stored(&String::deserialize(deserializer)?))
+    }
+}
+
 /// Maps an IPv6 address to its /64, which a single host usually controls. IPv4 addresses are
 /// unchanged.
 pub fn network(addr: IpAddr) -> IpAddr {
     match addr.to_canonical() {
         IpAddr::V6(addr) => Ipv6Addr::from(u128::from(addr) >> 64 << 64).into(),
         addr => addr,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn corrupt_tenant_is_limited() {
+        for text in ["", "u", "uxyz", "x01", "é", "hub"] {
+            assert_eq!(Tenant::from_stored(text).tier, Tier::Anonymous, "{text}");
+        }
+    }
+
+    #[test]
+    fn json_has_the_stored_form() {
+        let json = r#""a1d82096bbe722f8f""#;
+        let tenant: Tenant = serde_json::from_str(json).unwrap();
+        assert_eq!(tenant.tier, Tier::Account);
+        assert_eq!(serde_json::to_string(&tenant).unwrap(), json);
     }
 }

@@ -2,6 +2,7 @@
 
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
+use hubbub_shared::tenant::Tenant;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, NewJob, QueueId};
 use hubbub_store::repository::usage::{self, StoredResource};
 use hubbub_store::repository::{alerts, channels, history, monitors, schedule};
@@ -220,13 +221,17 @@ fn last_position_survives_message_deletion(storage: &Storage) {
 }
 
 fn usage_counters_follow_their_rows(storage: &Storage) {
-    fn used(sql: &mut dyn Transaction, resource: StoredResource) -> Result<(usize, usize), Error> {
-        usage::get(sql, resource, "ann").map(|usage| (usage.own, usage.total))
+    fn used(
+        sql: &mut dyn Transaction,
+        resource: StoredResource<'_>,
+    ) -> Result<(usize, usize), Error> {
+        usage::get(sql, resource).map(|usage| (usage.own, usage.total))
     }
 
     let database = &mut *storage.open("alpha");
-    let owners = [("a", "ann"), ("b", "ann"), ("c", "bob")];
-    let intents = owners.map(|(channel, _)| WriteIntent {
+    let [ann, bob] = ["a01", "a02"].map(Tenant::from_stored);
+    let owners = [("a", "ann", ann), ("b", "ann", ann), ("c", "bob", bob)];
+    let intents = owners.map(|(channel, ..)| WriteIntent {
         channel: channel.to_owned(),
         keys: Vec::new(),
     });
@@ -234,29 +239,29 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
     let run = |sql: &mut dyn Transaction| -> Result<(), Error> {
         let timers = queue::open(sql, schedule::QUEUE)?;
         let mut opened = Vec::new();
-        let timer = |channel, tenant| NewJob {
+        let timer = |channel, owner| NewJob {
             key: Some(channel),
-            owner: Some(tenant),
+            owner: Some(owner),
             channel: Some(channel),
             ..NewJob::default()
         };
-        let charged_to = |tenant: &str| channels::StoredMetadata {
+        let charged_to = |tenant| channels::StoredMetadata {
             is_permanent: true,
-            tenant: Some(tenant.to_owned()),
+            tenant: Some(tenant),
             ..channels::StoredMetadata::default()
         };
-        for (channel, tenant) in owners {
+        for (channel, owner, tenant) in owners {
             channels::put(sql, channel, &charged_to(tenant))?;
-            schedule::put(sql, timers, channel, "", timer(channel, tenant))?;
+            schedule::put(sql, timers, channel, "", timer(channel, owner))?;
             let monitor = monitors::Monitor {
                 channel: channel.to_owned(),
-                tenant: tenant.to_owned(),
+                tenant,
                 ..monitors::Monitor::default()
             };
             monitors::create(sql, &monitor)?;
             let mut alert = alerts::Alert {
                 channel: channel.to_owned(),
-                tenant: tenant.to_owned(),
+                tenant: Some(tenant),
                 ..alerts::Alert::default()
             };
             alerts::create(sql, &mut alert)?;
@@ -266,14 +271,14 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
         let bytes = NewJob::default().bytes();
         let expect = |sql: &mut dyn Transaction, own, total| {
             for resource in [
-                StoredResource::Monitors,
-                StoredResource::Alerts,
-                StoredResource::Channels,
+                StoredResource::Monitors(ann),
+                StoredResource::Alerts(Some(ann)),
+                StoredResource::Channels(ann),
             ] {
                 assert_eq!(used(sql, resource)?, (own, total), "{resource:?}");
             }
             assert_eq!(
-                used(sql, StoredResource::Schedules)?,
+                used(sql, StoredResource::Schedules("ann"))?,
                 (own * bytes, total * bytes)
             );
             Ok::<_, Error>(())
@@ -282,16 +287,16 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
         channels::delete(sql, "a")?;
         expect(sql, 1, 2)?;
 
-        channels::put(sql, "c", &charged_to("ann"))?;
-        assert_eq!(used(sql, StoredResource::Channels)?, (2, 2));
+        channels::put(sql, "c", &charged_to(ann))?;
+        assert_eq!(used(sql, StoredResource::Channels(ann))?, (2, 2));
         schedule::put(sql, timers, "c", "", timer("c", "ann"))?;
         assert_eq!(
-            used(sql, StoredResource::Schedules)?,
+            used(sql, StoredResource::Schedules("ann"))?,
             (2 * bytes, 2 * bytes)
         );
         opened[1].resolved_ms = Some(1);
         alerts::update(sql, &opened[1])?;
-        assert_eq!(used(sql, StoredResource::Alerts)?, (0, 1));
+        assert_eq!(used(sql, StoredResource::Alerts(Some(ann)))?, (0, 1));
 
         channels::delete(sql, "b")?;
         channels::delete(sql, "c")?;

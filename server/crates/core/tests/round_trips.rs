@@ -91,7 +91,7 @@ proptest! {
     #[test]
     fn tenants(id: u64, tier in select(&[Tier::Unlimited, Tier::Account, Tier::Anonymous])) {
         let tenant = Tenant { id, tier };
-        prop_assert_eq!(Tenant::parse(&tenant.to_string()), Some(tenant));
+        prop_assert_eq!(Tenant::from_stored(&tenant.to_string()), tenant);
     }
 
     #[test]

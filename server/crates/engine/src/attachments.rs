@@ -13,7 +13,7 @@ use hubbub_shared::clock;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_ATTACHMENT_BYTES, MAX_INCOMPLETE_UPLOAD_BYTES};
-use hubbub_store::repository::attachment::{self, NewAttachment};
+use hubbub_store::repository::attachment;
 use hubbub_store::{Error, Sql, Transaction, repository};
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap};
@@ -141,19 +141,9 @@ impl Attachments {
             is_accepted: false,
         };
         let create = self.store.transact_without_fsync(move |sql| {
-            let attachment_row = NewAttachment {
-                name: &name,
-                filename: filename.as_deref(),
-                channel: channel.as_deref(),
-                owner: &owner(tenant),
-                created_ms: repository::now_ms(sql)?,
-                size: 0,
-                charged: 0,
-            };
-            Ok((
-                attachment::create(sql, attachment_row)?,
-                attachment::needs_purge(sql)?,
-            ))
+            let id =
+                attachment::create(sql, &name, filename.as_deref(), channel.as_deref(), tenant)?;
+            Ok((id, attachment::needs_purge(sql)?))
         });
         let (id, needs_purge) = create.await?;
         upload.id = id;
@@ -487,17 +477,6 @@ fn upload_deleted_error() -> ProtocolError {
     )
 }
 
-/// Returns the owner that a tenant's attachments are charged to. All tenants without a quota share
-/// one owner.
-pub fn owner(tenant: Tenant) -> String {
-    if tenant.is_limited() {
-        tenant
-    } else {
-        Tenant::default()
-    }
-    .to_string()
-}
-
 /// Attachment quota usage of one tenant and of the whole hub.
 #[derive(Clone, Copy)]
 struct FileUsage {
@@ -516,7 +495,7 @@ impl FileUsage {
     ) -> Result<FileUsage, Error> {
         Ok(Self {
             tenant,
-            tenant_bytes: attachment::usage(sql, &owner(tenant))?,
+            tenant_bytes: attachment::usage(sql, tenant)?,
             total_bytes,
             budget,
         })
@@ -574,7 +553,6 @@ fn select_victims(
     }
 
     let tenant = usage.tenant;
-    let owner = owner(usage.tenant);
     let fits = |freed| usage.fits(size, freed);
     let mut victims = Vec::new();
     let mut freed = 0;
@@ -585,7 +563,7 @@ fn select_victims(
     for next_page in &page_queries[..if tenant.is_limited() { 1 } else { 2 }] {
         let mut after = (i64::MIN, 0);
         while !fits(freed) {
-            let page = next_page(sql, &owner, after)?;
+            let page = next_page(sql, tenant, after)?;
             let Some(last) = page.last() else {
                 break;
             };

@@ -245,11 +245,7 @@ impl ChannelSync {
 
     fn apply(self: &Arc<Self>, channel: StoredChannel, is_first_load: bool) {
         let StoredChannel { name, metadata, .. } = channel;
-        let tenant = metadata
-            .tenant
-            .as_deref()
-            .and_then(Tenant::parse)
-            .unwrap_or_default();
+        let tenant = metadata.tenant.unwrap_or_default();
         let metadata = hubbub_hub::Metadata {
             is_permanent: metadata.is_permanent,
             topic: metadata.topic,

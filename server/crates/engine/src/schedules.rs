@@ -165,7 +165,7 @@ impl Schedules {
             }
 
             let owner = new_schedule.owner.as_deref();
-            let used = usage::get(sql, StoredResource::Schedules, owner.unwrap_or_default())?;
+            let used = usage::get(sql, StoredResource::Schedules(owner.unwrap_or_default()))?;
             let mut total_bytes = used.total;
             let mut tenant_bytes = owner.map_or(0, |_| used.own);
             if let Some(old) = queue::get(sql, queue, &new_schedule.key)?

@@ -397,7 +397,7 @@ impl LiveSession {
             name: self.client.name().to_string(),
             principal: self.client.principal(),
             ip: Some(self.client.ip()),
-            owner: self.client.tenant().to_string(),
+            owner: self.client.tenant(),
         }
     }
 

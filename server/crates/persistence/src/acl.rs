@@ -544,9 +544,8 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
         inbox::delete(sql, key)?;
         repository::conversations::expire_abandoned(sql, key)?;
         let owner = stored_owner(account);
-        let operator = Principal::Operator.to_json();
-        destinations::remove_account(sql, key, &owner, &operator)?;
-        monitors::transfer(sql, &owner, &operator)?;
+        destinations::remove_account(sql, key, &owner, &Principal::Operator)?;
+        monitors::transfer(sql, &owner, &Principal::Operator)?;
         sql.execute("DELETE FROM account WHERE key = $1", &[key])?;
         sql.request_scrub();
     }
@@ -579,9 +578,9 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
     Ok(())
 }
 
-/// Returns the value that is stored as the owner of an account's routes and monitors.
-pub fn stored_owner(account: &Account) -> String {
-    account.password_principal().without_credential().to_json()
+/// Returns the principal that is stored as the owner of an account's routes and monitors.
+pub fn stored_owner(account: &Account) -> Principal {
+    account.password_principal().without_credential()
 }
 
 fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> Result<(), Error> {
@@ -605,7 +604,7 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
                 &token.label,
                 &token.expires_ms,
                 &token.restrictions.as_ref().map(to_json),
-                &to_json(&token.issued_by),
+                &token.issued_by.to_json(),
                 &token.logged_out,
                 &token.created_ms,
             ],

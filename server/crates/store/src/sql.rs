@@ -26,7 +26,9 @@
 use crate::{Error, ErrorKind};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
+use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
+use hubbub_shared::tenant::Tenant;
 use serde::de::DeserializeOwned;
 use serde::de::value::{self, StrDeserializer};
 use std::any::type_name;
@@ -339,6 +341,9 @@ from_value! {
     DeliveryReason => SqlValue::Text(name) => parse_variant(&name);
     DeliveryState => SqlValue::Text(name) => parse_variant(&name);
     PagingStatus => SqlValue::Text(name) => parse_variant(&name);
+    // A corrupt owner gets the fewest rights. An error would also hide the other rows.
+    Principal => SqlValue::Text(json) => Some(Principal::from_json(&json).unwrap_or_default());
+    Tenant => SqlValue::Text(text) => Some(Tenant::from_stored(&text));
 }
 
 impl<T: FromValue> FromValue for Option<T> {

@@ -155,8 +155,7 @@ pub(crate) fn check_takeover(
     let mut silences = silences::current(sql)?;
     silences.retain(|silence| Pattern::parse(&silence.pattern).is_ok_and(covers));
     for silence in &silences {
-        let author = serde_json::from_str(&silence.principal).unwrap_or(Principal::Anonymous);
-        if outranks(access, login, &author) {
+        if outranks(access, login, &silence.principal) {
             return Err(already_owned(
                 &format!("a silence of {name}"),
                 &silence.author,

@@ -59,7 +59,6 @@ impl Report {
         if changes.affects_acl() && report.for_admins.is_empty() {
             let mut urls = Vec::new();
             for (channel, owner, _) in monitors::owners(sql)? {
-                let owner: Principal = serde_json::from_str(&owner).unwrap_or_default();
                 // Members could otherwise flood the admins by leaving channels.
                 let is_own =
                     owner.account().is_some() && owner.account() == change.author.account();
@@ -238,18 +237,18 @@ fn added_by(
     token: Option<&str>,
 ) -> Result<Vec<String>, Error> {
     let cache = change.before.cache();
-    let author = cache
-        .account(name)
-        .map(acl::stored_owner)
-        .unwrap_or_default();
-    let is_listed = |by: &str, with: Option<&str>, owner: Option<&str>| match token {
+    let author = cache.account(name).map(acl::stored_owner);
+    let is_listed = |by: &Principal, with: Option<&str>, owner: Option<&str>| match token {
         Some(_) => with == token,
-        None => by == author && owner.is_none_or(|owner| !owner.eq_ignore_ascii_case(name)),
+        None => {
+            Some(by) == author.as_ref()
+                && owner.is_none_or(|owner| !owner.eq_ignore_ascii_case(name))
+        }
     };
 
     let mut tokens = Vec::new();
     for (id, it) in cache.tokens().filter(|(_, it)| it.is_active(change.now_ms)) {
-        let by = it.issued_by.without_credential().to_json();
+        let by = it.issued_by.without_credential();
         if is_listed(&by, it.issued_by.token(), Some(&it.account)) {
             tokens.push(format!(
                 "the {} of {account} (to replace it: hubbub token create {account}, then hubbub token \

@@ -278,7 +278,7 @@ impl<'a> Comparison<'a> {
 
         let mut resumed = Vec::new();
         for (pattern, silence) in self.table.silences(self.now_ms) {
-            let principal = serde_json::from_str(&silence.principal).unwrap_or_default();
+            let principal = silence.principal.clone();
             let permissions = silence_permissions(pattern);
             let is_demoted = self.needs_lost_role(&principal, silence);
             if is_demoted || self.loses(&principal, &permissions, pattern.as_str()) {
@@ -296,7 +296,6 @@ impl<'a> Comparison<'a> {
         }
 
         for (id, channel, principal) in alerts::acknowledged(sql)? {
-            let principal: Principal = serde_json::from_str(&principal).unwrap_or_default();
             let loses = |permission| {
                 self.loses(&principal.without_credential(), &[permission], &channel)
                     || !self.is_retired(&principal)

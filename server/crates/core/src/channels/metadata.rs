@@ -104,7 +104,7 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// Returns the name of a channel's owner, unless it has none or an admin has created it.
 fn non_admin_owner(metadata: &StoredMetadata) -> Option<&str> {
-    let creator = Tenant::parse(metadata.tenant.as_deref()?)?;
+    let creator = metadata.tenant?;
     let name = channel_owner_name(metadata.owner.as_deref()?).unwrap_or("an anonymous client");
     creator.is_limited().then_some(name)
 }
@@ -180,7 +180,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
             );
             return Err(ProtocolError::new(Code::NotAllowed, message).into());
         }
-        if !privileges.is_trusted && alerts::has_other_reporters(sql, name, &tenant.to_string())? {
+        if !privileges.is_trusted && alerts::has_other_reporters(sql, name, tenant)? {
             let message =
                 format!("{name} has unresolved alerts from others, so only an admin can delete it");
             return Err(ProtocolError::new(Code::NotAllowed, message).into());
@@ -405,10 +405,9 @@ impl UpdatePlan {
         }
         let usage = match &self.privileges.identity {
             Some(identity) if !self.is_default => {
-                let tenant = self.tenant.to_string();
-                let charged = usage::get(sql, usage::StoredResource::Channels, &tenant)?.own;
+                let charged = usage::get(sql, usage::StoredResource::Channels(self.tenant))?.own;
                 let owned = if self.privileges.is_anonymous {
-                    channels::count_owned(sql, &tenant, identity)?
+                    channels::count_owned(sql, self.tenant, identity)?
                 } else {
                     0
                 };
@@ -481,7 +480,7 @@ impl UpdatePlan {
             metadata.owner = privileges.identity.clone();
         }
         if !stored.metadata.is_permanent && !privileges.is_admin() && !self.is_default {
-            metadata.tenant = Some(self.tenant.to_string());
+            metadata.tenant = Some(self.tenant);
         }
         if let Some(text) = update.topic.clone() {
             metadata.topic = (!text.is_empty()).then(|| Topic {

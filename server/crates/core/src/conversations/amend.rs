@@ -8,7 +8,7 @@ use super::derived::{AlertContent, AmendedContent, Cascade, tombstone, tombstone
 use super::parse_id;
 use crate::clients::direct::charge_storage;
 use crate::context::{OwnedCall, Result, SqlResult, payload, text_reply};
-use hubbub_engine::{Engine, Hint, attachments};
+use hubbub_engine::{Engine, Hint};
 use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Now, Principal, Timestamp, check_size};
 use hubbub_shared::encoding::PayloadBuf;
@@ -203,8 +203,8 @@ impl AmendRequest {
             item: old.item(),
         };
         if is_deletion {
-            let owner = (!self.call.is_admin()).then(|| attachments::owner(self.call.tenant()));
-            original.delete_copies(sql, owner.as_deref())?;
+            let owner = (!self.call.is_admin()).then(|| self.call.tenant());
+            original.delete_copies(sql, owner)?;
         } else {
             original.edit_copies(sql, new.payload)?;
         }
@@ -234,8 +234,8 @@ impl AmendRequest {
     fn is_own_ping(&self, sql: &mut dyn Transaction, message: &Record<'_>) -> SqlResult<bool> {
         let is_ping = message.from == RELAY_SENDER
             && Headers::trusted(message.headers).get(HEARTBEAT).is_some();
-        let own = self.call.caller.principal().without_credential().to_json();
-        let is_own = |monitor: Monitor| monitor.owner == own;
+        let own = self.call.caller.principal().without_credential();
+        let is_own = |monitor: Monitor| monitor.owner == Some(own);
         let is_identified = self.call.caller.principal().account().is_some()
             || !self.call.server.access.has_accounts();
         Ok(is_ping && is_identified && monitors::get(sql, &self.channel)?.is_some_and(is_own))

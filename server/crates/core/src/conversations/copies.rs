@@ -12,6 +12,7 @@ use hubbub_shared::message::notification::Notification;
 use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
+use hubbub_shared::tenant::Tenant;
 use hubbub_store::repository::mqtt::retained::{self, Retained};
 use hubbub_store::repository::mqtt::session_queue;
 use hubbub_store::repository::queue::{self, Job};
@@ -83,7 +84,7 @@ impl Original<'_> {
     pub(super) fn delete_copies(
         &self,
         sql: &mut dyn Sql,
-        owner: Option<&str>,
+        owner: Option<Tenant>,
     ) -> Result<(), Error> {
         self.delete_jobs(sql)?;
         self.clear_alert(sql)?;

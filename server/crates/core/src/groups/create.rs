@@ -35,22 +35,12 @@ struct CreateGroups {
 /// The current rows of the groups in a [`CreateGroups`], and the backfills of the new ones.
 type GroupRows = (Vec<GroupRow>, Vec<Backfill>);
 
-/// Converts a database row. An unparsable owner is replaced by the operator, so that no other
-/// principal gains access.
-pub(crate) fn group_definition(
-    GroupRow {
-        queue,
-        name,
-        pattern,
-        owner,
-    }: GroupRow,
-) -> GroupDefinition {
-    let owner = owner.map(|owner| serde_json::from_str(&owner).unwrap_or(Principal::Operator));
+pub(crate) fn group_definition(row: GroupRow) -> GroupDefinition {
     GroupDefinition {
-        id: queue,
-        pattern,
-        name,
-        owner,
+        id: row.queue,
+        pattern: row.pattern,
+        name: row.name,
+        owner: row.owner,
     }
 }
 
@@ -202,8 +192,8 @@ impl CreateGroups {
         } else {
             (MAX_CONSUMER_GROUPS, usize::MAX)
         };
-        let principal = call.caller.principal().without_credential().to_json();
-        let owner = has_accounts.then_some(principal.as_str());
+        let principal = call.caller.principal().without_credential();
+        let owner = has_accounts.then_some(&principal);
         let (total, owned) = groups::count(sql, owner)?;
         if !absent.is_empty() && total + absent.len() > max_groups {
             let message = format!(
@@ -223,7 +213,7 @@ impl CreateGroups {
         for row in ownerless {
             groups::set_owner(sql, row.queue, owner)?;
             rows.push(GroupRow {
-                owner: owner.map(str::to_owned),
+                owner: owner.cloned(),
                 ..row
             });
         }

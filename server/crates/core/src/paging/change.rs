@@ -139,7 +139,7 @@ impl Draft<'_> {
     /// Returns the definition of a new destination that the caller adds, without a purpose.
     pub(super) fn define(&self, text: &str, target: &Target) -> Definition {
         Definition {
-            author: self.call.caller.principal().without_credential().to_json(),
+            author: self.call.caller.principal().without_credential(),
             token: self.call.caller.principal().token().map(str::to_owned),
             target: text.to_owned(),
             fingerprint: target.fingerprint(),

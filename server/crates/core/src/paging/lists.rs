@@ -35,9 +35,8 @@ pub(super) fn time(unix_ms: i64) -> String {
     Timestamp::from_unix_ms(unix_ms).to_string()
 }
 
-/// Returns the account name in a stored principal, if it has one.
-pub(super) fn owner_name(json: &str) -> Option<String> {
-    let principal: Principal = serde_json::from_str(json).ok()?;
+/// Returns the account name in a principal, if it has one.
+pub(super) fn owner_name(principal: &Principal) -> Option<String> {
     Some(principal.account()?.name.to_string())
 }
 

@@ -102,7 +102,7 @@ fn with_new_key(call: &OwnedCall, monitor: Monitor) -> Result<Monitor> {
     let principal = call.caller.principal();
     Ok(Monitor {
         ping_key: new_ping_key()?,
-        owner: principal.without_credential().to_json(),
+        owner: Some(principal.without_credential()),
         token: principal.token().map(str::to_owned),
         ..monitor
     })
@@ -116,7 +116,7 @@ fn check_owner(call: &OwnedCall, monitor: &Monitor, is_change: bool) -> Result<(
     let creator = monitor.token.as_deref();
     let inherits = !server.access.is_restricted(call.login())
         && creator.is_none_or(|id| server.access.cache().token(id).is_none());
-    let is_own = monitor.owner == principal.without_credential().to_json()
+    let is_own = monitor.owner == Some(principal.without_credential())
         && (!is_change
             || !server.is_script(call.login())
             || creator == principal.token()
@@ -150,7 +150,7 @@ pub(crate) fn check_reuse(
     login: Option<&Login>,
     existing: &Monitor,
 ) -> Result<()> {
-    let owner = serde_json::from_str(&existing.owner).unwrap_or(Principal::Anonymous);
+    let owner = existing.owner.clone().unwrap_or(Principal::Anonymous);
     if !outranks(access, login, &owner) {
         return Ok(());
     }
@@ -183,7 +183,7 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     server.check_private_owner(caller, &channel)?;
     let requested = Monitor {
         channel,
-        tenant: call.tenant().to_string(),
+        tenant: call.tenant(),
         counts_activity: counts_activity.unwrap_or(is_topic),
         ..parse_schedule(&call.command())?
     };
@@ -298,7 +298,7 @@ fn write(
         monitor
     } else {
         let StoredUsage { total, own } =
-            usage::get(sql, StoredResource::Monitors, &requested.tenant)?;
+            usage::get(sql, StoredResource::Monitors(requested.tenant))?;
         let tenant = call.tenant();
         if !tenant.may_add(own, MAX_MONITORS_PER_TENANT, total, MAX_MONITORS) {
             return Err(exceeded("monitors").into());
@@ -437,7 +437,7 @@ fn describe(
         tz: monitor.tz.clone(),
         grace_s: monitor.grace_s,
         priority: monitor.priority,
-        owner: lists::owner_name(&monitor.owner),
+        owner: monitor.owner.as_ref().and_then(lists::owner_name),
         last_success_at: monitor.success_ms.map(lists::time),
         deadline: monitor::deadline_ms(&monitor).map(lists::time),
         created_at: lists::time(monitor.created_ms),

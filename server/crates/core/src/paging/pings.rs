@@ -96,7 +96,7 @@ impl Server {
             return Ok(None);
         };
         check_reuse(&self.access, creator, &monitor)?;
-        parse_owner(&monitor).map(Some)
+        require_owner(&monitor).map(Some)
     }
 
     /// Returns the owner of a channel's monitor, or `None` if there is no monitor or `key` is not
@@ -114,7 +114,7 @@ impl Server {
             self.acl.record_rejection(&secret);
             return Ok(None);
         };
-        let owner = parse_owner(&monitor)?;
+        let owner = require_owner(&monitor)?;
         let (id, _) = token_id_and_hash(&secret);
         self.acl.record_use(&id, clock::unix_ms(), || {
             Some(SecretName {
@@ -207,7 +207,9 @@ impl Server {
     }
 }
 
-fn parse_owner(monitor: &Monitor) -> Result<Principal> {
-    serde_json::from_str(&monitor.owner)
-        .map_err(|_| ProtocolError::new(Code::Internal, "the monitor's owner is corrupt"))
+fn require_owner(monitor: &Monitor) -> Result<Principal> {
+    monitor
+        .owner
+        .clone()
+        .ok_or_else(|| ProtocolError::new(Code::Internal, "the monitor's owner is corrupt"))
 }

@@ -14,7 +14,6 @@ use crate::schedules::scheduler::Rejection;
 use hubbub_auth::digest;
 use hubbub_auth::records::Role;
 use hubbub_hub::Principal;
-use hubbub_hub::quota::Tenant;
 use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, watchdog};
@@ -570,12 +569,11 @@ fn lost_redundancy(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
 fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
     let mut senders = Vec::new();
     let mut members = Vec::new();
-    for name in usage::tenants_with_alerts(sql, RESERVED_ALERTS_PER_PRIORITY)? {
-        if let Some(tenant) = Tenant::parse(&name)
-            && quota::is_exhausted(sql, tenant)?
-            && let Some(sender) = alerts::first_author(sql, &name)?
+    for tenant in usage::tenants_with_alerts(sql, RESERVED_ALERTS_PER_PRIORITY)? {
+        if quota::is_exhausted(sql, tenant)?
+            && let Some(sender) = alerts::first_author(sql, tenant)?
         {
-            let urgent = alerts::count_urgent(sql, &name, URGENT_PRIORITY)?;
+            let urgent = alerts::count_urgent(sql, tenant, URGENT_PRIORITY)?;
             let consequence = if urgent < RESERVED_ALERTS_PER_PRIORITY {
                 Consequence::Minor
             } else {

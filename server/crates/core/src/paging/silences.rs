@@ -5,8 +5,8 @@ use crate::auth::revocation::silence_permissions;
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, SqlResult, validate_short_text};
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, changes_channel};
+use hubbub_hub::Login;
 use hubbub_hub::quota::exceeded;
-use hubbub_hub::{Login, Principal};
 use hubbub_paging::time::{Zone, parse_next_time};
 use hubbub_persistence::acl;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
@@ -261,9 +261,9 @@ fn parse_silence(
     let since_ms = from_ms.unwrap_or(now_ms);
     let silence = Silence {
         pattern: pattern.to_string(),
-        tenant: call.tenant().to_string(),
+        tenant: call.tenant(),
         author: call.caller.actor().name,
-        principal: call.caller.principal().to_json(),
+        principal: call.caller.principal().clone(),
         reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
         since_ms,
         until_ms: since_ms + seconds.unwrap_or(0) as i64 * 1000,
@@ -330,7 +330,7 @@ fn check_member_limits(
     let mut related: Vec<_> = others
         .iter()
         .filter(|other| overlap(&other.pattern, &new.pattern).is_some())
-        .filter(|other| !access.is_admin(Some(&access.login(author(other)))))
+        .filter(|other| !access.is_admin(Some(&access.login(other.principal.clone()))))
         .chain([new])
         .collect();
     related.sort_by_key(|silence| silence.since_ms);
@@ -352,7 +352,7 @@ fn planned_ms(new: &Silence, silences: &[&Silence], now_ms: i64) -> i64 {
     // Compare accounts, because a tenant changes with the role of its account.
     silences
         .iter()
-        .filter(|silence| author(silence).account() == author(new).account())
+        .filter(|silence| silence.principal.account() == new.principal.account())
         .map(|silence| silence.until_ms - silence.since_ms.max(now_ms))
         .sum()
 }
@@ -369,10 +369,6 @@ fn continuous_ms(new: &Silence, silences: &[&Silence], now_ms: i64) -> i64 {
         }
     }
     period.end - period.start.max(now_ms)
-}
-
-fn author(silence: &Silence) -> Principal {
-    serde_json::from_str(&silence.principal).unwrap_or_default()
 }
 
 /// Returns the case-folded name and the login of each account that has a client open, may see

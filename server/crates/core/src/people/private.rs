@@ -38,8 +38,8 @@ struct PrivacyChange {
 struct StoredUse {
     /// Whether the caller is the channel's owner or an admin.
     is_owner: bool,
-    /// The owner of the channel's monitor, as JSON.
-    monitor_owner: Option<String>,
+    /// Whether the channel has a monitor that belongs to somebody other than the caller.
+    has_other_monitor: bool,
     /// Whether anybody but the caller has reported an unresolved alert.
     has_other_alerts: bool,
     /// Whether anybody but the caller has scheduled a message, which privacy could reject.
@@ -147,16 +147,11 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
         && !stored.has_data
         && stored.other_followers.is_empty()
         && !request.has_other_subscribers(server);
-    // Privacy would hide other people's alerts from wildcard routes.
-    let caller = call.caller.principal().without_credential().to_json();
-    let has_other_monitor = stored
-        .monitor_owner
-        .as_ref()
-        .is_some_and(|owner| *owner != caller);
     let is_admin = call.is_admin();
+    // Privacy would hide other people's alerts from wildcard routes.
     let may_claim = is_admin
         || (stored.is_owner || is_free)
-            && !has_other_monitor
+            && !stored.has_other_monitor
             && !stored.has_other_alerts
             && !stored.has_other_schedules
             && !request.is_configured(server);
@@ -391,13 +386,15 @@ impl PrivacyChange {
 
         let privileges = ChannelPrivileges::of(&call.server, &call.caller, channel);
         let tenant = call.tenant();
+        let own = Some(call.caller.principal().without_credential());
         let namespace = call.caller.principal().namespace();
         let mut other_followers = conversations::followers(sql, channel)?;
         other_followers.retain(|name| !self.names.contains(name));
         Ok(StoredUse {
             is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
-            monitor_owner: monitors::get(sql, channel)?.map(|monitor| monitor.owner),
-            has_other_alerts: alerts::has_other_reporters(sql, channel, &tenant.to_string())?,
+            has_other_monitor: monitors::get(sql, channel)?
+                .is_some_and(|monitor| monitor.owner != own),
+            has_other_alerts: alerts::has_other_reporters(sql, channel, tenant)?,
             has_other_schedules: schedule::has_other_owners(sql, channel, &namespace)?,
             has_user_retention: stored.metadata.disk_share.is_some(),
             // `is_used` overlooks messages that are still in SQLite's staging table.

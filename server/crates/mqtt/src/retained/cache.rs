@@ -35,12 +35,12 @@ impl RetainedMessage {
     }
 
     pub(super) fn from_row(row: Retained) -> Arc<RetainedMessage> {
-        RetainedMessage::new(row.message, Tenant::parse(&row.owner).unwrap_or_default())
+        RetainedMessage::new(row.message, row.owner)
     }
 
     pub(super) fn to_row(&self) -> Retained {
         Retained {
-            owner: self.owner.to_string(),
+            owner: self.owner,
             expires_ms: Some(self.expires_ms).filter(|at_ms| *at_ms < i64::MAX),
             message: self.content.clone(),
         }

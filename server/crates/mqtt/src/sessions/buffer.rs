@@ -14,6 +14,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Item, Login, PendingCommand};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::principal::Principal;
 use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
@@ -44,10 +45,9 @@ pub(crate) enum SessionWrite {
 /// The shared-subscription messages that a terminated session left unacknowledged.
 pub(crate) struct Redelivery {
     pub entries: Vec<QueueEntry>,
-    /// The session's principal, as JSON.
-    pub principal: String,
+    pub principal: Principal,
     /// The tenant that the messages are charged to.
-    pub owner: String,
+    pub owner: Tenant,
     /// The number of messages dropped for exceeding the quota. Set by the commit.
     pub dropped: AtomicUsize,
 }

@@ -97,9 +97,8 @@ pub(super) fn commit(
                     .map(|entry| SessionJob::from_entry(entry, None))
                     .collect();
                 let jobs: Vec<_> = encoded.iter().map(SessionJob::as_new_job).collect();
-                let fits =
-                    |occupancy: &Occupancy<'_>, bytes| is_within_quota(occupancy, bytes, limits);
-                let added = redeliveries::add(sql, owner, principal, &jobs, fits)?;
+                let fits = |occupancy: &Occupancy, bytes| is_within_quota(occupancy, bytes, limits);
+                let added = redeliveries::add(sql, *owner, principal, &jobs, fits)?;
                 dropped.store(jobs.len() - added, Ordering::Relaxed);
             }
             SessionWrite::Change(..) if write.as_packet_ids().is_some() => {}
@@ -200,9 +199,8 @@ fn redeliver_orphans(
             return Ok(());
         }
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
-        let principal = principal.to_json();
-        let fits = |occupancy: &Occupancy<'_>, bytes| is_within_quota(occupancy, bytes, limits);
-        redeliveries::add(sql, &owner.to_string(), &principal, &jobs, fits).map(drop)
+        let fits = |occupancy: &Occupancy, bytes| is_within_quota(occupancy, bytes, limits);
+        redeliveries::add(sql, owner, principal, &jobs, fits).map(drop)
     };
 
     for (write, payloads) in writes.iter().zip(payloads) {
@@ -278,7 +276,7 @@ fn report_dropped(
 }
 
 /// Returns `true` if a session's queue can accept a message of `bytes`.
-fn has_capacity(occupancy: &Occupancy<'_>, bytes: usize, limits: &Limits) -> bool {
+fn has_capacity(occupancy: &Occupancy, bytes: usize, limits: &Limits) -> bool {
     // A connected client has the same limit as for its in-memory queue.
     let fits = if occupancy.is_attached {
         occupancy.queue.bytes < 2 * limits.max_queue
@@ -290,14 +288,14 @@ fn has_capacity(occupancy: &Occupancy<'_>, bytes: usize, limits: &Limits) -> boo
 
 /// Returns `true` if `bytes` more fit within both the total queue capacity and the owner's share of
 /// it.
-fn is_within_quota(occupancy: &Occupancy<'_>, bytes: usize, limits: &Limits) -> bool {
+fn is_within_quota(occupancy: &Occupancy, bytes: usize, limits: &Limits) -> bool {
     let quarters = if occupancy.is_attached || occupancy.queue.bytes + bytes < LONG_QUEUE_BYTES {
         3
     } else {
         2
     };
     let capacity = quota::capacity(limits) / 4 * quarters;
-    let owner = Tenant::parse(occupancy.owner).unwrap_or_default();
+    let owner = occupancy.owner;
     occupancy.total_bytes + bytes <= capacity
         && owner.may_hold(
             occupancy.owner_bytes + bytes,

@@ -6,6 +6,7 @@ use crate::queue::{EntryId, QueueEntry, SharedGroup};
 use hubbub_hub::Principal;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::tenant::Tenant;
 use hubbub_store::repository::mqtt::sessions::SubscriptionRow;
 use hubbub_store::repository::queue::{Job, NewJob};
 use serde::{Deserialize, Serialize};
@@ -64,7 +65,7 @@ pub(crate) struct PendingWill {
     pub principal: Principal,
     pub ip: Option<IpAddr>,
     /// The tenant to charge if the will is retained.
-    pub owner: String,
+    pub owner: Tenant,
 }
 
 impl From<&TopicFilter> for SubscriptionRow {

@@ -62,8 +62,8 @@ impl Mqtt {
         let client = &session.client;
         let redelivery = Redelivery {
             entries,
-            principal: client.principal().to_json(),
-            owner: client.tenant().to_string(),
+            principal: client.principal(),
+            owner: client.tenant(),
             dropped: AtomicUsize::new(0),
         };
         self.buffer

@@ -17,7 +17,7 @@ use crate::codec::message::output_format;
 use futures::future::select;
 use hubbub_engine::{Hint, POLL_INTERVAL, Poller, RefreshTrigger};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Login, Now, PendingCommand, Principal, TurnContext};
+use hubbub_hub::{Login, Now, PendingCommand, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::ClientName;
@@ -90,15 +90,14 @@ impl Mqtt {
             .subscriptions
             .into_iter()
             .map(|row| (row.number, StoredSubscription::new(row)));
-        let principal: Principal = serde_json::from_str(&identity.principal).unwrap_or_default();
-        let login: Arc<Login> = server.access.login(principal).into();
+        let login: Arc<Login> = server.access.login(identity.principal).into();
         StoredSession {
             key,
             fence: row.fence,
             version: AtomicI64::new(row.version),
             name: identity.name.into(),
             login,
-            owner: Tenant::parse(&identity.owner).unwrap_or_default(),
+            owner: identity.owner,
             extra_bytes: identity.extra_bytes,
             connected_server: identity.connected_server.map(Arc::from),
             disconnected_ms: row.disconnected_ms,

@@ -9,7 +9,6 @@ use futures::future::join_all;
 use hubbub_core::{Caller, PublishFuture};
 use hubbub_engine::{Engine, Hint};
 use hubbub_hub::TurnContext;
-use hubbub_hub::quota::Tenant;
 use hubbub_runtime::rt;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -91,7 +90,6 @@ impl Mqtt {
         } = *will;
         let server = &self.server;
         let now_ms = turn.now.unix_ms;
-        let owner = Tenant::parse(&owner).unwrap_or_default();
         message::set_expiry(&mut message, expiry_s, now_ms);
         let is_retained = MessageAttributes::from_headers(message.headers.as_json()).retain;
 

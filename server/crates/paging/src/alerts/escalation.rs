@@ -698,8 +698,10 @@ impl<'a> Pager<'a> {
             .add_destination(destination, job.to_row().bytes(), true);
         // A bundle tells the senders of alerts apart. No account has such a name.
         let sender = match alert.key.as_str() {
-            HEARTBEAT_KEY => monitors::get(self.sql, &alert.channel)?.map(|monitor| monitor.tenant),
-            _ => Some(alert.tenant.clone()),
+            HEARTBEAT_KEY => {
+                monitors::get(self.sql, &alert.channel)?.map(|monitor| monitor.tenant.to_string())
+            }
+            _ => Some(alerts::tenant_key(alert.tenant)),
         };
         let owner = format!("$alerts/{}", sender.unwrap_or_default());
         let row = NewJob {

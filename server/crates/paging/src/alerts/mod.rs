@@ -55,9 +55,9 @@ pub fn make_durable(
     let rule = hub.channels.rule_retention(channel);
     if rule.is_none() && !metadata.is_permanent {
         let total = hub.channels.metadata.permanent_count();
-        let charged = tenant.is_limited().then(|| tenant.to_string());
-        let own = match &charged {
-            Some(tenant) => usage::get(sql, StoredResource::Channels, tenant)?.own,
+        let charged = tenant.is_limited().then_some(tenant);
+        let own = match charged {
+            Some(tenant) => usage::get(sql, StoredResource::Channels(tenant))?.own,
             None => 0,
         };
         if !tenant.may_add(own, MAX_CHANNELS_PER_TENANT, total, MAX_PERMANENT_CHANNELS) {
@@ -77,8 +77,7 @@ pub fn make_durable(
         }
     } else {
         // The channel counts toward the share of its creator, whoever opens the first alert.
-        let creator = metadata.tenant.as_deref().and_then(Tenant::parse);
-        metadata.disk_share = creator.and_then(Tenant::disk_share).or(team_share);
+        metadata.disk_share = metadata.tenant.and_then(Tenant::disk_share).or(team_share);
         let defaults = Limits::default();
         Retention {
             seconds: Some(limits.history_age_s.max(defaults.history_age_s) as u64),

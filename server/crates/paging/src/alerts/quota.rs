@@ -1,6 +1,6 @@
 //! The limits on unresolved alerts, and the reserve that keeps room for urgent ones.
 
-use super::transition::{HUB_TENANT, key_of, requested_priority};
+use super::transition::{key_of, requested_priority};
 use hubbub_hub::Item;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::message::Headers;
@@ -41,7 +41,7 @@ pub fn check(
     let capacity = 2 * MAX_ALERTS;
     if usage.total < capacity
         && tenant.may_hold(usage.own + 1, usage.total, capacity)
-        && alerts::count_urgent(sql, &tenant.to_string(), priority)? < RESERVED_ALERTS_PER_PRIORITY
+        && alerts::count_urgent(sql, tenant, priority)? < RESERVED_ALERTS_PER_PRIORITY
     {
         return Ok(());
     }
@@ -55,8 +55,8 @@ pub fn is_exhausted(sql: &mut dyn Sql, tenant: Tenant) -> Result<bool, Error> {
 
 /// Counts the unresolved alerts. Those of the hub itself are exempt.
 fn usage(sql: &mut dyn Sql, tenant: Tenant) -> Result<StoredUsage, Error> {
-    let mut usage = usage::get(sql, StoredResource::Alerts, &tenant.to_string())?;
-    let exempt = usage::get(sql, StoredResource::Alerts, HUB_TENANT)?.own;
+    let mut usage = usage::get(sql, StoredResource::Alerts(Some(tenant)))?;
+    let exempt = usage::get(sql, StoredResource::Alerts(None))?.own;
     usage.total = usage.total.saturating_sub(exempt);
     Ok(usage)
 }

@@ -47,10 +47,6 @@ const QUIET_PRIORITY: u8 = 2;
 /// The bounds of the interval at which a growing group pages. Within them, it is the alert's age.
 const MIN_NEWS_INTERVAL_MS: i64 = 30_000;
 const MAX_NEWS_INTERVAL_MS: i64 = 300_000;
-/// The value that is stored as the tenant of alerts that the hub opens itself. Apart from its own
-/// few, it has at most one for each channel with a monitor, and one for each account with rejected
-/// schedules.
-pub(super) const HUB_TENANT: &str = "hub";
 
 /// A message with the `alert` header.
 pub struct AlertMessage<'a> {
@@ -255,9 +251,7 @@ fn new_alert(message: &AlertMessage<'_>, key: String, now_ms: i64) -> Alert {
     Alert {
         channel: message.channel.to_owned(),
         key,
-        tenant: message
-            .tenant
-            .map_or_else(|| HUB_TENANT.to_owned(), |tenant| tenant.to_string()),
+        tenant: message.tenant,
         opened_by: message.author.to_owned(),
         opened_ms: now_ms,
         ..Alert::default()
@@ -480,7 +474,7 @@ fn acknowledge(
     let was_open = alert.state() == AlertState::Open;
     if is_changed_by_ack(alert, headers) {
         alert.acked_by = Some(message.author.to_owned());
-        alert.acked_principal = message.principal.map(Principal::to_json);
+        alert.acked_principal = message.principal.cloned();
         alert.acked_ms = Some(pager.now_ms);
     }
     if was_open {
@@ -545,14 +539,14 @@ fn resolve(
         monitor::rearm(pager.sql, &alert.channel, pager.now_ms, pager.wakeups)?;
         // It displaces the history of whoever has resolved it, or else of the monitor's owner.
         let owner = monitors::get(pager.sql, &alert.channel)?.map(|monitor| monitor.tenant);
-        if let Some(tenant) = message.tenant.map(|tenant| tenant.to_string()).or(owner)
-            && alert.tenant == HUB_TENANT
+        if let Some(tenant) = message.tenant.or(owner)
+            && alert.tenant.is_none()
         {
-            alerts::transfer_resolved(pager.sql, alert.id, &tenant)?;
-            alert.tenant = tenant;
+            alerts::transfer_resolved(pager.sql, alert.id, tenant)?;
+            alert.tenant = Some(tenant);
         }
     }
-    alerts::trim_resolved(pager.sql, &alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
+    alerts::trim_resolved(pager.sql, alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
 }
 
 /// Returns an alert as the notifications about its resolution show it. The titles of monitors and
@@ -577,7 +571,7 @@ fn with_recovery_title(alert: &Alert, resolution: &AlertMessage<'_>) -> Alert {
 /// which bounds an alert's list of them.
 fn reporter(tenant: Option<Tenant>) -> String {
     match tenant {
-        None => HUB_TENANT.to_owned(),
+        None => alerts::tenant_key(None),
         Some(tenant) if tenant.tier == Tier::Account => tenant.to_string(),
         Some(tenant) => Tenant { id: 0, ..tenant }.to_string(),
     }

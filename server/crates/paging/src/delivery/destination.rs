@@ -52,8 +52,7 @@ impl Destination {
         let purpose = match (&definition.source, &definition.person) {
             (Some(source), _) => Purpose::Route(Pattern::parse(source)?),
             (None, Some(person)) => {
-                let author: Principal =
-                    serde_json::from_str(&definition.author).map_err(corrupt)?;
+                let author = &definition.author;
                 Purpose::ContactMethod {
                     person: person.as_str().into(),
                     is_own: author

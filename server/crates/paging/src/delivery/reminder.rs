@@ -6,7 +6,7 @@ use super::{DeliveryTable, Wakeups};
 use crate::alerts::transition;
 use crate::time::DAY_MS;
 use hubbub_auth::AccessControl;
-use hubbub_hub::{AccountId, Principal};
+use hubbub_hub::AccountId;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::names::{HUB_ALERTS, display_name};
 use hubbub_store::repository::alerts::{self, Alert};
@@ -71,8 +71,7 @@ pub fn send(
 
 /// Returns the person who has acknowledged an alert. If that was no person, returns the admins.
 fn recipients(alert: &Alert, table: &DeliveryTable, access: &AccessControl) -> Vec<AccountId> {
-    let json = alert.acked_principal.as_deref().unwrap_or_default();
-    let principal: Principal = serde_json::from_str(json).unwrap_or_default();
+    let principal = alert.acked_principal.clone().unwrap_or_default();
     let cache = access.cache();
     match principal.account().and_then(|id| cache.account(&id.name)) {
         Some(account) if !table.is_program(account) => vec![account.id()],

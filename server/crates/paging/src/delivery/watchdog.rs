@@ -67,7 +67,7 @@ impl Watchdog {
     /// transaction.
     pub fn new(url: WatchdogUrl) -> Watchdog {
         Watchdog(Definition {
-            author: Principal::Operator.to_json(),
+            author: Principal::Operator,
             source: Some(SOURCE.to_owned()),
             fingerprint: url.target.fingerprint(),
             target: url.text,
@@ -128,7 +128,7 @@ impl Watchdog {
 /// A server that still uses one creates it again. Requires the hub lock.
 pub fn delete_other_routes(sql: &mut dyn Sql, current: Option<&Watchdog>) -> Result<(), Error> {
     let is_current = |route: &Definition| current.is_some_and(|own| own.0.target == route.target);
-    let others: Vec<_> = destinations::added_by(sql, &Principal::Operator.to_json())?
+    let others: Vec<_> = destinations::added_by(sql, &Principal::Operator)?
         .iter()
         .filter(|route| {
             route.definition.source.as_deref() == Some(SOURCE) && !is_current(&route.definition)

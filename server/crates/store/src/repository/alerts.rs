@@ -7,11 +7,18 @@ use super::queue::{self, NewJob, QueueId};
 use crate::{Error, FromRow, Row, Sql, SqlExt};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
+use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
+use hubbub_shared::tenant::Tenant;
 use std::collections::HashMap;
 
 /// The name of the queue of alert timers. A timer's key is the alert's id.
 pub const TIMER_QUEUE: &str = "alert-timers";
+
+/// The value that is stored as the tenant of alerts that the hub opens itself. Apart from its own
+/// few, it has at most one for each channel with a monitor, and one for each account with rejected
+/// schedules.
+pub(super) const HUB_TENANT: &str = "hub";
 
 /// The id of an occurrence. It is never reused.
 pub type AlertId = i64;
@@ -22,8 +29,8 @@ pub struct Alert {
     pub id: AlertId,
     pub channel: String,
     pub key: String,
-    /// The tenant whose quota the alert counts toward.
-    pub tenant: String,
+    /// The tenant whose quota the alert counts toward, or `None` if the hub has opened it.
+    pub tenant: Option<Tenant>,
     pub opened_by: String,
     pub opened_ms: i64,
     /// The id of the message that last opened or reopened the alert.
@@ -66,8 +73,8 @@ pub struct Alert {
     pub escalated_by: Option<String>,
     pub escalated_ms: Option<i64>,
     pub acked_by: Option<String>,
-    /// The principal behind the latest acknowledgment, as JSON.
-    pub acked_principal: Option<String>,
+    /// The principal behind the latest acknowledgment.
+    pub acked_principal: Option<Principal>,
     pub acked_ms: Option<i64>,
     /// When the acknowledgment expires.
     pub acked_until_ms: Option<i64>,
@@ -192,6 +199,11 @@ macro_rules! may_have_paged {
     };
 }
 
+/// Returns the stored form of [`Alert::tenant`].
+pub fn tenant_key(tenant: Option<Tenant>) -> String {
+    tenant.map_or_else(|| HUB_TENANT.to_owned(), |tenant| tenant.to_string())
+}
+
 /// Returns the occurrence with this id.
 pub fn get(sql: &mut dyn Sql, id: AlertId) -> Result<Option<Alert>, Error> {
     sql.query_opt(select!("id = $1"), &[&id])
@@ -247,14 +259,18 @@ pub fn unresolved_in(sql: &mut dyn Sql, channel: &str, limit: usize) -> Result<V
 }
 
 /// Returns `true` if anybody but `tenant` has reported one of a channel's unresolved alerts.
-pub fn has_other_reporters(sql: &mut dyn Sql, channel: &str, tenant: &str) -> Result<bool, Error> {
+pub fn has_other_reporters(
+    sql: &mut dyn Sql,
+    channel: &str,
+    tenant: Tenant,
+) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM alert
         WHERE channel = $1 AND resolved_ms IS NULL AND (tenant <> $2 OR reporters LIKE '% %'))";
-    sql.query_one(select, &[&channel, &tenant])
+    sql.query_one(select, &[&channel, &tenant.to_string()])
 }
 
 /// Returns the id, the channel and the acknowledgment's principal of each acknowledged alert.
-pub fn acknowledged(sql: &mut dyn Sql) -> Result<Vec<(AlertId, String, String)>, Error> {
+pub fn acknowledged(sql: &mut dyn Sql) -> Result<Vec<(AlertId, String, Principal)>, Error> {
     let select = "SELECT id, channel, acked_principal FROM alert
         WHERE resolved_ms IS NULL AND acked_ms IS NOT NULL AND acked_principal IS NOT NULL";
     sql.query(select, &[])
@@ -284,17 +300,17 @@ pub fn count_unresolved(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
 }
 
 /// Returns the number of a tenant's unresolved alerts that have at least this priority.
-pub fn count_urgent(sql: &mut dyn Sql, tenant: &str, priority: u8) -> Result<usize, Error> {
+pub fn count_urgent(sql: &mut dyn Sql, tenant: Tenant, priority: u8) -> Result<usize, Error> {
     let select =
         "SELECT count(*) FROM alert WHERE tenant = $1 AND priority >= $2 AND resolved_ms IS NULL";
-    sql.query_one(select, &[&tenant, &priority])
+    sql.query_one(select, &[&tenant.to_string(), &priority])
 }
 
 /// Returns who opened the oldest of a tenant's unresolved alerts.
-pub fn first_author(sql: &mut dyn Sql, tenant: &str) -> Result<Option<String>, Error> {
+pub fn first_author(sql: &mut dyn Sql, tenant: Tenant) -> Result<Option<String>, Error> {
     let select = "SELECT opened_by FROM alert WHERE tenant = $1 AND resolved_ms IS NULL
         ORDER BY id LIMIT 1";
-    sql.query_opt(select, &[&tenant])
+    sql.query_opt(select, &[&tenant.to_string()])
 }
 
 /// Returns the channels whose open alerts have paged nobody since `since_ms` or longer, each with
@@ -347,7 +363,7 @@ pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
         &[
             &alert.channel,
             &alert.key,
-            &alert.tenant,
+            &tenant_key(alert.tenant),
             &alert.opened_by,
             &alert.opened_ms,
         ],
@@ -384,7 +400,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.resolved_ms,
             &alert.sender,
             &alert.reporters.join(" "),
-            &alert.acked_principal,
+            &alert.acked_principal.as_ref().map(Principal::to_json),
             &alert.announced_priority,
             &alert.next_news_ms,
             &alert.has_deferred_news,
@@ -456,21 +472,25 @@ pub fn delete(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<(), Error> {
 }
 
 /// Makes a resolved alert count toward the history of `tenant`.
-pub fn transfer_resolved(sql: &mut dyn Sql, id: AlertId, tenant: &str) -> Result<(), Error> {
+pub fn transfer_resolved(sql: &mut dyn Sql, id: AlertId, tenant: Tenant) -> Result<(), Error> {
     let update = "UPDATE alert SET tenant = $2 WHERE id = $1 AND resolved_ms IS NOT NULL";
-    sql.execute(update, &[&id, &tenant]).map(drop)
+    sql.execute(update, &[&id, &tenant.to_string()]).map(drop)
 }
 
 /// Deletes a tenant's resolved alerts, except for the `retained` that were resolved last and for
 /// those with pending notifications.
-pub fn trim_resolved(sql: &mut dyn Sql, tenant: &str, retained: usize) -> Result<(), Error> {
+pub fn trim_resolved(
+    sql: &mut dyn Sql,
+    tenant: Option<Tenant>,
+    retained: usize,
+) -> Result<(), Error> {
     let select = "SELECT id FROM (
             SELECT id FROM alert WHERE tenant = $1 AND resolved_ms IS NOT NULL
             ORDER BY resolved_ms DESC LIMIT 100 OFFSET $2
         ) AS old
         WHERE NOT EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON destination.queue = destination + 0
             WHERE alert = old.id AND state NOT IN ('accepted', 'bundled', 'failed', 'canceled'))";
-    let ids = sql.query(select, &[&tenant, &retained])?;
+    let ids = sql.query(select, &[&tenant_key(tenant), &retained])?;
     delete(sql, &ids)
 }
 
@@ -810,13 +830,14 @@ impl FromRow for PageSummary {
 
 impl FromRow for Alert {
     fn from_row(row: &mut Row) -> Result<Alert, Error> {
+        let tenant: String = row.take("tenant")?;
         let reporters: String = row.take("reporters")?;
         let status: Option<PagingStatus> = row.take("paging_status")?;
         Ok(Alert {
             id: row.take("id")?,
             channel: row.take("channel")?,
             key: row.take("key")?,
-            tenant: row.take("tenant")?,
+            tenant: (tenant != HUB_TENANT).then(|| Tenant::from_stored(&tenant)),
             opened_by: row.take("opened_by")?,
             opened_ms: row.take("opened_ms")?,
             message_id: row.take("message_id")?,

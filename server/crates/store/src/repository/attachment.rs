@@ -7,6 +7,7 @@
 //! The `state` column is 0 during the upload, 1 once it is complete, and 2 after deletion.
 
 use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
+use hubbub_shared::tenant::Tenant;
 use std::collections::BTreeMap;
 
 /// The maximum size of a chunk in bytes.
@@ -14,25 +15,6 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 /// The pseudo-owner whose row in `attachment_usage` holds the total of all owners. Locking that row
 /// serializes all usage changes.
 const ALL_OWNERS: &str = "*";
-
-/// An attachment to create.
-#[derive(Debug, Clone, Copy)]
-pub struct NewAttachment<'a> {
-    /// The last segment of the attachment's URL.
-    pub name: &'a str,
-    /// The original file name.
-    pub filename: Option<&'a str>,
-    /// The associated channel. Deleting it also deletes the attachment.
-    pub channel: Option<&'a str>,
-    /// The tenant that the attachment is charged to.
-    pub owner: &'a str,
-    /// The upload time, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
-    /// The size in bytes.
-    pub size: usize,
-    /// The bytes counted toward quotas.
-    pub charged: usize,
-}
 
 /// A complete attachment.
 #[derive(Debug, Clone)]
@@ -61,15 +43,28 @@ pub fn lock_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
     sql.query_one(upsert, &[&ALL_OWNERS])
 }
 
-/// Returns an owner's quota usage, in bytes.
-pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
-    let select = "SELECT bytes FROM attachment_usage WHERE owner = $1";
-    Ok(sql.query_opt(select, &[&owner])?.unwrap_or(0))
+/// Returns a tenant's quota usage, in bytes.
+pub fn usage(sql: &mut dyn Sql, tenant: Tenant) -> Result<usize, Error> {
+    usage_of(sql, &owner(tenant))
 }
 
 /// Like [`lock_usage`], but without taking the lock.
 pub fn total_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
-    usage(sql, ALL_OWNERS)
+    usage_of(sql, ALL_OWNERS)
+}
+
+fn usage_of(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
+    let select = "SELECT bytes FROM attachment_usage WHERE owner = $1";
+    Ok(sql.query_opt(select, &[&owner])?.unwrap_or(0))
+}
+
+/// Returns the owner that a tenant's attachments are charged to. All tenants without a quota share
+/// one owner.
+fn owner(tenant: Tenant) -> String {
+    if tenant.is_limited() {
+        return tenant.to_string();
+    }
+    Tenant::default().to_string()
 }
 
 fn charge(sql: &mut dyn Sql, owner: &str, bytes: usize) -> Result<(), Error> {
@@ -82,34 +77,23 @@ fn charge(sql: &mut dyn Sql, owner: &str, bytes: usize) -> Result<(), Error> {
     .map(drop)
 }
 
-/// Creates an incomplete attachment without checking quotas, and returns its id.
-pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
-    let NewAttachment {
-        name,
-        filename,
-        channel,
-        owner,
-        created_ms,
-        size,
-        charged,
-    } = new;
-    charge(sql, owner, charged)?;
-
+/// Creates an empty, incomplete attachment without checking quotas, and returns its id.
+///
+/// `name` is the last segment of its URL, and `filename` its original name. Deleting `channel` also
+/// deletes it.
+pub fn create(
+    sql: &mut dyn Sql,
+    name: &str,
+    filename: Option<&str>,
+    channel: Option<&str>,
+    tenant: Tenant,
+) -> Result<i64, Error> {
+    let owner = owner(tenant);
+    charge(sql, &owner, 0)?;
     let insert =
         "INSERT INTO attachment (name, channel, owner, created_ms, size, charged, filename)
-        VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING id";
-    sql.query_one(
-        insert,
-        &[
-            &name,
-            &channel,
-            &owner,
-            &created_ms,
-            &size,
-            &charged,
-            &filename,
-        ],
-    )
+        VALUES ($1, $2, $3, now_ms(), 0, 0, $4) RETURNING id";
+    sql.query_one(insert, &[&name, &channel, &owner, &filename])
 }
 
 /// Writes up to [`CHUNK_BYTES`] at `offset`, which must be a multiple of the chunk size. Returns
@@ -172,30 +156,30 @@ pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Ve
     sql.query_opt(select, &[&id, &offset])
 }
 
-/// Returns the next page of `owner`'s attachments that count toward its quota, oldest first.
+/// Returns the next page of a tenant's attachments that count toward its quota, oldest first.
 /// `after` is the [`EvictionCandidate::cursor`] at which the previous page ended.
 pub fn oldest_by_owner(
     sql: &mut dyn Sql,
-    owner: &str,
+    tenant: Tenant,
     after: (i64, i64),
 ) -> Result<Vec<EvictionCandidate>, Error> {
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
         ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner, &after.0, &after.1])
+    sql.query(select, &[&owner(tenant), &after.0, &after.1])
 }
 
 /// Like [`oldest_by_owner`], but returns the complete attachments of all other owners.
 pub fn oldest_by_other_owners(
     sql: &mut dyn Sql,
-    owner: &str,
+    tenant: Tenant,
     after: (i64, i64),
 ) -> Result<Vec<EvictionCandidate>, Error> {
     let select = "SELECT created_ms, id, charged
         FROM attachment
         WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3)
         ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner, &after.0, &after.1])
+    sql.query(select, &[&owner(tenant), &after.0, &after.1])
 }
 
 /// Returns the ids of up to 500 attachments that are older than `max_age_ms`, or are incomplete and
@@ -249,16 +233,19 @@ pub fn delete_by_name(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
 }
 
 /// Deletes the attachment with this name if it was uploaded to `channel`, or to a person if that is
-/// `None`. With an `owner`, it must also be charged to that tenant.
+/// `None`. With a `tenant`, it must also be charged to that one.
 pub fn delete_upload(
     sql: &mut dyn Sql,
     name: &str,
     channel: Option<&str>,
-    owner: Option<&str>,
+    tenant: Option<Tenant>,
 ) -> Result<(), Error> {
     let select = "SELECT id FROM attachment
         WHERE name = $1 AND coalesce(channel, '') = $2 AND owner = coalesce($3, owner)";
-    let ids = sql.query(select, &[&name, &channel.unwrap_or_default(), &owner])?;
+    let ids = sql.query(
+        select,
+        &[&name, &channel.unwrap_or_default(), &tenant.map(owner)],
+    )?;
     delete(sql, &ids)
 }
 

@@ -14,6 +14,7 @@ use crate::{
 };
 use hubbub_shared::Topic;
 use hubbub_shared::message::Seq;
+use hubbub_shared::tenant::Tenant;
 
 const FEED: &str = "channels";
 /// The maximum number of rows per page in [`for_each`] and [`with_messages`]. Rows are small,
@@ -44,7 +45,7 @@ pub struct StoredMetadata {
     /// The owner, who can delete the channel without being an admin.
     pub owner: Option<String>,
     /// The tenant whose quota the channel counts toward.
-    pub tenant: Option<String>,
+    pub tenant: Option<Tenant>,
     /// The share of the [disk budget](crate::Budget) that a durable channel counts toward. `None`
     /// if the channel is not durable, or has its retention from an admin or a rule.
     pub disk_share: Option<String>,
@@ -156,10 +157,10 @@ pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Resu
 
 /// Returns how many of the channels that are charged to a tenant belong to `owner`. The cost is
 /// linear in the number of the former.
-pub fn count_owned(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<usize, Error> {
+pub fn count_owned(sql: &mut dyn Sql, tenant: Tenant, owner: &str) -> Result<usize, Error> {
     let select =
         "SELECT count(*) FROM channel WHERE tenant = $1 AND owner = $2 AND name IS NOT NULL";
-    sql.query_one(select, &[&tenant, &owner])
+    sql.query_one(select, &[&tenant.to_string(), &owner])
 }
 
 /// Returns whether a channel has a stored message from anybody but `sender`.
@@ -207,19 +208,8 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &StoredMetadata) -> 
     sql.flush_channel(name)?;
     let version = feed::advance(sql, FEED)?.number;
 
-    let StoredMetadata {
-        is_permanent,
-        topic,
-        retention,
-        owner,
-        tenant,
-        disk_share,
-    } = metadata;
-    let topic = topic.as_ref();
-    let [ms, bytes] = retention_params(retention.unwrap_or_default());
-    let text = topic.map(|topic| &topic.text);
-    let by = topic.map(|topic| &topic.by);
-    let at_ms = topic.map(|topic| topic.at_ms);
+    let topic = metadata.topic.as_ref();
+    let [ms, bytes] = retention_params(metadata.retention.unwrap_or_default());
     let upsert = "INSERT INTO channel (name, version, is_permanent, topic, topic_by, topic_at_ms,
             is_durable, max_age_ms, max_bytes, owner, tenant, disk_share, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, now_ms())
@@ -227,22 +217,21 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &StoredMetadata) -> 
         SET version = $2, is_permanent = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
             is_durable = $7, max_age_ms = $8, max_bytes = $9, owner = $10,
                 tenant = $11, disk_share = $12";
-    let is_durable = retention.is_some();
     sql.execute(
         upsert,
         &[
             &name,
             &version,
-            is_permanent,
-            &text,
-            &by,
-            &at_ms,
-            &is_durable,
+            &metadata.is_permanent,
+            &topic.map(|topic| &topic.text),
+            &topic.map(|topic| &topic.by),
+            &topic.map(|topic| topic.at_ms),
+            &metadata.retention.is_some(),
             &ms,
             &bytes,
-            owner,
-            tenant,
-            disk_share,
+            &metadata.owner,
+            &metadata.tenant.map(|tenant| tenant.to_string()),
+            &metadata.disk_share,
         ],
     )?;
     Ok(())
@@ -389,13 +378,8 @@ pub(crate) fn copy(
         .map(drop)
 }
 
-fn retention_params(
-    RetentionLimits {
-        max_age_ms,
-        max_bytes,
-    }: RetentionLimits,
-) -> [Param<'static>; 2] {
-    [max_age_ms, max_bytes]
+fn retention_params(limits: RetentionLimits) -> [Param<'static>; 2] {
+    [limits.max_age_ms, limits.max_bytes]
         .map(|limit| limit.map_or(Param::Null, |limit| Param::Int(limit.min(MAX_LIMIT) as i64)))
 }
 

@@ -11,6 +11,7 @@
 use super::feed;
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
+use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -34,8 +35,8 @@ pub type DestinationId = QueueId;
 /// The definition of a destination.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Definition {
-    /// The principal that added it, as JSON.
-    pub author: String,
+    /// The principal that added it.
+    pub author: Principal,
     /// The channel or pattern of a route.
     pub source: Option<String>,
     /// The case-folded name of the account of a contact method.
@@ -161,8 +162,11 @@ pub fn with_fingerprint(
 }
 
 /// Returns the destinations that the principal `author` has added, oldest first.
-pub fn added_by(sql: &mut dyn Sql, author: &str) -> Result<Vec<StoredDestination>, Error> {
-    sql.query(select!("WHERE author = $1 ORDER BY queue"), &[&author])
+pub fn added_by(sql: &mut dyn Sql, author: &Principal) -> Result<Vec<StoredDestination>, Error> {
+    sql.query(
+        select!("WHERE author = $1 ORDER BY queue"),
+        &[&author.to_json()],
+    )
 }
 
 /// Returns the ids of the contact methods of the account with this case-folded name.
@@ -223,7 +227,7 @@ pub fn create(sql: &mut dyn Sql, destination: &Definition) -> Result<Destination
         insert,
         &[
             &id,
-            &destination.author,
+            &destination.author.to_json(),
             &destination.source,
             &destination.target,
             &destination.fingerprint,
@@ -315,14 +319,15 @@ pub fn delete(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<(), Error> {
 pub fn remove_account(
     sql: &mut dyn Sql,
     account: &str,
-    author: &str,
-    new_author: &str,
+    author: &Principal,
+    new_author: &Principal,
 ) -> Result<(), Error> {
     let contacts = contacts_of(sql, account)?;
     delete(sql, &contacts)?;
 
     let update = "UPDATE destination SET author = $2 WHERE author = $1 RETURNING queue";
-    let transferred: Vec<DestinationId> = sql.query(update, &[&author, &new_author])?;
+    let transferred: Vec<DestinationId> =
+        sql.query(update, &[&author.to_json(), &new_author.to_json()])?;
     if !transferred.is_empty() {
         bump_version(sql, &transferred)?;
     }

@@ -10,6 +10,7 @@ use super::feed;
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, FromRow, Row, Sql, SqlExt};
 use hubbub_shared::message::id::Hlc;
+use hubbub_shared::principal::Principal;
 use std::time::Duration;
 
 const FEED: &str = "groups";
@@ -25,8 +26,8 @@ pub struct GroupRow {
     pub name: String,
     /// The channel or pattern that the group consumes.
     pub pattern: String,
-    /// The owning principal, as JSON.
-    pub owner: Option<String>,
+    /// A corrupt owner is read as the operator, so that no other principal gains access.
+    pub owner: Option<Principal>,
 }
 
 /// A range of history that still has to be copied into a group's queue.
@@ -90,11 +91,11 @@ pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<Group
 }
 
 /// Returns the total number of groups and the number owned by `owner`.
-pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), Error> {
+pub fn count(sql: &mut dyn Sql, owner: Option<&Principal>) -> Result<(usize, usize), Error> {
     let select = "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END)
         FROM consumer_group
         WHERE name IS NOT NULL";
-    sql.query_one(select, &[&owner])
+    sql.query_one(select, &[&owner.map(Principal::to_json)])
 }
 
 /// Creates a group, which must not exist yet.
@@ -105,28 +106,33 @@ pub fn create(
     sql: &mut dyn Sql,
     name: &str,
     pattern: &str,
-    owner: Option<&str>,
+    owner: Option<&Principal>,
     hlc: Hlc,
 ) -> Result<GroupRow, Error> {
     feed::advance(sql, FEED)?;
     let queue = queue::open(sql, &format!("group/{name}/{pattern}"))?;
     let insert = "INSERT INTO consumer_group (queue, name, pattern, owner, used_ms, retried_hlc)
         VALUES ($1, $2, $3, $4, now_ms(), $5)";
-    sql.execute(insert, &[&queue, &name, &pattern, &owner, &hlc])?;
+    let json = owner.map(Principal::to_json);
+    sql.execute(insert, &[&queue, &name, &pattern, &json, &hlc])?;
     Ok(GroupRow {
         queue,
         name: name.to_owned(),
         pattern: pattern.to_owned(),
-        owner: owner.map(str::to_owned),
+        owner: owner.cloned(),
     })
 }
 
 /// Sets the owner of a group.
-pub fn set_owner(sql: &mut dyn Sql, group: QueueId, owner: Option<&str>) -> Result<(), Error> {
+pub fn set_owner(
+    sql: &mut dyn Sql,
+    group: QueueId,
+    owner: Option<&Principal>,
+) -> Result<(), Error> {
     feed::advance(sql, FEED)?;
     sql.execute(
         "UPDATE consumer_group SET owner = $2 WHERE queue = $1",
-        &[&group, &owner],
+        &[&group, &owner.map(Principal::to_json)],
     )
     .map(drop)
 }
@@ -361,11 +367,12 @@ pub fn advance_backfill(
 
 impl FromRow for GroupRow {
     fn from_row(row: &mut Row) -> Result<GroupRow, Error> {
+        let owner: Option<String> = row.take("owner")?;
         Ok(GroupRow {
             queue: row.take("queue")?,
             name: row.take("name")?,
             pattern: row.take("pattern")?,
-            owner: row.take("owner")?,
+            owner: owner.map(|json| Principal::from_json(&json).unwrap_or(Principal::Operator)),
         })
     }
 }

@@ -4,7 +4,9 @@
 
 use super::queue::{self, NewJob};
 use crate::{Error, ErrorKind, FromRow, Row, Sql, SqlExt, Transaction};
+use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::RunStatus;
+use hubbub_shared::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 
 /// The name of the queue of monitor timers. A timer's key is the monitor's channel.
@@ -14,12 +16,13 @@ pub const TIMER_QUEUE: &str = "monitor-timers";
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Monitor {
     pub channel: String,
-    /// The principal that has created the ping key and may change the monitor, as JSON.
-    pub owner: String,
+    /// The principal that has created the ping key and may change the monitor. `None` if the stored
+    /// value is corrupt.
+    pub owner: Option<Principal>,
     /// The ID of the token with which it did so.
     pub token: Option<String>,
     /// The tenant whose quota the monitor counts toward.
-    pub tenant: String,
+    pub tenant: Tenant,
     /// The secret in the monitor's ping URL.
     pub ping_key: String,
     /// Whether the messages of devices and programs count as signs of life, besides pings.
@@ -109,7 +112,11 @@ pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error>
         VALUES ($1, '', $2, '', $3, 0, 0, 0, false, false, false, '[]')";
     sql.execute(
         insert,
-        &[&monitor.channel, &monitor.tenant, &monitor.created_ms],
+        &[
+            &monitor.channel,
+            &monitor.tenant.to_string(),
+            &monitor.created_ms,
+        ],
     )?;
     set_ping_key(sql, monitor)?;
     update(sql, monitor)?;
@@ -169,7 +176,7 @@ pub fn delete(sql: &mut dyn Transaction, channel: &str) -> Result<(), Error> {
 }
 
 /// Returns the channel, [`Monitor::owner`] and [`Monitor::token`] of every monitor.
-pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, String, Option<String>)>, Error> {
+pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, Principal, Option<String>)>, Error> {
     let select = "SELECT channel, owner, token FROM monitor ORDER BY channel";
     sql.query(select, &[])
 }
@@ -177,14 +184,20 @@ pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, String, Option<String>)>
 /// Stores the ping key of an existing monitor, and who has created that key.
 pub fn set_ping_key(sql: &mut dyn Sql, it: &Monitor) -> Result<(), Error> {
     let update = "UPDATE monitor SET ping_key = $2, owner = $3, token = $4 WHERE channel = $1";
-    sql.execute(update, &[&it.channel, &it.ping_key, &it.owner, &it.token])
+    let owner = it
+        .owner
+        .as_ref()
+        .map(Principal::to_json)
+        .unwrap_or_default();
+    sql.execute(update, &[&it.channel, &it.ping_key, &owner, &it.token])
         .map(drop)
 }
 
-/// Gives the monitors of `owner` to `new_owner`. Both are principals as JSON.
-pub fn transfer(sql: &mut dyn Sql, owner: &str, new_owner: &str) -> Result<(), Error> {
+/// Gives the monitors of `owner` to `new_owner`.
+pub fn transfer(sql: &mut dyn Sql, owner: &Principal, new_owner: &Principal) -> Result<(), Error> {
     let update = "UPDATE monitor SET owner = $2 WHERE owner = $1";
-    sql.execute(update, &[&owner, &new_owner]).map(drop)
+    sql.execute(update, &[&owner.to_json(), &new_owner.to_json()])
+        .map(drop)
 }
 
 fn mark_channel(sql: &mut dyn Transaction, channel: &str, is_monitored: bool) -> Result<(), Error> {
@@ -197,7 +210,7 @@ impl FromRow for Monitor {
     fn from_row(row: &mut Row) -> Result<Monitor, Error> {
         Ok(Monitor {
             channel: row.take("channel")?,
-            owner: row.take("owner")?,
+            owner: Principal::from_json(&row.take::<String>("owner")?),
             token: row.take("token")?,
             tenant: row.take("tenant")?,
             ping_key: row.take("ping_key")?,

@@ -5,6 +5,8 @@
 
 use super::destinations;
 use crate::{Error, FromRow, Row, Sql, SqlExt};
+use hubbub_shared::principal::Principal;
+use hubbub_shared::tenant::Tenant;
 
 /// A stored silence. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,11 +14,11 @@ pub struct Silence {
     /// The channel or pattern. Together with `is_planned` and `since_ms`, it identifies the silence.
     pub pattern: String,
     /// The tenant whose quota the silence counts toward.
-    pub tenant: String,
+    pub tenant: Tenant,
     /// The name that lists show as the author.
     pub author: String,
-    /// The principal that set the silence, as JSON.
-    pub principal: String,
+    /// The principal that set the silence.
+    pub principal: Principal,
     pub reason: String,
     pub since_ms: i64,
     pub until_ms: i64,
@@ -51,12 +53,12 @@ pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
         insert,
         &[
             &silence.pattern,
-            &silence.tenant,
+            &silence.tenant.to_string(),
             &silence.author,
             &silence.reason,
             &silence.since_ms,
             &silence.until_ms,
-            &silence.principal,
+            &silence.principal.to_json(),
             &silence.is_planned,
         ],
     )?;

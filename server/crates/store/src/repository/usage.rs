@@ -4,19 +4,21 @@
 //! quota check takes constant time. [`crate::copy()`] need not copy that table, because the triggers
 //! of the target fill it.
 
+use super::alerts::{HUB_TENANT, tenant_key};
 use crate::{Error, Sql, SqlExt};
+use hubbub_shared::tenant::Tenant;
 
-/// Something that is counted for each tenant.
+/// Something that is counted for each tenant, together with one tenant.
 #[derive(Debug, Clone, Copy)]
-pub enum StoredResource {
+pub enum StoredResource<'a> {
     /// The number of monitors.
-    Monitors,
-    /// The number of unresolved alerts.
-    Alerts,
+    Monitors(Tenant),
+    /// The number of unresolved alerts. `None` stands for the hub itself.
+    Alerts(Option<Tenant>),
     /// The number of permanent channels that are charged to a tenant.
-    Channels,
+    Channels(Tenant),
     /// The size of the scheduled messages in bytes, by the owner of their job.
-    Schedules,
+    Schedules(&'a str),
 }
 
 /// The result of [`get`].
@@ -30,16 +32,12 @@ pub struct StoredUsage {
 
 /// Returns the usage of a resource. The caller must hold a lock that keeps other transactions from
 /// adding to it.
-pub fn get(
-    sql: &mut dyn Sql,
-    resource: StoredResource,
-    tenant: &str,
-) -> Result<StoredUsage, Error> {
-    let name = match resource {
-        StoredResource::Monitors => "monitors",
-        StoredResource::Alerts => "alerts",
-        StoredResource::Channels => "channels",
-        StoredResource::Schedules => "schedules",
+pub fn get(sql: &mut dyn Sql, resource: StoredResource<'_>) -> Result<StoredUsage, Error> {
+    let (name, tenant) = match resource {
+        StoredResource::Monitors(tenant) => ("monitors", tenant.to_string()),
+        StoredResource::Alerts(tenant) => ("alerts", tenant_key(tenant)),
+        StoredResource::Channels(tenant) => ("channels", tenant.to_string()),
+        StoredResource::Schedules(owner) => ("schedules", owner.to_owned()),
     };
     let select = "SELECT
         coalesce((SELECT used FROM quota_usage WHERE resource = $1 AND tenant = '*'), 0),
@@ -49,8 +47,8 @@ pub fn get(
 }
 
 /// Returns the tenants that have at least `count` unresolved alerts.
-pub fn tenants_with_alerts(sql: &mut dyn Sql, count: usize) -> Result<Vec<String>, Error> {
+pub fn tenants_with_alerts(sql: &mut dyn Sql, count: usize) -> Result<Vec<Tenant>, Error> {
     let select = "SELECT tenant FROM quota_usage
-        WHERE resource = 'alerts' AND tenant <> '*' AND used >= $1 ORDER BY tenant";
-    sql.query(select, &[&count])
+        WHERE resource = 'alerts' AND tenant NOT IN ('*', $2) AND used >= $1 ORDER BY tenant";
+    sql.query(select, &[&count, &HUB_TENANT])
 }

@@ -11,6 +11,8 @@ use super::sessions::SessionId;
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, Lease, NewJob, QueueUsage};
 use crate::{Error, Sql, SqlExt};
+use hubbub_shared::principal::Principal;
+use hubbub_shared::tenant::Tenant;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
@@ -23,17 +25,18 @@ pub const REDELIVERABLE_PREFIX: &str = r#"{"group":"#;
 /// receives the current usage and a job's size, and returns `false` to drop the job.
 pub fn add(
     sql: &mut dyn Sql,
-    owner: &str,
-    principal: &str,
+    tenant: Tenant,
+    principal: &Principal,
     jobs: &[NewJob<'_>],
-    has_capacity: impl Fn(&Occupancy<'_>, usize) -> bool,
+    has_capacity: impl Fn(&Occupancy, usize) -> bool,
 ) -> Result<usize, Error> {
     lock_hub(sql)?;
+    let owner = &tenant.to_string();
     let select = "SELECT CAST(coalesce(sum(CASE WHEN owner = $1 THEN bytes END), 0) AS BIGINT),
         CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage";
     let (owner_bytes, total_bytes) = sql.query_one(select, &[&owner])?;
     let mut occupancy = Occupancy {
-        owner,
+        owner: tenant,
         is_attached: false,
         queue: QueueUsage::default(),
         owner_bytes,
@@ -92,7 +95,7 @@ pub(crate) fn move_from_session(
     sql: &mut dyn Sql,
     session: SessionId,
     owner: &str,
-    principal: &str,
+    principal: &Principal,
 ) -> Result<i64, Error> {
     let update = "UPDATE job SET queue = $2, key = key || '/' || id, due_ms = now_ms(),
             owner = $3, metadata = CAST($4 AS TEXT) || substr(metadata, 2)
@@ -144,7 +147,7 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
 }
 
 /// Returns the text that replaces the opening brace of a job's metadata in order to add a
-/// `principal` field. `principal` is JSON.
-fn principal_prefix(principal: &str) -> String {
-    format!(r#"{{"principal":{principal},"#)
+/// `principal` field.
+fn principal_prefix(principal: &Principal) -> String {
+    format!(r#"{{"principal":{},"#, principal.to_json())
 }

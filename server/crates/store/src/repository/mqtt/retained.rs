@@ -8,6 +8,7 @@ use crate::repository::lock_hub;
 use crate::{Error, FromRow, Param, Reader, Row, Sql, SqlExt, ToParam};
 use hubbub_shared::clock;
 use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::tenant::Tenant;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::time::Instant;
@@ -18,7 +19,7 @@ const FEED: &str = "retained";
 #[derive(Debug, Clone, PartialEq)]
 pub struct Retained {
     /// The tenant that the message is charged to.
-    pub owner: String,
+    pub owner: Tenant,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
     pub message: ItemBuf<'static>,
@@ -210,12 +211,12 @@ fn write(
 ) -> Result<(), Error> {
     let mut rows = Vec::new();
     let mut deleted = Vec::new();
-    let payloads: Vec<_> = updates
+    let encoded: Vec<_> = updates
         .iter()
-        .map(|(_, row, _)| row.map(|row| row.message.to_bytes()))
+        .map(|(_, row, _)| row.map(|row| (row.owner.to_string(), row.message.to_bytes())))
         .collect();
-    for (&(channel, row, at_ms), payload) in updates.iter().zip(&payloads) {
-        let Some((row, payload)) = row.zip(payload.as_deref()) else {
+    for (&(channel, row, at_ms), encoded) in updates.iter().zip(&encoded) {
+        let Some((row, (owner, payload))) = row.zip(encoded.as_ref()) else {
             deleted.push((channel, at_ms));
             continue;
         };
@@ -224,7 +225,7 @@ fn write(
             Param::Text(channel),
             Param::Int(version.number),
             Param::Int(at_ms),
-            row.owner.to_param(),
+            Param::Text(owner),
             row.expires_ms.to_param(),
             message.headers.as_json().map_or(Param::Null, Param::Text),
             message.reply.as_deref().map_or(Param::Null, Param::Text),

@@ -14,6 +14,7 @@ use super::sessions::SessionId;
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, Job, NewJob, QueueUsage};
 use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
+use hubbub_shared::tenant::Tenant;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The number of positions per millisecond of the database clock. No queue receives jobs this fast,
@@ -33,9 +34,9 @@ pub struct Writes<'a> {
 
 /// The storage in use before a job is added.
 #[derive(Debug)]
-pub struct Occupancy<'a> {
+pub struct Occupancy {
     /// The tenant that the session is charged to.
-    pub owner: &'a str,
+    pub owner: Tenant,
     /// Whether the session has a connection.
     pub is_attached: bool,
     /// The size of the session's queue.
@@ -46,7 +47,7 @@ pub struct Occupancy<'a> {
     pub total_bytes: usize,
 }
 
-impl Occupancy<'_> {
+impl Occupancy {
     /// Accounts for an additional job of the given size.
     pub(crate) fn grow(&mut self, bytes: usize) {
         self.queue = QueueUsage {
@@ -65,7 +66,7 @@ impl Occupancy<'_> {
 pub fn write(
     sql: &mut dyn Sql,
     writes: &BTreeMap<SessionId, Writes<'_>>,
-    mut has_capacity: impl FnMut(SessionId, &Occupancy<'_>, &NewJob<'_>) -> bool,
+    mut has_capacity: impl FnMut(SessionId, &Occupancy, &NewJob<'_>) -> bool,
 ) -> Result<HashSet<SessionId>, Error> {
     let mut missing: HashSet<SessionId> = writes.keys().copied().collect();
     if writes.is_empty() {
@@ -100,7 +101,7 @@ pub fn write(
             bytes: row.take("queued_bytes")?,
         };
         let mut occupancy = Occupancy {
-            owner: &owner,
+            owner: Tenant::from_stored(&owner),
             is_attached: row.take("is_attached")?,
             queue: before,
             owner_bytes: (row.take::<i64>("owner_bytes")? + *owner_growth).max(0) as usize,

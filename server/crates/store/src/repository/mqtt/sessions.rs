@@ -8,6 +8,8 @@ use crate::repository::feed::{self, FeedChanges, FeedCursor, FeedVersion};
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, NewJob, QueueId};
 use crate::{Error, FromRow, Param, Reader, Row, Sql, SqlExt};
+use hubbub_shared::principal::Principal;
+use hubbub_shared::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -41,10 +43,10 @@ pub struct MqttIdentity {
     pub client_id: String,
     /// The client's name in the hub.
     pub name: String,
-    /// The principal of the latest connection, as JSON.
-    pub principal: String,
+    /// The principal of the latest connection.
+    pub principal: Principal,
     /// The tenant that the session is charged to.
-    pub owner: String,
+    pub owner: Tenant,
     /// The size of the will message and the QoS 2 packet ids, which counts toward the tenant's
     /// quota.
     pub extra_bytes: usize,
@@ -210,7 +212,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
             let select = "SELECT packet FROM mqtt_received WHERE session = $1";
             outcome.received = sql.query(select, &[&session])?;
             outcome.is_resumed = true;
-            session_queue::recount(sql, session, &identity.owner)?;
+            session_queue::recount(sql, session, &identity.owner.to_string())?;
             session
         }
         _ => {
@@ -240,8 +242,8 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
             &number,
             &identity.client_id,
             &identity.name,
-            &identity.principal,
-            &identity.owner,
+            &identity.principal.to_json(),
+            &identity.owner.to_string(),
             &extra_bytes,
             &identity.connected_server,
             &identity.expiry_s,
@@ -524,7 +526,7 @@ fn detach(
 fn remove(sql: &mut dyn Sql, version: FeedVersion, id: SessionId) -> Result<bool, Error> {
     let delete =
         "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
-    let row: Option<(String, String, i64, String)> = sql.query_opt(delete, &[&id])?;
+    let row: Option<(String, String, i64, Principal)> = sql.query_opt(delete, &[&id])?;
     let Some((key, owner, queued_bytes, principal)) = row else {
         return Ok(false);
     };
