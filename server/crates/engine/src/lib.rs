@@ -18,7 +18,6 @@ pub use hubbub_cluster::rpc::{Procedure, Rpc};
 pub use hubbub_persistence::{ALL_CHANNELS, CommitHook, WriteOp};
 pub use inbox::Inboxes;
 pub use queue::group_job::{Envelope, GroupJob, JobFailure};
-pub use queue::timer::Timer;
 pub use queue::{ClaimOutcome, Consumer, Queue};
 pub use tail::{await_commits, follow_commits};
 

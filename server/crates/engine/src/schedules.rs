@@ -2,16 +2,16 @@
 //!
 //! Authorization and the publishing of due messages are the caller's responsibility.
 
-use super::{Engine, Queue, Timer};
+use super::{Engine, Queue};
 use hubbub_hub::Principal;
 use hubbub_hub::quota::{Tenant, exceeded, memory, network};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_PER_TENANT};
-use hubbub_store::repository::queue::{self, QueueId};
+use hubbub_store::repository::queue::{self, Job, NewJob, QueueId};
 use hubbub_store::repository::usage::{self, StoredResource};
-use hubbub_store::repository::{self, schedule};
+use hubbub_store::repository::{self, envelope, schedule};
 use hubbub_store::{Error, Sql};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -20,8 +20,22 @@ use std::time::Duration;
 /// Maximum number of rows that one listing query scans, which takes 1–2 ms.
 const PAGE_SIZE: usize = 1_000;
 
-/// A scheduled message.
-pub type Schedule = Timer<ScheduleEnvelope>;
+/// A scheduled message. It is stored as a timer: a job with a key and a due time.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Schedule {
+    /// The [`scoped_key`]. Storing a schedule replaces the one with the same key.
+    pub key: String,
+    /// The account or address that the schedule is charged to. For an account this is its
+    /// `Principal::namespace`, and deleting the account deletes the schedule.
+    pub owner: Option<String>,
+    /// The channel to publish to. Deleting it deletes the schedule.
+    pub channel: String,
+    /// Due time by the database clock, in Unix milliseconds. Once a server has claimed the timer,
+    /// this is the time at which that claim expires.
+    pub due_ms: i64,
+    pub value: ScheduleEnvelope,
+    pub message: ItemBuf<'static>,
+}
 
 /// The metadata of a scheduled message.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -85,19 +99,27 @@ impl Schedule {
             .key
             .clone()
             .unwrap_or_else(|| envelope.id.to_string());
-        Timer {
+        Schedule {
             key: scoped_key(scope, channel, &key),
             owner: envelope.sender.owner(),
-            channel: Some(channel.to_owned()),
+            channel: channel.to_owned(),
             due_ms: envelope.at_ms,
             value: envelope,
             message: message.into_owned(),
         }
     }
 
-    /// Returns the channel to publish to.
-    pub fn channel(&self) -> &str {
-        self.channel.as_deref().unwrap_or_default()
+    /// Decodes a stored job. Fails like [`envelope::decode`].
+    pub fn from_job(job: Job) -> Result<Schedule, Error> {
+        let (value, message) = envelope::decode(&job)?;
+        Ok(Schedule {
+            message: message.into_owned(),
+            value,
+            key: job.key.unwrap_or_default(),
+            owner: job.owner,
+            channel: job.channel.unwrap_or_default(),
+            due_ms: job.due_ms,
+        })
     }
 
     /// Writes the schedule without checking quotas, replacing any with the same key.
@@ -109,6 +131,19 @@ impl Schedule {
 
     fn bytes(&self) -> usize {
         self.with_job(|job| job.bytes())
+    }
+
+    /// Calls `work` with the schedule encoded as a job.
+    fn with_job<R>(&self, work: impl FnOnce(NewJob<'_>) -> R) -> R {
+        work(NewJob {
+            key: Some(&self.key),
+            owner: self.owner.as_deref(),
+            channel: Some(&self.channel),
+            due_ms: Some(self.due_ms),
+            priority: 0,
+            metadata: &envelope::encode(&self.value, self.message.item()),
+            payload: self.message.payload.get().as_bytes(),
+        })
     }
 }
 
@@ -173,11 +208,9 @@ impl Schedules {
             {
                 new_schedule.value.id = old.value.id;
                 total_bytes = total_bytes.saturating_sub(old.bytes());
-                tenant_bytes = tenant_bytes.saturating_sub(if old.owner == new_schedule.owner {
-                    old.bytes()
-                } else {
-                    0
-                });
+                if old.owner == new_schedule.owner {
+                    tenant_bytes = tenant_bytes.saturating_sub(old.bytes());
+                }
             }
             let bytes = new_schedule.bytes();
             check_quota(bytes, tenant_bytes, total_bytes, tenant)?;

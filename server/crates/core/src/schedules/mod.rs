@@ -309,7 +309,7 @@ fn to_row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
         id,
         key,
         at: Timestamp::from_unix_ms(at_ms).to_string(),
-        channel: schedule.channel?,
+        channel: schedule.channel,
         from,
         data: schedule.message.payload.get().to_json()?,
         headers: schedule.message.headers,
@@ -427,7 +427,11 @@ impl CancelRequest {
         if let (None, Some(id)) = (&found, id) {
             let by_id = self.schedules.by_id(id, self.tenant).await?;
             found = by_id
-                .filter(|schedule| channel.is_none() || schedule.channel == channel)
+                .filter(|schedule| {
+                    channel
+                        .as_ref()
+                        .is_none_or(|name| *name == schedule.channel)
+                })
                 .filter(|schedule| self.may_know_of(schedule));
             if let Some(schedule) = &found {
                 self.authorize(schedule)?;
@@ -447,7 +451,7 @@ impl CancelRequest {
     /// schedule does not exist.
     fn may_know_of(&self, schedule: &Schedule) -> bool {
         let login = self.access.login(self.principal.clone());
-        let channel = schedule.channel();
+        let channel = &schedule.channel;
         [Permission::Read, Permission::Write]
             .into_iter()
             .any(|permission| {
@@ -467,7 +471,7 @@ impl CancelRequest {
             None,
             Permission::Write,
             SubjectKind::Channel,
-            schedule.channel(),
+            &schedule.channel,
         )?;
 
         let is_owner = match sender.principal() {
@@ -516,7 +520,7 @@ impl Server {
         )?;
         turn.record_command();
         let mut message =
-            self.authorize_message(&caller, schedule.channel(), &schedule.message, turn.now)?;
+            self.authorize_message(&caller, &schedule.channel, &schedule.message, turn.now)?;
         message.job = Some(lease);
         self.publish_message(message, turn)
     }

@@ -160,7 +160,7 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
                 code => rejected.push(Rejection {
                     lease,
                     sender: Some(schedule.value.sender.principal()),
-                    channel: schedule.channel().to_owned(),
+                    channel: schedule.channel.clone(),
                     reason: match code {
                         Code::NotAllowed => "its sender may no longer write there",
                         _ => "the channel did not accept it",
@@ -195,7 +195,7 @@ async fn discard(server: &Server, consumer: &Consumer, rejections: Vec<Rejection
 fn log_failure(schedule: &Schedule, error: &ProtocolError) {
     let will_retry = matches!(error.code, Code::TooMany | Code::Storage);
     log::warn!(
-        id:% = schedule.value.id, channel = schedule.channel(), from = schedule.value.from.as_str(),
+        id:% = schedule.value.id, channel = schedule.channel.as_str(), from = schedule.value.from.as_str(),
         sender:% = schedule.value.sender.principal(), will_retry;
         "cannot publish scheduled message: {error}"
     );

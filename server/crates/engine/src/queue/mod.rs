@@ -4,7 +4,6 @@
 
 pub(crate) mod backfill;
 pub(crate) mod group_job;
-pub(crate) mod timer;
 
 use super::{Engine, POLL_INTERVAL};
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
