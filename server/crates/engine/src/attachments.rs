@@ -14,7 +14,7 @@ use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_ATTACHMENT_BYTES, MAX_INCOMPLETE_UPLOAD_BYTES};
 use hubbub_store::repository::attachment;
-use hubbub_store::{Error, Sql, Transaction, repository};
+use hubbub_store::{Error, Sql, repository};
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
@@ -293,21 +293,14 @@ impl Upload {
     /// concurrent uploads exceed their limit.
     pub async fn write(&mut self, chunk: Bytes) -> Result<(), ProtocolError> {
         debug_assert_eq!(chunk.len(), CHUNK_BYTES);
-        let Upload {
-            id,
-            tenant,
-            written: offset,
-            ..
-        } = *self;
+        let offset = self.written;
         self.reserve(chunk.len())?;
 
+        let Upload { id, tenant, .. } = *self;
         let Attachments {
-            budget,
-            ref store,
-            ref write_lock,
-            ..
+            budget, ref store, ..
         } = *self.attachments;
-        let _guard = write_lock.lock().await;
+        let _guard = self.attachments.write_lock.lock().await;
         // A refusal without a savepoint would let one client make the others' commits repeat.
         let write = store.transact_without_fsync(move |sql| {
             if !FileUsage::lock(sql, tenant, budget)?.fits_after_eviction(offset + chunk.len()) {
@@ -327,32 +320,23 @@ impl Upload {
     ///
     /// Fails with `too-large` if the attachment exceeds the tenant's quota.
     pub async fn finish(&mut self, last_chunk: Bytes) -> Result<Attachment, ProtocolError> {
-        let Upload {
-            id,
-            tenant,
-            written: offset,
-            ..
-        } = *self;
+        let Upload { id, tenant, .. } = *self;
         let Attachments {
-            budget,
-            ref store,
-            ref write_lock,
-            ..
+            budget, ref store, ..
         } = *self.attachments;
+        let offset = self.written;
         let size = offset + last_chunk.len();
         if !last_chunk.is_empty() {
-            let _guard = write_lock.lock().await;
+            let _guard = self.attachments.write_lock.lock().await;
             // Lock the usage row before the attachment row. A deletion locks them in the same
             // order, which prevents a deadlock.
-            let write = move |sql: &mut dyn Transaction| {
+            let write = store.transact_without_fsync(move |sql| {
                 attachment::lock_usage(sql)?;
                 attachment::write_chunk(sql, id, offset, &last_chunk)
-            };
-            store
-                .transact_without_fsync(write)
-                .await?
-                .then_some(())
-                .ok_or_else(upload_deleted_error)?;
+            });
+            if !write.await? {
+                return Err(upload_deleted_error());
+            }
         }
 
         // The chunks were committed without an fsync. This commit syncs them too, because they
