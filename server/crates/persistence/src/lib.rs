@@ -24,6 +24,7 @@ pub use messages::{import, message_id, timestamp_and_hlc, to_message};
 pub use retention_policy::{
     RetentionPolicy, from_stored_retention, stored_rules, to_stored_retention,
 };
+pub use transaction::Pending;
 
 use flush::FlushRequest;
 use futures::channel::oneshot;

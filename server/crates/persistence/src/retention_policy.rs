@@ -139,10 +139,7 @@ pub(super) fn store_retention(
     for batch in changes.chunks(BATCH_SIZE) {
         let intents: Vec<_> = batch
             .iter()
-            .map(|(name, _)| WriteIntent {
-                channel: name.clone(),
-                keys: Vec::new(),
-            })
+            .map(|(name, _)| WriteIntent::new(name))
             .collect();
         let batch: Vec<_> = batch
             .iter()

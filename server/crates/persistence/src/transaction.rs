@@ -7,7 +7,8 @@ use futures::channel::oneshot;
 use hubbub_hub::{Hub, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::{Durability, Error, Reader, Transaction, WriteIntent};
-use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 type WriteWork<T> = Box<dyn FnMut(&mut dyn Transaction) -> Result<T, Error> + Send>;
 
@@ -23,41 +24,29 @@ impl Store {
     ///
     /// If `work` refuses with a [`ProtocolError`], its writes are rolled back and that error is
     /// returned. Fails with [`Code::Storage`] if the commit failed or its outcome is unknown.
-    pub fn transact<T, W>(
+    pub fn transact<T: Send + 'static>(
         &self,
-        work: W,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
-    where
-        T: Send + 'static,
-        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
-    {
+        work: impl FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
         self.submit(Durability::Sync, Vec::new(), Box::new(work), |_| false)
     }
 
     /// Like [`Store::transact`], but locks `channels` at the start of the transaction.
-    pub fn transact_channels<T, W>(
+    pub fn transact_channels<T: Send + 'static>(
         &self,
         channels: Vec<String>,
-        work: W,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
-    where
-        T: Send + 'static,
-        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
-    {
+        work: impl FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
         self.submit(Durability::Sync, channels, Box::new(work), |_| false)
     }
 
     /// Like [`Store::transact`], but for a change to access control. `writes_acl` receives the
     /// result of `work` and returns the value for [`WriteOp::writes_acl`].
-    pub fn transact_acl<T, W>(
+    pub fn transact_acl<T: Send + 'static>(
         &self,
-        work: W,
+        work: impl FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
         writes_acl: fn(&T) -> bool,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
-    where
-        T: Send + 'static,
-        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
-    {
+    ) -> Pending<T> {
         self.submit(Durability::Sync, Vec::new(), Box::new(work), writes_acl)
     }
 
@@ -66,14 +55,10 @@ impl Store {
     ///
     /// This is meant for frequent bookkeeping, and therefore sets no savepoint. A refusal is
     /// expensive: it rolls back the whole group commit, which is then repeated in parts.
-    pub fn transact_without_fsync<T, W>(
+    pub fn transact_without_fsync<T: Send + 'static>(
         &self,
-        work: W,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
-    where
-        T: Send + 'static,
-        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
-    {
+        work: impl FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
         self.submit(Durability::Relaxed, Vec::new(), Box::new(work), |_| false)
     }
 
@@ -85,22 +70,18 @@ impl Store {
     /// # Errors
     ///
     /// Returns the refusal of `work`, or fails with [`Code::Storage`] if the database cannot be read.
-    pub fn query<T, W>(
+    pub fn query<T: Send + 'static>(
         &self,
         tenant: u64,
-        work: W,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
-    where
-        T: Send + 'static,
-        W: FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
-    {
+        work: impl FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<T> {
         let (sender, receiver) = oneshot::channel();
         self.read_for(tenant, move |reader| {
             if !sender.is_canceled() {
                 let _ = sender.send(work(reader).map_err(|error| query_error(&error)));
             }
         });
-        receive(receiver)
+        Pending(receiver)
     }
 
     fn submit<T: Send + 'static>(
@@ -109,7 +90,7 @@ impl Store {
         channels: Vec<String>,
         work: WriteWork<T>,
         writes_acl: fn(&T) -> bool,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T> {
+    ) -> Pending<T> {
         let (sender, receiver) = oneshot::channel();
         self.write(Box::new(TransactionOp {
             work,
@@ -119,7 +100,7 @@ impl Store {
             output: None,
             sender,
         }));
-        receive(receiver)
+        Pending(receiver)
     }
 }
 
@@ -132,17 +113,18 @@ fn query_error(error: &Error) -> ProtocolError {
     crate::read_error()
 }
 
-/// Returns the result of queued work. Fails with `storage` if the store has discarded the work.
-fn receive<T>(
-    receiver: oneshot::Receiver<Result<T, ProtocolError>>,
-) -> impl Future<Output = Result<T, ProtocolError>> {
-    let stopping = |_| {
-        Err(ProtocolError::new(
-            Code::Storage,
-            "this server is stopping; try another one",
-        ))
-    };
-    receiver.map(move |result| result.unwrap_or_else(stopping))
+/// The result of work that has been queued. Fails with `storage` if the store discards the work.
+#[must_use = "await the result, or drop it explicitly"]
+pub struct Pending<T>(oneshot::Receiver<Result<T, ProtocolError>>);
+
+impl<T> Future for Pending<T> {
+    type Output = Result<T, ProtocolError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let message = "this server is stopping; try another one";
+        let result = ready!(self.0.poll_unpin(context));
+        Poll::Ready(result.unwrap_or_else(|_| Err(ProtocolError::new(Code::Storage, message))))
+    }
 }
 
 struct TransactionOp<T> {
@@ -163,10 +145,7 @@ impl<T: Send + 'static> WriteOp for TransactionOp<T> {
     fn write_intents(&self) -> Vec<WriteIntent> {
         self.channels
             .iter()
-            .map(|channel| WriteIntent {
-                channel: channel.clone(),
-                keys: Vec::new(),
-            })
+            .map(|channel| WriteIntent::new(channel))
             .collect()
     }
 

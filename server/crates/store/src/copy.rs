@@ -153,13 +153,7 @@ fn copy_channel(
         let page = history::read(reader, &query)?;
         next_page_after = page.resume_after();
 
-        let mut transaction = target.begin(
-            Durability::Relaxed,
-            &[WriteIntent {
-                channel: name.to_owned(),
-                keys: Vec::new(),
-            }],
-        )?;
+        let mut transaction = target.begin(Durability::Relaxed, &[WriteIntent::new(name)])?;
         for (_, record) in page.iter() {
             transaction.save(name, &record)?;
         }

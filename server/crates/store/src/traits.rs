@@ -74,6 +74,16 @@ pub struct WriteIntent {
     pub keys: Vec<(String, std::ops::Range<u64>)>,
 }
 
+impl WriteIntent {
+    /// Declares a write without idempotency keys.
+    pub fn new(channel: &str) -> WriteIntent {
+        WriteIntent {
+            channel: channel.to_owned(),
+            keys: Vec::new(),
+        }
+    }
+}
+
 /// The write side of a database. Each server writes its messages through exactly one.
 pub trait Database: Send {
     /// Returns the number that identifies this server in message ids. It was chosen at random when

@@ -65,10 +65,7 @@ impl WriteOp for PublishIncoming {
     fn write_intents(&self) -> Vec<WriteIntent> {
         self.channels
             .iter()
-            .map(|channel| WriteIntent {
-                channel: channel.name.to_string(),
-                keys: Vec::new(),
-            })
+            .map(|channel| WriteIntent::new(&channel.name))
             .collect()
     }
 

@@ -145,12 +145,10 @@ impl Writer {
         size: BatchSize,
     ) -> Result<(), Error> {
         let hub = self.hub.clone();
-        let name = |(channel, _): &(Arc<Channel>, UnsavedState)| channel.name.to_string();
-        let to_intent = |channel| WriteIntent {
-            channel,
-            keys: Vec::new(),
-        };
-        let intents: Vec<WriteIntent> = channels.iter().map(name).map(to_intent).collect();
+        let intents: Vec<_> = channels
+            .iter()
+            .map(|(channel, _)| WriteIntent::new(&channel.name))
+            .collect();
         let max_trimmed = match size {
             BatchSize::Small => SMALL_TRIM,
             BatchSize::Large => usize::MAX,
