@@ -6,7 +6,7 @@ use hubbub_runtime::rt;
 use hubbub_shared::message::id::Hlc;
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    BatchSize, Budget, ChannelRow, Database, Durability, Error, Expiry, Reader, Row, Sql, ToParam,
+    BatchSize, Budget, ChannelRow, Database, Durability, Error, Expiry, Param, Reader, Row, Sql,
     Transaction, Watch, WriteIntent,
 };
 use std::sync::Arc;
@@ -108,11 +108,15 @@ impl Sql for Inert {
         unreachable!()
     }
 
-    fn query_rows(&mut self, _: &'static str, _: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
+    fn query_many(
+        &mut self,
+        _: &'static str,
+        _: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Vec<Row>>, Error> {
         unreachable!()
     }
 
-    fn execute(&mut self, _: &'static str, _: &[&dyn ToParam]) -> Result<u64, Error> {
+    fn execute_many(&mut self, _: &'static str, _: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
         unreachable!()
     }
 }

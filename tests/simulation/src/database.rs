@@ -7,8 +7,7 @@ use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     BatchSize, Budget, ChannelRow, ChannelState, Database, DedupRecord, DiskSpace, Durability,
-    Error, ErrorKind, Expiry, Param, Reader, Record, Row, Sql, ToParam, Transaction, Watch,
-    WriteIntent,
+    Error, ErrorKind, Expiry, Param, Reader, Record, Row, Sql, Transaction, Watch, WriteIntent,
 };
 use hubbub_tests::Storage;
 use parking_lot::Mutex;
@@ -202,8 +201,6 @@ impl<T: Sql + ?Sized> Sql for Faulty<T> {
     }
 
     delegate! {
-        fn query_rows(sql: &'static str, params: &[&dyn ToParam]) -> Vec<Row>;
-        fn execute(sql: &'static str, params: &[&dyn ToParam]) -> u64;
         fn query_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<Vec<Row>>;
         fn execute_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<u64>;
     }

@@ -44,12 +44,13 @@ pub trait Sql {
     /// Routine deletions, such as those of acknowledged jobs, are too frequent for that.
     fn request_scrub(&mut self) {}
 
-    /// Runs a statement and returns its rows, undecoded. See [`SqlExt::query`].
-    fn query_rows(&mut self, sql: &'static str, params: &[&dyn ToParam])
-    -> Result<Vec<Row>, Error>;
-
-    /// Runs a statement that returns no rows, and returns the number of affected rows.
-    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error>;
+    /// Runs a query once per parameter list, in one round trip, and returns the rows of each
+    /// execution.
+    fn query_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Vec<Row>>, Error>;
 
     /// Runs a statement once per parameter list, in one round trip, and returns the number of rows
     /// affected by each execution.
@@ -57,22 +58,21 @@ pub trait Sql {
         &mut self,
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<u64>, Error> {
-        rows.iter()
-            .map(|row| self.execute(sql, &as_dyn(row)))
-            .collect()
-    }
+    ) -> Result<Vec<u64>, Error>;
 
-    /// Runs a query once per parameter list, in one round trip, and returns the rows of each
-    /// execution.
-    fn query_many(
+    /// Runs a statement and returns its rows, undecoded. See [`SqlExt::query`].
+    fn query_rows(
         &mut self,
         sql: &'static str,
-        rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<Row>>, Error> {
-        rows.iter()
-            .map(|row| self.query_rows(sql, &as_dyn(row)))
-            .collect()
+        params: &[&dyn ToParam],
+    ) -> Result<Vec<Row>, Error> {
+        let mut results = self.query_many(sql, &[to_params(params)])?;
+        Ok(results.pop().unwrap_or_default())
+    }
+
+    /// Runs a statement that returns no rows, and returns the number of affected rows.
+    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
+        Ok(self.execute_many(sql, &[to_params(params)])?.iter().sum())
     }
 
     /// Runs a query and returns `true` if it has any row.
@@ -126,8 +126,8 @@ pub(crate) fn decode_rows<T: FromRow>(rows: Vec<Row>) -> Result<Vec<T>, Error> {
     Ok(decoded)
 }
 
-fn as_dyn<'a>(params: &'a [Param<'_>]) -> Vec<&'a dyn ToParam> {
-    params.iter().map(|param| param as &dyn ToParam).collect()
+fn to_params<'a>(values: &'a [&dyn ToParam]) -> Vec<Param<'a>> {
+    values.iter().map(|value| value.to_param()).collect()
 }
 
 /// The SQL dialect of a backend.

@@ -7,8 +7,8 @@ use hubbub_store::repository::channels::sequence_watermark;
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    Budget, ChannelRow, Database, Durability, Error, Expiry, HlcRange, Payload, Reader, Record,
-    Row, Sql, ToParam, WriteIntent,
+    Budget, ChannelRow, Database, Durability, Error, Expiry, HlcRange, Param, Payload, Reader,
+    Record, Row, Sql, WriteIntent,
 };
 use hubbub_tests::{Encoding, Storage, on_every_store, wait};
 use std::cell::Cell;
@@ -567,18 +567,18 @@ impl Sql for RacingReader<'_> {
         self.reader.dialect()
     }
 
-    fn query_rows(
+    fn query_many(
         &mut self,
         sql: &'static str,
-        params: &[&dyn ToParam],
-    ) -> Result<Vec<Row>, Error> {
-        let rows = self.reader.query_rows(sql, params);
+        params: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Vec<Row>>, Error> {
+        let rows = self.reader.query_many(sql, params);
         *self.commits += 1;
         save(self.writer, &[("ops".into(), record(*self.commits))]);
         rows
     }
 
-    fn execute(&mut self, _: &'static str, _: &[&dyn ToParam]) -> Result<u64, Error> {
+    fn execute_many(&mut self, _: &'static str, _: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
         unreachable!()
     }
 }

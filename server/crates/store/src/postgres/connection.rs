@@ -9,7 +9,7 @@ use super::timeline::{Timeline, TimelineFence};
 use super::tls::Connector;
 use super::url::{Host, PostgresUrl};
 use crate::sql::SqlDialect;
-use crate::{Error, ErrorKind, Param, Row, Sql, ToParam};
+use crate::{Error, ErrorKind, Param, Row, Sql};
 use futures::future::{join, poll_fn};
 use futures::stream::FuturesOrdered;
 use futures::{StreamExt, TryStreamExt};
@@ -396,20 +396,6 @@ impl PgConnection {
 impl Sql for PgConnection {
     fn dialect(&self) -> SqlDialect {
         SqlDialect::Postgres
-    }
-
-    fn query_rows(
-        &mut self,
-        sql: &'static str,
-        params: &[&dyn ToParam],
-    ) -> Result<Vec<Row>, Error> {
-        let params = params.iter().map(|param| param.to_param()).collect();
-        Ok(self.query_many(sql, &[params])?.pop().unwrap_or_default())
-    }
-
-    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        let params = params.iter().map(|param| param.to_param()).collect();
-        Ok(self.execute_many(sql, &[params])?.into_iter().sum())
     }
 
     fn execute_many(

@@ -4,7 +4,7 @@ use super::connection::PgConnection;
 use super::url::PostgresUrl;
 use crate::repository::channels::take_retention;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, Row, Sql, ToParam};
+use crate::{ChannelRow, Error, ErrorKind, Expiry, Param, Reader, Row, Sql};
 use hubbub_shared::clock;
 use std::time::{Duration, Instant};
 
@@ -65,16 +65,20 @@ impl Sql for PostgresReader {
         SqlDialect::Postgres
     }
 
-    fn query_rows(
+    fn query_many(
         &mut self,
         sql: &'static str,
-        params: &[&dyn ToParam],
-    ) -> Result<Vec<Row>, Error> {
-        self.connection()?.query_rows(sql, params)
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Vec<Row>>, Error> {
+        self.connection()?.query_many(sql, rows)
     }
 
-    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        self.connection()?.execute(sql, params)
+    fn execute_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<u64>, Error> {
+        self.connection()?.execute_many(sql, rows)
     }
 }
 

@@ -307,18 +307,6 @@ impl Sql for PostgresTransaction<'_> {
         SqlDialect::Postgres
     }
 
-    fn query_rows(
-        &mut self,
-        sql: &'static str,
-        params: &[&dyn ToParam],
-    ) -> Result<Vec<Row>, Error> {
-        self.flush()?.query_rows(sql, params)
-    }
-
-    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        self.flush()?.execute(sql, params)
-    }
-
     fn execute_many(
         &mut self,
         sql: &'static str,

@@ -2,7 +2,7 @@
 //! runs them.
 
 use crate::sql::ColumnNames;
-use crate::{Param, Row, SqlValue, ToParam};
+use crate::{Param, Row, SqlValue};
 use hubbub_shared::clock;
 use rusqlite::types::{Null, ValueRef};
 use rusqlite::{CachedStatement, Connection, Result};
@@ -13,17 +13,20 @@ use std::collections::HashMap;
 /// this crate.
 pub(super) const CACHED_STATEMENTS: usize = 256;
 
+/// Implements [`crate::Sql::query_many`].
 pub(super) fn query(
     connection: &Connection,
     sql: &'static str,
-    params: &[&dyn ToParam],
-) -> Result<Vec<Row>> {
+    rows: &[Vec<Param<'_>>],
+) -> Result<Vec<Vec<Row>>> {
     let (mut statement, names) = prepare(connection, sql)?;
-    set_params(&mut statement, params.iter().map(|param| param.to_param()))?;
-    statement
-        .raw_query()
-        .mapped(|row| decode(row, &names))
-        .collect()
+    let mut results = Vec::with_capacity(rows.len());
+    for params in rows {
+        set_params(&mut statement, params)?;
+        let decoded = statement.raw_query().mapped(|row| decode(row, &names));
+        results.push(decoded.collect::<Result<_>>()?);
+    }
+    Ok(results)
 }
 
 fn decode(row: &rusqlite::Row<'_>, names: &ColumnNames) -> Result<Row> {
@@ -40,17 +43,8 @@ fn decode(row: &rusqlite::Row<'_>, names: &ColumnNames) -> Result<Row> {
     Ok(Row { names, values })
 }
 
+/// Implements [`crate::Sql::execute_many`].
 pub(super) fn execute(
-    connection: &Connection,
-    sql: &'static str,
-    params: &[&dyn ToParam],
-) -> Result<u64> {
-    let (mut statement, _) = prepare(connection, sql)?;
-    set_params(&mut statement, params.iter().map(|param| param.to_param()))?;
-    Ok(statement.raw_execute()? as u64)
-}
-
-pub(super) fn execute_many(
     connection: &Connection,
     sql: &'static str,
     rows: &[Vec<Param<'_>>],
@@ -59,11 +53,12 @@ pub(super) fn execute_many(
         return Ok(Vec::new());
     }
     let (mut statement, _) = prepare(connection, sql)?;
-    let execute_one = |row: &Vec<Param<'_>>| {
-        set_params(&mut statement, row.iter().copied())?;
-        Ok(statement.raw_execute()? as u64)
-    };
-    rows.iter().map(execute_one).collect()
+    let mut counts = Vec::with_capacity(rows.len());
+    for params in rows {
+        set_params(&mut statement, params)?;
+        counts.push(statement.raw_execute()? as u64);
+    }
+    Ok(counts)
 }
 
 /// Prepares a shared statement. Its translation and the names of its columns are cached per thread.
@@ -87,14 +82,11 @@ fn prepare<'c>(
     })
 }
 
-fn set_params<'a>(
-    statement: &mut CachedStatement<'_>,
-    params: impl ExactSizeIterator<Item = Param<'a>>,
-) -> Result<()> {
+fn set_params(statement: &mut CachedStatement<'_>, params: &[Param<'_>]) -> Result<()> {
     // A statement that calls `now_ms()` has one more parameter. See `translate`.
     let reads_clock = statement.parameter_count() == params.len() + 1;
     let now_ms = reads_clock.then(|| Param::Int(clock::unix_ms()));
-    for (index, param) in (1_usize..).zip(params.chain(now_ms)) {
+    for (index, param) in (1_usize..).zip(params.iter().copied().chain(now_ms)) {
         match param {
             Param::Null => statement.raw_bind_parameter(index, Null),
             Param::Int(number) => statement.raw_bind_parameter(index, number),

@@ -4,7 +4,7 @@ use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Sql, ToParam};
+use crate::{ChannelRow, Error, ErrorKind, Expiry, Param, Reader, RetentionLimits, Row, Sql};
 use hubbub_shared::message::Seq;
 use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
 use std::fs::File;
@@ -105,17 +105,20 @@ impl Sql for SqliteReader {
         SqlDialect::Sqlite
     }
 
-    fn query_rows(
+    fn query_many(
         &mut self,
         sql: &'static str,
-        params: &[&dyn ToParam],
-    ) -> Result<Vec<crate::Row>, Error> {
-        dialect::query(&self.connection, sql, params)
-            .map_err(|error| self.files.convert_error(error))
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Vec<Row>>, Error> {
+        dialect::query(&self.connection, sql, rows).map_err(|error| self.files.convert_error(error))
     }
 
-    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        dialect::execute(&self.connection, sql, params)
+    fn execute_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<u64>, Error> {
+        dialect::execute(&self.connection, sql, rows)
             .map_err(|error| self.files.convert_error(error))
     }
 }

@@ -11,7 +11,7 @@ use crate::repository::search::Watermarks;
 use crate::sql::SqlDialect;
 use crate::{
     BatchSize, ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql,
-    SqlExt, ToParam, Transaction, Urgency,
+    SqlExt, Transaction, Urgency,
 };
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -361,18 +361,13 @@ impl Sql for SqliteTransaction<'_> {
         self.writer.needs_scrub = true;
     }
 
-    fn query_rows(
+    fn query_many(
         &mut self,
         sql: &'static str,
-        params: &[&dyn ToParam],
-    ) -> Result<Vec<Row>, Error> {
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Vec<Row>>, Error> {
         self.writer.versions = None;
-        self.run(|this| dialect::query(this.connection, sql, params))
-    }
-
-    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        self.writer.versions = None;
-        self.run(|this| dialect::execute(this.connection, sql, params))
+        self.run(|this| dialect::query(this.connection, sql, rows))
     }
 
     fn execute_many(
@@ -381,7 +376,7 @@ impl Sql for SqliteTransaction<'_> {
         rows: &[Vec<Param<'_>>],
     ) -> Result<Vec<u64>, Error> {
         self.writer.versions = None;
-        self.run(|this| dialect::execute_many(this.connection, sql, rows))
+        self.run(|this| dialect::execute(this.connection, sql, rows))
     }
 }
 
