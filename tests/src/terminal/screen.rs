@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 const READ_SIZE: usize = 64 << 10;
 /// The capacity of the parser's queue, which limits the backlog to a few megabytes.
 const MAX_QUEUED_READS: usize = 64;
-/// The minimum pause between two bursts of output.
-const BURST_GAP: Duration = Duration::from_millis(1);
 /// The number of scrollback lines.
 const SCROLLBACK: usize = 1000;
 
@@ -22,8 +20,6 @@ pub struct View {
     bytes: Vec<u8>,
     record_output: bool,
     bytes_written: u64,
-    bursts: u64,
-    read_at: Option<Instant>,
     closed: bool,
 }
 
@@ -59,21 +55,9 @@ impl View {
         self.bytes_written
     }
 
-    /// Returns the number of output bursts, which are separated by pauses of at least 1 ms.
-    ///
-    /// This counts frames even if the program does not use synchronized updates.
-    pub fn bursts(&self) -> u64 {
-        self.bursts
-    }
-
     /// Returns the number of completed synchronized updates.
     pub fn updates(&self) -> u64 {
         self.xterm().completed_updates
-    }
-
-    /// Returns the time at which the most recently parsed output was read.
-    pub fn read_at(&self) -> Option<Instant> {
-        self.read_at
     }
 
     /// Returns `true` if the program has closed the terminal and all output is parsed.
@@ -139,8 +123,6 @@ impl SharedView {
             bytes: Vec::new(),
             record_output,
             bytes_written: 0,
-            bursts: 0,
-            read_at: None,
             closed: false,
         };
         SharedView {
@@ -193,16 +175,11 @@ impl SharedView {
         std::thread::spawn(move || shared.parse(&chunks, &input));
     }
 
-    fn parse(&self, chunks: &Receiver<(Instant, Vec<u8>)>, input: &Input) {
-        while let Ok((read_at, chunk)) = chunks.recv() {
+    fn parse(&self, chunks: &Receiver<Vec<u8>>, input: &Input) {
+        while let Ok(chunk) = chunks.recv() {
             let mut view = self.view();
             view.parser.process(&chunk);
             view.bytes_written += chunk.len() as u64;
-            view.bursts += u64::from(
-                view.read_at
-                    .is_none_or(|previous| read_at - previous >= BURST_GAP),
-            );
-            view.read_at = Some(read_at);
             if view.record_output {
                 view.bytes.extend_from_slice(&chunk);
             }
@@ -222,13 +199,10 @@ impl SharedView {
     }
 }
 
-fn read(mut output: Box<dyn Read + Send>, chunks: &SyncSender<(Instant, Vec<u8>)>) {
+fn read(mut output: Box<dyn Read + Send>, chunks: &SyncSender<Vec<u8>>) {
     let mut chunk = vec![0; READ_SIZE];
     while let Ok(count @ 1..) = output.read(&mut chunk) {
-        if chunks
-            .send((Instant::now(), chunk[..count].to_vec()))
-            .is_err()
-        {
+        if chunks.send(chunk[..count].to_vec()).is_err() {
             return;
         }
     }

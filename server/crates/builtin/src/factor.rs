@@ -10,7 +10,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 const TRIAL_DIVISION_LIMIT: u64 = 256;
 /// The number of rho steps between GCD computations. One GCD costs about as much as 30 steps.
 const STEPS_PER_GCD: usize = 128;
-/// Inputs below this limit take at most about 10 µs (`cargo bench -p hubbub-builtin`).
+/// Inputs below this limit take at most about 10 µs, as measured in a release build.
 const INLINE_LIMIT: u64 = 1 << 40;
 
 const USAGE: &str = "factor requires a positive integer, such as 75";

@@ -4,7 +4,7 @@ use crate::task::{CancellationFlag, Cost, Task};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use num_bigint::BigUint;
 
-/// Indices up to this limit take at most about 10 µs (`cargo bench -p hubbub-builtin`).
+/// Indices up to this limit take at most about 10 µs, as measured in a release build.
 const INLINE_LIMIT: u64 = 1_000;
 
 /// Indices above this limit take more than 1 ms.

@@ -14,8 +14,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// The size of the write-ahead log at which it is checkpointed, tuned with
-/// `cargo bench -p hubbub-store` to balance throughput and the latency of a checkpointing commit.
+/// The size of the write-ahead log at which it is checkpointed, which balances throughput and the
+/// latency of a checkpointing commit. See `docs/internals/performance-notes.md#database`.
 const MAX_LOG_BYTES: u64 = 16_000 << 10;
 /// The checkpoint thresholds while most messages are *scattered*: small, and either staged, or
 /// durable and the first of their channel in a commit. The log then mostly repeats the same pages,
