@@ -2,9 +2,9 @@
 
 use crate::clients::Role;
 use crate::host::Host;
-use crate::network::Conditions;
 use crate::world::{MS, SEC, Time, World, trace};
 use hubbub_shared::names::Pattern;
+use hubbub_testkit::network::Conditions;
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -5,6 +5,7 @@
 
 use crate::tasks::Tasks;
 use crate::world::{Event, MS, SEC, Time, World, trace};
+use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::link::frame;
 use hubbub_cluster::membership::{GossipConfig, MemberState};
 use hubbub_cluster::node::{Node, NodeEffect};
@@ -130,7 +131,7 @@ impl World {
         server.cluster.set_addrs(client_addr, Some(addr));
         let settings = GossipConfig {
             seed: Some(self.rng.u64(..)),
-            keys: crate::network::cluster::keys(),
+            keys: KeyRing::new("lab", &["a secret".to_owned()]),
             max_packet: 1_400,
         };
         let process = Process {

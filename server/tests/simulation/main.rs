@@ -15,8 +15,6 @@ mod clients;
 mod connections;
 mod convergence;
 mod host;
-#[path = "../../crates/cluster/tests/network/mod.rs"]
-mod network;
 mod tasks;
 mod world;
 

@@ -3,10 +3,6 @@
 //! Packets are delayed, dropped, duplicated and reordered according to a seeded RNG. The path
 //! between two addresses can be cut in either direction.
 
-#![allow(dead_code)] // each test or benchmark uses only part of this module
-
-pub(crate) mod cluster;
-
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
@@ -14,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// The latency, loss and duplication of a network.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Conditions {
+pub struct Conditions {
     /// The minimum and maximum packet delay. Varying delays reorder packets.
     pub delay: (Duration, Duration),
     pub loss_per_10k: u32,
@@ -33,7 +29,7 @@ impl Default for Conditions {
 
 /// A packet in flight, ordered by arrival time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Delivery {
+pub struct Delivery {
     at: Instant,
     sequence: u64,
     pub from: SocketAddr,
@@ -42,7 +38,7 @@ pub(crate) struct Delivery {
 }
 
 /// The packets in flight and the network paths that are cut.
-pub(crate) struct Network {
+pub struct Network {
     /// Changes apply only to packets sent afterward.
     pub conditions: Conditions,
     rng: fastrand::Rng,
@@ -53,7 +49,7 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new(seed: u64, conditions: Conditions) -> Network {
+    pub fn new(seed: u64, conditions: Conditions) -> Network {
         let cut_paths = BTreeSet::new();
         let in_flight = BinaryHeap::new();
         Network {
@@ -66,7 +62,7 @@ impl Network {
     }
 
     /// Sends a packet, subject to the current conditions.
-    pub(crate) fn send(&mut self, now: Instant, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
+    pub fn send(&mut self, now: Instant, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
         let Conditions {
             delay: (min_delay, max_delay),
             loss_per_10k,
@@ -91,40 +87,40 @@ impl Network {
     }
 
     /// Drops all packets in flight.
-    pub(crate) fn drop_in_flight(&mut self) {
+    pub fn drop_in_flight(&mut self) {
         self.in_flight.clear();
     }
 
     /// Returns the arrival time of the next packet.
-    pub(crate) fn next_arrival(&self) -> Option<Instant> {
+    pub fn next_arrival(&self) -> Option<Instant> {
         self.in_flight.peek().map(|Reverse(delivery)| delivery.at)
     }
 
     /// Removes and returns the next packet that has arrived by `now`.
-    pub(crate) fn pop_arrived(&mut self, now: Instant) -> Option<Delivery> {
+    pub fn pop_arrived(&mut self, now: Instant) -> Option<Delivery> {
         self.next_arrival().filter(|at| *at <= now)?;
         self.in_flight.pop().map(|Reverse(delivery)| delivery)
     }
 
     /// Drops all future packets from `from` to `to`. The opposite direction is unaffected.
-    pub(crate) fn cut(&mut self, from: SocketAddr, to: SocketAddr) {
+    pub fn cut(&mut self, from: SocketAddr, to: SocketAddr) {
         self.cut_paths.insert((from, to));
     }
 
     /// Drops all future packets between two sets of servers, in both directions.
-    pub(crate) fn partition(&mut self, left: &[SocketAddr], right: &[SocketAddr]) {
+    pub fn partition(&mut self, left: &[SocketAddr], right: &[SocketAddr]) {
         for (&a, &b) in left.iter().flat_map(|a| right.iter().map(move |b| (a, b))) {
             self.cut_paths.extend([(a, b), (b, a)]);
         }
     }
 
     /// Returns `true` if packets from `from` to `to` are dropped.
-    pub(crate) fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
+    pub fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
         self.cut_paths.contains(&(from, to))
     }
 
     /// Undoes all cuts and partitions.
-    pub(crate) fn heal(&mut self) {
+    pub fn heal(&mut self) {
         self.cut_paths.clear();
     }
 }

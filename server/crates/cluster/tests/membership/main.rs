@@ -3,13 +3,13 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod network;
+mod cluster;
 
+use cluster::{SimCluster, addr, keys};
 use hubbub_cluster::crypto::{KeyRing, PacketError};
 use hubbub_cluster::membership::{GossipConfig, MAX_MEMBERS, MemberEvent, MemberState, Membership};
 use hubbub_cluster::{Load, Member};
-use network::Conditions;
-use network::cluster::{SimCluster, addr, keys};
+use hubbub_testkit::network::Conditions;
 use proptest::prelude::*;
 use std::net::SocketAddr;
 use std::time::Duration;

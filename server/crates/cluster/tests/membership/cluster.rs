@@ -3,7 +3,6 @@
 //! Servers can be started, suspended, killed and restarted. Each one records its events with
 //! timestamps.
 
-use super::{Conditions, Network};
 use hubbub_cluster::Member;
 use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::membership::{
@@ -11,6 +10,7 @@ use hubbub_cluster::membership::{
 };
 use hubbub_hub::Now;
 use hubbub_shared::clock;
+use hubbub_testkit::network::{Conditions, Network};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
@@ -87,24 +87,6 @@ impl SimCluster {
                 deadline: None,
             });
             cluster.start_server(index, &[0]);
-        }
-        cluster
-    }
-
-    /// Starts `servers` servers with fully populated member tables.
-    pub(crate) fn start_converged(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
-        let mut cluster = SimCluster::start(seed, servers, conditions);
-        let members: Vec<Member> = (0..servers)
-            .map(|s| cluster.membership(s).me().clone())
-            .collect();
-        for server in 0..servers {
-            let others = members
-                .iter()
-                .filter(|m| m.peer_addr != addr(server))
-                .cloned();
-            cluster.with_membership(server, |membership, now| {
-                membership.add_members(now, others)
-            });
         }
         cluster
     }
@@ -359,11 +341,6 @@ impl SimCluster {
         for server in &mut self.servers {
             server.events.clear();
         }
-    }
-
-    /// Returns the time since the simulation started.
-    pub(crate) fn time(&self) -> Duration {
-        self.time
     }
 
     /// Returns the monotonic and wall-clock time on `server`.
