@@ -2,7 +2,7 @@
 //! overhead.
 //!
 //! ```text
-//! cargo bench -p hubbub-tests --bench cluster -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench cluster -- [OPTIONS]
 //! ```
 //!
 //! Each server has a subscriber thread that timestamps membership events and probes, which are test
@@ -39,7 +39,7 @@ const FAILURE_CLUSTER_SIZE: usize = 5;
 #[derive(Parser)]
 #[command(
     name = "cluster",
-    bin_name = "cargo bench -p hubbub-tests --bench cluster --"
+    bin_name = "cargo bench -p hubbub-benches --bench cluster --"
 )]
 struct Options {
     /// Number of runs for each cluster size.
@@ -66,7 +66,7 @@ struct Options {
 }
 
 fn main() -> ExitCode {
-    if !hubbub_tests::bench::is_requested("cluster") {
+    if !hubbub_benches::is_requested("cluster") {
         return ExitCode::SUCCESS;
     }
     match measure(&Options::parse()) {
@@ -152,7 +152,7 @@ fn measure(options: &Options) -> Result<()> {
             .filter(|a| a != "--bench")
             .collect();
         let command = format!(
-            "cargo bench -p hubbub-tests --bench cluster -- {}",
+            "cargo bench -p hubbub-benches --bench cluster -- {}",
             arguments.join(" ")
         );
         let report = json!({ "format_version": 2, "command": command, "rows": table.0 });

@@ -3,7 +3,7 @@
 //! One uninvolved *bystander* client per protocol pings the hub during the workload, and its worst
 //! latency is reported. The last rows show how long a critical alert takes to page during a flood of
 //! connections that never log in. Run the benchmark on an idle machine, with
-//! `cargo bench -p hubbub-tests --bench latency`.
+//! `cargo bench -p hubbub-benches --bench latency`.
 
 use clap::Parser;
 use hubbub_tests::flood::Victim;
@@ -32,7 +32,7 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    if !hubbub_tests::bench::is_requested("latency") {
+    if !hubbub_benches::is_requested("latency") {
         return ExitCode::SUCCESS;
     }
 

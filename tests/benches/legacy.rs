@@ -2,7 +2,7 @@
 //! next to the historical ones.
 //!
 //! ```text
-//! cargo bench -p hubbub-tests --bench legacy -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench legacy -- [OPTIONS]
 //! ```
 //!
 //! `blob`, `points` and `persistent` are the legacy systems' protocols. The historical results were
@@ -24,7 +24,7 @@ use std::process::ExitCode;
 #[derive(Parser)]
 #[command(
     name = "legacy",
-    bin_name = "cargo bench -p hubbub-tests --bench legacy --"
+    bin_name = "cargo bench -p hubbub-benches --bench legacy --"
 )]
 struct Options {
     /// Number of runs of each benchmark; the median and the worst are reported.
@@ -152,7 +152,7 @@ const ATTACKERS: usize = 4;
 const REQUESTS_PER_ATTACKER: usize = 300;
 
 fn main() -> ExitCode {
-    if !hubbub_tests::bench::is_requested("legacy") {
+    if !hubbub_benches::is_requested("legacy") {
         return ExitCode::SUCCESS;
     }
     match measure(&Options::parse()) {
@@ -196,7 +196,7 @@ fn measure(options: &Options) -> Result<()> {
     }
     println!(
         "typed messages compared with plain JSON: \
-         cargo bench -p hubbub-client --bench typed_message"
+         cargo bench -p hubbub-benches --bench typed_message"
     );
     Ok(())
 }

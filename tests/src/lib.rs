@@ -3,7 +3,6 @@
 //! It runs the real `hubbubd` and `hubbub` binaries as black boxes, provides clients for each
 //! protocol, and reads resource usage from `/proc`.
 
-pub mod bench;
 pub mod canary;
 pub mod client;
 pub mod cluster;

@@ -1,23 +1,20 @@
 //! Benchmarks search, scrollback and unread counts against a real `hubbubd` with a long history.
 //!
 //! ```text
-//! cargo bench -p hubbub-tests --bench conversations -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench conversations -- [OPTIONS]
 //! ```
 //!
 //! Run it on an idle machine. Most of its time goes into loading and indexing the history.
 
 mod history;
-#[allow(dead_code, reason = "shared with the delivery benchmark")]
-#[path = "../delivery/report.rs"]
-mod report;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, value_parser};
 use history::{CHANNELS, History, QUIET_CHANNEL, QUIET_SENDER, READER, channel};
+use hubbub_benches::report::{Report, Target, mebibytes, quantile};
 use hubbub_shared::message::id::Hlc;
 use hubbub_tests::environment::postgres;
 use hubbub_tests::{Backend, Client, Encoding, Hub, Storage, wait};
-use report::{Report, Target, mebibytes, quantile};
 use serde_json::{Map, Value, json};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -35,7 +32,7 @@ const INDEX_BATCH: usize = 512;
 #[derive(Parser)]
 #[command(
     name = "conversations",
-    bin_name = "cargo bench -p hubbub-tests --bench conversations --"
+    bin_name = "cargo bench -p hubbub-benches --bench conversations --"
 )]
 struct Options {
     /// Number of stored messages.
@@ -50,7 +47,7 @@ struct Options {
 }
 
 fn main() -> ExitCode {
-    if !hubbub_tests::bench::is_requested("conversations") {
+    if !hubbub_benches::is_requested("conversations") {
         return ExitCode::SUCCESS;
     }
 

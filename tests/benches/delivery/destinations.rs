@@ -1,7 +1,7 @@
 //! In-process webhook destinations, and the numbered messages that are sent to them.
 
-use crate::connection::{Connection, publish_line};
 use anyhow::{Context, Result, ensure};
+use hubbub_benches::connection::{Connection, publish_line};
 use hubbub_tests::{Hub, wait};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

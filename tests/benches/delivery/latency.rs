@@ -1,10 +1,10 @@
 //! The time from a command to the arrival of its webhook, at light load.
 
-use crate::connection::{Connection, publish_line};
 use crate::destinations::{Arrivals, Hanging, Receiver, TEXT, Template};
-use crate::report::{Report, Target};
 use crate::{Options, Server, sleep_until};
 use anyhow::Result;
+use hubbub_benches::connection::{Connection, publish_line};
+use hubbub_benches::report::{Report, Target};
 use hubbub_tests::Backend;
 use serde_json::json;
 use std::sync::Arc;

@@ -1,26 +1,24 @@
 //! Benchmarks routes, alerts and monitors against a real `hubbubd`.
 //!
 //! ```text
-//! cargo bench -p hubbub-tests --bench delivery -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench delivery -- [OPTIONS]
 //! ```
 //!
 //! Run it on an idle machine, where it takes about three minutes per store. CPU time and memory are
 //! those of `hubbubd` alone, without PostgreSQL.
 
-mod connection;
 mod destinations;
 mod latency;
 mod monitors;
 mod publish;
-mod report;
 mod storm;
 mod throughput;
 
 use anyhow::Result;
 use clap::{Parser, ValueEnum, value_parser};
+use hubbub_benches::report::Report;
 use hubbub_tests::hub::Builder;
 use hubbub_tests::{Backend, Hub, Storage};
-use report::Report;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -29,7 +27,7 @@ use std::time::{Duration, Instant};
 #[derive(Parser)]
 #[command(
     name = "delivery",
-    bin_name = "cargo bench -p hubbub-tests --bench delivery --"
+    bin_name = "cargo bench -p hubbub-benches --bench delivery --"
 )]
 struct Options {
     /// Run only these scenarios, comma-separated.
@@ -78,7 +76,7 @@ enum Scenario {
 }
 
 fn main() -> ExitCode {
-    if !hubbub_tests::bench::is_requested("delivery") {
+    if !hubbub_benches::is_requested("delivery") {
         return ExitCode::SUCCESS;
     }
 

@@ -1,10 +1,10 @@
 //! The cost of many monitors: while they are idle, and when all miss their deadline. Also
 //! counts the false alarms after downtime.
 
-use crate::connection::Connection;
-use crate::report::{Report, Target, mebibytes};
 use crate::{Options, Server, sleep_until};
 use anyhow::{Context, Result, ensure};
+use hubbub_benches::connection::Connection;
+use hubbub_benches::report::{Report, Target, mebibytes};
 use hubbub_tests::{Backend, Hub};
 use serde_json::{Value, json};
 use std::collections::HashSet;

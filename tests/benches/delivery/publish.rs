@@ -1,9 +1,9 @@
 //! What routes cost the publishers that do not use them.
 
-use crate::connection::{Connection, publish_line};
-use crate::report::{Report, quantile};
 use crate::{Options, Server};
 use anyhow::{Context, Result};
+use hubbub_benches::connection::{Connection, publish_line};
+use hubbub_benches::report::{Report, quantile};
 use hubbub_tests::Backend;
 use serde_json::json;
 use std::path::Path;

@@ -1,10 +1,10 @@
 //! What one person receives while 5,000 warnings are opened, and a critical alert among them.
 
-use crate::connection::Connection;
 use crate::destinations::{Arrivals, Receiver, TEXT, Template};
-use crate::report::{Report, Target};
 use crate::{Options, Server, sleep_until};
 use anyhow::{Result, anyhow};
+use hubbub_benches::connection::Connection;
+use hubbub_benches::report::{Report, Target};
 use hubbub_tests::Backend;
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! Webhook throughput while other destinations of the same owner hang.
 
-use crate::connection::{Connection, publish_line};
 use crate::destinations::{Arrivals, Hanging, Receiver, TEXT, Template};
-use crate::report::{Report, Target, mebibytes, quantile};
 use crate::{Options, Server, sleep_until};
 use anyhow::Result;
+use hubbub_benches::connection::{Connection, publish_line};
+use hubbub_benches::report::{Report, Target, mebibytes, quantile};
 use hubbub_tests::{Backend, Hub};
 use std::ops::Range;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //! card.
 //!
 //! ```text
-//! cargo bench -p hubbub-tests --bench disk -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench disk -- [OPTIONS]
 //! ```
 //!
 //! All workloads run at the same time, in real time, each against a server of its own. Other
@@ -34,7 +34,7 @@ const FULL_RUN_MINUTES: u64 = 180;
 #[derive(Parser)]
 #[command(
     name = "disk",
-    bin_name = "cargo bench -p hubbub-tests --bench disk --"
+    bin_name = "cargo bench -p hubbub-benches --bench disk --"
 )]
 struct Options {
     /// Run only these workloads, comma-separated.
@@ -70,7 +70,7 @@ struct Measurement {
 }
 
 fn main() -> Result<ExitCode> {
-    if !hubbub_tests::bench::is_requested("disk") {
+    if !hubbub_benches::is_requested("disk") {
         return Ok(ExitCode::SUCCESS);
     }
 

@@ -1,14 +1,11 @@
 //! Measures how the costs of a real `hubbubd` grow with the stored messages and channels.
 //!
 //! ```text
-//! cargo bench -p hubbub-tests --bench growth -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench growth -- [OPTIONS]
 //! ```
 //!
 //! Run it on an idle machine. `docs/internals/growth.md` describes the measurements.
 
-#[allow(dead_code, reason = "shared with the delivery benchmark")]
-#[path = "../delivery/connection.rs"]
-mod connection;
 mod cpu;
 mod measure;
 mod metric;
@@ -34,7 +31,7 @@ const FIXED_CHANNELS: usize = 1_000;
 #[derive(Parser)]
 #[command(
     name = "growth",
-    bin_name = "cargo bench -p hubbub-tests --bench growth --"
+    bin_name = "cargo bench -p hubbub-benches --bench growth --"
 )]
 struct Options {
     /// Measure only this store.
@@ -67,7 +64,7 @@ struct Options {
 }
 
 fn main() -> Result<ExitCode> {
-    if !hubbub_tests::bench::is_requested("growth") {
+    if !hubbub_benches::is_requested("growth") {
         return Ok(ExitCode::SUCCESS);
     }
 

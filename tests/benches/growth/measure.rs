@@ -1,11 +1,11 @@
 //! Starts a server on a seeded database, and takes all measurements.
 
-use crate::connection::{Connection, publish_line};
 use crate::cpu::{CpuTime, Meter};
 use crate::metric::Metric;
 use crate::observer::Observer;
 use crate::seed::{self, DATA, KEEP_RULE, PROBE_MESSAGES, RECENT_MESSAGES, Seeded, channel};
 use anyhow::{Result, ensure};
+use hubbub_benches::connection::{Connection, publish_line};
 use hubbub_shared::message::id::MessageId;
 use hubbub_tests::environment::postgres::Postgres;
 use hubbub_tests::{Hub, Storage, wait};

@@ -1,9 +1,9 @@
 //! Connects the long-lived clients, with blocking I/O, and encodes HTTP requests.
 
-use crate::peers::http::{UPGRADE, frame_head, push_frame};
 use crate::servers::Servers;
 use crate::workload;
 use anyhow::{Context, Result, ensure};
+use hubbub_benches::peers::http::{UPGRADE, frame_head, push_frame};
 use hubbub_tests::Socket;
 use hubbub_tests::client::brokers::{Connect, Mqtt};
 use hubbub_tests::client::http;

@@ -4,15 +4,15 @@
 //! counts from that time.
 
 use crate::clients;
-use crate::net::{Net, READ_BYTES, ReadOutcome};
-use crate::peers::http::{frame_head, frame_len, message_len};
-use crate::peers::{Protocol, peer};
 use crate::servers::Servers;
 use crate::workload::{
     self, ALERT_CHANNEL, BROWSERS, DASHBOARDS, Kind, OPEN_ALERTS, ROOMS, ROOMS_PER_BROWSER,
     SENSORS, SOURCES, Source, VISIBLE_BROWSERS,
 };
 use anyhow::{Context, Result, ensure};
+use hubbub_benches::net::{Net, READ_BYTES, ReadOutcome};
+use hubbub_benches::peers::http::{frame_head, frame_len, message_len};
+use hubbub_benches::peers::{Protocol, peer};
 use hubbub_tests::Socket;
 use hubbub_tests::client::brokers::{packet, text};
 use memchr::memmem;

@@ -1,37 +1,22 @@
 //! Runs one mixed workload against Hubbub, and against ntfy, Mosquitto and Alertmanager together.
 //!
 //! ```text
-//! cargo bench -p hubbub-tests --bench mixed -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench mixed -- [OPTIONS]
 //! ```
 //!
 //! Run it on an idle machine, with `TMPDIR` on a disk. `docs/internals/component-benchmarks.md`
 //! describes the workload.
 
 mod clients;
-#[allow(dead_code, reason = "shared with the peers benchmark")]
-#[path = "../peers/count.rs"]
-mod count;
 mod generator;
-#[allow(dead_code, reason = "shared with the peers benchmark")]
-#[path = "../peers/net.rs"]
-mod net;
-#[allow(dead_code, unused_imports, reason = "shared with the peers benchmark")]
-#[path = "../peers/peers/mod.rs"]
-mod peers;
-#[allow(dead_code, reason = "shared with the delivery benchmark")]
-#[path = "../delivery/report.rs"]
-mod report;
-#[allow(dead_code, reason = "shared with the peers benchmark")]
-#[path = "../peers/server.rs"]
-mod server;
 mod servers;
 mod workload;
 
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum, value_parser};
 use generator::{Generator, Samples};
-use report::{mebibytes, quantile};
-use server::{LOAD_CORE, SERVER_CORE};
+use hubbub_benches::report::{mebibytes, quantile};
+use hubbub_benches::server::{self, LOAD_CORE, SERVER_CORE};
 use servers::{Servers, Stack, Usage};
 use std::net::TcpListener;
 use std::process::ExitCode;
@@ -54,7 +39,7 @@ const BISECTIONS: usize = 2;
 #[derive(Parser)]
 #[command(
     name = "mixed",
-    bin_name = "cargo bench -p hubbub-tests --bench mixed --"
+    bin_name = "cargo bench -p hubbub-benches --bench mixed --"
 )]
 struct Options {
     /// The servers to measure, comma-separated.
@@ -98,7 +83,7 @@ struct Outcome {
 }
 
 fn main() -> Result<ExitCode> {
-    if !hubbub_tests::bench::is_requested("mixed") {
+    if !hubbub_benches::is_requested("mixed") {
         return Ok(ExitCode::SUCCESS);
     }
 

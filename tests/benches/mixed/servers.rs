@@ -1,10 +1,10 @@
 //! Starts and configures the servers, and reads their resource usage.
 
-use crate::peers::{Launch, Peer, peer};
-use crate::server;
 use crate::workload::{self, ALERT_CHANNEL, BROWSERS, HISTORY_MESSAGES, MONITORS, ROOMS};
 use anyhow::{Context, Result, anyhow};
 use clap::ValueEnum;
+use hubbub_benches::peers::{Launch, Peer, peer};
+use hubbub_benches::server;
 use hubbub_tests::environment::postgres::Postgres;
 use hubbub_tests::process::Process;
 use hubbub_tests::process::third_party::{install_dir, program};

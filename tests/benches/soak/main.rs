@@ -1,7 +1,7 @@
 //! A soak test: three real servers under a steady load of every protocol, with restarts.
 //!
 //! ```text
-//! cargo bench -p hubbub-tests --bench soak -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench soak -- [OPTIONS]
 //! ```
 //!
 //! The [`workloads`] record what the hub acknowledges in the [`ledger`], which checks that all of it
@@ -34,7 +34,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Parser)]
 #[command(
     name = "soak",
-    bin_name = "cargo bench -p hubbub-tests --bench soak --"
+    bin_name = "cargo bench -p hubbub-benches --bench soak --"
 )]
 struct Options {
     /// Duration of the load. Growth is reported for any run, but fails only one of an hour or more.
@@ -58,7 +58,7 @@ struct Options {
 }
 
 fn main() -> Result<ExitCode> {
-    if !hubbub_tests::bench::is_requested("soak") {
+    if !hubbub_benches::is_requested("soak") {
         return Ok(ExitCode::SUCCESS);
     }
 

@@ -1,10 +1,10 @@
 //! MQTT scenarios: QoS 1 and 2 from publisher to subscriber, and wildcard subscriptions to
 //! retained messages.
 
-use super::quantile::quantile;
 use super::{Bench, Measurement, Sample, TIMEOUT, for_each_packet, publisher_name, stamped};
 use crate::count::{STAMP_LEN, read_stamp};
 use crate::peers::mqtt::{self, Packet};
+use crate::report::quantile;
 use anyhow::{Context, Result, bail, ensure};
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -4,10 +4,10 @@
 //! open-loop.
 
 use super::latency::MESSAGE_INTERVAL;
-use super::quantile::quantile;
 use super::{Bench, CHURN_DURATION_FACTOR, Measurement, Sample, channel_name, subscriber_name};
 use crate::net::Net;
 use crate::peers::Protocol;
+use crate::report::quantile;
 use anyhow::Result;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -8,8 +8,8 @@ use super::{
     Bench, CONNECT_CONCURRENCY, MAX_SUBSCRIPTIONS, Measurement, Sample, TIMEOUT, Throughput,
     channel_name, filler, publisher_name, subscriber_name,
 };
+use crate::comparison::script::Script;
 use crate::count::{Counter, STAMP_LEN};
-use crate::script::Script;
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 

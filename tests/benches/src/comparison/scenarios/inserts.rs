@@ -4,9 +4,9 @@
 //! the durable scenario have in flight. The table has only the index needed to read a channel.
 
 use super::durable::{CHANNELS, DURATION_FACTOR, MAX_MESSAGES};
-use super::quantile::quantile;
 use super::{Sample, stamped};
 use crate::peers::DURABLE_PREFIX;
+use crate::report::quantile;
 use crate::server::{self, LOAD_CORE, SERVER_CORE};
 use anyhow::Result;
 use hubbub_tests::environment::postgres::Postgres;

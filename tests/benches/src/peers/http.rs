@@ -75,7 +75,7 @@ pub(super) const NCHAN_WEBSOCKET: Peer = Peer {
 const SSE_REQUEST: &str = " HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n";
 
 /// The part of a WebSocket upgrade request that follows the path.
-pub(crate) const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\n\
+pub const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\n\
     Upgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
@@ -164,7 +164,7 @@ impl Protocol for WebSocket {
 
 /// Appends a client's WebSocket frame. The mask is zero, so that the sequence number in the payload
 /// can be updated in place.
-pub(crate) fn push_frame(parts: &[&[u8]], out: &mut Vec<u8>) {
+pub fn push_frame(parts: &[&[u8]], out: &mut Vec<u8>) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.extend_from_slice(&[0x81, 0x80 | 126]);
     out.extend_from_slice(&(length as u16).to_be_bytes());
@@ -265,7 +265,7 @@ pub(super) fn is_response(packet: &[u8]) -> bool {
 }
 
 /// Returns the length of the HTTP request or response in `unread`, or `None` if it is incomplete.
-pub(crate) fn message_len(unread: &[u8]) -> Option<usize> {
+pub fn message_len(unread: &[u8]) -> Option<usize> {
     let head = memmem::find(unread, b"\r\n\r\n")? + 4;
     let name = b"Content-Length: ";
     // The hub's webhooks have lowercase header names.
@@ -281,7 +281,7 @@ pub(crate) fn message_len(unread: &[u8]) -> Option<usize> {
 }
 
 /// Returns the header length and the payload length of a server's WebSocket frame.
-pub(crate) fn frame_head(unread: &[u8]) -> Option<(usize, usize)> {
+pub fn frame_head(unread: &[u8]) -> Option<(usize, usize)> {
     match *unread {
         [_, 126, a, b, ..] => Some((4, u16::from_be_bytes([a, b]).into())),
         [_, 127, ref rest @ ..] => Some((10, u64::from_be_bytes(*rest.first_chunk()?) as usize)),
@@ -290,7 +290,7 @@ pub(crate) fn frame_head(unread: &[u8]) -> Option<(usize, usize)> {
     }
 }
 
-pub(crate) fn frame_len(unread: &[u8]) -> Option<usize> {
+pub fn frame_len(unread: &[u8]) -> Option<usize> {
     let (start, length) = frame_head(unread)?;
     (unread.len() >= start + length).then_some(start + length)
 }

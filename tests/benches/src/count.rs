@@ -11,7 +11,7 @@ pub(crate) const STAMP_LEN: usize = 16;
 
 /// How messages are delimited on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Framing {
+pub enum Framing {
     /// Every message has this length in bytes.
     Fixed(usize),
     /// Each message ends with a line feed.

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 /// The read buffer size. Larger than the data that any scenario has in flight, so that one read
 /// drains a socket.
-pub(crate) const READ_BYTES: usize = 256 << 10;
+pub const READ_BYTES: usize = 256 << 10;
 
 /// The maximum plaintext size of a TLS record.
 const TLS_RECORD_LEN: usize = 16 << 10;
@@ -43,7 +43,7 @@ const FIRST_SOURCE_PORT: u16 = 2_000;
 const LISTENER_TOKEN: u64 = u64::MAX;
 
 /// A set of connections, identified by index.
-pub(crate) struct Net {
+pub struct Net {
     epoll: OwnedFd,
     events: Vec<Event>,
     /// The TLS configuration for outgoing connections.
@@ -57,7 +57,7 @@ pub(crate) struct Net {
 }
 
 /// A non-blocking connection with its buffers.
-pub(crate) struct Conn {
+pub struct Conn {
     stream: TcpStream,
     tls: Option<Box<ClientConnection>>,
     /// Queued output, of which the first `sent` bytes have been written.
@@ -70,7 +70,7 @@ pub(crate) struct Conn {
 }
 
 /// The result of one read.
-pub(crate) enum ReadOutcome {
+pub enum ReadOutcome {
     /// This many bytes were read, and more may be available.
     More(usize),
     /// This many bytes were read, and the socket is now empty.
@@ -80,7 +80,7 @@ pub(crate) enum ReadOutcome {
 }
 
 impl Net {
-    pub(crate) fn new(tls: Option<Arc<ClientConfig>>) -> io::Result<Net> {
+    pub fn new(tls: Option<Arc<ClientConfig>>) -> io::Result<Net> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let events = Vec::with_capacity(1024);
         Ok(Net {
@@ -94,7 +94,7 @@ impl Net {
     }
 
     /// Starts connecting and returns the connection's index. Output may be queued immediately.
-    pub(crate) fn dial(&mut self, addr: SocketAddr) -> io::Result<usize> {
+    pub fn dial(&mut self, addr: SocketAddr) -> io::Result<usize> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
         bind_source(&socket, self.conns.len())?;
@@ -114,7 +114,7 @@ impl Net {
     }
 
     /// Registers a non-blocking socket and returns its index.
-    pub(crate) fn adopt(&mut self, stream: TcpStream) -> io::Result<usize> {
+    pub fn adopt(&mut self, stream: TcpStream) -> io::Result<usize> {
         stream.set_nodelay(true)?;
         let index = self.conns.len();
         epoll::add(
@@ -137,7 +137,7 @@ impl Net {
     }
 
     /// Replaces the connection at `index` with a new one.
-    pub(crate) fn redial(&mut self, index: usize, addr: SocketAddr) -> io::Result<()> {
+    pub fn redial(&mut self, index: usize, addr: SocketAddr) -> io::Result<()> {
         let new = self.dial(addr)?;
         let conn = self.conns.swap_remove(new);
         let data = EventData::new_u64(index as u64);
@@ -147,7 +147,7 @@ impl Net {
     }
 
     /// Shuts down a connection. Its index and file descriptor are not reused.
-    pub(crate) fn close(&mut self, index: usize) -> io::Result<()> {
+    pub fn close(&mut self, index: usize) -> io::Result<()> {
         let stream = &self.conns[index].stream;
         epoll::delete(&self.epoll, stream)?;
         self.readable.retain(|readable| *readable != index);
@@ -158,7 +158,7 @@ impl Net {
     }
 
     /// Registers a listener. The caller accepts its connections.
-    pub(crate) fn listen(&mut self, listener: &TcpListener) -> io::Result<()> {
+    pub fn listen(&mut self, listener: &TcpListener) -> io::Result<()> {
         epoll::add(
             &self.epoll,
             listener,
@@ -169,7 +169,7 @@ impl Net {
     }
 
     /// Waits for events, flushes writable connections, and records the readable ones.
-    pub(crate) fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+    pub fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         let timeout = timeout.map(|t| Timespec {
             tv_sec: t.as_secs() as i64,
             tv_nsec: t.subsec_nanos().into(),
@@ -267,7 +267,7 @@ impl Net {
 
 impl Conn {
     /// Reads from the socket once, decrypting if needed.
-    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
+    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
         let Some(tls) = &mut self.tls else {
             return receive(&self.stream, buffer);
         };
@@ -298,7 +298,7 @@ impl Conn {
     }
 
     /// Writes as much of `bytes` as possible without blocking, and returns that length.
-    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    pub fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !self.writable || bytes.is_empty() {
             return Ok(0);
         }
@@ -336,7 +336,7 @@ impl Conn {
     }
 
     /// Writes `bytes`, and queues the part that would block.
-    pub(crate) fn send_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub fn send_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         let sent = if self.is_flushed() {
             self.send(bytes)?
         } else {

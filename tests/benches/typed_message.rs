@@ -2,7 +2,7 @@
 //! protocol. The baseline is the same content as an untyped `serde_json::Value`.
 //!
 //! Prints a table of ratios, followed by divan's results. Run with
-//! `cargo bench -p hubbub-client --bench typed_message`.
+//! `cargo bench -p hubbub-benches --bench typed_message`.
 
 use divan::counter::BytesCount;
 use divan::{Bencher, black_box};

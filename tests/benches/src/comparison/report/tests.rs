@@ -1,10 +1,10 @@
 //! Tests of the ratios and of their rendering.
 
 use super::*;
+use crate::comparison::scenarios;
 use crate::peers;
-use crate::scenarios;
 
-const PUBLISHED: &str = include_str!("../../../../docs/internals/benchmarks.md");
+const PUBLISHED: &str = include_str!("../../../../../docs/internals/benchmarks.md");
 
 /// Adds one sample per server, each given as its key, value and CPU time.
 fn add(report: &mut Report, scenario: &str, values: &[(&str, f64, f64)]) {

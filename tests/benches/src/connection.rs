@@ -7,13 +7,13 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 /// A connection that is authenticated as the operator.
-pub(crate) struct Connection {
+pub struct Connection {
     stream: BufReader<TcpStream>,
     line: String,
 }
 
 impl Connection {
-    pub(crate) fn open(hub: &Hub) -> Result<Connection> {
+    pub fn open(hub: &Hub) -> Result<Connection> {
         let stream = TcpStream::connect(hub.addr())?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT))?;
@@ -28,7 +28,7 @@ impl Connection {
 
     /// Sends lines of JSON. The hub replies to a command without an `id` only if it fails, which
     /// the next read reports.
-    pub(crate) fn send(&mut self, lines: &[u8]) -> Result<()> {
+    pub fn send(&mut self, lines: &[u8]) -> Result<()> {
         self.stream
             .get_mut()
             .write_all(lines)
@@ -36,7 +36,7 @@ impl Connection {
     }
 
     /// Returns the next reply or event. Fails if it is an error.
-    pub(crate) fn read_line(&mut self) -> Result<&str> {
+    pub fn read_line(&mut self) -> Result<&str> {
         self.line.clear();
         let length = self
             .stream
@@ -52,12 +52,12 @@ impl Connection {
     }
 
     /// Sends a command and waits until it has succeeded.
-    pub(crate) fn call(&mut self, command: Value) -> Result<()> {
+    pub fn call(&mut self, command: Value) -> Result<()> {
         self.call_all([command])
     }
 
     /// Pipelines commands and waits until all have succeeded. Discards events.
-    pub(crate) fn call_all(&mut self, commands: impl IntoIterator<Item = Value>) -> Result<()> {
+    pub fn call_all(&mut self, commands: impl IntoIterator<Item = Value>) -> Result<()> {
         let mut lines = String::new();
         let mut pending = 0;
         for mut command in commands {
@@ -75,25 +75,25 @@ impl Connection {
     }
 
     /// Makes a round trip, which also reports the errors of earlier commands.
-    pub(crate) fn ping(&mut self) -> Result<()> {
+    pub fn ping(&mut self) -> Result<()> {
         self.call(json!({ "op": "ping" }))
     }
 
-    pub(crate) fn subscribe(&mut self, pattern: &str) -> Result<()> {
+    pub fn subscribe(&mut self, pattern: &str) -> Result<()> {
         self.call(json!({ "op": "subscribe", "channels": [pattern] }))
     }
 
-    pub(crate) fn add_route(&mut self, source: &str, target: &str) -> Result<()> {
+    pub fn add_route(&mut self, source: &str, target: &str) -> Result<()> {
         self.call(json!({ "op": "route", "action": "add", "source": source, "target": target }))
     }
 
-    pub(crate) fn add_contact(&mut self, person: &str, target: &str) -> Result<()> {
+    pub fn add_contact(&mut self, person: &str, target: &str) -> Result<()> {
         self.call(json!({ "op": "contact", "action": "add", "person": person, "target": target }))
     }
 }
 
 /// Encodes a command that publishes `text` without asking for a reply.
-pub(crate) fn publish_line(channel: &str, text: &str) -> String {
+pub fn publish_line(channel: &str, text: &str) -> String {
     format!(
         "{}\n",
         json!({ "op": "publish", "channel": channel, "data": text })

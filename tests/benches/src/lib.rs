@@ -1,4 +1,12 @@
-//! Support for the benchmarks' entry points.
+//! The code that several benchmarks share, and the comparison with other brokers.
+
+pub mod comparison;
+pub mod connection;
+mod count;
+pub mod net;
+pub mod peers;
+pub mod report;
+pub mod server;
 
 /// Returns `true` if the benchmark was started by `cargo bench`. Otherwise, prints how to start it.
 ///
@@ -6,7 +14,7 @@
 pub fn is_requested(name: &str) -> bool {
     let is_requested = std::env::args().any(|arg| arg == "--bench");
     if !is_requested {
-        println!("{name}: run with cargo bench -p hubbub-tests --bench {name}");
+        println!("{name}: run with cargo bench -p hubbub-benches --bench {name}");
     }
     is_requested
 }

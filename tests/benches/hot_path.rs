@@ -1,7 +1,7 @@
 //! Microbenchmarks of the hot path, without sockets. They show the cost of each stage, and that it
 //! does not grow with the size of the hub.
 //!
-//! Run with `cargo bench -p hubbub-server --bench hot_path [-- NAME]`.
+//! Run with `cargo bench -p hubbub-benches --bench hot_path [-- NAME]`.
 
 use divan::counter::{BytesCount, ItemsCount};
 use divan::{Bencher, black_box};

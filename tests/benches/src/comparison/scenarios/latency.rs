@@ -5,12 +5,12 @@
 
 use super::churn::Arrivals;
 use super::durable::DURATION_FACTOR;
-use super::quantile::quantile;
 use super::{
     Bench, PAYLOAD_LEN, Sample, TIMEOUT, channel_name, filler, publisher_name, subscriber_name,
 };
 use crate::count::{STAMP_LEN, read_stamp, write_stamp};
 use crate::peers::Protocol;
+use crate::report::quantile;
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,7 @@
 //! minimal relay that approximates the kernel's limit.
 //!
 //! ```text
-//! cargo bench -p hubbub-tests --bench peers -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench peers -- [OPTIONS]
 //! ```
 //!
 //! In this benchmark, a *peer* is one of the server programs being compared.
@@ -11,18 +11,17 @@
 //! starts a fresh server on core 0, and the generator runs on core 1. Each round runs every server
 //! once, and the table shows medians. See `README.md` for the method.
 
-mod count;
-mod net;
-mod peers;
 mod relay;
 mod report;
 mod scenarios;
 mod script;
-mod server;
+#[cfg(test)]
+mod tests;
 
+use crate::peers::{PEERS, Peer, Role};
+use crate::server;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use peers::{PEERS, Peer, Role};
 use report::{Report, RunInfo};
 use scenarios::Scenario;
 use std::path::{Path, PathBuf};
@@ -33,7 +32,7 @@ use std::time::Instant;
 #[derive(Parser)]
 #[command(
     name = "peers",
-    bin_name = "cargo bench -p hubbub-tests --bench peers --"
+    bin_name = "cargo bench -p hubbub-benches --bench peers --"
 )]
 struct Options {
     /// Run only these scenarios (comma-separated; see --list). A trailing * matches a prefix.
@@ -90,9 +89,10 @@ fn parse_seconds(text: &str) -> Result<f64, String> {
     }
 }
 
-fn main() -> ExitCode {
+/// Runs the benchmark with the options of the command line.
+pub fn main() -> ExitCode {
     let is_relay = std::env::args().any(|arg| arg == "--relay-port");
-    if !is_relay && !hubbub_tests::bench::is_requested("peers") {
+    if !is_relay && !crate::is_requested("peers") {
         return ExitCode::SUCCESS;
     }
     let options = Options::parse();
@@ -120,7 +120,7 @@ fn run(mut options: Options) -> Result<bool> {
 
     // Cargo starts a benchmark in its package's directory. Paths are relative to the workspace.
     if let Some(package) = std::env::var_os("CARGO_MANIFEST_DIR") {
-        std::env::set_current_dir(Path::new(&package).join(".."))?;
+        std::env::set_current_dir(Path::new(&package).join("../.."))?;
     }
     if options.quick {
         (options.rounds, options.seconds) = (1, 0.3);

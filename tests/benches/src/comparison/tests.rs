@@ -1,20 +1,12 @@
 //! Unit tests for the benchmark's parsing, counting and reporting.
-//!
-//! They are a separate target because a benchmark with `harness = false` cannot contain tests.
-#![allow(dead_code, unused_imports, clippy::unwrap_used)]
 
-mod count;
-mod net;
-mod peers;
-mod report;
-mod scenarios;
-mod script;
-mod server;
-
-use count::{Counter, Framing, STAMP_LEN, write_stamp};
-use peers::mqtt::{self, Packet};
-use peers::{DURABLE_PREFIX, Feature, Launch, PEERS, Peer, Protocol, RequestReply, peer};
-use scenarios::Throughput;
+use super::scenarios::{self, Throughput};
+use crate::count::{Counter, Framing, STAMP_LEN, write_stamp};
+use crate::peers::mqtt::{self, Packet};
+use crate::peers::{
+    self, DURABLE_PREFIX, Feature, Launch, PEERS, Peer, Protocol, RequestReply, peer,
+};
+use crate::server;
 
 fn protocol(key: &str) -> &'static dyn Protocol {
     peer(key).protocol

@@ -6,8 +6,8 @@
 use super::chart::chart;
 use super::verdict::Verdict;
 use super::{Entry, LIMITS, Metric, Report, RowResults, format_number, format_ratio, format_value};
+use crate::comparison::scenarios::Unit;
 use crate::peers::Role;
-use crate::scenarios::Unit;
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::Path;

@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// The core that servers are pinned to.
-pub(crate) const SERVER_CORE: usize = 0;
+pub const SERVER_CORE: usize = 0;
 /// The core that the load generator is pinned to.
-pub(crate) const LOAD_CORE: usize = 1;
+pub const LOAD_CORE: usize = 1;
 
 /// The `statfs` type of tmpfs.
 const TMPFS_MAGIC: i64 = 0x0102_1994;
@@ -336,7 +336,7 @@ pub(crate) fn cpu_seconds(pid: &str) -> Result<f64> {
 }
 
 /// Returns the sum of the first `count` of `utime`, `stime`, `cutime` and `cstime`, in seconds.
-pub(crate) fn cpu_field_seconds(pid: &str, count: usize) -> Result<f64> {
+pub fn cpu_field_seconds(pid: &str, count: usize) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The command name in parentheses may contain any character. `utime` is field 14.
     let (_, fields) = stat.rsplit_once(") ").context("malformed /proc/PID/stat")?;
@@ -393,7 +393,7 @@ impl BackgroundLoad {
 }
 
 /// Returns the path of the executable of a server under test. The error explains how to install it.
-pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
+pub fn find(peer: &Peer) -> Result<PathBuf, String> {
     if peer.role == Role::Kernel {
         return std::env::current_exe().map_err(|e| e.to_string());
     }
@@ -422,7 +422,7 @@ pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
 }
 
 /// Returns a program's version number, such as `2.15.1`.
-pub(crate) fn version(peer: &Peer, program: &Path) -> String {
+pub fn version(peer: &Peer, program: &Path) -> String {
     let output = Command::new(program)
         .args(peer.version)
         .stdin(Stdio::null())
@@ -436,7 +436,7 @@ pub(crate) fn version(peer: &Peer, program: &Path) -> String {
 }
 
 /// Returns the first sequence of digits and dots in `text` that has a dot between digits.
-pub(crate) fn version_number(text: &str) -> &str {
+pub fn version_number(text: &str) -> &str {
     text.split(|c: char| !c.is_ascii_digit() && c != '.')
         .map(|word| word.trim_matches('.'))
         .find(|word| word.contains('.'))
@@ -450,19 +450,19 @@ pub(crate) fn parse_version(version: &str) -> [u32; 2] {
 }
 
 /// Pins the calling thread to one core. Processes that it spawns inherit the affinity.
-pub(crate) fn pin(core: usize) -> Result<()> {
+pub fn pin(core: usize) -> Result<()> {
     let mut cores = CpuSet::new();
     cores.set(core);
     sched_setaffinity(None, &cores).with_context(|| format!("cannot use core {core}"))
 }
 
 /// Returns `true` if the affinity mask includes both benchmark cores.
-pub(crate) fn has_two_cores() -> bool {
+pub fn has_two_cores() -> bool {
     sched_getaffinity(None).is_ok_and(|cores| cores.is_set(SERVER_CORE) && cores.is_set(LOAD_CORE))
 }
 
 /// Raises the limit on open files to the hard limit, and returns it. Child processes inherit it.
-pub(crate) fn raise_file_limit() -> Result<u64> {
+pub fn raise_file_limit() -> Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(
         Resource::Nofile,
@@ -497,7 +497,7 @@ fn generate_certificate(file: &Path) -> Result<Arc<ClientConfig>> {
 }
 
 /// Fails if the servers' files would be in memory, where a sync costs nothing.
-pub(crate) fn require_disk() -> Result<()> {
+pub fn require_disk() -> Result<()> {
     ensure!(
         statfs(std::env::temp_dir())?.f_type != TMPFS_MAGIC,
         "the temporary directory is on tmpfs; set TMPDIR to a directory on disk"

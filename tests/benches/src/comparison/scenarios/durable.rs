@@ -3,10 +3,10 @@
 //!
 //! Throughput therefore depends on how well the server batches its commits.
 
-use super::quantile::quantile;
 use super::{Bench, Measurement, PAYLOAD_LEN, Sample, TIMEOUT, stamped};
 use crate::count::write_stamp;
 use crate::peers::{DURABLE_PREFIX, DurablePublish};
+use crate::report::quantile;
 use crate::server;
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};

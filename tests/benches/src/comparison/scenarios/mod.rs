@@ -12,8 +12,6 @@ mod latency;
 mod many_clients;
 mod mqtt;
 mod posts;
-#[path = "../../common/quantile.rs"]
-mod quantile;
 mod request_reply;
 mod throughput;
 

@@ -1,41 +1,36 @@
 //! Prints results as they are measured, and checks them against their targets.
 
-#[path = "../common/quantile.rs"]
-mod quantile;
-
-pub(crate) use quantile::quantile;
-
 use hubbub_tests::Backend;
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// The requirement for a result, in the result's unit.
 #[derive(Clone, Copy)]
-pub(crate) enum Target {
+pub enum Target {
     Above(f64),
     Below(f64),
 }
 
 #[derive(Default)]
-pub(crate) struct Report {
+pub struct Report {
     section: String,
     failures: Vec<String>,
 }
 
 impl Report {
     /// Starts a group of results.
-    pub(crate) fn section(&mut self, backend: Backend, title: &str) {
+    pub fn section(&mut self, backend: Backend, title: &str) {
         self.section = format!("{title} ({backend:?})");
         println!("\n{}", self.section);
     }
 
     /// Prints a result that has no target.
-    pub(crate) fn add(&self, title: &str, value: f64, unit: &str) {
+    pub fn add(&self, title: &str, value: f64, unit: &str) {
         println!("{}", row(title, value, unit).trim_end());
     }
 
     /// Prints a result, and whether it meets `target`.
-    pub(crate) fn check(&mut self, title: &str, value: f64, unit: &str, target: Target) {
+    pub fn check(&mut self, title: &str, value: f64, unit: &str, target: Target) {
         let (is_met, requirement) = match target {
             Target::Above(limit) => (value > limit, format!("above {limit}")),
             Target::Below(limit) => (value < limit, format!("below {limit}")),
@@ -51,12 +46,7 @@ impl Report {
     }
 
     /// Prints the median, the 99th percentile and the maximum. `p99_target` is in milliseconds.
-    pub(crate) fn latencies(
-        &mut self,
-        title: &str,
-        samples: &[Duration],
-        p99_target: Option<Target>,
-    ) {
+    pub fn latencies(&mut self, title: &str, samples: &[Duration], p99_target: Option<Target>) {
         let mut samples_ms: Vec<f64> = samples.iter().map(|s| s.as_secs_f64() * 1e3).collect();
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|q| quantile(&mut samples_ms, q));
         self.add(&format!("{title}, p50"), p50, "ms");
@@ -68,13 +58,13 @@ impl Report {
     }
 
     /// Records that the current section could not be completed.
-    pub(crate) fn fail(&mut self, error: &anyhow::Error) {
+    pub fn fail(&mut self, error: &anyhow::Error) {
         println!("  FAIL: {error:#}");
         self.failures.push(format!("{}: {error:#}", self.section));
     }
 
     /// Prints the failures, and returns the benchmark's exit code.
-    pub(crate) fn finish(self) -> ExitCode {
+    pub fn finish(self) -> ExitCode {
         if self.failures.is_empty() {
             println!("\nNo target was missed.");
             return ExitCode::SUCCESS;
@@ -94,6 +84,14 @@ fn row(title: &str, value: f64, unit: &str) -> String {
 }
 
 /// Converts bytes to MiB.
-pub(crate) fn mebibytes(bytes: u64) -> f64 {
+pub fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
+}
+
+/// Sorts `values` and returns the quantile `q`, from 0 to 1. Returns NaN, which meets no target, if
+/// there are no values.
+pub fn quantile(values: &mut [f64], q: f64) -> f64 {
+    values.sort_unstable_by(f64::total_cmp);
+    let index = ((values.len() as f64 * q) as usize).min(values.len().saturating_sub(1));
+    values.get(index).copied().unwrap_or(f64::NAN)
 }

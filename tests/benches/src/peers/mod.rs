@@ -2,7 +2,7 @@
 //!
 //! Protocols perform no I/O. To add a server, add a module and an entry in [`PEERS`].
 
-pub(crate) mod http;
+pub mod http;
 mod hubbub;
 mod kernel;
 mod mosquitto;
@@ -21,7 +21,7 @@ pub(crate) use kernel::BARRIER as KERNEL_BARRIER;
 
 /// A server under test, with one configuration and protocol.
 #[derive(Clone, Copy)]
-pub(crate) struct Peer {
+pub struct Peer {
     /// The name in `--peers` and in the JSON output.
     pub key: &'static str,
     /// The name in the table.
@@ -44,7 +44,7 @@ pub(crate) struct Peer {
 
 /// A server capability that a scenario requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Feature {
+pub enum Feature {
     /// Basic publish/subscribe.
     PubSub,
     /// Payloads that are not UTF-8.
@@ -64,7 +64,7 @@ pub(crate) enum Feature {
 }
 
 /// The launch parameters of one server process.
-pub(crate) struct Launch<'a> {
+pub struct Launch<'a> {
     /// An empty directory for this server alone.
     pub dir: &'a Path,
     /// The port for clients.
@@ -77,7 +77,7 @@ pub(crate) struct Launch<'a> {
 
 /// The settings of one member of a two-node cluster.
 #[derive(Clone, Copy)]
-pub(crate) struct Pair<'a> {
+pub struct Pair<'a> {
     /// A directory shared by both servers.
     pub shared: &'a Path,
     /// This server's name.
@@ -91,7 +91,7 @@ pub(crate) struct Pair<'a> {
 /// How a server is treated in the report's ratios.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Role {
+pub enum Role {
     /// The hub under test.
     Hub,
     /// The hub without history. It is compared only with the server whose protocol it speaks.
@@ -141,8 +141,7 @@ pub(crate) const PEERS: &[Peer] = &[
 ];
 
 /// Returns the server with this key. Panics if there is none.
-#[allow(dead_code, reason = "used by the unit tests and the mixed benchmark")]
-pub(crate) fn peer(key: &str) -> &'static Peer {
+pub fn peer(key: &str) -> &'static Peer {
     let peer = PEERS.iter().find(|peer| peer.key == key);
     peer.expect("the key is that of a peer")
 }
@@ -168,7 +167,7 @@ impl Peer {
 ///
 /// A *packet* is any complete item sent by the server: a message, a reply or control traffic.
 /// Encoding methods append to `out`.
-pub(crate) trait Protocol {
+pub trait Protocol {
     /// Encodes a request, such as a WebSocket upgrade, whose response must arrive before anything
     /// else is sent.
     fn handshake(&self, _name: &str, _out: &mut Vec<u8>) {}
@@ -226,7 +225,7 @@ pub(crate) trait Protocol {
 }
 
 /// The request/reply part of a protocol.
-pub(crate) trait RequestReply {
+pub trait RequestReply {
     /// Encodes the registration of the service.
     fn serve(&self, out: &mut Vec<u8>);
 
@@ -244,7 +243,7 @@ pub(crate) trait RequestReply {
 }
 
 /// Publishes that are acknowledged once stored. Each client has at most one in flight.
-pub(crate) trait DurablePublish {
+pub trait DurablePublish {
     /// Encodes the one-time server setup, such as creating a stream. Client 0 sends it, and the
     /// server acknowledges it like a publish.
     fn create(&self, _out: &mut Vec<u8>) {}

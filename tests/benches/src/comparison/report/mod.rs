@@ -5,11 +5,6 @@
 mod chart;
 mod page;
 #[cfg(test)]
-#[allow(
-    dead_code,
-    unused_imports,
-    reason = "the benchmark target has no test harness"
-)]
 mod tests;
 mod text;
 mod verdict;
@@ -17,8 +12,8 @@ mod verdict;
 pub(crate) use page::{check_page, write_page};
 pub(crate) use text::text;
 
+use crate::comparison::scenarios::{Row, Sample, Scenario, Unit};
 use crate::peers::{Peer, Role};
-use crate::scenarios::{Row, Sample, Scenario, Unit};
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
