@@ -53,7 +53,7 @@ test("only messages that open an alert ring", () => {
 });
 
 test("the hub's daily reminder does not ring", () => {
-  const snapshot = new URL("../simulation/tests/scenarios/texts.txt", import.meta.url);
+  const snapshot = new URL("../simulation/scenarios/texts.txt", import.meta.url);
   const [data] = /Acknowledged by .*\n +- .*/.exec(readFileSync(snapshot, "utf8"));
   const direct = (from, data) => ({ from, ...sanitize({ data }) });
   assert.equal(isSilent(direct("$hub", data)), true);

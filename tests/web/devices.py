@@ -1,4 +1,4 @@
-"""Drives one person's desktop and phone for tests/tests/conversations/devices.rs.
+"""Drives one person's desktop and phone for tests/e2e/conversations/devices.rs.
 
 Usage: python3 devices.py DESKTOP_HUB PHONE_HUB TOKEN [SCREENSHOT_DIRECTORY]
 

@@ -2,7 +2,7 @@
 
 Usage: python3 sso.py http://127.0.0.1:7411 AXE_SCRIPT [SCREENSHOT_DIRECTORY]
 
-The hub's provider must be ../interop/sso/oidc_provider.js. The prerequisites are those of browser.py.
+The hub's provider must be ../system/interop/sso/oidc_provider.js. The prerequisites are those of browser.py.
 """
 
 import os

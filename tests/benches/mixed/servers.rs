@@ -18,7 +18,7 @@ use std::process::Command;
 /// The keys of servers of the `peers` benchmark.
 const NTFY: &str = "ntfy-sqlite";
 const MOSQUITTO: &str = "mosquitto";
-/// The executable that `tests/interop/install` extracts.
+/// The executable that `tests/system/install` extracts.
 const ALERTMANAGER: &str = "alertmanager/usr/bin/prometheus-alertmanager";
 
 /// The servers that share the workload.

@@ -1,8 +1,8 @@
 //! Zero-copy decoder for NATS client operations.
 //!
-//! It accepts and rejects the same input as nats-server (see `tests/interop/compare_nats.py`).
-//! Every error closes the connection. A `bad-command` error is first reported to the client in an
-//! `-ERR`; a `bad-argument` error is not.
+//! It accepts and rejects the same input as nats-server (see
+//! `tests/system/interop/compare_nats.py`). Every error closes the connection. A `bad-command`
+//! error is first reported to the client in an `-ERR`; a `bad-argument` error is not.
 
 use hubbub_core::translate::HeadersBuilder;
 use hubbub_shared::encoding::tree;

@@ -1,5 +1,5 @@
 //! An echo server built on the hub's WebSocket codec, for the Autobahn test suite
-//! (`tests/interop/autobahn.py`).
+//! (`tests/system/interop/autobahn.py`).
 //!
 //! Prints its port and runs until killed.
 
