@@ -1,4 +1,10 @@
 //! Harnesses shared by the fuzz targets.
+//!
+//! To run one of those in `fuzz_targets/`, install cargo-fuzz, and in the repository's root:
+//!
+//! ```text
+//! cargo +nightly fuzz run --fuzz-dir tests/fuzz --features fuzz json tests/fuzz/seeds/json
+//! ```
 
 mod session;
 

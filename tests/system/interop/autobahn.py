@@ -1,4 +1,4 @@
-"""Runs sections 1 to 7 of the Autobahn test suite against the websocket_echo example. See tests/README.md.
+"""Runs sections 1 to 7 of the Autobahn test suite against the websocket_echo example. See ../README.md.
 
 Usage: python3 autobahn.py WSTEST WEBSOCKET_ECHO
 """

@@ -139,7 +139,11 @@ fn recorder_works(backend: Backend) {
 
 fn fixtures(backend: Backend) -> Vec<PathBuf> {
     let releases = std::fs::read_dir(fixtures_dir()).unwrap();
-    let paths = Vec::from_iter(releases.map(|dir| dir.unwrap().path().join(file_name(backend))));
+    let paths: Vec<PathBuf> = releases
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.is_dir())
+        .map(|dir| dir.join(file_name(backend)))
+        .collect();
     assert!(!paths.is_empty());
     paths
 }
