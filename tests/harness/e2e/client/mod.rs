@@ -14,7 +14,6 @@ use hubbub_shared::{Code, Encoding};
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 /// A native protocol connection.
 pub struct Client {
@@ -211,11 +210,6 @@ impl Client {
             .get(key)
             .unwrap_or_else(|| panic!("whoami has no {key}: {fields:?}"))
             .clone()
-    }
-
-    /// Sets the read timeout for replies and events.
-    pub fn set_timeout(&mut self, timeout: Duration) {
-        self.socket.timeout = timeout;
     }
 
     fn receive(&mut self) -> Option<Received> {
