@@ -279,13 +279,14 @@ pub(crate) struct Handlers(RwLock<HashMap<&'static str, Handler>>);
 
 /// A running handler. Its output is JSON.
 type HandlerFuture = BoxFuture<'static, Result<String>>;
+/// Decodes an argument, and calls a handler with it.
+type StartHandler = dyn Fn(&str) -> Result<HandlerFuture> + Send + Sync;
 
 struct Handler {
     is_bulk: bool,
     /// Weak, because the writer's hub owns the handlers.
     writer: Weak<Writer>,
-    /// Decodes an argument, and calls the handler.
-    start: Box<dyn Fn(&str) -> Result<HandlerFuture> + Send + Sync>,
+    start: Box<StartHandler>,
 }
 
 impl Handlers {

@@ -139,14 +139,14 @@ async fn local_clients(
 ) -> ClientsReply {
     let hub = &server.hub;
     let mut list = ClientList::new(server, visibility, query.limit);
-    let open = query
-        .includes_open
-        .then(|| hub.clients.all())
-        .unwrap_or_default();
-    let closed = query
-        .includes_closed
-        .then(|| hub.clients.closed())
-        .unwrap_or_default();
+    let mut open = Vec::new();
+    if query.includes_open {
+        open = hub.clients.all();
+    }
+    let mut closed = Vec::new();
+    if query.includes_closed {
+        closed = hub.clients.closed();
+    }
     list.turn.consume_budget(ENTRY_COST * open.len());
 
     for client in open {

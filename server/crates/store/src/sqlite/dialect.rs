@@ -71,13 +71,7 @@ fn prepare<'c>(
     TRANSLATED.with_borrow_mut(|cache| {
         let (translated, names) = cache.entry(sql).or_insert_with(|| (translate(sql), None));
         let statement = connection.prepare_cached(translated)?;
-        let names = names.get_or_insert_with(|| {
-            statement
-                .column_names()
-                .into_iter()
-                .map(Box::from)
-                .collect()
-        });
+        let names = names.get_or_insert_with(|| statement.column_names().map(Box::from).collect());
         Ok((statement, names.clone()))
     })
 }
