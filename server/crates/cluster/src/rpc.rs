@@ -14,6 +14,7 @@ use futures::future::{BoxFuture, join_all};
 use hubbub_hub::{Remote, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
@@ -26,6 +27,9 @@ use std::time::{Duration, Instant};
 
 /// Decoding a result of more than this many bytes takes long enough to need a time slice.
 const LARGE_RESULT_BYTES: usize = 32 << 10;
+/// The length of a slice from [`rt::acquire_time_slice`]. Short bulk calls share one, because a busy
+/// server grants only a few per second to each task.
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 type Result<T> = std::result::Result<T, ProtocolError>;
 
@@ -213,8 +217,9 @@ pub(crate) struct LinkCalls {
     next_id: AtomicU64,
     /// The calls of this server that await their result, by ID.
     outgoing: Mutex<BTreeMap<u64, oneshot::Sender<Result<String>>>>,
-    /// Held by the peer's bulk call that is being served.
-    bulk_permit: rt::Mutex<()>,
+    /// Held by the peer's bulk call that is being served. It counts the time that those calls have
+    /// taken since one of them waited for a time slice.
+    bulk_permit: rt::Mutex<Duration>,
 }
 
 impl LinkCalls {
@@ -320,13 +325,18 @@ impl Handlers {
 }
 
 async fn serve_bulk(peer: Arc<Peer>, id: u64, future: HandlerFuture, writer: Arc<Writer>) {
-    let _permit = peer.calls.bulk_permit.lock().await;
+    let mut time_used = peer.calls.bulk_permit.lock().await;
     while peer.is_congested() {
         rt::sleep(CONGESTION_BACKOFF).await;
     }
-    rt::acquire_time_slice().await;
+    if *time_used >= TIME_SLICE {
+        rt::acquire_time_slice().await;
+        *time_used = Duration::ZERO;
+    }
     if peer.outbox.is_open() {
+        let started = clock::now();
         serve(peer.clone(), id, future, writer).await;
+        *time_used += clock::since(started);
     }
 }
 

@@ -183,7 +183,7 @@ async fn page_after(call: &OwnedCall, channel: &str, limit: usize) -> Result<His
 async fn cached_after(server: &Server, patterns: Vec<Pattern>, id: MessageId) -> HistoryPage {
     let hub = &server.hub;
     let hlc = resume_hlc(id, hub);
-    let mut turn = server.writer.command_turn();
+    let mut turn = server.writer.turn();
     let mut scan = CacheScan::new(patterns, hlc, PAGE_CHANNELS, hub, &turn);
     loop {
         if let Some(page) = scan.next_page(hlc, hub, &mut turn) {
