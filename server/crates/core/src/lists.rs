@@ -1,4 +1,4 @@
-//! What the commands have in common that list something on all servers.
+//! Helpers for the commands that list something on all servers.
 //!
 //! Each server collects its own rows, in as many turns as that takes. The server that has received
 //! the command merges them, and filters them again, because the ACLs of a peer may be out of date.

@@ -9,6 +9,7 @@ use hubbub_cluster::link::frame::Frame;
 use hubbub_cluster::rpc::{Procedure, Responses};
 use hubbub_cluster::{Member, Peer};
 use hubbub_core::{BlockingTask, Call, Caller, Outcome, Result, Server};
+use hubbub_hub::outbox::format;
 use hubbub_hub::quota::{Tenant, Tier};
 use hubbub_hub::{Client, CloseReason, Format, Now, Principal, TurnContext};
 use hubbub_runtime::rt;
@@ -89,6 +90,15 @@ impl Fixture {
 
     /// Starts a command. Each argument is a name and a value.
     fn start(&self, name: &str, arguments: &[(&str, &str)]) -> Result<Outcome> {
+        self.start_in(&mut turn(), name, arguments)
+    }
+
+    fn start_in(
+        &self,
+        turn: &mut TurnContext,
+        name: &str,
+        arguments: &[(&str, &str)],
+    ) -> Result<Outcome> {
         let spec = CommandSpec::find(name).unwrap();
         let id = self.client.id.to_string();
         let mut command = Command {
@@ -104,7 +114,7 @@ impl Fixture {
             server: &self.server,
             caller: &mut Caller::new(self.client.clone()),
             command: &command,
-            turn: &mut turn(),
+            turn,
         })
     }
 
@@ -260,6 +270,28 @@ fn refusal_rolls_back_only_its_own_part_of_a_group_commit() {
     assert_eq!(Some(block_on(after).unwrap()), find("after"));
     assert_eq!(find("undone"), None);
     assert_eq!(fixture.server.hub.counters.failed_commits.get(), 0);
+}
+
+#[test]
+fn direct_message_to_a_slow_recipient_slows_its_sender() {
+    let server = hubbub_test_core::inert_server(hubbub_test_core::config("alpha"));
+    let addr = ([127, 0, 0, 1], 9).into();
+    let recipient = server
+        .hub
+        .clients
+        .open(addr, None, &format::TEXT, Now::read());
+    let client = server.hub.clients.open(addr, None, &RECORDER, Now::read());
+    let fixture = Fixture { server, client };
+
+    let name = recipient.name();
+    let text = "x".repeat(32 << 10);
+    let mut turn = turn();
+    while !turn.congested {
+        // This fails once the recipient's outbox has overflowed.
+        let arguments = [("to", name.as_str()), ("data", &text)];
+        fixture.start_in(&mut turn, "msg", &arguments).unwrap();
+    }
+    assert!(recipient.outbox.is_open());
 }
 
 /// Calls a procedure on the peer `beta`, which returns `result`.

@@ -66,6 +66,8 @@ pub struct Writer {
     queues: [FlushQueue; 2],
     /// Work performed by all turns in the current cycle.
     cycle_work: AtomicUsize,
+    /// The number of turns that have left an outbox more than half full.
+    congested_turns: AtomicUsize,
     /// Start of the current cycle, in Unix milliseconds.
     cycle_start_ms: AtomicI64,
 }
@@ -164,6 +166,7 @@ impl Writer {
             input_gate: InputGate::new(),
             queues: Default::default(),
             cycle_work: AtomicUsize::new(0),
+            congested_turns: AtomicUsize::new(0),
             cycle_start_ms: AtomicI64::new(0),
         });
         for queue in 0..writer.queues.len() {
@@ -210,12 +213,14 @@ impl Writer {
         }
     }
 
-    /// Polls `future` once, and charges `turn` with the work of the turns that it runs meanwhile.
+    /// Polls `future` once, and charges `turn` with the work and the congestion of the turns that
+    /// it runs meanwhile.
     pub fn poll_once<T>(&self, future: &mut BoxFuture<'_, T>, turn: &mut TurnContext) -> Option<T> {
-        let before = self.cycle_work.load(Ordering::Relaxed);
+        let work = self.cycle_work.load(Ordering::Relaxed);
+        let congested_turns = self.congested_turns.load(Ordering::Relaxed);
         let output = future.now_or_never();
-        let after = self.cycle_work.load(Ordering::Relaxed);
-        turn.consume_budget(after.saturating_sub(before));
+        turn.consume_budget(self.cycle_work.load(Ordering::Relaxed).saturating_sub(work));
+        turn.congested |= self.congested_turns.load(Ordering::Relaxed) != congested_turns;
         output
     }
 
@@ -241,6 +246,9 @@ impl Writer {
 
         let bytes = turn.bytes_queued;
         let congested = turn.congested;
+        if congested {
+            self.congested_turns.fetch_add(1, Ordering::Relaxed);
+        }
         let started = turn.now.instant;
         let dirty = turn.into_dirty();
         if dirty.is_empty() {
