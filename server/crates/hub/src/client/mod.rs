@@ -7,7 +7,7 @@ pub(crate) mod reply;
 
 use crate::client::admission::Admission;
 use crate::client::pending::{ClientWaker, Concurrency};
-use crate::client::reply::ReplySlot;
+use crate::client::reply::HttpOutput;
 use crate::outbox::Outbox;
 use crate::outbox::format::Format;
 use crate::outbox::pipe::Pipe;
@@ -67,13 +67,11 @@ pub struct Client {
     /// Set by any input. Without it, an error that closes the connection is not logged.
     pub has_input: AtomicBool,
     stream: Option<Box<dyn Stream>>,
-    /// Receives the output instead of `stream` while the HTTP library owns the socket.
-    pipe: OnceLock<Arc<Pipe>>,
-    /// Receives the replies to an HTTP client's commands instead of `outbox`.
-    reply_slot: Mutex<ReplySlot>,
-    /// The format used until the protocol is detected.
-    initial_format: &'static Format,
-    format: OnceLock<&'static Format>,
+    /// Set for an HTTP connection. Boxed, to keep other clients small.
+    http: OnceLock<Box<HttpOutput>>,
+    /// The port's default format until the protocol is detected.
+    format: AtomicCell<&'static Format>,
+    is_protocol_detected: AtomicBool,
     /// Overrides `format` while an HTTP connection is streaming messages.
     stream_format: AtomicCell<Option<&'static Format>>,
     /// Whether the client has requested message IDs.
@@ -361,10 +359,9 @@ impl Client {
             has_request: AtomicBool::new(false),
             has_input: AtomicBool::new(false),
             stream,
-            pipe: OnceLock::new(),
-            reply_slot: Mutex::default(),
-            initial_format,
-            format: OnceLock::new(),
+            http: OnceLock::new(),
+            format: AtomicCell::new(initial_format),
+            is_protocol_detected: AtomicBool::new(false),
             stream_format: AtomicCell::new(None),
             wants_ids: AtomicBool::new(false),
             direct_disabled: AtomicBool::new(false),
@@ -387,13 +384,13 @@ impl Client {
     /// Redirects the client's output from its stream to an in-memory [`Pipe`], until
     /// [`Pipe::detach`] is called.
     pub fn redirect(&self) -> Arc<Pipe> {
-        self.pipe.get_or_init(Arc::default).clone()
+        self.http.get_or_init(Box::default).pipe.clone()
     }
 
     /// Returns the destination of the outbox: the pipe if one is attached, or else the stream.
     pub fn output(&self) -> Option<&dyn Stream> {
-        match self.pipe.get() {
-            Some(pipe) if !pipe.is_detached() => Some(&**pipe),
+        match self.http.get() {
+            Some(http) if !http.pipe.is_detached() => Some(&*http.pipe),
             _ => self.stream(),
         }
     }
@@ -401,7 +398,7 @@ impl Client {
     /// Returns `true` if this is an HTTP connection that is neither streaming nor upgraded.
     #[inline]
     pub(crate) fn is_plain_http(&self) -> bool {
-        self.pipe.get().is_some_and(|pipe| !pipe.is_detached())
+        self.http.get().is_some_and(|http| !http.pipe.is_detached())
             && self.stream_format.load().is_none()
     }
 
@@ -416,8 +413,7 @@ impl Client {
         let format = self
             .stream_format
             .load()
-            .or(self.format.get().copied())
-            .unwrap_or(self.initial_format);
+            .unwrap_or_else(|| self.format.load());
         match format.with_ids {
             Some(with_ids) if self.wants_ids.load(Ordering::Relaxed) => with_ids,
             _ => format,
@@ -476,7 +472,9 @@ impl Client {
 
     /// Sets the format once the protocol is detected. Later calls have no effect.
     pub fn set_format(&self, format: &'static Format) {
-        let _ = self.format.set(format);
+        if !self.is_protocol_detected.swap(true, Ordering::Relaxed) {
+            self.format.store(format);
+        }
     }
 
     /// Overrides the format while the connection streams messages instead of replies.
@@ -528,8 +526,7 @@ impl Client {
 
     /// Returns an upper bound on the output that has not been written to the socket, in bytes.
     pub fn unsent_bytes(&self) -> usize {
-        let pipe = self.pipe.get();
-        self.outbox.queued() + pipe.map_or(0, |pipe| pipe.unsent_bytes() + self.reply_bytes())
+        self.outbox.queued() + self.http.get().map_or(0, |http| http.unsent_bytes())
     }
 
     pub fn name(&self) -> ClientName {

@@ -2,6 +2,7 @@
 
 use crate::client::Client;
 use crate::commit::CommitReceipt;
+use crossbeam_utils::atomic::AtomicCell;
 use futures::task::AtomicWaker;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::sync::Arc;
@@ -85,7 +86,8 @@ impl Drop for PendingCommand {
 #[derive(Default)]
 pub struct ClientWaker {
     connection: AtomicWaker,
-    command: AtomicWaker,
+    /// Boxed, because few commands register one.
+    command: AtomicCell<Option<Box<Waker>>>,
 }
 
 impl ClientWaker {
@@ -96,11 +98,13 @@ impl ClientWaker {
 
     /// Registers the task of the client's [exclusive](Concurrency::Exclusive) command.
     pub fn register_command(&self, waker: &Waker) {
-        self.command.register(waker);
+        self.command.swap(Some(Box::new(waker.clone())));
     }
 
     pub fn wake(&self) {
         self.connection.wake();
-        self.command.wake();
+        if let Some(command) = self.command.take() {
+            command.wake();
+        }
     }
 }

@@ -4,10 +4,12 @@
 //! limit and the turn's budget, and as unsent output.
 
 use crate::client::Client;
+use crate::outbox::pipe::Pipe;
 use crate::turn::TurnContext;
 use hubbub_shared::encoding::{Outgoing, json};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{PublishedReply, Reply, ScheduleReply};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The result of a command of an HTTP client.
@@ -21,10 +23,25 @@ pub enum HttpReply {
     Json(Vec<u8>),
 }
 
+/// The destinations of an HTTP client's output.
+#[derive(Default)]
+pub(super) struct HttpOutput {
+    /// Receives streams instead of the socket, which the HTTP library owns.
+    pub pipe: Arc<Pipe>,
+    reply_slot: Mutex<ReplySlot>,
+}
+
+impl HttpOutput {
+    /// Returns the bytes in the pipe, and in a reply that has not been taken.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.pipe.unsent_bytes() + self.reply_slot.lock().reply.as_ref().map_or(0, json_len)
+    }
+}
+
 /// Holds a reply until the request handler takes it.
 #[derive(Default)]
-pub(super) struct ReplySlot {
-    reply: Option<Box<CommandResult>>,
+struct ReplySlot {
+    reply: Option<CommandResult>,
     /// Whether the handler must be woken. Most replies arrive while it is running.
     is_awaited: bool,
 }
@@ -33,7 +50,7 @@ impl Client {
     /// Returns `true` if [`Client::take_reply`] would return a reply. Otherwise, the connection's
     /// task is woken when one arrives.
     pub fn has_reply(&self) -> bool {
-        let mut slot = self.reply_slot.lock();
+        let mut slot = self.http().reply_slot.lock();
         slot.is_awaited = slot.reply.is_none();
         slot.reply.is_some()
     }
@@ -41,10 +58,9 @@ impl Client {
     /// Removes the reply to an HTTP client's command, or the error with which the client was closed
     /// before the reply. It counts as unsent until the socket is next flushed.
     pub fn take_reply(&self) -> Option<CommandResult> {
-        let reply = *self.reply_slot.lock().reply.take()?;
-        if let Some(pipe) = self.pipe.get() {
-            pipe.record_unsent(json_len(&reply));
-        }
+        let http = self.http();
+        let reply = http.reply_slot.lock().reply.take()?;
+        http.pipe.record_unsent(json_len(&reply));
         Some(reply)
     }
 
@@ -65,17 +81,18 @@ impl Client {
             return turn.record_push(self, self.outbox.overflow());
         }
 
-        let mut slot = self.reply_slot.lock();
-        slot.reply.get_or_insert(Box::new(reply));
+        let mut slot = self.http().reply_slot.lock();
+        slot.reply.get_or_insert(reply);
         if slot.is_awaited {
             self.waker.wake();
         }
         true
     }
 
-    /// Returns the size of the reply that has not been taken yet, in bytes.
-    pub(super) fn reply_bytes(&self) -> usize {
-        self.reply_slot.lock().reply.as_deref().map_or(0, json_len)
+    fn http(&self) -> &HttpOutput {
+        self.http
+            .get()
+            .expect("only HTTP clients receive replies as values")
     }
 }
 
