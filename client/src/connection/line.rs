@@ -2,9 +2,7 @@
 
 use crate::client::consumer::GroupMembership;
 use crate::client::since::Since;
-use crate::connection::login::LoginIdentity;
 use crate::error::Error;
-use crate::options::Options;
 use hubbub_shared::encoding::escape::push_json_string;
 use hubbub_shared::names::Pattern;
 use serde::Serialize;
@@ -15,14 +13,12 @@ use std::io::Write as _;
 /// whether another server has already accepted the command.
 pub(crate) const REPEAT_SUFFIX: &[u8] = b",\"repeat\":true}\n";
 /// The ending of the first publish that is retried after a `storage` error. `resume` makes the hub
-/// accept durable publishes again; see [`HelloOptions::ordered`].
+/// accept durable publishes again, if `hello` has set `ordered`.
 pub(crate) const RESUME_SUFFIX: &[u8] = b",\"resume\":true}\n";
 /// The maximum number of bytes added to a line when it is resent: an ID and one of the suffixes.
 pub(crate) const MAX_RESEND_OVERHEAD: usize =
     r#","id":18446744073709551615"#.len() + REPEAT_SUFFIX.len();
 
-/// How the client describes itself in `hello`, unless [`Options::agent`] is set.
-const DEFAULT_AGENT: &str = concat!("hubbub-client/", env!("CARGO_PKG_VERSION"));
 /// The maximum number of channels with their own idempotency key counter.
 const MAX_KEY_COUNTERS: usize = 1_000;
 
@@ -147,7 +143,7 @@ impl CommandLine {
     }
 
     /// Adds a boolean argument.
-    fn flag(mut self, key: &str, value: bool) -> Self {
+    pub(super) fn flag(mut self, key: &str, value: bool) -> Self {
         self.push_key(key);
         self.bytes
             .extend_from_slice(if value { b"true" } else { b"false" });
@@ -245,32 +241,6 @@ impl KeyCounters {
     }
 }
 
-/// Encodes the `hello` command that opens a connection.
-pub(crate) fn hello(
-    identity: LoginIdentity<'_>,
-    options: &Options,
-    follow_redirects: bool,
-) -> Vec<u8> {
-    let agent = options.agent.as_deref().unwrap_or(DEFAULT_AGENT);
-    let mut line = identity.add_to(CommandLine::new("hello").text("client", agent));
-    for (name, value) in [("echo", options.echo), ("direct", options.direct_messages)] {
-        if !value {
-            line = line.flag(name, false);
-        }
-    }
-    if let Some(seconds) = options.heartbeat {
-        line = line.number("heartbeat", seconds);
-    }
-    // After one durable publish fails, the hub then rejects all later ones until the client
-    // retries. This preserves their order.
-    if options.reconnect {
-        line = line.flag("ordered", true);
-    }
-    line.flag("follow", follow_redirects)
-        .flag("ids", true)
-        .finish(Some(0))
-}
-
 pub(crate) fn unsubscribe(patterns: &[Pattern], id: u64) -> Vec<u8> {
     command_with_channels("unsubscribe", patterns).finish(Some(id))
 }
@@ -305,6 +275,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::client::consumer::ConsumerConfig;
+    use crate::connection::hello;
+    use crate::connection::login::LoginIdentity;
+    use crate::options::Options;
     use serde_json::json;
     use serde_json::value::RawValue;
 

@@ -32,6 +32,8 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+/// How the client describes itself in `hello`, unless [`Options::agent`] is set.
+const DEFAULT_AGENT: &str = concat!("hubbub-client/", env!("CARGO_PKG_VERSION"));
 /// The initial read size in bytes. It is small, to save memory in programs with thousands of idle
 /// clients. The size grows whenever a read fills the buffer, because under load, reading in 4 KiB
 /// chunks costs 3.4 times as much as reading in 64 KiB chunks.
@@ -266,7 +268,7 @@ async fn handshake(
     follow_redirects: bool,
 ) -> Result<HelloReply, ConnectFailure> {
     let connect_error = |source: io::Error| Error::connect(addr, source);
-    let hello = line::hello(identity, options, follow_redirects);
+    let hello = hello(identity, options, follow_redirects);
     stream.write_all(&hello).await.map_err(connect_error)?;
     stream.flush().await.map_err(connect_error)?;
 
@@ -683,6 +685,28 @@ impl LineBuffer {
             self.buffer.shrink_to_fit();
         }
     }
+}
+
+/// Encodes the `hello` command that opens a connection.
+fn hello(identity: LoginIdentity<'_>, options: &Options, follow_redirects: bool) -> Vec<u8> {
+    let agent = options.agent.as_deref().unwrap_or(DEFAULT_AGENT);
+    let mut line = identity.add_to(CommandLine::new("hello").text("client", agent));
+    for (name, value) in [("echo", options.echo), ("direct", options.direct_messages)] {
+        if !value {
+            line = line.flag(name, false);
+        }
+    }
+    if let Some(seconds) = options.heartbeat {
+        line = line.number("heartbeat", seconds);
+    }
+    // After one durable publish fails, the hub then rejects all later ones until the client
+    // retries. This preserves their order.
+    if options.reconnect {
+        line = line.flag("ordered", true);
+    }
+    line.flag("follow", follow_redirects)
+        .flag("ids", true)
+        .finish(Some(0))
 }
 
 #[cfg(test)]

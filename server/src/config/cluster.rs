@@ -1,27 +1,19 @@
 //! Cluster options: name, secrets, seed addresses and the peer listen address.
 
+use super::parsers::DEFAULT_PEER_PORT;
 use super::values::ParseResult;
 use super::{MaybeDefault, Resolver, is_external, options};
 use hubbub_cluster::config::{ClusterConfig, JoinAddr, MIN_SECRET_CHARS, Secret};
-use hubbub_shared::names::quote;
 use std::fs::File;
 use std::io::Read;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The default port for connections between servers.
-pub const DEFAULT_PEER_PORT: u16 = 7412;
-/// The default cluster name.
-pub const DEFAULT_CLUSTER: &str = "hubbub";
 /// The maximum number of secrets in a file. The limit is low because decryption tries the secrets
 /// one after another. Rotating a secret needs only three.
 const MAX_SECRETS: usize = 16;
 const MAX_SECRET_FILE_BYTES: u64 = 64 << 10;
-const MAX_JOIN_ADDRS: usize = 64;
-/// Length limits of a host name and of each of its labels (RFC 1035 §2.3.4).
-const MAX_HOST_BYTES: usize = 253;
-const MAX_LABEL_BYTES: usize = 63;
 
 impl Resolver {
     /// Returns the cluster's settings and the peer listen address.
@@ -86,83 +78,6 @@ impl Resolver {
     }
 }
 
-pub(super) fn parse_join_addrs(text: &str) -> ParseResult<Vec<JoinAddr>> {
-    let addrs = text
-        .split(',')
-        .map(|item| parse_join_addr(item.trim()))
-        .collect::<ParseResult<Vec<_>>>()?;
-    if addrs.len() > MAX_JOIN_ADDRS {
-        return Err(format!(
-            "too many addresses ({}): the limit is {MAX_JOIN_ADDRS}, and one is enough to \
-             discover the other servers",
-            addrs.len()
-        ));
-    }
-    Ok(addrs)
-}
-
-fn parse_join_addr(text: &str) -> ParseResult<JoinAddr> {
-    let invalid = || {
-        format!(
-            "{}: expected a host name or IP address with an optional port, such as \
-             beta.example:{DEFAULT_PEER_PORT}, 192.0.2.7 or [2001:db8::7]:{DEFAULT_PEER_PORT}",
-            quote(text)
-        )
-    };
-    let parse_port = |port: &str| port.parse().ok().filter(|port| *port != 0);
-
-    // An IPv6 address contains colons, so it needs brackets if a port follows.
-    let (host, port) = if let Some(rest) = text.strip_prefix('[') {
-        let (host, after) = rest.split_once(']').ok_or_else(invalid)?;
-        let port = match after.strip_prefix(':') {
-            Some(port) => parse_port(port).ok_or_else(invalid)?,
-            None if after.is_empty() => DEFAULT_PEER_PORT,
-            None => return Err(invalid()),
-        };
-        host.parse::<Ipv6Addr>().map_err(|_| invalid())?;
-        (host, port)
-    } else if text.parse::<Ipv6Addr>().is_ok() {
-        (text, DEFAULT_PEER_PORT)
-    } else {
-        match text.rsplit_once(':') {
-            Some((host, port)) => (host, parse_port(port).ok_or_else(invalid)?),
-            None => (text, DEFAULT_PEER_PORT),
-        }
-    };
-
-    let ip: Option<IpAddr> = host.parse().ok();
-    if ip.is_some_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
-        return Err(format!(
-            "{} is not a unicast address; specify the address of one server",
-            quote(text)
-        ));
-    }
-    if ip.is_none() && !is_host_name(host) {
-        return Err(invalid());
-    }
-    Ok(JoinAddr {
-        host: host.to_owned(),
-        port,
-    })
-}
-
-/// Returns `true` if `host` is a valid host name. An all-digit last label is rejected as a mistyped
-/// IP address.
-fn is_host_name(host: &str) -> bool {
-    let is_label = |label: &str| {
-        (1..=MAX_LABEL_BYTES).contains(&label.len())
-            && !label.starts_with('-')
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
-    };
-    let name = host.strip_suffix('.').unwrap_or(host);
-    let last = name.rsplit('.').next().unwrap_or(name);
-    name.len() <= MAX_HOST_BYTES
-        && name.split('.').all(is_label)
-        && !last.bytes().all(|byte| byte.is_ascii_digit())
-}
-
 /// Reads one secret per line, skipping blank lines and lines that start with `#`.
 fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
     let path_text = path.display();
@@ -217,6 +132,7 @@ fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::config::parsers::parse_join_addrs;
     use crate::config::values::format_list;
     use proptest::prelude::*;
     use std::fs;

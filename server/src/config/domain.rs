@@ -1,9 +1,7 @@
 //! The `--domain` option, and the defaults that it changes.
 
-use super::values::ParseResult;
 use super::{Config, Resolver, StoreConfig, options};
-use hubbub_acme::{AcmeConfig, DEFAULT_DIRECTORY};
-use hubbub_shared::names::quote;
+use hubbub_acme::AcmeConfig;
 use std::net::{Ipv6Addr, SocketAddr};
 
 const DEFAULT_CLIENT_PORT: u16 = 7411;
@@ -64,35 +62,4 @@ pub(super) fn public_addr(mut listen: SocketAddr, port: u16) -> SocketAddr {
     }
     listen.set_port(port);
     listen
-}
-
-/// Parses a host name (RFC 1123) that has at least two labels and is not an IP address.
-pub(super) fn parse_domain(text: &str) -> ParseResult<String> {
-    let domain = text.to_ascii_lowercase();
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.trim_matches('-') == label
-            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-    };
-    let has_top_level_domain = domain
-        .rsplit_once('.')
-        .is_some_and(|(_, last)| last.starts_with(|c: char| c.is_ascii_alphabetic()));
-    if !has_top_level_domain || !domain.split('.').all(is_label) {
-        return Err(format!(
-            "{}: expected a DNS name in ASCII, without a scheme or port, such as hub.example.org",
-            quote(text)
-        ));
-    }
-    Ok(domain)
-}
-
-pub(super) fn parse_directory(text: &str) -> ParseResult<String> {
-    let url = text.trim();
-    if !url.starts_with("https://") || !url.chars().all(|c| c.is_ascii_graphic()) {
-        return Err(format!(
-            "{}: expected an HTTPS URL, such as {DEFAULT_DIRECTORY}",
-            quote(text)
-        ));
-    }
-    Ok(url.to_owned())
 }

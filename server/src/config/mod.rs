@@ -10,6 +10,7 @@ mod domain;
 mod legacy;
 mod oidc;
 mod options;
+mod parsers;
 mod paths;
 mod ports;
 mod resolver;
@@ -19,8 +20,9 @@ mod tls;
 mod values;
 mod web;
 
-pub use cluster::{DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
+pub use options::DEFAULT_CLUSTER;
 pub use options::{OPTIONS, command, example};
+pub use parsers::DEFAULT_PEER_PORT;
 pub use paths::{ServerSelector, load_selector};
 pub use sources::OptionSource;
 pub use store::StoreConfig;
@@ -65,7 +67,7 @@ pub struct Config {
     /// The peer listen address, for both TCP and UDP.
     pub peer_listen: MaybeDefault<SocketAddr>,
     /// Listeners for legacy protocols.
-    pub legacy: legacy::Listeners,
+    pub legacy: parsers::Listeners,
     /// Whether any local client may shut the server down through the legacy protocol named
     /// "persistent".
     pub allow_shutdown: bool,

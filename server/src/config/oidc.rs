@@ -2,8 +2,7 @@
 
 use super::Resolver;
 use super::options::{self, Key};
-use super::values::ParseResult;
-use hubbub_core::{OidcConfig, check_oidc_url};
+use hubbub_core::OidcConfig;
 
 impl Resolver {
     /// Returns `None` unless an identity provider is configured.
@@ -49,9 +48,4 @@ impl Resolver {
             _ => Some(self.get(key)),
         }
     }
-}
-
-pub(super) fn parse_issuer(text: &str) -> ParseResult<String> {
-    check_oidc_url(text)?;
-    Ok(text.to_owned())
 }

@@ -3,10 +3,8 @@
 //! Each row declares an option: its flag, environment variable, configuration file key, default,
 //! type, valid values and help text. [`Resolver`](super::Resolver) returns its value.
 
-use super::cluster::{self, DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
-use super::legacy::{self, Listeners};
+use super::parsers::*;
 use super::values::*;
-use super::{domain, oidc, ports, tls, web};
 use clap::{Arg, ArgAction, Command};
 use hubbub_acme::DEFAULT_DIRECTORY;
 use hubbub_cluster::config::{JoinAddr, Secret};
@@ -22,6 +20,9 @@ use log::LevelFilter;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// The default cluster name.
+pub const DEFAULT_CLUSTER: &str = "hubbub";
 
 /// The definition of one option.
 pub struct OptionSpec {
@@ -140,7 +141,7 @@ macro_rules! options {
 // The bounds are wide, and only meant to catch mistakes such as a missing unit or an extra digit.
 options! {
     # COMMON;
-    "domain" "NAME" ["none"] (many) DOMAIN: Vec<String> = list(domain::parse_domain),
+    "domain" "NAME" ["none"] (many) DOMAIN: Vec<String> = list(parse_domain),
         "Serve HTTPS at this public DNS name, with a certificate from Let's Encrypt. The server \
          listens on ports 443 and 80, requires TLS from other machines, and sets --base-url. This \
          accepts the terms of the certificate authority. Further names, such as a former one, keep \
@@ -149,7 +150,7 @@ options! {
         "IP address and port to listen on for clients; port 0 picks a free port. If the default \
          port is in use, the server tries 7413, 7415 and so on. With --domain, any port but 7411 \
          replaces port 443";
-    "base-url" "URL" ["none"] BASE_URL: String = scalar(web::parse_origin),
+    "base-url" "URL" ["none"] BASE_URL: String = scalar(parse_origin),
         "Public URL behind a reverse proxy, such as https://hub.example.org";
     "data-dir" "PATH" ["$XDG_DATA_HOME/hubbub, or ~/.local/share/hubbub"] (selector)
         DATA_DIR: PathBuf = path(),
@@ -171,20 +172,20 @@ options! {
         DEFAULT_CHANNELS: Vec<String> = whole_list(hubbub_core::parse_channels),
         "Channels that an invited person starts with, unless the invitation names others";
     "allow-origin" "URL" ["none"] (many)
-        ALLOW_ORIGIN: Vec<String> = list(web::parse_allowed_origin),
+        ALLOW_ORIGIN: Vec<String> = list(parse_allowed_origin),
         "Origins whose web pages may use the hub without logging in, such as \
          https://status.example.org; * allows all";
     "trusted-proxy" "NETWORK" ["127.0.0.1/32,::1/128"] (many)
-        TRUSTED_PROXY: Vec<IpNet> = list(web::parse_network),
+        TRUSTED_PROXY: Vec<IpNet> = list(parse_network),
         "Reverse proxies whose X-Forwarded-For header is trusted: an IP address, a network such as \
          10.0.0.0/24, or none";
     "proxy-protocol" "NETWORK" ["none"] (many)
-        PROXY_PROTOCOL: Vec<IpNet> = list(web::parse_network),
+        PROXY_PROTOCOL: Vec<IpNet> = list(parse_network),
         "TCP proxies that start each connection with a PROXY protocol header, version 1 or 2: an \
          IP address, or a network such as 10.0.0.0/24. Their connections are rejected without it";
 
     # "Single sign-on";
-    "oidc-issuer" "URL" ["none"] OIDC_ISSUER: String = scalar(oidc::parse_issuer),
+    "oidc-issuer" "URL" ["none"] OIDC_ISSUER: String = scalar(parse_issuer),
         "OpenID Connect provider for single sign-on, such as https://login.example.org. Register \
          BASE_URL/v1/sso/callback there as the redirect URI";
     "oidc-client-id" "TEXT" ["none"] OIDC_CLIENT_ID: String = scalar(non_empty),
@@ -203,7 +204,7 @@ options! {
          provider lists";
 
     # "TLS";
-    "tls" "SETTINGS" ["none"] (many) TLS: Vec<&str> = list(tls::parse_keyword),
+    "tls" "SETTINGS" ["none"] (many) TLS: Vec<&str> = list(parse_tls_keyword),
         "Comma-separated TLS settings: 'self-signed' generates a certificate in the data \
          directory; 'required' rejects unencrypted clients from other machines; 'nats-first' \
          expects NATS clients to begin with the TLS handshake";
@@ -214,7 +215,7 @@ options! {
     "tls-client-ca" "FILE" ["none"] TLS_CLIENT_CA: PathBuf = path(),
         "CA certificates for authenticating clients by certificate, in PEM format";
     "acme-directory" "URL" [DEFAULT_DIRECTORY]
-        ACME_DIRECTORY: String = scalar(domain::parse_directory),
+        ACME_DIRECTORY: String = scalar(parse_directory),
         "ACME directory of the certificate authority for --domain";
 
     # "More listeners";
@@ -225,7 +226,7 @@ options! {
         "Additional MQTT listener, such as 127.0.0.1:1883. The client port also accepts MQTT";
     "nats" "ADDR" ["none"] (many) NATS: Vec<SocketAddr> = list(listen(4222)),
         "NATS listener, such as 127.0.0.1:4222";
-    "smtp" "ADDR" ["none"] (many) SMTP: Vec<SocketAddr> = whole_list(ports::parse_smtp),
+    "smtp" "ADDR" ["none"] (many) SMTP: Vec<SocketAddr> = whole_list(parse_smtp),
         "Listener for inbound mail, such as 127.0.0.1:2525. It offers STARTTLS if TLS is enabled";
 
     # "Retention";
@@ -249,7 +250,7 @@ options! {
          Above the limit, the oldest jobs become dead letters. Admins are exempt";
 
     # "Running as a service";
-    "watchdog" "URL" ["none"] WATCHDOG: Option<WatchdogUrl> = optional(web::parse_watchdog),
+    "watchdog" "URL" ["none"] WATCHDOG: Option<WatchdogUrl> = optional(parse_watchdog),
         "Ping URL of an outside monitor, such as Healthchecks or another hub. It gets a request \
          every minute while this hub can page. Set it in the configuration file, because flags \
          are visible to all local users";
@@ -284,7 +285,7 @@ options! {
         PEER_TIMEOUT: Duration = duration(Duration::from_millis(100)..=Duration::from_secs(20)),
         "How long a command waits for responses from other servers; a new subscription waits a \
          quarter of this time. Increase it if a round trip between servers can exceed 250 ms";
-    "join" "ADDR" ["none"] (many) JOIN: Vec<JoinAddr> = whole_list(cluster::parse_join_addrs),
+    "join" "ADDR" ["none"] (many) JOIN: Vec<JoinAddr> = whole_list(parse_join_addrs),
         "Address of a cluster member on another machine, as HOST or HOST:PORT. Repeat the option \
          or separate addresses with commas. Only needed with --store memory";
     "lan" "BOOL" ["false"] LAN: bool = scalar(boolean),
@@ -328,7 +329,7 @@ options! {
 
     # LEGACY_PROTOCOLS;
     "legacy" "NAME[=ADDR]" ["none"] (many)
-        LEGACY: Listeners = Syntax::new(legacy::parse_listeners, legacy::format_listeners),
+        LEGACY: Listeners = Syntax::new(parse_listeners, format_listeners),
         "Listen for a legacy protocol (blob, fleet, points or all), at its default address or at \
          ADDR. Repeat the option or separate protocols with commas";
     "allow-shutdown" "BOOL" ["false"] ALLOW_SHUTDOWN: bool = scalar(boolean),

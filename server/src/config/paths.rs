@@ -2,7 +2,7 @@
 //!
 //! At startup, the server may adjust the defaults to avoid conflicts with other running servers.
 
-use super::cluster::DEFAULT_CLUSTER;
+use super::options::DEFAULT_CLUSTER;
 use super::{ConfigErrors, HostInfo, MaybeDefault, Resolver, options};
 use clap::ArgMatches;
 use hubbub_shared::names::ClientName;

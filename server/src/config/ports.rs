@@ -1,6 +1,5 @@
 //! Options for additional listeners that each serve only HTTP, MQTT, NATS or SMTP.
 
-use super::values::{ParseResult, listen, split_list};
 use super::{Resolver, is_external, options};
 use std::net::SocketAddr;
 
@@ -33,14 +32,4 @@ impl Resolver {
         }
         ports
     }
-}
-
-/// Parses the addresses of `--smtp`. A URL is not repeated, because it may contain a password.
-pub(super) fn parse_smtp(text: &str) -> ParseResult<Vec<SocketAddr>> {
-    if text.contains("://") {
-        let message = "expected an address on which to receive mail, not a URL; to send mail \
-                       through a relay, run `hubbub provider set mail`";
-        return Err(message.to_owned());
-    }
-    split_list(text).map(listen(25)).collect()
 }

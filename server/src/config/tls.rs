@@ -1,16 +1,10 @@
 //! TLS options.
 
-use super::values::ParseResult;
+use super::parsers::{NATS_FIRST, REQUIRED, SELF_SIGNED};
 use super::{Resolver, options};
 use hubbub_acme::AcmeConfig;
 use hubbub_net::tls::certificates::TlsFiles;
-use hubbub_shared::names::quote;
 use std::path::PathBuf;
-
-/// Keywords of the `--tls` option.
-const SELF_SIGNED: &str = "self-signed";
-const REQUIRED: &str = "required";
-const NATS_FIRST: &str = "nats-first";
 
 /// TLS settings for client connections.
 #[derive(Debug, Clone, PartialEq)]
@@ -79,13 +73,4 @@ impl Resolver {
             is_nats_first,
         })
     }
-}
-
-pub(super) fn parse_keyword(word: &str) -> ParseResult<&'static str> {
-    let keywords = [SELF_SIGNED, REQUIRED, NATS_FIRST];
-    let known = keywords.into_iter().find(|known| *known == word);
-    known.ok_or_else(|| {
-        let expected = keywords.join(", ");
-        format!("{}: expected one or more of {expected}", quote(word))
-    })
 }

@@ -1,14 +1,9 @@
 //! HTTP options: the public URL, the channels of invitation links, allowed origins, trusted proxies
 //! and the storage limit for attachments.
 
-use super::values::ParseResult;
 use super::{Resolver, domain, options};
-use hubbub_core::WatchdogUrl;
 use hubbub_http::WebConfig;
-use hubbub_notify::Invalid;
-use hubbub_shared::names::quote;
-use ipnet::IpNet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 impl Resolver {
     /// Resolves the HTTP options. `domains` are the names of `--domain`.
@@ -29,51 +24,9 @@ impl Resolver {
     }
 }
 
-pub(super) fn parse_watchdog(text: &str) -> ParseResult<WatchdogUrl> {
-    text.parse().map_err(|Invalid(error)| error)
-}
-
-/// Parses an origin, or `*` for all.
-pub(super) fn parse_allowed_origin(text: &str) -> ParseResult<String> {
-    match text {
-        "*" => Ok(text.to_owned()),
-        _ => parse_origin(text),
-    }
-}
-
-pub(super) fn parse_network(text: &str) -> ParseResult<IpNet> {
-    let parsed = text
-        .parse::<IpAddr>()
-        .map(IpNet::from)
-        .or_else(|_| text.parse());
-    parsed.map_err(|_| {
-        format!(
-            "{}: expected an IP address or a network such as 10.0.0.0/24",
-            quote(text)
-        )
-    })
-}
-
-/// Parses a URL that has no path. ntfy clients do not accept a base URL with a path.
-pub(super) fn parse_origin(text: &str) -> ParseResult<String> {
-    let bare = text.trim().trim_end_matches('/');
-    let host = bare
-        .strip_prefix("https://")
-        .or_else(|| bare.strip_prefix("http://"));
-    match host {
-        Some(host) if !host.is_empty() && !host.contains(['/', '?', '#', '@']) => {
-            Ok(bare.to_owned())
-        }
-        _ => Err(format!(
-            "{}: expected a URL without a path, such as https://hub.example.org",
-            quote(text)
-        )),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::config::parsers::parse_origin;
 
     #[test]
     fn origin_requires_scheme_and_rejects_path() {

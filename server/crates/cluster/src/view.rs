@@ -1,12 +1,12 @@
 //! This server's view of the cluster: its own identity, the members, and the links (TCP
 //! connections) to them.
 
-use super::Peer;
 use super::balancer::{Balancer, PeerLoad};
 use super::config::LocalServer;
 use super::membership::member::{Load, Member, origin};
 use super::membership::{GossipTraffic, MemberState};
 use super::peers::Peers;
+use super::peers::peer::Peer;
 use super::rpc::Targets;
 use hubbub_auth::AccessControl;
 use hubbub_hub::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};

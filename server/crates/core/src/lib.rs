@@ -50,8 +50,9 @@ pub use paging::pings::{MAX_PING_BYTES, PingSignal};
 pub use people::invitations::parse_channels;
 pub use people::sso::finish_sso;
 pub use publish::effects::EffectContext;
-pub use publish::single::{PublishFuture, SingleMessage};
+pub use publish::single::SingleMessage;
 pub use publish::submission::Acks;
+pub use publish::submission::PublishFuture;
 pub use publish::{Messages, PublishGrant, Published, Segment, needs_own_batch, publish_command};
 pub use replay::latest::replay_latest;
 pub use replay::{ReplayMode, ReplayStart, replay};
@@ -93,14 +94,16 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Registers the procedures that commands call on peers.
-fn serve_procedures(server: &Arc<Server>) {
-    channels::serve_procedures(server);
-    clients::serve_procedures(server);
-    groups::serve_procedures(server);
-    history::serve_procedures(server);
-    publish::peer_receipts::serve_procedures(server);
-    services::serve_procedures(server);
+impl Server {
+    /// Registers the procedures that commands call on peers.
+    fn serve_procedures(self: &Arc<Self>) {
+        channels::serve_procedures(self);
+        clients::serve_procedures(self);
+        groups::serve_procedures(self);
+        history::serve_procedures(self);
+        publish::peer_receipts::serve_procedures(self);
+        services::serve_procedures(self);
+    }
 }
 
 fn dispatch(call: Call<'_>) -> Result<Outcome> {

@@ -5,10 +5,10 @@ use super::context::{
     Call, Caller, Outcome, OwnedCall, Result, Server, payload, reply_done, text_reply,
 };
 use super::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
-use hubbub_auth::{AccessControl, Visibility};
+use hubbub_auth::Visibility;
 use hubbub_cluster::rpc::Procedure;
 use hubbub_hub::{Client, TurnContext};
-use hubbub_services::{Authorizer, NewRequest};
+use hubbub_services::NewRequest;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -109,28 +109,6 @@ impl Server {
         self.services
             .request(&self.hub, caller.client()?, request, turn)
     }
-}
-
-/// Returns a callback that re-authorizes pending requests. The caller or the provider may have lost
-/// a permission or its login since the request was sent.
-pub(super) fn authorizer(access: Arc<AccessControl>) -> Authorizer {
-    Box::new(move |client, permission, service, now_ms| {
-        if access.is_open() {
-            return Ok(());
-        }
-        let login = client.login();
-        access.check_address(client.ip(), now_ms)?;
-        if let Some(login) = &login {
-            access.check_not_revoked(&login.principal, now_ms)?;
-        }
-        access.authorize(
-            login.as_deref(),
-            Some(client),
-            permission,
-            SubjectKind::Service,
-            service,
-        )
-    })
 }
 
 pub(super) async fn serve(call: Arc<OwnedCall>) -> Result<Reply> {

@@ -11,6 +11,10 @@ use hubbub_shared::clock;
 use hyper::body::{Body as _, Incoming};
 use std::sync::Arc;
 
+/// The maximum size of a text message in bytes. Longer bodies are stored as files. ntfy's limit is
+/// 4 KiB, but some of its clients send more.
+pub(crate) const MAX_TEXT: usize = 32 << 10;
+
 /// The number of body frames to read before yielding to other connections. Reading this many is
 /// estimated to take well under a millisecond.
 const FRAMES_PER_YIELD: usize = 128;

@@ -3,7 +3,7 @@
 //!
 //! Members are identified by their run ID, which is unique to each start of a server.
 
-use crate::Load;
+use super::member::Load;
 use bytes::{Buf, BufMut};
 use foca::{BroadcastHandler, Invalidates};
 use parking_lot::Mutex;

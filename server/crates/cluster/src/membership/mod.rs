@@ -23,10 +23,10 @@ mod swim;
 mod timers;
 mod types;
 
+use self::member::{Load, Member};
 use super::crypto::{
     KeyRing, PACKET_HEADER_LEN, PacketError, PacketHeader, ReplayFilter, SEAL_OVERHEAD, started_ms,
 };
-use super::{Load, Member};
 use bytes::{Buf, BufMut};
 use codec::{Codec, FocaId};
 use foca::{BroadcastHandler as _, Codec as _, Config, Foca, PeriodicParams, Timer, TimerToken};

@@ -5,8 +5,8 @@
 //! generation does not emit a join or departure event.
 
 use super::codec::FocaId;
+use super::member::Member;
 use super::{MemberEvent, MemberState};
-use crate::Member;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;

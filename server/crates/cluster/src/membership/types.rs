@@ -1,7 +1,7 @@
 //! The settings, events and effects of the membership state machine.
 
+use super::member::{Load, Member};
 use crate::crypto::KeyRing;
-use crate::{Load, Member};
 use std::net::SocketAddr;
 
 /// The configuration of a [`Membership`](super::Membership).

@@ -6,12 +6,12 @@ pub(crate) mod metadata;
 pub(crate) mod team;
 
 use super::groups::{self, parse_consumer_config};
+use super::history::parse_since;
 use super::replay::{ReplayMode, ReplayStart, replay};
-use crate::context::{Call, Outcome, OwnedCall, Result, Server, check_channel_count, parse_time};
+use crate::context::{Call, Outcome, OwnedCall, Result, Server, check_channel_count};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_hub::{Client, ClientSubscription, ENTRY_COST, Now, ReadStart, TurnContext};
 use hubbub_shared::clock;
-use hubbub_shared::message::Seq;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, quote};
@@ -337,32 +337,4 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
         position: None,
         summary: "unsubscribed from",
     })))
-}
-
-/// Parses a `since` or `after` argument.
-pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<ReadStart> {
-    let Ok(text) = command.text(name) else {
-        return Ok(command
-            .number(name)?
-            .map(Seq::new)
-            .map_or(ReadStart::Start, ReadStart::AfterSeq));
-    };
-    let Some(text) = text else {
-        return Ok(ReadStart::Start);
-    };
-    if let Ok(seq) = text.parse() {
-        return Ok(ReadStart::AfterSeq(Seq::new(seq)));
-    }
-    if let Ok(id) = text.parse() {
-        return Ok(ReadStart::AfterId(id));
-    }
-    if let Some(at_ms) = parse_time(&text, now_ms, -1) {
-        return Ok(ReadStart::Time(at_ms));
-    }
-    let expected =
-        "must be a message id or seq, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
-    Err(ProtocolError::bad_argument(format!(
-        "{name} {expected}, not {}",
-        quote(&text)
-    )))
 }

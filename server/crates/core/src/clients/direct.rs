@@ -8,7 +8,8 @@ use super::{UserConnections, not_connected_here, offline, resolve_name, successe
 use crate::context::{Caller, OwnedCall, Result, Server, payload};
 use crate::publish::idempotency::scope_keys;
 use crate::publish::parse_headers;
-use crate::publish::single::{PublishFuture, SingleMessage};
+use crate::publish::single::SingleMessage;
+use crate::publish::submission::PublishFuture;
 use hubbub_auth::{account_key, digest};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_hub::dedup::IdempotencyKeys;

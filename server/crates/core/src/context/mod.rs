@@ -35,8 +35,8 @@ use hubbub_persistence::{RetentionPolicy, Store};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_runtime::rt;
-use hubbub_services::Services;
 use hubbub_services::pool::{Priority, WorkerPool};
+use hubbub_services::{Authorizer, Services};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::message::{Headers, alert};
@@ -200,7 +200,7 @@ impl Server {
             Arc::new(RelyingParty::new(oidc, config.delivery.http_override))
         });
         let access = Arc::new(access);
-        let authorizer = super::services::authorizer(access.clone());
+        let authorizer = service_authorizer(access.clone());
         let services = Arc::new(Services::new(config.workers, authorizer));
         let cluster = Arc::new(ClusterView::new(
             config.local,
@@ -316,7 +316,7 @@ impl Server {
             drain_requested: Event::new(),
             drain_timeout: Mutex::default(),
         });
-        crate::serve_procedures(&server);
+        server.serve_procedures();
         Ok(server)
     }
 
@@ -759,4 +759,26 @@ pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Returns a callback that re-authorizes pending requests. The caller or the provider may have lost
+/// a permission or its login since the request was sent.
+fn service_authorizer(access: Arc<AccessControl>) -> Authorizer {
+    Box::new(move |client, permission, service, now_ms| {
+        if access.is_open() {
+            return Ok(());
+        }
+        let login = client.login();
+        access.check_address(client.ip(), now_ms)?;
+        if let Some(login) = &login {
+            access.check_not_revoked(&login.principal, now_ms)?;
+        }
+        access.authorize(
+            login.as_deref(),
+            Some(client),
+            permission,
+            SubjectKind::Service,
+            service,
+        )
+    })
 }

@@ -5,7 +5,8 @@
 //! deletes it from that queue. A crash can therefore neither lose nor duplicate a dead letter.
 
 use crate::context::{Result, Server};
-use crate::publish::single::{PublishFuture, SingleMessage};
+use crate::publish::single::SingleMessage;
+use crate::publish::submission::PublishFuture;
 use hubbub_engine::{Envelope, JobFailure};
 use hubbub_hub::groups::ConsumerGroup;
 use hubbub_hub::{Principal, TurnContext};

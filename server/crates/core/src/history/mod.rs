@@ -3,8 +3,7 @@
 pub(crate) mod reader;
 
 use self::reader::MergedPage;
-use crate::channels::parse_since;
-use crate::context::{OwnedCall, Result, Server, no_such_channel};
+use crate::context::{OwnedCall, Result, Server, no_such_channel, parse_time};
 use crate::lists::truncate_rows;
 use hubbub_cluster::rpc::Procedure;
 use hubbub_engine::history::cache_scan::{CacheScan, PAGE_CHANNELS};
@@ -15,7 +14,7 @@ use hubbub_persistence::read_error;
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
-use hubbub_shared::names::{Pattern, is_inbox, validate_channel_name};
+use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -222,6 +221,34 @@ async fn page_before(call: &Arc<OwnedCall>, channel: String, limit: usize) -> Re
         page.expired = false;
     }
     Ok(page)
+}
+
+/// Parses a `since` or `after` argument.
+pub(crate) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<ReadStart> {
+    let Ok(text) = command.text(name) else {
+        return Ok(command
+            .number(name)?
+            .map(Seq::new)
+            .map_or(ReadStart::Start, ReadStart::AfterSeq));
+    };
+    let Some(text) = text else {
+        return Ok(ReadStart::Start);
+    };
+    if let Ok(seq) = text.parse() {
+        return Ok(ReadStart::AfterSeq(Seq::new(seq)));
+    }
+    if let Ok(id) = text.parse() {
+        return Ok(ReadStart::AfterId(id));
+    }
+    if let Some(at_ms) = parse_time(&text, now_ms, -1) {
+        return Ok(ReadStart::Time(at_ms));
+    }
+    let expected =
+        "must be a message id or seq, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
+    Err(ProtocolError::bad_argument(format!(
+        "{name} {expected}, not {}",
+        quote(&text)
+    )))
 }
 
 fn parse_before(command: &Command<'_>, now_ms: i64) -> Result<MessageId> {

@@ -6,7 +6,7 @@
 use super::monitors::check_reuse;
 use crate::channels::team::CHAT_AGENTS;
 use crate::context::{Caller, Result, Server};
-use crate::publish::single::PublishFuture;
+use crate::publish::submission::PublishFuture;
 use hubbub_auth::records::Role;
 use hubbub_auth::{constant_time_eq, token_id_and_hash};
 use hubbub_hub::{AccountId, Login, Principal, TurnContext};

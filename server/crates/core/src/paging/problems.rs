@@ -9,7 +9,7 @@
 use super::providers;
 use super::timers::TimerMessage;
 use crate::context::{Result, Server, SqlResult};
-use crate::publish::single::PublishFuture;
+use crate::publish::submission::PublishFuture;
 use crate::schedules::scheduler::Rejection;
 use hubbub_auth::digest;
 use hubbub_auth::records::Role;

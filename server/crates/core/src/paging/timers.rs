@@ -5,7 +5,8 @@
 
 use crate::context::{Result, Server};
 use crate::publish::effects::{AlertAuthor, Precondition};
-use crate::publish::single::{PublishFuture, SingleMessage};
+use crate::publish::single::SingleMessage;
+use crate::publish::submission::PublishFuture;
 use hubbub_hub::TurnContext;
 use hubbub_paging::alerts::escalation::{Pager, expiry_ms};
 use hubbub_paging::alerts::monitor::{self, Step};

@@ -3,6 +3,7 @@
 //! A batch is committed to the database before it is delivered and acknowledged. If the commit
 //! fails, no subscriber receives it.
 
+use super::deliver;
 use super::effects::{BatchEffects, alert_state};
 use super::enqueue::matching_groups;
 use super::submission::{Partition, Submission};
@@ -119,7 +120,7 @@ impl DurableBatch {
             };
             if !segment.is_duplicate {
                 let items = &items[messages.clone()];
-                published = hub.publish(&batch.channel, &publisher, items, turn)?;
+                published = deliver(hub, &batch.channel, &publisher, items, turn)?;
                 // The `alert` command, which has no connection here, reports routes separately.
                 if batch.client().is_some() {
                     published.receivers += self.effects.route_count();

@@ -26,7 +26,7 @@ use hubbub_auth::records::Account;
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::outbox::buffers::ReceiveBuffer;
 use hubbub_hub::{
-    Channel, CommitReceipt, DeliveryScope, Item, Now, PublishOutcome, Publisher, TurnContext,
+    Channel, CommitReceipt, DeliveryScope, Hub, Item, Now, PublishOutcome, Publisher, TurnContext,
     check_size,
 };
 use hubbub_shared::encoding::Payload;
@@ -495,4 +495,16 @@ pub(super) fn parse_headers<'a>(
     };
     caller.add_hops(&mut headers);
     Ok(headers)
+}
+
+/// Hands authorized messages to the hub. Every path that publishes ends here or in this module.
+#[inline(always)]
+fn deliver(
+    hub: &Hub,
+    channel: &Arc<Channel>,
+    publisher: &Publisher<'_>,
+    items: &[Item<'_>],
+    turn: &mut TurnContext,
+) -> Result<PublishOutcome, ProtocolError> {
+    hub.publish(channel, publisher, items, turn)
 }

@@ -1,11 +1,12 @@
 //! Publishes one message for a task or a command, which can then await its commit.
 
+use super::deliver;
 use super::durable::DurableBatch;
 use super::effects::{AlertAuthor, BatchEffects, alert_state};
 use super::enqueue::EnqueueJobs;
-use super::submission::Submission;
+use super::submission::{PublishFuture, Submission};
 use crate::context::{Caller, Result, Server};
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::FutureExt;
 use hubbub_hub::dedup::IdempotencyKeys;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{
@@ -16,12 +17,6 @@ use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::{ClientName, validate_channel_name};
 use hubbub_store::repository::queue::{self, Lease};
 use std::sync::Arc;
-
-/// The pending result of [`Server::publish_message`].
-///
-/// Resolves to `None` if nothing was published, because another consumer has taken over the
-/// message's job, or because its author's precondition does not hold.
-pub type PublishFuture = BoxFuture<'static, Result<Option<PublishOutcome>>>;
 
 /// A message that the hub has generated, or that [`Server::authorize_message`] has authorized.
 pub struct SingleMessage<'a> {
@@ -112,7 +107,7 @@ impl Server {
         }
 
         turn.matched_queues = self.delivery.jobs_per_message(channel, &items);
-        let published = self.hub.publish(channel, &publisher, &items, turn)?;
+        let published = deliver(&self.hub, channel, &publisher, &items, turn)?;
         if turn.matched_queues == 0 {
             return Ok(self.ack_job(Some(published), message.job));
         }

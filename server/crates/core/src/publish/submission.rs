@@ -1,9 +1,9 @@
 //! The steps that all publishes with a commit share: submission to the database writer, idempotency
 //! keys, and replies.
 
-use super::single::PublishFuture;
 use crate::context::Server;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use hubbub_hub::dedup::IdempotencyKeys;
 use hubbub_hub::quota::memory;
 use hubbub_hub::{
@@ -18,6 +18,12 @@ use hubbub_store::repository::queue::Lease;
 use hubbub_store::{DedupRecord, Error, Transaction, WriteIntent};
 use std::ops::Range;
 use std::sync::Arc;
+
+/// The pending result of [`Server::publish_message`].
+///
+/// Resolves to `None` if nothing was published, because another consumer has taken over the
+/// message's job, or because its author's precondition does not hold.
+pub type PublishFuture = BoxFuture<'static, Result<Option<PublishOutcome>, ProtocolError>>;
 
 /// The messages of a batch that the publisher expects an acknowledgment for.
 #[derive(Clone, Copy)]

@@ -7,7 +7,7 @@ pub(crate) mod scheduler;
 
 use super::context::{Call, Caller, Outcome, OwnedCall, Result, Server, text_reply};
 use super::publish::parse_message;
-use super::publish::single::PublishFuture;
+use super::publish::submission::PublishFuture;
 use chrono::DateTime;
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, ScheduleSender, Schedules, scoped_key};

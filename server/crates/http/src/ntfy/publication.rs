@@ -3,6 +3,7 @@
 
 use super::template::{self, FieldValues, RenderJob};
 use super::{actions, json, message};
+use crate::body::MAX_TEXT;
 use crate::error::HttpError;
 use crate::request::{HttpRequest, check_json_size, is_truthy};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -16,9 +17,6 @@ use hubbub_shared::protocol::limits::MAX_ALERT_TEXT_BYTES;
 use serde_json::Value;
 use std::borrow::Cow;
 
-/// The maximum size of a text message in bytes. Longer bodies are stored as files. ntfy's limit is
-/// 4 KiB, but some of its clients send more.
-pub(crate) const MAX_TEXT: usize = 32 << 10;
 /// The maximum size of a JSON body in bytes.
 const MAX_JSON: usize = 64 << 10;
 /// The maximum length of the comma-separated tags in bytes.

@@ -8,8 +8,8 @@
 //! function that charges the copy to a memory budget.
 
 use super::{dates, functions, regex};
+use crate::body::MAX_TEXT;
 use crate::error::HttpError;
-use crate::ntfy::publication::MAX_TEXT;
 use gtmpl_ng::{Context, FuncError, Limits, Template, Value};
 use hubbub_shared::clock;
 use std::cell::Cell;

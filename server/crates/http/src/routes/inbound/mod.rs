@@ -11,11 +11,12 @@ pub(super) mod pagerduty;
 mod slack;
 
 use super::metrics::REJECTED_WEBHOOKS;
+use crate::body::MAX_TEXT;
 use crate::body::RequestBody;
 use crate::endpoint::WebhookFormat;
 use crate::error::HttpError;
 use crate::ntfy::json;
-use crate::ntfy::publication::{self, MAX_TEXT, Publication};
+use crate::ntfy::publication::{self, Publication};
 use crate::ntfy::template::FieldValues;
 use crate::ntfy::template::alert_group::hash_key;
 use crate::request::{HttpRequest, check_json_size};
