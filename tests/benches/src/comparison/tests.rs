@@ -1,5 +1,7 @@
 //! Unit tests for the benchmark's parsing, counting and reporting.
 
+#![allow(clippy::unwrap_used)]
+
 use super::scenarios::{self, Throughput};
 use crate::count::{Counter, Framing, STAMP_LEN, write_stamp};
 use crate::peers::mqtt::{self, Packet};

@@ -1,5 +1,7 @@
 //! Tests of the ratios and of their rendering.
 
+#![allow(clippy::unwrap_used)]
+
 use super::*;
 use crate::comparison::scenarios;
 use crate::peers;
