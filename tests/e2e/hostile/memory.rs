@@ -25,6 +25,11 @@ fn count_rejections(client: &mut Client, commands: impl IntoIterator<Item = Valu
         .socket()
         .try_send("{\"op\":\"ping\",\"id\":\"last\"}\n");
     while let Some(line) = client.socket().line_or_eof() {
+        // A client that is evicted before its first command has not chosen JSON yet.
+        if line.starts_with(b"* closing: too-many:") {
+            rejections += 1;
+            continue;
+        }
         let line: Value = serde_json::from_slice(&line).unwrap();
         if line["re"] == "last" {
             break;
