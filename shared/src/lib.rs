@@ -19,6 +19,7 @@ pub mod message;
 pub mod names;
 pub mod principal;
 pub mod protocol;
+mod retention;
 pub mod run_file;
 pub mod tenant;
 pub mod token_bucket;
@@ -28,6 +29,7 @@ pub use encoding::Encoding;
 pub use fingerprint::Fingerprint;
 pub use protocol::command::{Command, CommandSpec, Op};
 pub use protocol::error::{Code, DenialReason, ProtocolError};
+pub use retention::Retention;
 pub use topic::Topic;
 
 /// The default address that the server listens on and clients connect to.

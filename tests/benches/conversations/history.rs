@@ -1,10 +1,11 @@
 //! Generates the history of a busy hub, and writes it directly to the database.
 
 use anyhow::Result;
+use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::{channels, now_ms};
-use hubbub_store::{Database, Durability, Payload, Record, RetentionLimits, WriteIntent};
+use hubbub_store::{Database, Durability, Payload, Record, WriteIntent};
 
 /// The number of channels that the reader follows.
 pub(crate) const CHANNELS: usize = 100;
@@ -42,7 +43,7 @@ impl History {
 
         let mut transaction = database.begin(Durability::Sync, &intents)?;
         let metadata = channels::StoredMetadata {
-            retention: Some(RetentionLimits::default()),
+            retention: Some(Retention::default()),
             ..Default::default()
         };
         for intent in &intents {

@@ -1,21 +1,20 @@
 //! Grows a database through the store's own write path, which is much faster than publishing.
 
 use anyhow::Result;
+use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::repository::{channels, search};
-use hubbub_store::{
-    BatchSize, Database, Durability, Payload, Record, RetentionLimits, WriteIntent,
-};
+use hubbub_store::{BatchSize, Database, Durability, Payload, Record, WriteIntent};
 use hubbub_tests::Storage;
 use std::collections::{BTreeSet, HashMap};
 use std::time::SystemTime;
 
 /// The `--keep` rule that makes every second channel durable, and the retention that it assigns.
 pub(crate) const KEEP_RULE: &str = "*.durable.>=30d";
-const RETENTION: RetentionLimits = RetentionLimits {
-    max_age_ms: Some(30 * 86_400_000),
-    max_bytes: None,
+const RETENTION: Retention = Retention {
+    seconds: Some(30 * 86_400),
+    bytes: None,
 };
 /// The group of channels that holds almost all messages.
 pub(crate) const DATA: &str = "data";

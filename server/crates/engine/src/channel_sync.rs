@@ -6,7 +6,7 @@ use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::{Quotas, Resource, Tenant};
 use hubbub_hub::{Hub, Now};
 use hubbub_net::writer::Writer;
-use hubbub_persistence::{from_stored_retention, stored_rules};
+use hubbub_persistence::stored_rules;
 use hubbub_runtime::rt;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::FeedCursor;
@@ -249,7 +249,7 @@ impl ChannelSync {
         let metadata = hubbub_hub::Metadata {
             is_permanent: metadata.is_permanent,
             topic: metadata.topic,
-            retention: metadata.retention.map(from_stored_retention),
+            retention: metadata.retention,
             lease: self.quotas.record_shared(tenant, Resource::Channels, &name),
         };
         let becomes_durable =

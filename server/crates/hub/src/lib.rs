@@ -28,7 +28,7 @@ pub use channel::manager::{
     ChannelManager, ChannelPolicy, RestoredChannel, SubscriberSet, is_server_local,
 };
 pub use channel::metadata::{Metadata, MetadataCache};
-pub use channel::{Channel, Retention, UnsavedState};
+pub use channel::{Channel, UnsavedState};
 pub use client::admission::Admission;
 pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
 pub use client::pending::{Concurrency, PendingCommand};
@@ -42,6 +42,7 @@ pub use history::clock_monitor::ClockMonitor;
 pub use history::{
     ActivityIndex, Backlog, CachedRecord, History, HistoryLimits, ReadStart, RecordBuffer,
 };
+pub use hubbub_shared::Retention;
 pub use hubbub_shared::principal::{AccountId, Credential, Principal};
 pub use message::{
     AcceptedBatch, Audience, CommitInfo, DeliveryScope, Item, MessageBatch, PublishOutcome,

@@ -21,9 +21,7 @@ pub use flush::ALL_CHANNELS;
 pub use flush::to_stored_record;
 pub use health::{READ_TIMEOUT, read_error};
 pub use messages::{import, message_id, timestamp_and_hlc, to_message};
-pub use retention_policy::{
-    RetentionPolicy, from_stored_retention, stored_rules, to_stored_retention,
-};
+pub use retention_policy::{RetentionPolicy, stored_rules};
 pub use transaction::Pending;
 
 use flush::FlushRequest;

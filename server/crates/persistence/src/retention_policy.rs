@@ -6,9 +6,7 @@
 use hubbub_hub::{History, Retention};
 use hubbub_shared::names::Pattern;
 use hubbub_store::repository::channels;
-use hubbub_store::{
-    ChannelRow, Database, Durability, Error, RetentionLimits, Sql, SqlExt, WriteIntent,
-};
+use hubbub_store::{ChannelRow, Database, Durability, Error, Sql, SqlExt, WriteIntent};
 use std::collections::HashMap;
 
 const KEY_PREFIX: &str = "policy/";
@@ -95,9 +93,9 @@ impl RetentionPolicy {
         &self,
         channel: &ChannelRow<'_>,
         history: &History,
-    ) -> Option<RetentionLimits> {
+    ) -> Option<Retention> {
         let rule = history.configured_retention(channel.name)?;
-        let applies = match channel.retention.map(from_stored_retention) {
+        let applies = match channel.retention {
             None => channel.is_permanent || channel.has_messages,
             // Storing a rule's retention exempts the channel from the disk budget.
             Some(stored) if stored == rule => channel.has_disk_share,
@@ -106,7 +104,7 @@ impl RetentionPolicy {
                     || self.rule_overrides_stored(channel.name, stored)
             }
         };
-        applies.then(|| to_stored_retention(rule))
+        applies.then_some(rule)
     }
 
     /// Returns `true` if the first matching `--keep` rule overrides a channel's stored retention.
@@ -133,7 +131,7 @@ impl RetentionPolicy {
 /// `metadata_version`.
 pub(super) fn store_retention(
     database: &mut dyn Database,
-    changes: &[(String, RetentionLimits)],
+    changes: &[(String, Retention)],
     metadata_version: i64,
 ) -> Result<(), Error> {
     for batch in changes.chunks(BATCH_SIZE) {
@@ -141,36 +139,11 @@ pub(super) fn store_retention(
             .iter()
             .map(|(name, _)| WriteIntent::new(name))
             .collect();
-        let batch: Vec<_> = batch
-            .iter()
-            .map(|(name, retention)| (name.as_str(), *retention))
-            .collect();
         let mut transaction = database.begin(Durability::Relaxed, &intents)?;
-        channels::set_retention(&mut *transaction, &batch, metadata_version)?;
+        channels::set_retention(&mut *transaction, batch, metadata_version)?;
         transaction.commit()?;
     }
     Ok(())
-}
-
-/// Converts a retention to its stored form.
-pub fn to_stored_retention(Retention { seconds, bytes }: Retention) -> RetentionLimits {
-    RetentionLimits {
-        max_age_ms: seconds.map(|seconds| seconds.saturating_mul(1000)),
-        max_bytes: bytes,
-    }
-}
-
-/// Converts a retention from its stored form.
-pub fn from_stored_retention(
-    RetentionLimits {
-        max_age_ms: ms,
-        max_bytes: bytes,
-    }: RetentionLimits,
-) -> Retention {
-    Retention {
-        seconds: ms.map(|ms| ms / 1000),
-        bytes,
-    }
 }
 
 /// Returns every `--keep` rule ever configured on any server, newest first.

@@ -52,6 +52,7 @@ pub use traits::{
     Urgency, Watch, WriteIntent, snapshot,
 };
 
+use hubbub_shared::Retention;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::message::{Item, Seq};
 
@@ -127,7 +128,7 @@ pub struct ChannelRow<'a> {
     /// Whether the channel was explicitly created or configured, and so exists until it is deleted.
     pub is_permanent: bool,
     /// The retention limits, if the channel is durable.
-    pub retention: Option<RetentionLimits>,
+    pub retention: Option<Retention>,
     /// Whether the channel counts toward the disk budget although it is durable.
     pub has_disk_share: bool,
     /// Whether the channel has stored messages from any server.
@@ -150,15 +151,6 @@ pub struct ChannelState {
     pub messages: u64,
     /// The total [`Record::bytes`] of the stored messages.
     pub bytes: u64,
-}
-
-/// The retention limits of a durable channel, enforced by [`Database::clean`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct RetentionLimits {
-    /// The maximum message age in milliseconds, or `None` for no limit.
-    pub max_age_ms: Option<u64>,
-    /// The maximum total of [`Record::bytes`], or `None` for no limit.
-    pub max_bytes: Option<u64>,
 }
 
 /// A batch of published messages whose idempotency keys share a prefix and have consecutive numeric

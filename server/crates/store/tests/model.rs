@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use hubbub_shared::Retention;
 use hubbub_shared::Topic;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, Position};
@@ -10,8 +11,7 @@ use hubbub_store::repository::channels::{self, StoredMetadata};
 use hubbub_store::repository::history::{self, HistoryQuery};
 use hubbub_store::repository::retention;
 use hubbub_store::{
-    BatchSize, Database, Durability, HlcRange, Payload, Reader, Record, RetentionLimits, Sqlite,
-    Transaction, check,
+    BatchSize, Database, Durability, HlcRange, Payload, Reader, Record, Sqlite, Transaction, check,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ enum Step {
     SetMetadata {
         channel: usize,
         topic: String,
-        retention: Option<RetentionLimits>,
+        retention: Option<Retention>,
     },
     Delete {
         channel: usize,
@@ -68,10 +68,7 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let channel = || 0..CHANNELS.len();
     let limit = || proptest::option::of(0..2_000u64);
-    let retention = (limit(), limit()).prop_map(|(max_age_ms, max_bytes)| RetentionLimits {
-        max_age_ms,
-        max_bytes,
-    });
+    let retention = (limit(), limit()).prop_map(|(seconds, bytes)| Retention { seconds, bytes });
     prop_oneof![
         6 => (channel(), 1..20usize, 0..50u64)
             .prop_map(|(channel, count, floor)| Step::Append { channel, count, floor }),
@@ -146,7 +143,7 @@ struct ModelChannel {
     published: u64,
     is_permanent: bool,
     topic: Option<String>,
-    retention: Option<RetentionLimits>,
+    retention: Option<Retention>,
     was_deleted: bool,
 }
 
@@ -173,6 +170,10 @@ impl Model {
         let mut next_hlc = || {
             // Yields two to three messages per millisecond.
             *hlc += 3_001;
+            // Time advances in whole seconds, so that messages reach their exact maximum age.
+            if !(*hlc >> 13).is_multiple_of(1000) {
+                *hlc += 999 << 13;
+            }
             *hlc
         };
         match *step {
@@ -317,16 +318,12 @@ impl Model {
     /// Models [`Database::clean`].
     fn clean(&mut self, now_ms: i64) {
         for state in self.channels.values_mut() {
-            let Some(RetentionLimits {
-                max_age_ms,
-                max_bytes,
-            }) = state.retention
-            else {
+            let Some(Retention { seconds, bytes }) = state.retention else {
                 continue;
             };
-            let oldest = max_age_ms.map_or(0, |max_age_ms| (now_ms as u64 - max_age_ms) << 13);
+            let oldest = seconds.map_or(0, |seconds| (now_ms as u64 - seconds * 1000) << 13);
             state.messages.retain(|message| message.hlc >= oldest);
-            while max_bytes.is_some_and(|max_bytes| state.bytes() > max_bytes) {
+            while bytes.is_some_and(|max_bytes| state.bytes() > max_bytes) {
                 state.messages.remove(0);
             }
         }

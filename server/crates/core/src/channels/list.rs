@@ -8,7 +8,7 @@ use futures::future::try_join;
 use hubbub_auth::Visibility;
 use hubbub_cluster::rpc::Procedure;
 use hubbub_hub::{Channel, ENTRY_COST, Hub, SubscriberSet, Timestamp, TurnContext, retention};
-use hubbub_persistence::{Store, from_stored_retention};
+use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
@@ -227,16 +227,14 @@ impl ChannelQuery {
             return None;
         }
 
-        let durable_retention = retention.map(from_stored_retention);
         Some(ChannelInfo {
             name,
             topic,
             subscribers: 0,
             messages,
             created_at: Timestamp::from_unix_ms(created_ms).to_string(),
-            durable: durable_retention.is_some(),
-            retention: durable_retention
-                .map_or_else(|| self.default_retention.clone(), retention::format),
+            durable: retention.is_some(),
+            retention: retention.map_or_else(|| self.default_retention.clone(), retention::format),
             ..ChannelInfo::default()
         })
     }

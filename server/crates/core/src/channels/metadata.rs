@@ -15,7 +15,6 @@ use hubbub_engine::channel_sync::ChannelChange;
 use hubbub_hub::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
 use hubbub_hub::{Now, Retention, Timestamp, retention};
 use hubbub_persistence::acl::channel_owner_name;
-use hubbub_persistence::to_stored_retention;
 use hubbub_shared::Topic;
 use hubbub_shared::names::{HUB_SENDER, is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
@@ -282,9 +281,7 @@ impl Server {
             if let Some((actor, requested)) = audit_entry {
                 let keep = requested.map_or_else(|| "none".to_owned(), retention::format);
                 let object = format!("channel/{}", previous.name);
-                if requested.or(rule_retention).map(to_stored_retention)
-                    != previous.metadata.retention
-                {
+                if requested.or(rule_retention) != previous.metadata.retention {
                     actor.log(&object, &format!("retention {keep}"));
                 }
                 if is_admin && let Some(owner) = non_admin_owner(&previous.metadata) {
@@ -490,10 +487,9 @@ impl UpdatePlan {
             });
         }
 
-        let rule = self.rule_retention.map(to_stored_retention);
-        metadata.retention = metadata.retention.or(rule);
+        metadata.retention = metadata.retention.or(self.rule_retention);
         if is_started {
-            metadata.retention = Some(to_stored_retention(TEAM_RETENTION));
+            metadata.retention = Some(TEAM_RETENTION);
             // Only a retention that an admin has chosen is exempt from the disk budget.
             metadata.disk_share = Some(match self.tenant.disk_share() {
                 // A member could displace the others by starting thousands of channels.
@@ -507,9 +503,8 @@ impl UpdatePlan {
             metadata.disk_share = self.tenant.disk_share();
         }
         // Setting the current retention again is a no-op, so that `create` is idempotent.
-        let is_change = |requested: &Option<Retention>| {
-            requested.is_none() || requested.map(to_stored_retention) != metadata.retention
-        };
+        let is_change =
+            |requested: &Option<Retention>| requested.is_none() || *requested != metadata.retention;
         if let Some(requested) = update.retention.filter(is_change) {
             if !privileges.is_trusted {
                 if !is_unused {
@@ -517,7 +512,7 @@ impl UpdatePlan {
                 }
                 self.check_minimum(requested.unwrap_or_default())?;
             }
-            metadata.retention = requested.map(to_stored_retention).or(rule);
+            metadata.retention = requested.or(self.rule_retention);
             metadata.disk_share = requested.and(self.tenant.disk_share());
         }
         if privileges.is_admin() && update.retention.is_some() {

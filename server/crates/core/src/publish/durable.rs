@@ -15,7 +15,7 @@ use hubbub_hub::{
     AcceptedBatch, CloseReason, CommitInfo, CommitReceipt, DeliveryScope, Hub, PendingCommand,
     PublishOutcome, Publisher, TurnContext,
 };
-use hubbub_persistence::{WriteOp, to_stored_record, to_stored_retention};
+use hubbub_persistence::{WriteOp, to_stored_record};
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
@@ -193,11 +193,7 @@ impl WriteOp for DurableBatch {
             // retention in the database. Otherwise a server without the rule would treat the
             // channel as non-durable and trim its history.
             if let Some(rule) = hub.channels.rule_retention(name) {
-                channels::set_retention(
-                    transaction,
-                    &[(name, to_stored_retention(rule))],
-                    i64::MAX,
-                )?;
+                channels::set_retention(transaction, &[(name, rule)], i64::MAX)?;
             }
         }
 

@@ -3,10 +3,11 @@
 //!
 //! Commands never scan all channels, so their latency does not grow with the number of channels.
 
+use crate::Retention;
 use crate::channel::eviction::IdleChannels;
 use crate::channel::metadata::{Metadata, MetadataCache};
 use crate::channel::tail::Tail;
-use crate::channel::{Channel, ChannelRemoved, Retention};
+use crate::channel::{Channel, ChannelRemoved};
 use crate::client::{Client, ClientSubscription};
 use crate::groups::group::ConsumerGroup;
 use crate::history::History;

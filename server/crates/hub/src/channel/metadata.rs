@@ -4,7 +4,7 @@
 //! [`crate::ChannelManager::set_metadata`]. While its lock is held, no other lock may be acquired,
 //! except those of quotas.
 
-use crate::channel::Retention;
+use crate::Retention;
 use crate::quota::QuotaLease;
 use hubbub_shared::Topic;
 use hubbub_shared::names::{Pattern, is_inbox};

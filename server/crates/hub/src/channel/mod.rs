@@ -28,7 +28,6 @@ use hubbub_shared::message::id::{Hlc, Position};
 use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 use hubbub_shared::names::is_inbox;
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -112,17 +111,6 @@ struct ChannelInner {
     matched: Box<[Arc<PatternNode>]>,
     recently_used: bool,
     is_removed: bool,
-}
-
-/// The retention limits of a durable channel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Retention {
-    /// Maximum message age, or `None` for no limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seconds: Option<u64>,
-    /// Maximum total size, or `None` for no limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bytes: Option<u64>,
 }
 
 /// A snapshot of the channel state that the history writer must save.

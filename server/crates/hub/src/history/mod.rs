@@ -25,7 +25,8 @@ pub(crate) use log::Log;
 pub use record::CachedRecord;
 pub use record_buffer::RecordBuffer;
 
-use crate::channel::{Channel, Retention};
+use crate::Retention;
+use crate::channel::Channel;
 use crate::history::clock_monitor::ClockMonitor;
 use crate::quota::memory;
 use crate::time::Now;

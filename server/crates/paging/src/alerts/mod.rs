@@ -17,7 +17,6 @@ pub mod transition;
 
 use hubbub_hub::quota::{Tenant, exceeded};
 use hubbub_hub::{Hub, Retention};
-use hubbub_persistence::to_stored_retention;
 use hubbub_shared::protocol::limits::{
     Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, TEAM_HISTORY_BYTES,
 };
@@ -84,7 +83,7 @@ pub fn make_durable(
             bytes: Some(limits.history_bytes.max(defaults.history_bytes) as u64),
         }
     };
-    metadata.retention = Some(to_stored_retention(retention));
+    metadata.retention = Some(retention);
     channels::put(sql, channel, &metadata)?;
     channels::get(sql, channel).map(Some)
 }

@@ -8,13 +8,10 @@
 use super::mqtt::{retained, session_queue};
 use super::{FeedCursor, alerts, attachment, feed, monitors, prefix_end, queue};
 use crate::sql::SqlDialect;
-use crate::{
-    Error, FromRow, Param, Reader, RetentionLimits, Row, Sql, SqlExt, SqlValue, ToParam,
-    Transaction,
-};
-use hubbub_shared::Topic;
+use crate::{Error, FromRow, Param, Reader, Row, Sql, SqlExt, SqlValue, ToParam, Transaction};
 use hubbub_shared::message::Seq;
 use hubbub_shared::tenant::Tenant;
+use hubbub_shared::{Retention, Topic};
 
 const FEED: &str = "channels";
 /// The maximum number of rows per page in [`for_each`] and [`with_messages`]. Rows are small,
@@ -41,7 +38,7 @@ pub struct StoredMetadata {
     pub is_permanent: bool,
     pub topic: Option<Topic>,
     /// The retention limits, if the channel is durable.
-    pub retention: Option<RetentionLimits>,
+    pub retention: Option<Retention>,
     /// The owner, who can delete the channel without being an admin.
     pub owner: Option<String>,
     /// The tenant whose quota the channel counts toward.
@@ -75,7 +72,7 @@ pub struct ChannelSummary {
     /// Empty if the channel has no topic.
     pub topic: String,
     /// The retention limits, if the channel is durable.
-    pub retention: Option<RetentionLimits>,
+    pub retention: Option<Retention>,
     /// The number of stored messages, excluding any that are still in SQLite's staging table.
     pub messages: u64,
     /// The creation time, in milliseconds since the Unix epoch.
@@ -241,12 +238,12 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &StoredMetadata) -> 
 /// `read_version`.
 pub fn set_retention(
     sql: &mut dyn Transaction,
-    channels: &[(&str, RetentionLimits)],
+    channels: &[(impl AsRef<str>, Retention)],
     read_version: i64,
 ) -> Result<(), Error> {
-    channels
-        .iter()
-        .try_for_each(|(name, _)| sql.flush_channel(name))?;
+    for (name, _) in channels {
+        sql.flush_channel(name.as_ref())?;
+    }
     let version = feed::advance(sql, FEED)?.number;
 
     let upsert =
@@ -258,7 +255,7 @@ pub fn set_retention(
     let rows = channels.iter().map(|(name, retention)| {
         let [ms, bytes] = retention_params(*retention);
         vec![
-            Param::Text(name),
+            Param::Text(name.as_ref()),
             Param::Int(version),
             ms,
             bytes,
@@ -378,18 +375,20 @@ pub(crate) fn copy(
         .map(drop)
 }
 
-fn retention_params(limits: RetentionLimits) -> [Param<'static>; 2] {
-    [limits.max_age_ms, limits.max_bytes]
+/// Returns the values of the columns `max_age_ms` and `max_bytes`.
+fn retention_params(retention: Retention) -> [Param<'static>; 2] {
+    let max_age_ms = retention.seconds.map(|s| s.saturating_mul(1000));
+    [max_age_ms, retention.bytes]
         .map(|limit| limit.map_or(Param::Null, |limit| Param::Int(limit.min(MAX_LIMIT) as i64)))
 }
 
 /// Takes a channel's retention limits from its row. Returns `None` if it is not durable.
-pub(crate) fn take_retention(row: &mut Row) -> Result<Option<RetentionLimits>, Error> {
-    let limits = RetentionLimits {
-        max_age_ms: row.take("max_age_ms")?,
-        max_bytes: row.take("max_bytes")?,
+pub(crate) fn take_retention(row: &mut Row) -> Result<Option<Retention>, Error> {
+    let retention = Retention {
+        seconds: row.take::<Option<u64>>("max_age_ms")?.map(|ms| ms / 1000),
+        bytes: row.take("max_bytes")?,
     };
-    Ok(row.take::<bool>("is_durable")?.then_some(limits))
+    Ok(row.take::<bool>("is_durable")?.then_some(retention))
 }
 
 impl FromRow for StoredChannel {

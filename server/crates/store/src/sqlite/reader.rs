@@ -4,7 +4,8 @@ use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, ErrorKind, Expiry, Param, Reader, RetentionLimits, Row, Sql};
+use crate::{ChannelRow, Error, ErrorKind, Expiry, Param, Reader, Row, Sql};
+use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
 use std::fs::File;
@@ -159,9 +160,9 @@ impl Reader for SqliteReader {
                     row.get::<_, Option<i64>>(column)
                         .map(|number| number.map(|number| number as u64))
                 };
-                let retention = RetentionLimits {
-                    max_age_ms: number(6)?,
-                    max_bytes: number(7)?,
+                let retention = Retention {
+                    seconds: number(6)?.map(|ms| ms / 1000),
+                    bytes: number(7)?,
                 };
                 visit(ChannelRow {
                     name: row.get_ref(0)?.as_str()?,
