@@ -18,6 +18,13 @@ pub enum Payload<'a> {
     Bytes(&'a [u8]),
 }
 
+/// The empty text.
+impl Default for Payload<'_> {
+    fn default() -> Self {
+        Payload::Text("")
+    }
+}
+
 /// The variant of a [`Payload`], for storing alongside its bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -112,12 +112,17 @@ impl MessageId {
         }
     }
 
-    /// Returns the greatest id before the given Unix millisecond.
-    pub const fn last_before(unix_ms: i64) -> MessageId {
+    /// Returns the greatest id with this HLC value.
+    pub const fn last_with(hlc: Hlc) -> MessageId {
         MessageId {
-            hlc: Hlc::at(unix_ms).saturating_sub(1),
+            hlc,
             server: u16::MAX,
         }
+    }
+
+    /// Returns the greatest id before the given Unix millisecond.
+    pub const fn last_before(unix_ms: i64) -> MessageId {
+        MessageId::last_with(Hlc::at(unix_ms).saturating_sub(1))
     }
 
     /// Returns the id's Unix time in milliseconds. Under heavy load, it may be slightly later than

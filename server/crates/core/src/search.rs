@@ -139,9 +139,7 @@ impl SearchRequest {
         let newest_first = matches.page.iter().rev();
         Ok(SearchReply {
             messages: newest_first
-                .filter_map(|(channel, record)| {
-                    hubbub_persistence::to_message(channel, &record, call.server.store.server)
-                })
+                .filter_map(|(channel, record)| hubbub_persistence::to_message(channel, &record))
                 .collect(),
             next: matches.next,
             incomplete: false,

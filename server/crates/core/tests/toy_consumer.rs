@@ -37,12 +37,7 @@ fn read_after(engine: &Engine, filter: &str, hlc: Hlc) -> Vec<(MessageId, ItemBu
     let read = ForwardRead::new(Pattern::parse(filter).unwrap(), hlc);
     let page = block_on(engine.store.query(0, move |sql| read.records(sql))).unwrap();
     page.iter()
-        .map(|(_, record)| {
-            (
-                hubbub_persistence::message_id(&record, 0),
-                record.item().to_message(),
-            )
-        })
+        .map(|(_, record)| (record.id(), record.item().to_message()))
         .collect()
 }
 

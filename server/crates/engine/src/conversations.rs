@@ -196,7 +196,7 @@ fn read_page(sql: &mut dyn Reader, version: i64) -> Result<(Vec<Message>, i64, b
         let stored = amendments::get(sql, &amendment.channel, amendment.id)?;
         let converted = stored
             .iter()
-            .map(|(name, record)| to_message(name, &record, 0));
+            .map(|(name, record)| to_message(name, &record));
         messages.extend(converted.flatten());
     }
     let end = page.last().map_or(latest, |last| last.version);

@@ -20,7 +20,7 @@ mod transaction;
 pub use flush::ALL_CHANNELS;
 pub use flush::to_stored_record;
 pub use health::{READ_TIMEOUT, read_error};
-pub use messages::{import, message_id, timestamp_and_hlc, to_message};
+pub use messages::{import, timestamp_and_hlc, to_message};
 pub use retention_policy::{RetentionPolicy, stored_rules};
 pub use transaction::Pending;
 

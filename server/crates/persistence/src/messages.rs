@@ -2,7 +2,7 @@
 
 use hubbub_hub::{Hub, Timestamp};
 use hubbub_shared::encoding::{MessageRef, Payload, json};
-use hubbub_shared::message::id::{Hlc, MessageId};
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::event::Message;
 use hubbub_store::repository::{history, retention};
 use hubbub_store::{BatchSize, Error, Record, Transaction};
@@ -75,22 +75,13 @@ pub fn import(
     Ok(added)
 }
 
-/// Returns the ID of a stored message. `server` is used if the record has no server number.
-pub fn message_id(record: &Record<'_>, server: u16) -> MessageId {
-    MessageId {
-        hlc: record.hlc,
-        server: record.server.unwrap_or(server),
-    }
-}
-
-/// Converts a stored record to a client message. `server` is used in the ID if the record has no
-/// server number.
-pub fn to_message(channel: &str, record: &Record<'_>, server: u16) -> Option<Message> {
+/// Converts a record to a client message. Panics like [`Record::id`].
+pub fn to_message(channel: &str, record: &Record<'_>) -> Option<Message> {
     Message::from_ref(&MessageRef {
         channel,
         from: record.from,
         seq: record.seq,
-        id: Some(message_id(record, server)),
+        id: Some(record.id()),
         origin: record.origin,
         at: Timestamp::from_unix_ms(record.at_ms).as_str(),
         payload: record.payload,

@@ -53,11 +53,11 @@ pub use traits::{
 };
 
 use hubbub_shared::Retention;
-use hubbub_shared::message::id::Hlc;
+use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::message::{Item, Seq};
 
 /// A borrowed message, as stored in the history.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Record<'a> {
     /// The hybrid logical clock value in the message's id. Unique among the messages of one server.
     pub hlc: Hlc,
@@ -79,23 +79,15 @@ pub struct Record<'a> {
     pub reply: Option<&'a str>,
 }
 
-impl Default for Record<'_> {
-    fn default() -> Self {
-        Record {
-            hlc: Hlc::ZERO,
-            seq: Seq::ZERO,
-            origin: "",
-            server: None,
-            at_ms: 0,
-            from: "",
-            payload: Payload::Text(""),
-            headers: None,
-            reply: None,
+impl<'a> Record<'a> {
+    /// Returns the message's id. Panics if `server` is `None`, which it never is in a [`Page`].
+    pub fn id(&self) -> MessageId {
+        MessageId {
+            hlc: self.hlc,
+            server: self.server.expect("a stored message has a server number"),
         }
     }
-}
 
-impl<'a> Record<'a> {
     /// Returns the payload, headers and reply channel.
     pub fn item(&self) -> Item<'a> {
         Item {

@@ -251,13 +251,10 @@ impl WriteOp for DurableBatch {
                 let seq = transaction.append(name, min_seq, &stored)?;
                 let stored = store::Record { seq, ..stored };
                 if !self.groups.is_empty() {
-                    jobs.push(GroupJob::new(name, &stored, self.first_id.server));
+                    jobs.push(GroupJob::new(name, &stored));
                 }
                 if should_forward && alert_state(name, &record.item).is_none() {
-                    forwarded.push((
-                        Envelope::new(&stored, self.first_id.server),
-                        record.item.clone(),
-                    ));
+                    forwarded.push((Envelope::new(&stored), record.item.clone()));
                 }
                 if index == segment.messages.start {
                     segment.published.first_seq = seq;

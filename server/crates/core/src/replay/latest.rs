@@ -71,9 +71,11 @@ pub async fn replay_latest(
             if bytes > max_bytes {
                 break;
             }
-            messages.push(page.iter().next().and_then(|(_, record)| {
-                hubbub_persistence::to_message(name, &record, start_id.server)
-            }));
+            messages.push(
+                page.iter()
+                    .next()
+                    .and_then(|(_, record)| hubbub_persistence::to_message(name, &record)),
+            );
         }
         Ok(messages)
     });

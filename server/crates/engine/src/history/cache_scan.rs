@@ -109,7 +109,7 @@ impl CacheScan {
             let mut unread = self.backlog.range((hlc.saturating_add(1), Arc::from(""))..);
             let end = unread.nth(PAGE_CHANNELS).map(|(next, _)| *next);
             let end = end.or((!self.is_current).then_some(self.complete_until));
-            self.page.until = end.map(last_id_at);
+            self.page.until = end.map(MessageId::last_with);
         }
 
         while self
@@ -201,7 +201,7 @@ impl CacheScan {
         let history = &hub.channels.history;
         (self.is_current, self.is_page_planned, self.page_bytes) = (false, false, 0);
         if let Some(until) = &mut self.page.until {
-            *until = last_id_at(self.complete_until).min(*until);
+            *until = MessageId::last_with(self.complete_until).min(*until);
         }
         let mut page = HistoryPage::merge([std::mem::take(&mut self.page)]);
         page.is_known |= self.patterns.iter().any(Pattern::has_wildcards);
@@ -219,14 +219,6 @@ impl CacheScan {
     /// Returns the HLC value at which the page ends so far.
     fn until(&self) -> Hlc {
         self.page.until.map_or(Hlc::MAX, |until| until.hlc)
-    }
-}
-
-/// Returns the greatest id with this HLC value.
-fn last_id_at(hlc: Hlc) -> MessageId {
-    MessageId {
-        hlc,
-        server: u16::MAX,
     }
 }
 

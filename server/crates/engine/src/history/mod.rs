@@ -7,7 +7,7 @@ pub mod page;
 
 use self::page::{HistoryPage, RetentionWindow};
 use hubbub_hub::{ReadStart, is_server_local};
-use hubbub_persistence::{message_id, to_message};
+use hubbub_persistence::to_message;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::event::Message;
@@ -78,11 +78,7 @@ impl ForwardRead {
         let page = self.records(reader)?;
         Ok(HistoryPage {
             messages: to_messages(page.iter(), server),
-            // With the highest server number, the bound covers all IDs with this HLC value.
-            until: page.resume_after().map(|hlc| MessageId {
-                hlc,
-                server: u16::MAX,
-            }),
+            until: page.resume_after().map(MessageId::last_with),
             head: Some(head),
             evicted: page.expired,
             ..HistoryPage::default()
@@ -128,7 +124,7 @@ pub fn read_latest(
     if let Some(window) = window {
         let sizes = page
             .iter()
-            .map(|(_, record)| (message_id(&record, server), record.bytes() as usize));
+            .map(|(_, record)| (record.id(), record.bytes() as usize));
         let retained = window.retained(sizes);
         messages.retain(|message| message.id.is_some_and(|id| retained.contains(&id)));
 
@@ -162,7 +158,7 @@ pub fn read_before(
     // Without a snapshot, a message that is committed meanwhile would look like an expired one.
     snapshot(reader, |reader| {
         let mut page = history::newest(reader, channel, range, limit, BACKWARD_PAGE_BYTES)?;
-        let oldest = |page: &Page| Some(message_id(&page.iter().next()?.1, server));
+        let oldest = |page: &Page| Some(page.iter().next()?.1.id());
         let mut older = None;
         if page.has_more()
             && let Some(MessageId { hlc, .. }) = oldest(&page)
@@ -195,6 +191,6 @@ fn to_messages<'a>(
     // Each server stores its own copy of the events about its peers.
     records
         .filter(|(channel, record)| record.server == Some(server) || !is_server_local(channel))
-        .filter_map(|(channel, record)| to_message(channel, &record, server))
+        .filter_map(|(channel, record)| to_message(channel, &record))
         .collect()
 }

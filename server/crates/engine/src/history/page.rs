@@ -1,9 +1,7 @@
 //! Pages of history, and reads of the messages in this server's cache.
 
-use hubbub_hub::{
-    CachedRecord, Channel, ENTRY_COST, HistoryLimits, Hub, ReadStart, Timestamp, TurnContext,
-};
-use hubbub_shared::encoding::MessageRef;
+use hubbub_hub::{CachedRecord, Channel, ENTRY_COST, HistoryLimits, Hub, ReadStart, TurnContext};
+use hubbub_persistence::{to_message, to_stored_record};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::protocol::event::Message;
@@ -178,18 +176,9 @@ pub(super) fn to_messages<'a>(
             return None;
         }
         bytes += record.item.payload.len() + record.item.headers.map_or(0, str::len);
-        Message::from_ref(&MessageRef {
-            channel: &channel.name,
-            from: record.from,
-            seq,
-            id: Some(hub.channels.history.id(record.hlc)),
-            origin: &hub.origin,
-            at: Timestamp::from_unix_ms(record.at_ms).as_str(),
-            payload: record.item.payload,
-            via: None,
-            headers: record.item.headers,
-            reply: record.item.reply.as_deref(),
-        })
+        let mut record = to_stored_record(seq, &hub.origin, &record);
+        record.server = Some(hub.channels.history.server());
+        to_message(&channel.name, &record)
     };
     let messages: Vec<_> = records.filter_map(message).take(limit).collect();
     turn.consume_budget(ENTRY_COST * messages.len() + bytes);

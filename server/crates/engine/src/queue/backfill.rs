@@ -45,7 +45,7 @@ impl Engine {
         let mut jobs = Vec::new();
         let now_ms = clock::unix_ms();
         for (channel, record) in page.iter() {
-            let envelope = Envelope::new(&record, self.store.server);
+            let envelope = Envelope::new(&record);
             if envelope.id.hlc <= until && private.matches(&pattern, channel) {
                 let mut job = GroupJob::encode(channel, &envelope, record.item());
                 // Backdate the job so that history is delivered before messages published after the
@@ -107,9 +107,7 @@ impl Engine {
             };
             let jobs: Vec<_> = letters
                 .iter()
-                .filter_map(|letter| {
-                    dead_letter_to_job(letter, self.store.server, &group.key.0, private)
-                })
+                .filter_map(|letter| dead_letter_to_job(letter, &group.key.0, private))
                 .collect();
 
             let write = self.store.transact(move |sql| {
@@ -129,11 +127,10 @@ impl Engine {
 /// pattern, because groups with the same name share a dead-letter channel.
 fn dead_letter_to_job(
     letter: &Record<'_>,
-    server: u16,
     pattern: &Pattern,
     private: &PrivateChannels,
 ) -> Option<GroupJob> {
-    let mut envelope = Envelope::new(letter, server);
+    let mut envelope = Envelope::new(letter);
     let mut message = letter.item().to_message();
     let (channel, headers) = JobFailure::remove_headers(&message.headers, &pattern.to_string())
         .filter(|(channel, _)| private.matches(pattern, channel))?;

@@ -135,11 +135,10 @@ fn is_reserved(header: &str) -> bool {
 }
 
 impl Envelope {
-    /// Builds the envelope of a stored message. `server` is used in the ID if the record has no
-    /// server number.
-    pub fn new(record: &Record<'_>, server: u16) -> Envelope {
+    /// Builds the envelope of a stored message. Panics like [`Record::id`].
+    pub fn new(record: &Record<'_>) -> Envelope {
         Envelope {
-            id: hubbub_persistence::message_id(record, server),
+            id: record.id(),
             origin: record.origin.to_owned(),
             seq: record.seq,
             at_ms: record.at_ms,
@@ -172,9 +171,9 @@ pub struct GroupJob {
 }
 
 impl GroupJob {
-    /// Encodes a stored message. See [`Envelope::new`] for `server`.
-    pub fn new(channel: &str, record: &Record<'_>, server: u16) -> GroupJob {
-        GroupJob::encode(channel, &Envelope::new(record, server), record.item())
+    /// Encodes a stored message. Panics like [`Record::id`].
+    pub fn new(channel: &str, record: &Record<'_>) -> GroupJob {
+        GroupJob::encode(channel, &Envelope::new(record), record.item())
     }
 
     /// Encodes a message with an explicit envelope.

@@ -174,10 +174,7 @@ pub fn possible_evictions<'a>(
     let Some(hlc) = sql.query_opt(select, &[&after])? else {
         return Ok(Vec::new());
     };
-    let id = MessageId {
-        hlc,
-        server: u16::MAX,
-    };
+    let id = MessageId::last_with(hlc);
 
     let mut patterns: Vec<String> = patterns.map(str::to_owned).collect();
     // Select the channels that already existed at `after`.
