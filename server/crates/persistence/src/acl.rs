@@ -11,7 +11,7 @@ use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_shared::names::fold_case;
 use hubbub_store::repository::{self, destinations, feed, inbox, lock_hub, monitors, queue};
-use hubbub_store::{Error, ErrorKind, Reader, Row, Sql, SqlExt};
+use hubbub_store::{Error, Reader, Row, Sql, SqlExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -64,7 +64,7 @@ impl ChangedKeys {
     }
 }
 
-/// Fills the cache at startup. Fails with [`ErrorKind::Corrupt`] if any row is invalid.
+/// Fills the cache at startup. Fails with [`hubbub_store::ErrorKind::Corrupt`] if any row is invalid.
 pub fn restore(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
     hubbub_store::snapshot(reader, |sql| reload(sql, access))
 }
@@ -104,8 +104,7 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
     let (had_acl, had_account) = state.unwrap_or((false, false));
     if had_account && rows.names.is_empty() {
-        return Err(Error::new(
-            ErrorKind::Corrupt,
+        return Err(Error::corrupt(
             "the database had accounts, but they are missing",
         ));
     }
@@ -335,7 +334,7 @@ fn corrupt_row_error(table: &str, key: &str) -> Error {
         "row {key:?} in table {table} is corrupt or from a newer version; correct or delete it \
          with SQL"
     );
-    Error::new(ErrorKind::Corrupt, message)
+    Error::corrupt(message)
 }
 
 fn reload(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
@@ -497,7 +496,7 @@ fn deletions<T>(keys: &BTreeSet<String>) -> BTreeMap<String, Option<T>> {
 
 fn decode_account(row: &mut Row) -> Result<Account, Error> {
     let role: String = row.take("role")?;
-    let role = Role::parse(&role).ok_or_else(|| Error::new(ErrorKind::Corrupt, role))?;
+    let role = Role::parse(&role).ok_or_else(|| Error::corrupt(role))?;
     Ok(Account {
         name: row.take("name")?,
         serial: row.take::<i64>("serial")? as u64,
@@ -654,5 +653,5 @@ pub(super) fn to_json<T: Serialize>(value: &T) -> String {
 }
 
 pub(super) fn from_json<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
-    serde_json::from_str(json).map_err(|error| Error::new(ErrorKind::Corrupt, error.to_string()))
+    serde_json::from_str(json).map_err(|error| Error::corrupt(error.to_string()))
 }

@@ -108,10 +108,7 @@ impl Writer {
         let commit_result =
             if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
                 // The commit would block indefinitely while holding its channel locks.
-                Err(Error::new(
-                    ErrorKind::Unavailable,
-                    "the replica is unavailable",
-                ))
+                Err(Error::unavailable("the replica is unavailable"))
             } else {
                 self.transact(durability, &intents, |transaction| {
                     for op in &mut ops {

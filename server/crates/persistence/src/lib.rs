@@ -40,8 +40,7 @@ use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_shared::token_bucket::TokenBucket;
 use hubbub_store::repository::{channels, history};
 use hubbub_store::{
-    Database, Durability, Error, ErrorKind, Reader, Replication, TimelineFence, Transaction,
-    WriteIntent,
+    Database, Durability, Error, Reader, Replication, TimelineFence, Transaction, WriteIntent,
 };
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -417,7 +416,7 @@ impl Store {
         self.shared.queue.lock().is_closing = true;
         self.shared.wakeup.wake();
         self.read_signal.close();
-        let panicked = || Error::new(ErrorKind::Other, "a database thread panicked");
+        let panicked = || Error::other("a database thread panicked");
         let threads = std::mem::take(&mut *self.threads.lock());
         let mut result = Ok(());
         for thread in threads {

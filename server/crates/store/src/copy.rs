@@ -8,8 +8,8 @@ use crate::repository::channels;
 use crate::repository::history::{self, HistoryQuery};
 use crate::sql::SqlDialect;
 use crate::{
-    ChannelRow, Database, Durability, Error, ErrorKind, Reader, Sql, SqlExt, SqlValue, Sqlite,
-    ToParam, Transaction, WriteIntent,
+    ChannelRow, Database, Durability, Error, Reader, Sql, SqlExt, SqlValue, Sqlite, ToParam,
+    Transaction, WriteIntent,
 };
 use hubbub_shared::message::id::{Hlc, Position};
 
@@ -37,7 +37,7 @@ pub struct CopyStats {
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Other`] if the target contains channels or accounts, unless they were left by an
+/// [`crate::ErrorKind::Other`] if the target contains channels or accounts, unless they were left by an
 /// interrupted copy of the same source.
 pub fn copy(
     source: &dyn Database,
@@ -94,11 +94,10 @@ pub fn copy(
     Ok(stats)
 }
 
-/// Fails with [`ErrorKind::Other`] if the database is the target of an unfinished copy.
+/// Fails with [`crate::ErrorKind::Other`] if the database is the target of an unfinished copy.
 pub fn check_complete(sql: &mut dyn Sql) -> Result<(), Error> {
     if sql.exists("SELECT 1 FROM hub WHERE copying_from IS NOT NULL", &[])? {
-        return Err(Error::new(
-            ErrorKind::Other,
+        return Err(Error::other(
             "`hubbubd migrate` has not finished copying to this database; run it again",
         ));
     }
@@ -114,7 +113,7 @@ fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> 
                 OR EXISTS (SELECT 1 FROM acl_state))";
     if sql.exists(has_other_data, &[&origin])? {
         let message = "the target already contains a hub's data; use an empty database";
-        return Err(Error::new(ErrorKind::Other, message));
+        return Err(Error::other(message));
     }
 
     for table in TABLES.iter().rev() {

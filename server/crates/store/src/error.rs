@@ -50,6 +50,21 @@ impl Error {
         }
     }
 
+    /// Creates an error of the kind [`ErrorKind::Corrupt`].
+    pub fn corrupt(message: impl Into<String>) -> Error {
+        Error::new(ErrorKind::Corrupt, message)
+    }
+
+    /// Creates an error of the kind [`ErrorKind::Unavailable`].
+    pub fn unavailable(message: impl Into<String>) -> Error {
+        Error::new(ErrorKind::Unavailable, message)
+    }
+
+    /// Creates an error of the kind [`ErrorKind::Other`].
+    pub fn other(message: impl Into<String>) -> Error {
+        Error::new(ErrorKind::Other, message)
+    }
+
     /// Returns the error for the client if this is a refusal, and `None` if the database has failed.
     pub fn refusal(&self) -> Option<ProtocolError> {
         self.refusal.as_deref().cloned()

@@ -23,7 +23,7 @@
 //! [`SqlExt`] returns typed rows. Decode the few columns of a single statement as a tuple, and a
 //! record by the names of its columns, with [`FromRow`].
 
-use crate::{Error, ErrorKind};
+use crate::Error;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::principal::Principal;
@@ -102,17 +102,15 @@ pub trait SqlExt: Sql {
         rows.first_mut().map(T::from_row).transpose()
     }
 
-    /// Runs a statement and returns its first row. Fails with [`ErrorKind::Corrupt`] if there is
+    /// Runs a statement and returns its first row. Fails with [`crate::ErrorKind::Corrupt`] if there is
     /// none.
     fn query_one<T: FromRow>(
         &mut self,
         sql: &'static str,
         params: &[&dyn ToParam],
     ) -> Result<T, Error> {
-        self.query_opt(sql, params)?.ok_or_else(|| {
-            let message = format!("a required row is missing: {sql}");
-            Error::new(ErrorKind::Corrupt, message)
-        })
+        self.query_opt(sql, params)?
+            .ok_or_else(|| Error::corrupt(format!("a required row is missing: {sql}")))
     }
 }
 
@@ -246,7 +244,7 @@ impl Row {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Corrupt`] if the column is missing, has the wrong type or is out of range.
+    /// [`crate::ErrorKind::Corrupt`] if the column is missing, has the wrong type or is out of range.
     pub fn take<T: FromValue>(&mut self, name: &str) -> Result<T, Error> {
         let mut columns = self.values.iter_mut().zip(&*self.names);
         let column = columns.find(|(value, column)| value.is_some() && ***column == *name);
@@ -256,8 +254,7 @@ impl Row {
 }
 
 fn invalid_column(column: &str, expected: &str) -> Error {
-    let message = format!("column {column} is not a valid {expected}");
-    Error::new(ErrorKind::Corrupt, message)
+    Error::corrupt(format!("column {column} is not a valid {expected}"))
 }
 
 /// A type that can be decoded from the columns of a row.

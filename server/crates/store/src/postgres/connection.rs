@@ -80,8 +80,7 @@ impl PgDriver {
     /// Receives the next asynchronous message. Fails once the connection is closed.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let Some(message) = ready!((self.poll_message)(context)) else {
-            let message = "PostgreSQL closed the connection";
-            return Poll::Ready(Err(Error::new(ErrorKind::Unavailable, message)));
+            return Poll::Ready(Err(Error::unavailable("PostgreSQL closed the connection")));
         };
         match message {
             Ok(AsyncMessage::Notice(notice))
@@ -118,7 +117,7 @@ impl PgConnection {
         if !has_notification {
             let message = "LISTEN does not work on this connection, as with PgBouncer in \
                            transaction mode; connect to PostgreSQL directly or use session pooling";
-            return Err(Error::new(ErrorKind::Other, message));
+            return Err(Error::other(message));
         }
         Ok(())
     }
@@ -179,15 +178,15 @@ impl PgConnection {
                 Host::Tcp(name, ..) if mode != SslMode::Disable => (mode, url.tls.connector(name)),
                 _ => (SslMode::Disable, Ok(Connector::default())),
             };
-            let tls = tls.map_err(|message| Error::new(ErrorKind::Other, message))?;
+            let tls = tls.map_err(|message| Error::other(message))?;
             let socket = PgSocket::connect(host, timeout)
-                .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
+                .map_err(|error| Error::unavailable(error.to_string()))?;
 
             let mut config = url.config.clone();
             let handshake = config.ssl_mode(mode).connect_raw(socket.clone(), tls);
             match socket.block_on(timeout, handshake) {
                 Some(result) => Ok(result.map(|session| (socket, session))),
-                None => Err(Error::new(ErrorKind::Unavailable, "connection timed out")),
+                None => Err(Error::unavailable("connection timed out")),
             }
         };
 
@@ -225,13 +224,12 @@ impl PgConnection {
             "SELECT current_setting('transaction_read_only'), current_setting('server_encoding')";
         let (read_only, encoding) = connection.fetch_pair(timeout, select)?;
         if read_only != "off" {
-            let message = "the server is a replica or read-only";
-            return Err(Error::new(ErrorKind::Unavailable, message));
+            return Err(Error::unavailable("the server is a replica or read-only"));
         }
         if encoding != "UTF8" {
             let message =
                 format!("the database has the encoding {encoding}; create it with ENCODING 'UTF8'");
-            return Err(Error::new(ErrorKind::Other, message));
+            return Err(Error::other(message));
         }
         connection.timeline = connection.read_timeline(timeout)?;
         if let Some(timeline) = connection.timeline {
@@ -285,10 +283,7 @@ impl PgConnection {
         work: impl FnOnce(&'c Client) -> W,
     ) -> Result<T, Error> {
         if self.is_closed {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                "the connection to PostgreSQL was lost",
-            ));
+            return Err(Error::unavailable("the connection to PostgreSQL was lost"));
         }
 
         let queued = std::mem::take(&mut self.queued);
@@ -320,7 +315,7 @@ impl PgConnection {
                     "PostgreSQL did not respond within {} seconds",
                     timeout.as_secs()
                 );
-                Error::new(ErrorKind::Unavailable, message)
+                Error::unavailable(message)
             }
         };
         self.is_closed |= error.kind == ErrorKind::Unavailable;

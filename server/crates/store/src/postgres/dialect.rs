@@ -1,7 +1,7 @@
 //! Converts between the values of [`crate::sql`] and PostgreSQL's types.
 
 use crate::sql::ColumnNames;
-use crate::{Error, ErrorKind, Param, Row, SqlValue};
+use crate::{Error, Param, Row, SqlValue};
 use bytes::BytesMut;
 use std::borrow::Cow;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
@@ -87,7 +87,7 @@ fn decode_row(row: &tokio_postgres::Row, names: ColumnNames) -> Result<Row, Erro
         let source = std::error::Error::source(&error)
             .map(ToString::to_string)
             .unwrap_or_default();
-        Error::new(ErrorKind::Other, format!("{error}: {source}"))
+        Error::other(format!("{error}: {source}"))
     })?;
     Ok(Row { names, values })
 }

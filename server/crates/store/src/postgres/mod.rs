@@ -122,10 +122,7 @@ impl Postgres {
     /// schema.
     pub fn open_existing(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
         if !schema::exists(&mut PgConnection::open(&url)?)? {
-            return Err(Error::new(
-                ErrorKind::Corrupt,
-                "the schema hubbub is missing or empty",
-            ));
+            return Err(Error::corrupt("the schema hubbub is missing or empty"));
         }
         Postgres::open(url, name)
     }
@@ -170,7 +167,7 @@ impl Postgres {
         let message = "PostgreSQL is still processing the previous commit, or another server with \
                        this name is connected";
         let backend_pid = try_lock_server(&mut connection, self.server)?
-            .ok_or_else(|| Error::new(ErrorKind::Unavailable, message))?;
+            .ok_or_else(|| Error::unavailable(message))?;
         self.backend_pid = Some(backend_pid);
         Ok(connection)
     }

@@ -4,7 +4,7 @@ use super::connection::PgConnection;
 use super::url::PostgresUrl;
 use crate::repository::channels::take_retention;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, ErrorKind, Expiry, Param, Reader, Row, Sql};
+use crate::{ChannelRow, Error, Expiry, Param, Reader, Row, Sql};
 use hubbub_shared::clock;
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,7 @@ impl PostgresReader {
         }
         self.connection
             .as_mut()
-            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "not connected to PostgreSQL"))
+            .ok_or_else(|| Error::unavailable("not connected to PostgreSQL"))
     }
 }
 

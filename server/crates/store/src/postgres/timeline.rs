@@ -5,7 +5,7 @@
 //!
 //! [timeline]: https://www.postgresql.org/docs/current/continuous-archiving.html#BACKUP-TIMELINES
 
-use crate::{Error, ErrorKind};
+use crate::Error;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -68,7 +68,7 @@ impl TimelineFence {
             .is_some_and(|newest| timeline.precedes(newest))
     }
 
-    /// Checks the timeline of a new connection. Fails with [`ErrorKind::Unavailable`] if it is outdated.
+    /// Checks the timeline of a new connection. Fails with [`crate::ErrorKind::Unavailable`] if it is outdated.
     pub(super) fn admit(&self, timeline: Timeline) -> Result<(), Error> {
         let mut newest = self.newest.lock();
         if let Some(newest) = *newest
@@ -80,7 +80,7 @@ impl TimelineFence {
                  the file `timeline` in their data directories",
                 timeline.number, newest.number
             );
-            return Err(Error::new(ErrorKind::Unavailable, message));
+            return Err(Error::unavailable(message));
         }
         *newest = Some(timeline);
         Ok(())

@@ -5,7 +5,7 @@
 //! such as the sender.
 
 use super::queue::Job;
-use crate::{Error, ErrorKind};
+use crate::Error;
 use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message::{Headers, Item, ItemBuf};
 use serde::de::DeserializeOwned;
@@ -47,14 +47,10 @@ pub fn update<T: Serialize + DeserializeOwned>(
     serde_json::to_string(&metadata).ok()
 }
 
-/// Decodes a job's envelope and message. Fails with [`ErrorKind::Corrupt`] if the job is malformed.
+/// Decodes a job's envelope and message. Fails with [`crate::ErrorKind::Corrupt`] if the job is malformed.
 pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, ItemBuf<'_>), Error> {
-    let corrupt = |reason: String| {
-        Error::new(
-            ErrorKind::Corrupt,
-            format!("job {} is unreadable: {reason}", job.lease.job),
-        )
-    };
+    let id = job.lease.job;
+    let corrupt = |reason: String| Error::corrupt(format!("job {id} is unreadable: {reason}"));
     let EnvelopeJson {
         envelope,
         kind,
@@ -63,12 +59,10 @@ pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, ItemBuf<'_>), Error>
     } = serde_json::from_str(&job.metadata).map_err(|error| corrupt(error.to_string()))?;
     let payload = Payload::new(kind, &job.payload)
         .ok_or_else(|| corrupt("the text payload is not valid UTF-8".into()))?;
-    Ok((
-        envelope,
-        ItemBuf {
-            payload: payload.into(),
-            headers: Headers::trusted(headers),
-            reply,
-        },
-    ))
+    let message = ItemBuf {
+        payload: payload.into(),
+        headers: Headers::trusted(headers),
+        reply,
+    };
+    Ok((envelope, message))
 }

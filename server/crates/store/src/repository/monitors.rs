@@ -3,7 +3,7 @@
 //! Functions that write require [`super::lock_hub`].
 
 use super::queue::{self, NewJob};
-use crate::{Error, ErrorKind, FromRow, Row, Sql, SqlExt, Transaction};
+use crate::{Error, FromRow, Row, Sql, SqlExt, Transaction};
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::RunStatus;
 use hubbub_shared::tenant::Tenant;
@@ -228,7 +228,7 @@ impl FromRow for Monitor {
             is_down: row.take("is_down")?,
             counts_activity: row.take("counts_activity")?,
             runs: serde_json::from_str(&row.take::<String>("runs")?)
-                .map_err(|error| Error::new(ErrorKind::Other, format!("invalid runs: {error}")))?,
+                .map_err(|error| Error::other(format!("invalid runs: {error}")))?,
         })
     }
 }

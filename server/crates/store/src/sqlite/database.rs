@@ -488,10 +488,7 @@ fn connect(
 }
 
 fn missing_error(files: &Files) -> Error {
-    Error::new(
-        ErrorKind::Corrupt,
-        format!("{} is missing or empty", files.database.display()),
-    )
+    Error::corrupt(format!("{} is missing or empty", files.database.display()))
 }
 
 /// Fails with [`ErrorKind::Corrupt`] and repair instructions if required rows are missing, for
@@ -505,7 +502,7 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
         if !connection.query_row(&select, [], |row| row.get::<_, bool>(0))? {
             let message =
                 format!("the table {table} is empty; repair it with INSERT INTO {table} {row}");
-            return Err(Error::new(ErrorKind::Corrupt, message));
+            return Err(Error::corrupt(message));
         }
     }
 
@@ -520,7 +517,7 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
              need from the table message, then discard them permanently with DELETE FROM message \
              WHERE channel NOT IN (SELECT id FROM channel)"
         );
-        return Err(Error::new(ErrorKind::Corrupt, message));
+        return Err(Error::corrupt(message));
     }
     Ok(())
 }
@@ -528,10 +525,7 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
 fn check_integrity(connection: &Connection, pragma: &str) -> Result<(), Error> {
     let result: String = connection.query_row(pragma, [], |row| row.get(0))?;
     if result != "ok" {
-        return Err(Error::new(
-            ErrorKind::Corrupt,
-            format!("the database is corrupt: {result}"),
-        ));
+        return Err(Error::corrupt(format!("the database is corrupt: {result}")));
     }
     Ok(())
 }

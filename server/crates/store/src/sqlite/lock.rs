@@ -137,7 +137,7 @@ impl FileLock {
             self.path.display(),
             timeout.as_secs()
         );
-        Err(Error::new(ErrorKind::Unavailable, message))
+        Err(Error::unavailable(message))
     }
 
     /// Looks up the holder's pid in `/proc/locks`, whose lines have the form `1: FLOCK ADVISORY

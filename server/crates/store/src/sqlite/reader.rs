@@ -4,7 +4,7 @@ use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, ErrorKind, Expiry, Param, Reader, Row, Sql};
+use crate::{ChannelRow, Error, Expiry, Param, Reader, Row, Sql};
 use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
@@ -28,10 +28,10 @@ impl SqliteReader {
     pub fn open(dir: &Path) -> Result<SqliteReader, Error> {
         let reader = SqliteReader::connect(Files::new(dir), None)?;
         if check_compatibility(&reader.connection, &reader.files)? == 0 {
-            return Err(Error::new(
-                ErrorKind::Other,
-                format!("{} is empty", reader.files.database.display()),
-            ));
+            return Err(Error::other(format!(
+                "{} is empty",
+                reader.files.database.display()
+            )));
         }
         Ok(reader)
     }
@@ -86,7 +86,7 @@ impl SqliteReader {
         let result = (|| {
             let path = target
                 .to_str()
-                .ok_or_else(|| Error::new(ErrorKind::Other, "the path is not UTF-8"))?;
+                .ok_or_else(|| Error::other("the path is not UTF-8"))?;
             // This may run as root, so it must not create a marker for corruption.
             self.connection.execute("VACUUM INTO ?1", [path])?;
             File::open(target)

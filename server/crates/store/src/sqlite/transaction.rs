@@ -187,8 +187,7 @@ impl<'a> SqliteTransaction<'a> {
         work: impl FnOnce(&mut Self) -> SqliteResult<T>,
     ) -> Result<T, Error> {
         if self.state == TransactionState::Failed {
-            return Err(Error::new(
-                ErrorKind::Other,
+            return Err(Error::other(
                 "the transaction was aborted by an earlier error",
             ));
         }
