@@ -1,10 +1,11 @@
 //! A write-back cache of channel rows, so that inserting a message requires no reads. Modified rows
 //! are written once, at commit.
 
+use super::dialect::ConnectionExt;
 use crate::ChannelState;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
-use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
+use rusqlite::{Connection, OptionalExtension, Result, params_from_iter};
 use std::collections::HashMap;
 
 /// The cache is cleared when it exceeds this many channels. They occupy up to 3 MB, which the
@@ -109,14 +110,8 @@ impl ChannelCache {
         connection: &Connection,
         name: &str,
     ) -> Result<Option<&mut CachedChannel>> {
-        let index = match self.by_name.get(name) {
-            Some(index) => *index,
-            None => match load(connection, name)? {
-                Some(channel) => self.add(name, channel),
-                None => return Ok(None),
-            },
-        };
-        Ok(Some(self.entry_mut(index)))
+        let index = self.index_of(connection, name)?;
+        Ok(index.map(|index| self.entry_mut(index)))
     }
 
     /// Like [`ChannelCache::find`], but creates the channel if it does not exist.
@@ -126,26 +121,22 @@ impl ChannelCache {
         name: &str,
         now_ms: i64,
     ) -> Result<&mut CachedChannel> {
-        let index = match self.by_name.get(name) {
-            Some(index) => *index,
-            None => {
-                let channel = match load(connection, name)? {
-                    Some(channel) => channel,
-                    None => {
-                        let insert = "INSERT INTO channel (name, created_ms) VALUES (?1, ?2)";
-                        connection
-                            .prepare_cached(insert)?
-                            .execute(params![name, now_ms])?;
-                        CachedChannel {
-                            id: connection.last_insert_rowid(),
-                            ..CachedChannel::default()
-                        }
-                    }
-                };
-                self.add(name, channel)
-            }
-        };
+        if let Some(index) = self.index_of(connection, name)? {
+            return Ok(self.entry_mut(index));
+        }
+        let insert = "INSERT INTO channel (name, created_ms) VALUES (?1, ?2)";
+        connection.execute_cached(insert, (name, now_ms))?;
+        let index = self.add(name, CachedChannel::default());
+        self.entries[index].id = connection.last_insert_rowid();
         Ok(self.entry_mut(index))
+    }
+
+    /// Returns the index of a channel's entry, loading it if necessary.
+    fn index_of(&mut self, connection: &Connection, name: &str) -> Result<Option<usize>> {
+        if let Some(index) = self.by_name.get(name) {
+            return Ok(Some(*index));
+        }
+        Ok(load(connection, name)?.map(|channel| self.add(name, channel)))
     }
 
     fn add(&mut self, name: &str, channel: CachedChannel) -> usize {
@@ -177,13 +168,9 @@ impl ChannelCache {
             if !channel.is_modified() {
                 continue;
             }
-            let counters = channel.counters();
-            channel.stored_counters = counters;
-            update.execute(params_from_iter(
-                [channel.id]
-                    .into_iter()
-                    .chain(counters.map(|number| number as i64)),
-            ))?;
+            channel.stored_counters = channel.counters();
+            let counters = channel.stored_counters.map(|number| number as i64);
+            update.execute(params_from_iter([channel.id].into_iter().chain(counters)))?;
         }
         Ok(())
     }

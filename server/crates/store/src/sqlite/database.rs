@@ -1,6 +1,6 @@
 //! The SQLite writer: opening, integrity checks, transactions and cleanup.
 
-use super::dialect::CACHED_STATEMENTS;
+use super::dialect::{CACHED_STATEMENTS, ConnectionExt};
 use super::files::Files;
 use super::lock::{Slot, WriteGuard, WriteLock};
 use super::schema::{self, APPLICATION_ID};
@@ -105,20 +105,13 @@ impl Sqlite {
     /// Fails with [`ErrorKind::InUse`] if a server has the database in `dir` open.
     pub fn check_unused(dir: &Path) -> Result<(), Error> {
         let files = Files::new(dir);
-        let in_use = || {
-            Error::new(
-                ErrorKind::InUse,
-                format!("{} is in use by a running server", files.database.display()),
-            )
-        };
-        let guard = WriteLock::open(&files)?
-            .acquire(Duration::ZERO)
-            .map_err(|_| in_use())?;
-        let slot = Slot::acquire(&files, &guard)?;
-        if !slot.is_alone(&files, &guard) {
-            return Err(in_use());
+        if let Ok(guard) = WriteLock::open(&files)?.acquire(Duration::ZERO)
+            && Slot::acquire(&files, &guard)?.is_alone(&files, &guard)
+        {
+            return Ok(());
         }
-        Ok(())
+        let message = format!("{} is in use by a running server", files.database.display());
+        Err(Error::new(ErrorKind::InUse, message))
     }
 
     /// Returns `true` if no other process has the database open. Fails with
@@ -175,33 +168,25 @@ impl Sqlite {
             WHERE number <> 0 AND number NOT IN (SELECT number FROM server)";
         // Look up the server number for this process's slot. If the slot has none, try random
         // numbers until an unused one is found.
-        loop {
-            let decode = |row: &rusqlite::Row<'_>| {
-                let last_hlc = Hlc::new(row.get::<_, i64>(2)? as u64);
-                Ok((row.get(0)?, row.get(1)?, last_hlc))
-            };
-            let row = connection
-                .query_row(select, [slot], decode)
-                .optional()
-                .map_err(|error| files.convert_error(error))?;
-            if let Some((server, origin, last_hlc)) = row {
-                let stores_publish_counts = slot == 0;
-                let space = SpaceLimit::new(&connection)?;
-                let writer =
-                    WriterState::new(files, space, server, stores_publish_counts, last_hlc);
-                return Ok(Sqlite {
-                    connection,
-                    writer,
-                    cleaner: Cleaner::default(),
-                    origin,
-                    durability: Durability::Sync,
-                    locks,
-                });
+        let (server, origin, last_hlc): (u16, String, i64) = loop {
+            let row = connection.query_row(select, [slot], |row| row.try_into());
+            if let Some(row) = row.optional().map_err(|error| files.convert_error(error))? {
+                break row;
             }
-            connection
-                .execute(insert, [slot])
-                .map_err(|error| files.convert_error(error))?;
-        }
+            let inserted = connection.execute(insert, [slot]);
+            inserted.map_err(|error| files.convert_error(error))?;
+        };
+        let stores_publish_counts = slot == 0;
+        let space = SpaceLimit::new(&connection)?;
+        let last_hlc = Hlc::new(last_hlc as u64);
+        Ok(Sqlite {
+            connection,
+            writer: WriterState::new(files, space, server, stores_publish_counts, last_hlc),
+            cleaner: Cleaner::default(),
+            origin,
+            durability: Durability::Sync,
+            locks,
+        })
     }
 
     fn begin_write(
@@ -209,19 +194,13 @@ impl Sqlite {
         durability: Durability,
         purpose: Purpose,
     ) -> Result<SqliteTransaction<'_>, Error> {
-        let guard = self
-            .locks
-            .as_mut()
-            .map(|(lock, _)| lock.acquire(BUSY_TIMEOUT))
-            .transpose()?;
+        let guard = match &mut self.locks {
+            Some((lock, _)) => Some(lock.acquire(BUSY_TIMEOUT)?),
+            None => None,
+        };
         let files = self.writer.files.clone();
         let result = self
-            .prepare_write(durability)
-            .and_then(|()| {
-                self.writer.space.measure(&files);
-                self.writer.space.urgency = Urgency::Ordinary;
-                self.writer.space.apply(&self.connection, purpose)
-            })
+            .prepare_write(durability, purpose)
             .and_then(|()| SqliteTransaction::begin(&self.connection, &mut self.writer, guard));
         result.map_err(|error| files.convert_error(error))
     }
@@ -244,41 +223,38 @@ impl Sqlite {
         }
     }
 
-    /// Recovers from an earlier I/O error if necessary, and applies the durability setting and the
-    /// checkpoint threshold.
-    fn prepare_write(&mut self, durability: Durability) -> rusqlite::Result<()> {
+    /// Recovers from an earlier I/O error if necessary, and applies the durability setting, the
+    /// checkpoint threshold and the size limit.
+    fn prepare_write(&mut self, durability: Durability, purpose: Purpose) -> rusqlite::Result<()> {
         if self.writer.needs_wal_reset {
             // The kernel may have failed to write parts of the log, which now exist only in the
             // page cache. A power failure would then lose every commit after the first unwritten
             // part. To prevent that, checkpoint everything and restart the log.
-            let restart = "PRAGMA wal_checkpoint(TRUNCATE)";
-            let is_busy: bool = self.connection.query_row(restart, [], |row| row.get(0))?;
+            let is_busy = truncate_log(&self.connection)?;
             if is_busy && durability == Durability::Sync {
                 let busy = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY);
                 let message =
                     "a long-running read is blocking write-ahead log recovery after an I/O error";
-                return Err(rusqlite::Error::SqliteFailure(
-                    busy,
-                    Some(message.to_owned()),
-                ));
+                return Err(rusqlite::Error::SqliteFailure(busy, Some(message.into())));
             }
             self.writer.needs_wal_reset = is_busy;
         }
 
         if self.durability != durability {
-            let synchronous = if durability == Durability::Sync {
-                "FULL"
-            } else {
-                "NORMAL"
+            let synchronous = match durability {
+                Durability::Sync => "FULL",
+                Durability::Relaxed => "NORMAL",
             };
             self.connection
                 .pragma_update(None, "synchronous", synchronous)?;
             self.durability = durability;
         }
 
-        self.writer
-            .space
-            .pace_checkpoints(&self.connection, durability)
+        let space = &mut self.writer.space;
+        space.pace_checkpoints(&self.connection, durability)?;
+        space.measure(&self.writer.files);
+        space.urgency = Urgency::Ordinary;
+        space.apply(&self.connection, purpose)
     }
 }
 
@@ -292,10 +268,8 @@ impl Database for Sqlite {
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
-        Ok(Box::new(SqliteReader::connect(
-            self.writer.files.clone(),
-            Some(self.writer.server),
-        )?))
+        let reader = SqliteReader::connect(self.writer.files.clone(), Some(self.writer.server))?;
+        Ok(Box::new(reader))
     }
 
     fn origin(&self) -> &str {
@@ -303,10 +277,8 @@ impl Database for Sqlite {
     }
 
     fn watch(&self) -> Result<Box<dyn Watch>, Error> {
-        Ok(Box::new(SqliteReader::connect(
-            self.writer.files.clone(),
-            None,
-        )?))
+        let reader = SqliteReader::connect(self.writer.files.clone(), None)?;
+        Ok(Box::new(reader))
     }
 
     fn begin<'a>(
@@ -340,16 +312,12 @@ impl Database for Sqlite {
     }
 
     fn is_nearly_full(&self) -> bool {
-        self.writer
-            .space
-            .is_reached(&self.connection)
-            .unwrap_or(false)
+        self.writer.space.is_reached(&self.connection) == Ok(true)
     }
 
     fn checkpoint(&mut self) -> Result<(), Error> {
-        let result = self
-            .connection
-            .query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
+        let checkpoint = "PRAGMA wal_checkpoint(PASSIVE)";
+        let result = self.connection.query_row(checkpoint, [], |_| Ok(()));
         result.map_err(|error| self.writer.files.convert_error(error))
     }
 
@@ -363,8 +331,7 @@ impl Database for Sqlite {
             // `secure_delete` has zeroed the content, but only in the latest version of each page.
             let _guard = lock.acquire(SCRUB_TIMEOUT)?;
             self.connection.busy_timeout(SCRUB_TIMEOUT)?;
-            let truncate = "PRAGMA wal_checkpoint(TRUNCATE)";
-            let is_busy = self.connection.query_row(truncate, [], |row| row.get(0));
+            let is_busy = truncate_log(&self.connection);
             self.connection.busy_timeout(BUSY_TIMEOUT)?;
             self.writer.needs_scrub =
                 is_busy.map_err(|error| self.writer.files.convert_error(error))?;
@@ -378,9 +345,7 @@ impl Database for Sqlite {
             self.scrub()?;
             return self.checkpoint();
         }
-        let result = self
-            .connection
-            .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()));
+        let result = truncate_log(&self.connection).map(drop);
         self.writer.space.measure(&self.writer.files);
         // Some file systems cannot reserve space.
         let _ = self.writer.space.refill_ballast(&self.writer.files, true);
@@ -438,10 +403,8 @@ fn connect(
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags_and_vfs(&files.database, flags, vfs)?;
     if connection.is_readonly("main")? {
-        let message = format!(
-            "permission denied: cannot write to {}",
-            files.database.display()
-        );
+        let path = files.database.display();
+        let message = format!("permission denied: cannot write to {path}");
         return Err(Error::new(ErrorKind::Io, message));
     }
     connection.busy_timeout(BUSY_TIMEOUT)?;
@@ -485,6 +448,12 @@ fn connect(
     check_consistency(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
     Ok(connection)
+}
+
+/// Checkpoints the whole write-ahead log and empties it. Returns `true` if another connection has
+/// prevented that.
+fn truncate_log(connection: &Connection) -> rusqlite::Result<bool> {
+    connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))
 }
 
 fn missing_error(files: &Files) -> Error {
@@ -536,8 +505,7 @@ pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Res
     let path = files.database.display();
     let version = schema::version(connection)?;
     let application: i32 = connection.query_row("PRAGMA application_id", [], |row| row.get(0))?;
-    let tables: i64 =
-        connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))?;
+    let tables: i64 = connection.query_value("SELECT count(*) FROM sqlite_schema", [])?;
     if application != APPLICATION_ID && (application != 0 || version != 0 || tables != 0) {
         let message = format!(
             "{path} belongs to another program; move it or choose a different data directory"

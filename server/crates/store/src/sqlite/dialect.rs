@@ -4,14 +4,33 @@
 use crate::sql::ColumnNames;
 use crate::{Param, Row, SqlValue};
 use hubbub_shared::clock;
-use rusqlite::types::{Null, ValueRef};
-use rusqlite::{CachedStatement, Connection, Result};
+use rusqlite::types::{FromSql, Null, ValueRef};
+use rusqlite::{CachedStatement, Connection, Params, Result};
 use std::cell::RefCell;
 use std::collections::HashMap;
 
 /// The capacity of each connection's prepared statement cache. Exceeds the number of statements in
 /// this crate.
 pub(super) const CACHED_STATEMENTS: usize = 256;
+
+/// Runs statements in SQLite's own syntax, through the cache of prepared statements.
+pub(super) trait ConnectionExt {
+    /// Runs a statement that returns no rows.
+    fn execute_cached(&self, sql: &str, params: impl Params) -> Result<()>;
+    /// Returns the first column of a query's first row.
+    fn query_value<T: FromSql>(&self, sql: &str, params: impl Params) -> Result<T>;
+}
+
+impl ConnectionExt for Connection {
+    fn execute_cached(&self, sql: &str, params: impl Params) -> Result<()> {
+        self.prepare_cached(sql)?.execute(params).map(drop)
+    }
+
+    fn query_value<T: FromSql>(&self, sql: &str, params: impl Params) -> Result<T> {
+        let mut statement = self.prepare_cached(sql)?;
+        statement.query_row(params, |row| row.get(0))
+    }
+}
 
 /// Implements [`crate::Sql::query_many`].
 pub(super) fn query(

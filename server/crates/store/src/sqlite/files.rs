@@ -31,13 +31,9 @@ impl Files {
     /// open.
     pub(crate) fn in_memory() -> Files {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        Files {
-            database: format!(
-                "file:/hubbub-{}{IN_MEMORY_SUFFIX}",
-                NEXT.fetch_add(1, Ordering::Relaxed)
-            )
-            .into(),
-        }
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let database = format!("file:/hubbub-{number}{IN_MEMORY_SUFFIX}").into();
+        Files { database }
     }
 
     pub(crate) fn is_in_memory(&self) -> bool {
@@ -97,12 +93,12 @@ impl Files {
     /// Creates an empty database file unless it exists. SQLite copies its permissions to the `-wal`
     /// and `-shm` files.
     pub(crate) fn create(&self) -> Result<(), Error> {
-        if !self.database.exists() {
-            let create_error =
-                |error| Error::io(format!("cannot create {}", self.database.display()), error);
-            private_file_options()
-                .open(&self.database)
-                .map_err(create_error)?;
+        let path = &self.database;
+        if !path.exists()
+            && let Err(error) = private_file_options().open(path)
+        {
+            let context = format!("cannot create {}", path.display());
+            return Err(Error::io(context, error));
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! after a checkpoint. Paging may use the same reserve. A cap does not stop other programs from
 //! filling the disk, so a *ballast* file holds space that is released when they have.
 
+use super::dialect::ConnectionExt;
 use super::files::{Files, private_file_options};
 use crate::{DiskSpace, Durability, Urgency};
 use hubbub_shared::clock;
@@ -298,8 +299,5 @@ pub(super) fn length(path: &Path) -> u64 {
 }
 
 fn read_pragma(connection: &Connection, pragma: &str) -> Result<u64> {
-    connection
-        .prepare_cached(pragma)?
-        .query_row([], |row| row.get::<_, u32>(0))
-        .map(u64::from)
+    connection.query_value::<u32>(pragma, []).map(u64::from)
 }

@@ -8,6 +8,7 @@
 //! channel's counters exclude them. Durable messages are never staged.
 
 use super::SqliteTransaction;
+use super::dialect::ConnectionExt;
 use super::transaction::MESSAGE_BYTES_SQL;
 use crate::page::to_columns;
 use crate::repository::retention::{MESSAGE_OVERHEAD_BYTES, disk_usage, needs_trim, trim_now};
@@ -43,12 +44,8 @@ pub(super) enum MergeScope<'a> {
 /// Returns `true` if any rows are staged. With an `expiry`, the oldest row must also have been
 /// staged for too long.
 pub(super) fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
-    let mut select =
-        connection.prepare_cached("SELECT at_ms FROM staged_message ORDER BY id LIMIT 1")?;
-    let Some(at_ms) = select
-        .query_row([], |row| row.get::<_, i64>(0))
-        .optional()?
-    else {
+    let select = "SELECT at_ms FROM staged_message ORDER BY id LIMIT 1";
+    let Some(at_ms) = connection.query_value::<i64>(select, []).optional()? else {
         return Ok(false);
     };
     // Use the absolute difference, because the timestamp may be from a clock that was ahead.
@@ -71,14 +68,7 @@ impl SqliteTransaction<'_> {
             Some(last) if bytes <= MAX_BYTES => last,
             _ => return Ok(false),
         };
-        let cached = self.run(|this| {
-            Ok(this
-                .writer
-                .channels
-                .find(this.connection, channel)?
-                .cloned())
-        })?;
-        let Some(cached) = cached else {
+        let Some(cached) = self.run(|this| Ok(this.channel(channel)?.cloned()))? else {
             return Ok(false);
         };
 
@@ -159,12 +149,10 @@ impl SqliteTransaction<'_> {
         records: &[Record<'_>],
         published: u64,
     ) -> Result<()> {
+        let select = "SELECT ifnull(max(id), 0) FROM staged_message";
         let mut id = match self.writer.last_staged_id {
             Some(id) => id,
-            None => self
-                .connection
-                .prepare_cached("SELECT ifnull(max(id), 0) FROM staged_message")?
-                .query_row([], |row| row.get(0))?,
+            None => self.connection.query_value(select, [])?,
         };
         let published = if self.writer.stores_publish_counts {
             published as i64
@@ -263,8 +251,7 @@ impl SqliteTransaction<'_> {
         );
         for statement in [insert, enqueue, format!("DELETE FROM {staged}")] {
             self.connection
-                .prepare_cached(&statement)?
-                .execute(params_from_iter(channel))?;
+                .execute_cached(&statement, params_from_iter(channel))?;
         }
         self.staged_rows = None;
         self.writer.channels.clear();

@@ -1,7 +1,7 @@
 //! SQLite write transactions, and the state that the writer caches between them.
 
 use super::channel_cache::{CachedChannel, ChannelCache};
-use super::dialect;
+use super::dialect::{self, ConnectionExt};
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
@@ -93,23 +93,16 @@ impl WriterState {
 
     /// Returns the id of an origin, inserting it if necessary.
     pub(super) fn origin_id(&mut self, connection: &Connection, name: &str) -> SqliteResult<i64> {
-        if let Some((_, id)) = self
-            .last_origin
-            .as_ref()
-            .filter(|(last, _)| **last == *name)
+        if let Some((last, id)) = &self.last_origin
+            && **last == *name
         {
             return Ok(*id);
         }
         let select = "SELECT id FROM origin WHERE name = ?1";
-        let id = match connection
-            .prepare_cached(select)?
-            .query_row([name], |row| row.get(0))
-            .optional()?
-        {
+        let insert = "INSERT INTO origin (name) VALUES (?1)";
+        let id = match connection.query_value(select, [name]).optional()? {
             Some(id) => id,
-            None => connection
-                .prepare_cached("INSERT INTO origin (name) VALUES (?1)")?
-                .insert([name])?,
+            None => connection.prepare_cached(insert)?.insert([name])?,
         };
         self.last_origin = Some((name.into(), id));
         Ok(id)
@@ -157,7 +150,7 @@ impl<'a> SqliteTransaction<'a> {
                 reply, is_json, payload, server, payload_bytes)
             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
         )?;
-        connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
+        connection.execute_cached("BEGIN IMMEDIATE", [])?;
         let last_hlc = writer.last_hlc;
         let transaction = SqliteTransaction {
             connection,
@@ -172,9 +165,7 @@ impl<'a> SqliteTransaction<'a> {
             _guard: guard,
         };
 
-        let data_version = connection
-            .prepare_cached("PRAGMA data_version")?
-            .query_row([], |row| row.get(0))?;
+        let data_version = connection.query_value("PRAGMA data_version", [])?;
         if std::mem::replace(&mut transaction.writer.data_version, data_version) != data_version {
             transaction.writer.clear_caches();
         }
@@ -203,9 +194,13 @@ impl<'a> SqliteTransaction<'a> {
     fn flush_and_execute(&mut self, statement: &str) -> Result<(), Error> {
         self.run(|this| {
             this.writer.channels.flush(this.connection)?;
-            this.connection.prepare_cached(statement)?.execute([])?;
-            Ok(())
+            this.connection.execute_cached(statement, [])
         })
+    }
+
+    /// Returns a channel's cached row, or `None` if the channel does not exist.
+    pub(super) fn channel(&mut self, name: &str) -> SqliteResult<Option<&mut CachedChannel>> {
+        self.writer.channels.find(self.connection, name)
     }
 
     /// Inserts a message with the sequence number returned by `assign_seq`, unless it already
@@ -226,10 +221,8 @@ impl<'a> SqliteTransaction<'a> {
                 versions.position = versions.position.max(Position::from_hlc(record.hlc));
             }
 
-            let cached =
-                this.writer
-                    .channels
-                    .find_or_create(this.connection, channel, record.at_ms)?;
+            let channels = &mut this.writer.channels;
+            let cached = channels.find_or_create(this.connection, channel, record.at_ms)?;
             if let Some(seq) = find_seq(this.connection, cached, record.hlc, server)? {
                 return Ok(seq);
             }
@@ -262,25 +255,18 @@ impl<'a> SqliteTransaction<'a> {
 
             if is_late {
                 let enqueue = "INSERT OR IGNORE INTO search_queue VALUES (?1, ?2, ?3)";
-                this.connection.prepare_cached(enqueue)?.execute((
-                    record.hlc.get() as i64,
-                    server,
-                    cached.id,
-                ))?;
+                let key = (record.hlc.get() as i64, server, cached.id);
+                this.connection.execute_cached(enqueue, key)?;
             }
 
             if server != MessageId::DURABLE {
                 cached.write_behind_hlc = cached.write_behind_hlc.max(record.hlc);
             }
-            if cached
-                .oldest_ms
-                .is_none_or(|oldest_ms| record.at_ms < oldest_ms)
-            {
+            if cached.oldest_ms.is_none_or(|ms| record.at_ms < ms) {
                 cached.oldest_ms = Some(record.at_ms);
                 let update = "UPDATE channel SET oldest_ms = ?2 WHERE id = ?1";
                 this.connection
-                    .prepare_cached(update)?
-                    .execute([cached.id, record.at_ms])?;
+                    .execute_cached(update, [cached.id, record.at_ms])?;
             }
             cached.messages += 1;
             cached.bytes += record.bytes();
@@ -312,24 +298,20 @@ impl<'a> SqliteTransaction<'a> {
     /// Deletes the row if it has no messages. Returns the last sequence number and the last durable
     /// sequence number.
     fn unlink_channel(&mut self, name: &str) -> SqliteResult<(Seq, Seq)> {
-        let Some(cached) = self.writer.channels.find(self.connection, name)? else {
+        let Some(cached) = self.channel(name)?.cloned() else {
             return Ok((Seq::ZERO, Seq::ZERO));
         };
-        let cached = cached.clone();
         self.writer.channels.remove(name);
 
         let statement = match cached.messages {
             0 => "DELETE FROM channel WHERE id = ?1",
             _ => "UPDATE channel SET name = NULL, is_durable = 0 WHERE id = ?1",
         };
-        self.connection
-            .prepare_cached(statement)?
-            .execute([cached.id])?;
+        self.connection.execute_cached(statement, [cached.id])?;
 
         let update = "UPDATE server SET last_hlc = max(last_hlc, ?1)";
         self.connection
-            .prepare_cached(update)?
-            .execute([cached.last_hlc.get() as i64])?;
+            .execute_cached(update, [cached.last_hlc.get() as i64])?;
         Ok((cached.last_seq, cached.durable_seq))
     }
 
@@ -398,8 +380,9 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn init_durable_seq(&mut self, channel: &str, seq: Seq) -> Result<(), Error> {
         self.run(|this| {
-            let cached = this.writer.channels.find(this.connection, channel)?;
-            if let Some(cached) = cached.filter(|cached| cached.durable_seq == Seq::ZERO) {
+            if let Some(cached) = this.channel(channel)?
+                && cached.durable_seq == Seq::ZERO
+            {
                 cached.durable_seq = seq;
                 cached.last_seq = cached.last_seq.max(seq);
             }
@@ -420,13 +403,7 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn channel_last_hlc(&mut self, channel: &str) -> Result<Hlc, Error> {
-        self.run(|this| {
-            Ok(this
-                .writer
-                .channels
-                .find(this.connection, channel)?
-                .map_or(Hlc::ZERO, |cached| cached.last_hlc))
-        })
+        self.run(|this| Ok(this.channel(channel)?.map_or(Hlc::ZERO, |it| it.last_hlc)))
     }
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
@@ -453,10 +430,8 @@ impl Transaction for SqliteTransaction<'_> {
         now_ms: i64,
     ) -> Result<(), Error> {
         self.run(|this| {
-            let cached = this
-                .writer
-                .channels
-                .find_or_create(this.connection, channel, now_ms)?;
+            let channels = &mut this.writer.channels;
+            let cached = channels.find_or_create(this.connection, channel, now_ms)?;
             cached.last_seq = cached.last_seq.max(last_seq);
             if this.writer.stores_publish_counts {
                 cached.published = cached.published.max(published);
@@ -467,23 +442,18 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error> {
         self.run(|this| {
-            let cached = this.writer.channels.find(this.connection, name)?;
+            let cached = this.channel(name)?;
             Ok(cached.map(|cached| cached.state()).unwrap_or_default())
         })
     }
 
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
-        let is_non_durable = self.run(|this| {
-            Ok(this
-                .writer
-                .channels
-                .find(this.connection, name)?
-                .is_some_and(|cached| !cached.is_durable))
+        self.run(|this| {
+            if this.channel(name)?.is_some_and(|cached| !cached.is_durable) {
+                this.merge_staged(MergeScope::Channel(name))?;
+            }
+            this.writer.channels.flush(this.connection)
         })?;
-        if is_non_durable {
-            self.run(|this| this.merge_staged(MergeScope::Channel(name)))?;
-        }
-        self.run(|this| this.writer.channels.flush(this.connection))?;
         self.writer.channels.remove(name);
         Ok(())
     }
@@ -520,13 +490,13 @@ impl Transaction for SqliteTransaction<'_> {
         numbers: Range<u64>,
     ) -> Result<Vec<DedupRecord>, Error> {
         self.run(|this| {
-            let Some(cached) = this.writer.channels.find(this.connection, channel)? else {
+            let Some(id) = this.channel(channel)?.map(|cached| cached.id) else {
                 return Ok(Vec::new());
             };
             let select = "SELECT number, count, seq, hlc, server FROM idempotency_key
                           WHERE channel = ?1 AND prefix = ?2 AND number < ?3 ORDER BY number DESC";
             let mut select = this.connection.prepare_cached(select)?;
-            let mut rows = select.query(params![cached.id, prefix, numbers.end as i64])?;
+            let mut rows = select.query(params![id, prefix, numbers.end as i64])?;
 
             let mut records = Vec::new();
             while let Some(row) = rows.next()? {
@@ -557,24 +527,21 @@ impl Transaction for SqliteTransaction<'_> {
     ) -> Result<(), Error> {
         self.run(|this| {
             let channels = &mut this.writer.channels;
-            let id = channels
-                .find_or_create(this.connection, channel, now_ms)?
-                .id;
-            let server = record.server.unwrap_or(this.writer.server);
-            let [number, count, seq, hlc] = [
-                record.number,
-                record.count,
-                record.seq.get(),
-                record.hlc.get(),
-            ]
-            .map(|n| n as i64);
-            let mut insert = this.connection.prepare_cached(
-                "INSERT OR REPLACE INTO idempotency_key
+            let cached = channels.find_or_create(this.connection, channel, now_ms)?;
+            let insert = "INSERT OR REPLACE INTO idempotency_key
                     (channel, prefix, number, count, seq, hlc, at_ms, server)
-                VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
-            )?;
-            insert.execute(params![id, prefix, number, count, seq, hlc, now_ms, server])?;
-            Ok(())
+                VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)";
+            let params = params![
+                cached.id,
+                prefix,
+                record.number as i64,
+                record.count as i64,
+                record.seq.get() as i64,
+                record.hlc.get() as i64,
+                now_ms,
+                record.server.unwrap_or(this.writer.server)
+            ];
+            this.connection.execute_cached(insert, params)
         })
     }
 
@@ -655,11 +622,7 @@ fn find_seq(
         return Ok(None);
     }
     let select = "SELECT seq FROM message WHERE channel = ?1 AND hlc = ?2 AND server = ?3";
-    let seq = connection
-        .prepare_cached(select)?
-        .query_row((cached.id, hlc.get() as i64, server), |row| {
-            row.get::<_, i64>(0)
-        });
+    let seq = connection.query_value::<i64>(select, (cached.id, hlc.get() as i64, server));
     Ok(seq.optional()?.map(|seq| Seq::new(seq as u64)))
 }
 
