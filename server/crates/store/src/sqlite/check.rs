@@ -4,10 +4,7 @@
 use super::SqliteReader;
 use super::database::check_consistency;
 use super::files::Files;
-use super::transaction::MESSAGE_BYTES_SQL;
-use crate::{Error, ErrorKind};
-use hubbub_shared::message::id::Hlc;
-use rusqlite::Connection;
+use crate::{Error, ErrorKind, Sql, SqlExt, snapshot};
 use std::path::Path;
 
 /// The statistics and problems found by [`check`].
@@ -34,20 +31,20 @@ const CONSISTENCY_CHECKS: &[&str] = &[
         name, ifnull(found, 0), ifnull(size, 0), messages, bytes)
     FROM channel LEFT JOIN temp.found ON channel.id = found.channel
     WHERE name IS NOT NULL AND (messages <> ifnull(found, 0) OR bytes <> ifnull(size, 0))
-    ORDER BY name",
+    ORDER BY name LIMIT 100",
     "SELECT name || ' has a message that is newer than the one recorded as its latest'
     FROM channel JOIN temp.found ON channel.id = found.channel
-    WHERE name IS NOT NULL AND last_hlc < newest",
+    WHERE name IS NOT NULL AND last_hlc < newest LIMIT 100",
     "SELECT format('%d messages belong to no channel', found) FROM temp.found
-     WHERE channel NOT IN (SELECT id FROM channel)",
+     WHERE channel NOT IN (SELECT id FROM channel) LIMIT 100",
 ];
 
 /// Scans the whole database in `dir` and reports its contents and any problems.
 pub fn check(dir: &Path) -> Result<CheckReport, Error> {
     let mut report = CheckReport::default();
-    let result = SqliteReader::open(dir).and_then(|reader| {
-        reader.read(|connection| scan(connection, &mut report))?;
-        reader.read(|connection| Ok(check_consistency(connection)))?
+    let result = SqliteReader::open(dir).and_then(|mut reader| {
+        snapshot(&mut reader, |sql| scan(sql, &mut report))?;
+        check_consistency(&reader.connection)
     });
     match result {
         Err(error) if error.kind == ErrorKind::Corrupt => report.corruption.push(error.message),
@@ -59,59 +56,36 @@ pub fn check(dir: &Path) -> Result<CheckReport, Error> {
     Ok(report)
 }
 
-fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<()> {
-    report.corruption = query_strings(connection, "PRAGMA integrity_check")?;
+fn scan(sql: &mut dyn Sql, report: &mut CheckReport) -> Result<(), Error> {
+    report.corruption = sql.query("PRAGMA integrity_check", &[])?;
     report.corruption.retain(|line| line != "ok");
 
-    connection.execute_batch(&format!(
-        "CREATE TEMP TABLE found AS
-            SELECT channel, count(*) AS found, sum({MESSAGE_BYTES_SQL}) AS size,
-                min(hlc) AS oldest, max(hlc) AS newest
-            FROM message GROUP BY channel;
-        CREATE INDEX temp.found_channel ON found (channel);"
-    ))?;
+    let summarize = "CREATE TEMP TABLE found AS
+        SELECT channel, count(*) AS found, sum(message.bytes) AS size,
+            min(hlc) AS oldest, max(hlc) AS newest
+        FROM message GROUP BY channel";
+    sql.execute(summarize, &[])?;
+    sql.execute("CREATE INDEX temp.found_channel ON found (channel)", &[])?;
 
-    let select =
-        "SELECT count(*), ifnull(sum(found), 0), ifnull(sum(size), 0), min(oldest), max(newest)
+    // `hlc >> 13` is a message's time in milliseconds.
+    let select = "SELECT count(*), ifnull(sum(found), 0), ifnull(sum(size), 0),
+            min(oldest) >> 13, max(newest) >> 13
         FROM channel LEFT JOIN temp.found ON channel.id = found.channel
         WHERE name IS NOT NULL AND (is_permanent OR published OR found)";
-    connection.query_row(select, [], |row| {
-        let time = |column| {
-            let hlc = row.get::<_, Option<i64>>(column)?;
-            Ok::<_, rusqlite::Error>(hlc.map(|hlc| Hlc::new(hlc as u64).unix_ms()))
-        };
-        report.channels = row.get::<_, i64>(0)? as u64;
-        report.messages = row.get::<_, i64>(1)? as u64;
-        report.bytes = row.get::<_, i64>(2)? as u64;
-        (report.oldest_ms, report.newest_ms) = (time(3)?, time(4)?);
-        Ok(())
-    })?;
+    let times;
+    (report.channels, report.messages, report.bytes, times) = sql.query_one(select, &[])?;
+    (report.oldest_ms, report.newest_ms) = times;
 
-    // Also count the messages in the staging table. `hlc >> 13` is a message's time in
-    // milliseconds.
-    let select = format!(
-        "SELECT count(*), ifnull(sum({MESSAGE_BYTES_SQL}), 0), max(hlc) >> 13
-        FROM staged_message"
-    );
-    let (messages, bytes, newest_ms): (i64, i64, _) =
-        connection.query_row(&select, [], |row| row.try_into())?;
-    report.messages += messages as u64;
-    report.bytes += bytes as u64;
+    let select_staged =
+        "SELECT count(*), ifnull(sum(message.bytes), 0), max(hlc) >> 13 FROM staged_message";
+    let (messages, bytes, newest_ms): (u64, u64, _) = sql.query_one(select_staged, &[])?;
+    report.messages += messages;
+    report.bytes += bytes;
     report.newest_ms = report.newest_ms.max(newest_ms);
 
     for select in CONSISTENCY_CHECKS {
-        report
-            .inconsistencies
-            .extend(query_strings(connection, select)?);
+        let descriptions: Vec<String> = sql.query(select, &[])?;
+        report.inconsistencies.extend(descriptions);
     }
     Ok(())
-}
-
-/// Returns the first column of up to 100 rows.
-fn query_strings(connection: &Connection, select: &str) -> rusqlite::Result<Vec<String>> {
-    connection
-        .prepare(select)?
-        .query_map([], |row| row.get(0))?
-        .take(100)
-        .collect()
 }

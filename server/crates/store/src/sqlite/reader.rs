@@ -15,7 +15,7 @@ use std::path::Path;
 /// A read-only connection.
 #[derive(Debug)]
 pub struct SqliteReader {
-    connection: Connection,
+    pub(super) connection: Connection,
     files: Files,
     /// The number that identifies this server in message ids, or `None` if the reader does not
     /// belong to a server.
@@ -28,10 +28,8 @@ impl SqliteReader {
     pub fn open(dir: &Path) -> Result<SqliteReader, Error> {
         let reader = SqliteReader::connect(Files::new(dir), None)?;
         if check_compatibility(&reader.connection, &reader.files)? == 0 {
-            return Err(Error::other(format!(
-                "{} is empty",
-                reader.files.database.display()
-            )));
+            let path = reader.files.database.display();
+            return Err(Error::other(format!("{path} is empty")));
         }
         Ok(reader)
     }
@@ -42,10 +40,8 @@ impl SqliteReader {
             | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(&files.database, flags).map_err(|error| {
             let path = files.database.display();
-            Error::new(
-                Error::from(error).kind,
-                format!("cannot open {path}: is this the data directory?"),
-            )
+            let message = format!("cannot open {path}: is this the data directory?");
+            Error::new(Error::from(error).kind, message)
         })?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.pragma_update(None, "mmap_size", 0)?;
@@ -58,17 +54,36 @@ impl SqliteReader {
         })
     }
 
-    /// Runs `work` on a consistent snapshot.
-    pub(crate) fn read<T>(
-        &self,
-        work: impl FnOnce(&Connection) -> SqliteResult<T>,
-    ) -> Result<T, Error> {
-        let work = || {
-            // The transaction is read-only, so rolling it back on drop is harmless.
-            let transaction = self.connection.unchecked_transaction()?;
-            work(&transaction)
-        };
-        work().map_err(|error| self.files.convert_error(error))
+    /// Implements [`Reader::for_each_channel`], without holding all rows in memory.
+    fn visit_channels(&self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> SqliteResult<()> {
+        // Only the first server on the file (slot 0) restores the `published` counts, because
+        // channel lists add up the counts of all running servers.
+        let select = "SELECT name, created_ms, last_seq,
+                CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0)
+                    THEN 0 ELSE published END,
+                is_permanent, is_durable, max_age_ms, max_bytes, messages > 0,
+                    disk_share IS NOT NULL
+            FROM channel
+            WHERE name IS NOT NULL";
+        let mut select = self.connection.prepare(select)?;
+        let mut rows = select.query([self.server])?;
+        while let Some(row) = rows.next()? {
+            let retention = Retention {
+                seconds: row.get::<_, Option<i64>>(6)?.map(|ms| ms as u64 / 1000),
+                bytes: row.get::<_, Option<i64>>(7)?.map(|bytes| bytes as u64),
+            };
+            visit(ChannelRow {
+                name: row.get_ref(0)?.as_str()?,
+                created_ms: row.get(1)?,
+                last_seq: Seq::new(row.get::<_, i64>(2)? as u64),
+                published: row.get::<_, i64>(3)? as u64,
+                is_permanent: row.get(4)?,
+                retention: row.get::<_, bool>(5)?.then_some(retention),
+                has_messages: row.get(8)?,
+                has_disk_share: row.get(9)?,
+            });
+        }
+        Ok(())
     }
 
     /// Writes a consistent copy to a new file without blocking the writer. Fails if `target`
@@ -143,39 +158,7 @@ impl Reader for SqliteReader {
     }
 
     fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
-        // Only the first server on the file (slot 0) restores the `published` counts, because
-        // channel lists add up the counts of all running servers.
-        let select = "SELECT name, created_ms, last_seq,
-                CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0)
-                    THEN 0 ELSE published END,
-                is_permanent, is_durable, max_age_ms, max_bytes, messages > 0,
-                    disk_share IS NOT NULL
-            FROM channel
-            WHERE name IS NOT NULL";
-        self.read(|connection| {
-            let mut select = connection.prepare(select)?;
-            let mut rows = select.query([self.server])?;
-            while let Some(row) = rows.next()? {
-                let number = |column| {
-                    row.get::<_, Option<i64>>(column)
-                        .map(|number| number.map(|number| number as u64))
-                };
-                let retention = Retention {
-                    seconds: number(6)?.map(|ms| ms / 1000),
-                    bytes: number(7)?,
-                };
-                visit(ChannelRow {
-                    name: row.get_ref(0)?.as_str()?,
-                    created_ms: row.get(1)?,
-                    last_seq: number(2)?.map_or(Seq::ZERO, Seq::new),
-                    published: number(3)?.unwrap_or_default(),
-                    is_permanent: row.get(4)?,
-                    retention: row.get::<_, bool>(5)?.then_some(retention),
-                    has_messages: row.get(8)?,
-                    has_disk_share: row.get(9)?,
-                });
-            }
-            Ok(())
-        })
+        self.visit_channels(visit)
+            .map_err(|error| self.files.convert_error(error))
     }
 }
