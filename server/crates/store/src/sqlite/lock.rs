@@ -6,11 +6,12 @@
 
 use super::files::{Files, private_file_options};
 use crate::{Error, ErrorKind};
+use parking_lot::{Condvar, Mutex};
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of processes per database. Arbitrary, but far above the number of cores.
@@ -96,11 +97,11 @@ impl FileLock {
 
     /// Returns `true` if the last attempt timed out, and the lock has not been free since.
     fn is_overdue(&self) -> bool {
-        matches!(*self.shared.waiter(), Waiter::Abandoned)
+        matches!(*self.shared.waiter.lock(), Waiter::Abandoned)
     }
 
     fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
-        let mut waiter = self.shared.waiter();
+        let mut waiter = self.shared.waiter.lock();
         if matches!(*waiter, Waiter::Idle) {
             match self.shared.file.try_lock() {
                 Ok(()) => return Ok(WriteGuard(self.shared.clone())),
@@ -115,11 +116,8 @@ impl FileLock {
         }
         *waiter = Waiter::Waiting;
 
-        let wait_result = self
-            .shared
-            .acquired
-            .wait_timeout_while(waiter, timeout, |state| matches!(state, Waiter::Waiting));
-        let (mut waiter, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
+        let acquired = &self.shared.acquired;
+        acquired.wait_while_for(&mut waiter, |it| matches!(it, Waiter::Waiting), timeout);
         if let Waiter::Done(result) = std::mem::replace(&mut *waiter, Waiter::Abandoned) {
             *waiter = Waiter::Idle;
             return result
@@ -127,10 +125,10 @@ impl FileLock {
                 .map_err(|error| lock_error(&self.path, error));
         }
 
-        let holder = self.holder_pid().map_or_else(
-            || "another process".to_owned(),
-            |pid| format!("process {pid}"),
-        );
+        let holder = match self.holder_pid() {
+            Some(pid) => format!("process {pid}"),
+            None => "another process".to_owned(),
+        };
         let message = format!(
             "{holder} has held the write lock {} for {} s; it may be suspended, so resume or \
              stop it",
@@ -144,23 +142,16 @@ impl FileLock {
     /// WRITE PID MAJOR:MINOR:INODE 0 EOF` (see proc_locks(5)).
     fn holder_pid(&self) -> Option<u32> {
         let inode = format!(":{}", self.shared.file.metadata().ok()?.ino());
-        fs::read_to_string("/proc/locks")
-            .ok()?
-            .lines()
-            .find_map(
-                |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-                    [_, "FLOCK", _, _, pid, file, ..] if file.ends_with(&inode) => pid.parse().ok(),
-                    _ => None,
-                },
-            )
+        let locks = fs::read_to_string("/proc/locks").ok()?;
+        let mut lines = locks.lines().map(str::split_whitespace);
+        lines.find_map(|fields| match Vec::from_iter(fields)[..] {
+            [_, "FLOCK", _, _, pid, file, ..] if file.ends_with(&inode) => pid.parse().ok(),
+            _ => None,
+        })
     }
 }
 
 impl LockShared {
-    fn waiter(&self) -> MutexGuard<'_, Waiter> {
-        self.waiter.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wait_for_lock(&self) {
         let result = loop {
             match self.file.lock() {
@@ -169,7 +160,7 @@ impl LockShared {
             }
         };
 
-        let mut waiter = self.waiter();
+        let mut waiter = self.waiter.lock();
         if matches!(*waiter, Waiter::Waiting) {
             *waiter = Waiter::Done(result);
             drop(waiter);
@@ -192,13 +183,13 @@ pub(super) struct Slot {
 impl Slot {
     /// Acquires the lowest free slot.
     pub(super) fn acquire(files: &Files, _: &WriteGuard) -> Result<Slot, Error> {
-        let free = (0..MAX_SLOTS).find_map(|index| Slot::try_acquire(files, index).transpose());
-        free.unwrap_or_else(|| {
-            Err(Error::new(
-                ErrorKind::InUse,
-                format!("too many servers are using this database (at most {MAX_SLOTS})"),
-            ))
-        })
+        for index in 0..MAX_SLOTS {
+            if let Some(slot) = Slot::try_acquire(files, index)? {
+                return Ok(slot);
+            }
+        }
+        let message = format!("too many servers are using this database (at most {MAX_SLOTS})");
+        Err(Error::new(ErrorKind::InUse, message))
     }
 
     /// Returns `true` if all other slots are free. Requires the write lock, because probing briefly
@@ -275,18 +266,18 @@ mod tests {
             let order = Mutex::new(Vec::new());
             let write = |lock: &mut WriteLock, name| {
                 let _guard = lock.acquire(TIMEOUT * TURNSTILE_DIVISOR).unwrap();
-                order.lock().unwrap().push(name);
+                order.lock().push(name);
             };
             let guard = busy.acquire(TIMEOUT).unwrap();
             std::thread::scope(|scope| {
                 scope.spawn(|| write(&mut waiter, "waiter"));
-                while !matches!(*waiter_state.waiter(), Waiter::Waiting) {
+                while !matches!(*waiter_state.waiter.lock(), Waiter::Waiting) {
                     std::thread::yield_now();
                 }
                 drop(guard);
                 write(&mut busy, "busy");
             });
-            assert_eq!(order.into_inner().unwrap(), ["waiter", "busy"]);
+            assert_eq!(order.into_inner(), ["waiter", "busy"]);
         }
     }
 
