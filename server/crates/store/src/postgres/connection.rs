@@ -15,14 +15,14 @@ use futures::stream::FuturesOrdered;
 use futures::{StreamExt, TryStreamExt};
 use hubbub_shared::clock;
 use std::collections::HashMap;
-use std::future::Future;
+use std::error::Error as _;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::error::{Severity, SqlState};
+use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Client, Error as PgError, SimpleQueryMessage, Statement};
 
@@ -65,6 +65,8 @@ pub(super) struct PgConnection {
     timeline: Option<Timeline>,
     fence: Arc<TimelineFence>,
     is_closed: bool,
+    /// A cache of the `origin` table, which assigns an id to each [`crate::Record::origin`].
+    pub origins: HashMap<Box<str>, i32>,
 }
 
 /// Drives a connection's I/O, and records the asynchronous messages that arrive.
@@ -162,10 +164,8 @@ impl PgConnection {
             }
             return Ok(connection);
         }
-        Err(Error::new(
-            kind,
-            format!("cannot connect to PostgreSQL ({})", errors.join("; ")),
-        ))
+        let message = format!("cannot connect to PostgreSQL ({})", errors.join("; "));
+        Err(Error::new(kind, message))
     }
 
     fn connect_host(url: &PostgresUrl, host: &Host) -> Result<PgConnection, Error> {
@@ -178,7 +178,7 @@ impl PgConnection {
                 Host::Tcp(name, ..) if mode != SslMode::Disable => (mode, url.tls.connector(name)),
                 _ => (SslMode::Disable, Ok(Connector::default())),
             };
-            let tls = tls.map_err(|message| Error::other(message))?;
+            let tls = tls.map_err(Error::other)?;
             let socket = PgSocket::connect(host, timeout)
                 .map_err(|error| Error::unavailable(error.to_string()))?;
 
@@ -218,6 +218,7 @@ impl PgConnection {
             timeline: None,
             fence: url.fence.clone(),
             is_closed: false,
+            origins: HashMap::new(),
         };
 
         let select =
@@ -247,10 +248,7 @@ impl PgConnection {
             Err(error) if error.kind == ErrorKind::Other => return Ok(None),
             result => result?,
         };
-        let parsed = system
-            .parse()
-            .ok()
-            .zip(u32::from_str_radix(&number, 16).ok());
+        let parsed = Option::zip(system.parse().ok(), u32::from_str_radix(&number, 16).ok());
         Ok(parsed.map(|(system, number)| Timeline { system, number }))
     }
 
@@ -311,10 +309,8 @@ impl PgConnection {
             Some(Ok(result)) => return Ok(result),
             Some(Err(error)) => error,
             None => {
-                let message = format!(
-                    "PostgreSQL did not respond within {} seconds",
-                    timeout.as_secs()
-                );
+                let seconds = timeout.as_secs();
+                let message = format!("PostgreSQL did not respond within {seconds} seconds");
                 Error::unavailable(message)
             }
         };
@@ -430,57 +426,50 @@ async fn send_all<T, F: Future<Output = Result<T, PgError>>>(
 }
 
 /// Returns an error's message without the "db error" prefix.
-fn error_message(error: &PgError) -> String {
-    match error.as_db_error() {
-        Some(db_error) => db_error.message().to_owned(),
-        None => {
-            std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string)
-        }
+pub(super) fn error_message(error: &PgError) -> String {
+    if let Some(db_error) = error.as_db_error() {
+        return db_error.message().to_owned();
     }
+    error.source().unwrap_or(error).to_string()
 }
 
 /// Classifies a PostgreSQL error by its SQLSTATE.
 fn convert_error(error: &PgError) -> Error {
-    let severity = error
-        .as_db_error()
-        .and_then(|db_error| db_error.parsed_severity());
-    let is_io_error =
-        std::error::Error::source(error).is_some_and(|source| source.is::<io::Error>());
+    use ErrorKind::{Full, InUse, Other, Unavailable};
+
+    let severity = error.as_db_error().and_then(DbError::parsed_severity);
+    let is_io_error = error.source().is_some_and(|it| it.is::<io::Error>());
     let is_in_class = |code: &SqlState, classes: &[&str]| {
         classes.iter().any(|class| code.code().starts_with(class))
     };
     let (kind, summary) = match error.code() {
         // Authentication failures, unknown databases and invalid statements are not transient.
         Some(code) if is_in_class(code, &["28", "3D", "42"]) => {
-            (ErrorKind::Other, "PostgreSQL rejected the request")
+            (Other, "PostgreSQL rejected the request")
         }
-        _ if matches!(severity, Some(Severity::Fatal | Severity::Panic)) => (
-            ErrorKind::Unavailable,
-            "PostgreSQL terminated the connection",
-        ),
-        Some(&SqlState::LOCK_NOT_AVAILABLE) => (
-            ErrorKind::Unavailable,
-            "timed out waiting for a lock in PostgreSQL",
-        ),
-        Some(&SqlState::DISK_FULL) => (ErrorKind::Full, "the PostgreSQL disk is full"),
-        Some(&SqlState::T_R_DEADLOCK_DETECTED | &SqlState::T_R_SERIALIZATION_FAILURE) => (
-            ErrorKind::InUse,
-            "the transaction conflicted with another server",
-        ),
+        _ if matches!(severity, Some(Severity::Fatal | Severity::Panic)) => {
+            (Unavailable, "PostgreSQL terminated the connection")
+        }
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+            (Unavailable, "timed out waiting for a lock in PostgreSQL")
+        }
+        Some(&SqlState::DISK_FULL) => (Full, "the PostgreSQL disk is full"),
+        Some(&SqlState::T_R_DEADLOCK_DETECTED | &SqlState::T_R_SERIALIZATION_FAILURE) => {
+            (InUse, "the transaction conflicted with another server")
+        }
         Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
-            (ErrorKind::Unavailable, "PostgreSQL has become read-only")
+            (Unavailable, "PostgreSQL has become read-only")
         }
         // 57P is operator intervention such as a shutdown, 08 a connection exception, and 53
         // insufficient resources.
         Some(code) if is_in_class(code, &["57P", "08", "53"]) => {
-            (ErrorKind::Unavailable, "PostgreSQL is unavailable")
+            (Unavailable, "PostgreSQL is unavailable")
         }
-        Some(_) => (ErrorKind::Other, "PostgreSQL rejected the request"),
-        None if error.is_closed() || is_io_error => (
-            ErrorKind::Unavailable,
-            "the connection to PostgreSQL was lost",
-        ),
-        None => (ErrorKind::Other, "PostgreSQL client error"),
+        Some(_) => (Other, "PostgreSQL rejected the request"),
+        None if error.is_closed() || is_io_error => {
+            (Unavailable, "the connection to PostgreSQL was lost")
+        }
+        None => (Other, "PostgreSQL client error"),
     };
     Error::new(kind, format!("{summary}: {}", error_message(error)))
 }

@@ -18,11 +18,9 @@ impl ToSql for Param<'_> {
             Param::Text(text) => without_nul(text).to_sql_checked(ty, out),
             Param::Bytes(bytes) => bytes.to_sql_checked(ty, out),
             Param::Ints(list) => list.to_sql_checked(ty, out),
-            Param::Texts(list) => list
-                .iter()
-                .map(|text| without_nul(text))
-                .collect::<Vec<_>>()
-                .to_sql_checked(ty, out),
+            Param::Texts(list) => {
+                Vec::from_iter(list.iter().map(|text| without_nul(text))).to_sql_checked(ty, out)
+            }
         }
     }
 
@@ -52,9 +50,8 @@ impl<'a> FromSql<'a> for SqlValue {
             Type::TEXT | Type::NAME => SqlValue::Text(String::from_sql(ty, raw)?),
             Type::BYTEA => SqlValue::Bytes(raw.to_vec()),
             _ => {
-                return Err(
-                    format!("the type {ty} is not supported; cast it to BIGINT or TEXT").into(),
-                );
+                let message = format!("the type {ty} is not supported; cast it to BIGINT or TEXT");
+                return Err(message.into());
             }
         })
     }
@@ -80,14 +77,10 @@ pub(super) fn decode(rows: &[tokio_postgres::Row]) -> Result<Vec<Row>, Error> {
 }
 
 fn decode_row(row: &tokio_postgres::Row, names: ColumnNames) -> Result<Row, Error> {
-    let values: Result<_, _> = (0..row.len())
-        .map(|index| row.try_get(index).map(Some))
-        .collect();
-    let values = values.map_err(|error| {
-        let source = std::error::Error::source(&error)
-            .map(ToString::to_string)
-            .unwrap_or_default();
-        Error::other(format!("{error}: {source}"))
+    let values = (0..row.len()).map(|index| row.try_get(index).map(Some));
+    let values = values.collect::<Result<_, _>>().map_err(|error| {
+        let source = std::error::Error::source(&error).map(ToString::to_string);
+        Error::other(format!("{error}: {}", source.unwrap_or_default()))
     })?;
     Ok(Row { names, values })
 }

@@ -32,7 +32,6 @@ use crate::{
 use connection::PgConnection;
 use hubbub_shared::message::id::Hlc;
 use reader::PostgresReader;
-use std::collections::HashMap;
 use std::sync::Arc;
 use transaction::PostgresTransaction;
 use watch::PostgresWatch;
@@ -41,7 +40,7 @@ use watch::PostgresWatch;
 pub struct Postgres {
     url: PostgresUrl,
     /// `None` after a connection failure. The next transaction reconnects.
-    session: Option<PgSession>,
+    connection: Option<PgConnection>,
     /// The number that identifies this server in message ids.
     server: u16,
     /// The pid of the PostgreSQL backend process that served the latest session, or `None` for a
@@ -52,13 +51,6 @@ pub struct Postgres {
     /// The name that identifies this database as the source of sequence numbers.
     origin: String,
     cleaner: Cleaner,
-}
-
-/// A connection and the caches that are valid for its lifetime.
-struct PgSession {
-    connection: PgConnection,
-    /// A cache of the `origin` table, which assigns an id to each [`crate::Record::origin`].
-    origins: HashMap<Box<str>, i32>,
 }
 
 impl Postgres {
@@ -103,13 +95,9 @@ impl Postgres {
             );
             return Err(Error::new(ErrorKind::InUse, message));
         };
-        let session = Some(PgSession {
-            connection,
-            origins: HashMap::new(),
-        });
         Ok(Postgres {
             url,
-            session,
+            connection: Some(connection),
             server,
             backend_pid: Some(backend_pid),
             last_hlc,
@@ -135,18 +123,14 @@ impl Postgres {
         Ok((rows, peers::secrets(&mut connection).unwrap_or_default()))
     }
 
-    /// Returns the current session, reconnecting if necessary.
-    fn session(&mut self) -> Result<&mut PgSession, Error> {
-        self.session
-            .take_if(|session| !session.connection.is_open());
-        let session = match self.session.take() {
-            Some(session) => session,
-            None => PgSession {
-                connection: self.reconnect()?,
-                origins: HashMap::new(),
-            },
+    /// Returns the current connection, reconnecting if necessary.
+    fn connection(&mut self) -> Result<&mut PgConnection, Error> {
+        self.connection.take_if(|connection| !connection.is_open());
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.reconnect()?,
         };
-        Ok(self.session.insert(session))
+        Ok(self.connection.insert(connection))
     }
 
     /// Reconnects after ensuring that the previous session has ended, so that the outcome of its
@@ -219,7 +203,7 @@ impl Database for Postgres {
     fn concurrent_writer(&self) -> Option<Box<dyn Database>> {
         Some(Box::new(Postgres {
             url: self.url.clone(),
-            session: None,
+            connection: None,
             server: self.server,
             backend_pid: None,
             last_hlc: self.last_hlc,
@@ -237,12 +221,9 @@ impl Database for Postgres {
             self.cleaner.record_writes(intents);
         }
         let server = self.server;
-        Ok(Box::new(PostgresTransaction::begin(
-            self.session()?,
-            server,
-            durability,
-            intents,
-        )?))
+        let connection = self.connection()?;
+        let transaction = PostgresTransaction::begin(connection, server, durability, intents)?;
+        Ok(Box::new(transaction))
     }
 
     fn sync(&mut self) -> Result<(), Error> {
@@ -260,7 +241,7 @@ impl Database for Postgres {
         let mut cleaner = std::mem::take(&mut self.cleaner);
         cleaner.sweep = budget.or(cleaner.sweep);
 
-        let connection = &mut self.session()?.connection;
+        let connection = self.connection()?;
         let mut clean = || {
             connection.execute_batch("BEGIN; SET LOCAL synchronous_commit = off")?;
             // Skip this round if another server is already cleaning.
@@ -269,13 +250,10 @@ impl Database for Postgres {
             Ok(has_lock && cleaner.clean(connection, expiry, limit)?)
         };
 
-        let clean_result: Result<bool, Error> = clean();
-        let end_result = connection.execute_batch(if clean_result.is_ok() {
-            "COMMIT"
-        } else {
-            "ROLLBACK"
-        });
-        let has_more = clean_result.and_then(|has_more| end_result.map(|()| has_more))?;
+        let result: Result<bool, Error> = clean();
+        let ended = connection.execute_batch(if result.is_ok() { "COMMIT" } else { "ROLLBACK" });
+        let has_more = result?;
+        ended?;
         self.cleaner = cleaner;
         Ok(has_more)
     }
@@ -289,7 +267,7 @@ impl Database for Postgres {
     }
 
     fn finish(&mut self) -> Result<(), Error> {
-        self.session = None;
+        self.connection = None;
         Ok(())
     }
 }

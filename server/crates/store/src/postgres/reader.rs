@@ -42,16 +42,13 @@ impl PostgresReader {
 
     fn connection(&mut self) -> Result<&mut PgConnection, Error> {
         self.connection.take_if(|connection| !connection.is_open());
-        if self.connection.is_none()
-            && !self.is_in_snapshot
-            && self
-                .connect_failed_at
-                .is_none_or(|at| clock::since(at) > RECONNECT_DELAY)
-        {
-            self.connection = Some(
-                PgConnection::open(&self.url)
-                    .inspect_err(|_| self.connect_failed_at = Some(clock::now()))?,
-            );
+        let may_connect = self
+            .connect_failed_at
+            .is_none_or(|at| clock::since(at) > RECONNECT_DELAY);
+        if self.connection.is_none() && !self.is_in_snapshot && may_connect {
+            let opened = PgConnection::open(&self.url);
+            self.connect_failed_at = opened.is_err().then(clock::now);
+            self.connection = Some(opened?);
             self.generation += 1;
         }
         self.connection

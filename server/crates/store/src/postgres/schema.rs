@@ -9,20 +9,8 @@ const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
 
 /// Creates the schema or migrates it to the latest version.
 pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
+    // After an error, the caller drops the connection, which ends the transaction.
     connection.execute_batch("BEGIN")?;
-    // After an error, the caller drops the connection.
-    apply_migrations(connection)?;
-    connection.execute_batch("COMMIT")
-}
-
-/// Returns `true` if any version of the schema exists.
-pub(super) fn exists(connection: &mut PgConnection) -> Result<bool, Error> {
-    let select =
-        "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
-    connection.query_one(select, &[])
-}
-
-fn apply_migrations(connection: &mut PgConnection) -> Result<(), Error> {
     connection.execute_batch(LOCK)?;
     let version = if exists(connection)? {
         connection.query_one("SELECT version FROM hubbub.hub", &[])?
@@ -37,5 +25,12 @@ fn apply_migrations(connection: &mut PgConnection) -> Result<(), Error> {
         connection.execute_batch(migration.postgres)?;
         connection.execute_batch(&format!("UPDATE hubbub.hub SET version = {version}"))?;
     }
-    Ok(())
+    connection.execute_batch("COMMIT")
+}
+
+/// Returns `true` if any version of the schema exists.
+pub(super) fn exists(connection: &mut PgConnection) -> Result<bool, Error> {
+    let select =
+        "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
+    connection.query_one(select, &[])
 }

@@ -7,7 +7,6 @@ use super::url::Host;
 use hubbub_shared::clock;
 use rustix::event::{self, PollFd, PollFlags, Timespec};
 use socket2::{Domain, SockAddr, TcpKeepalive, Type};
-use std::future::Future;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::pin::{Pin, pin};
@@ -88,34 +87,30 @@ impl PgSocket {
     /// Waits until a blocked read or write may succeed. Returns `false` if the deadline comes
     /// first.
     fn wait(&self, deadline: Instant) -> bool {
-        let SocketState {
-            socket,
-            wants_read,
-            wants_write,
-            ..
-        } = &*self.0;
+        let state = &*self.0;
         let mut interest = PollFlags::empty();
-        interest.set(PollFlags::IN, wants_read.load(Relaxed));
-        interest.set(PollFlags::OUT, wants_write.load(Relaxed));
+        interest.set(PollFlags::IN, state.wants_read.load(Relaxed));
+        interest.set(PollFlags::OUT, state.wants_write.load(Relaxed));
 
         let timeout = Timespec::try_from(deadline.saturating_duration_since(clock::now())).ok();
         if interest.is_empty()
-            || event::poll(&mut [PollFd::new(socket, interest)], timeout.as_ref()) == Ok(0)
+            || event::poll(
+                &mut [PollFd::new(&state.socket, interest)],
+                timeout.as_ref(),
+            ) == Ok(0)
         {
             return false;
         }
         // After an error such as `EINTR`, the I/O is simply tried again.
-        wants_read.store(false, Relaxed);
-        wants_write.store(false, Relaxed);
+        state.wants_read.store(false, Relaxed);
+        state.wants_write.store(false, Relaxed);
         true
     }
 }
 
 fn connect_tcp(host: impl ToSocketAddrs, timeout: Duration) -> io::Result<socket2::Socket> {
-    let mut connected = Err(io::Error::new(
-        io::ErrorKind::NotFound,
-        "the host has no address",
-    ));
+    let no_address = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    let mut connected = Err(no_address);
     let addrs: Vec<_> = host.to_socket_addrs()?.collect();
     for addr in &addrs {
         connected =
@@ -124,11 +119,8 @@ fn connect_tcp(host: impl ToSocketAddrs, timeout: Duration) -> io::Result<socket
     let socket = socket2::Socket::from(connected?);
     socket.set_nonblocking(true)?;
     socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(
-        &TcpKeepalive::new()
-            .with_time(KEEPALIVE)
-            .with_interval(KEEPALIVE / 3),
-    )?;
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
+    socket.set_tcp_keepalive(&keepalive.with_interval(KEEPALIVE / 3))?;
     Ok(socket)
 }
 

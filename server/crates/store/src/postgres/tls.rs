@@ -9,7 +9,6 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, SupportedProtocolVersion};
 use std::fs;
-use std::future::Future;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -140,10 +139,8 @@ impl TlsOptions {
             (Some(path), _) => read_certificates(&path)?,
         };
         if let Some(path) = file(&None, "root.crl") {
-            return Err(in_file(
-                &path,
-                "certificate revocation lists are not supported",
-            ));
+            let problem = "certificate revocation lists are not supported";
+            return Err(in_file(&path, problem));
         }
 
         // A root certificate is used in every mode.
@@ -163,10 +160,8 @@ impl TlsOptions {
         let metadata = fs::metadata(&path).map_err(|error| in_file(&path, error))?;
         let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
         if metadata.mode() & forbidden != 0 {
-            return Err(in_file(
-                &path,
-                "the mode must be 0600, or 0640 if root owns the file",
-            ));
+            let problem = "the mode must be 0600, or 0640 if root owns the file";
+            return Err(in_file(&path, problem));
         }
         let key = PrivateKeyDer::from_pem_file(&path)
             .map_err(|error| in_file(&path, format!("expected an unencrypted PEM key: {error}")))?;
@@ -174,9 +169,8 @@ impl TlsOptions {
         let key = key.map_err(|error| in_file(&path, error))?;
 
         // `with_client_auth_cert` would refuse X.509 version 1.
-        Ok(Some(
-            CertifiedKey::new(read_certificates(&certificate)?, key).into(),
-        ))
+        let chain = read_certificates(&certificate)?;
+        Ok(Some(CertifiedKey::new(chain, key).into()))
     }
 }
 

@@ -4,7 +4,6 @@
 //! in memory and pipelined with the commit, so a transaction takes two round trips regardless of
 //! its size.
 
-use super::PgSession;
 use super::columns::{
     CounterRows, DedupLookups, DedupRows, INSERT_NEW_MESSAGES, JobRows, MessageRows,
 };
@@ -28,9 +27,6 @@ pub(super) struct PostgresTransaction<'a> {
     connection: &'a mut PgConnection,
     /// The number that identifies this server in message ids.
     server: i32,
-    /// A cache of the `origin` table, which assigns an id to each [`Record::origin`] (the name of a
-    /// source of sequence numbers).
-    origins: &'a mut HashMap<Box<str>, i32>,
     /// Copied on write, so that a savepoint costs nothing unless its work touches a channel.
     locked: Rc<LockedRows>,
     /// The value of `locked` at the savepoint, while there is one.
@@ -113,10 +109,7 @@ const CONFIGURE_TRANSACTION: &str =
 
 impl<'a> PostgresTransaction<'a> {
     pub(super) fn begin(
-        PgSession {
-            connection,
-            origins,
-        }: &'a mut PgSession,
+        connection: &'a mut PgConnection,
         server: u16,
         durability: Durability,
         intents: &[WriteIntent],
@@ -124,7 +117,6 @@ impl<'a> PostgresTransaction<'a> {
         let mut this = PostgresTransaction {
             connection,
             server: server.into(),
-            origins,
             locked: Rc::default(),
             locked_at_savepoint: None,
             rows: BufferedRows::default(),
@@ -137,14 +129,12 @@ impl<'a> PostgresTransaction<'a> {
         while !missing.is_empty() {
             // Create the missing channel rows in a separate transaction. Creating them in this one
             // would lock them out of id order.
-            let without_params = |sql| (sql, Values::new());
-            let create = (CREATE_CHANNELS, vec![Box::new(missing) as _]);
             this.connection.pipeline(&[
-                without_params("ROLLBACK"),
-                without_params("BEGIN"),
-                without_params(ASYNC_COMMIT),
-                create,
-                without_params("COMMIT"),
+                ("ROLLBACK", Vec::new()),
+                ("BEGIN", Vec::new()),
+                (ASYNC_COMMIT, Vec::new()),
+                (CREATE_CHANNELS, vec![Box::new(missing)]),
+                ("COMMIT", Vec::new()),
             ])?;
             missing = this.begin_and_lock(durability, intents)?;
         }
@@ -165,25 +155,17 @@ impl<'a> PostgresTransaction<'a> {
         let mut lookups = DedupLookups::default();
         for WriteIntent { channel, keys } in intents {
             for (prefix, numbers) in keys {
-                lookups.push(
-                    channel.clone(),
-                    prefix.clone(),
-                    numbers.start as i64,
-                    numbers.end as i64,
-                );
+                let Range { start, end } = *numbers;
+                lookups.push(channel.clone(), prefix.clone(), start as i64, end as i64);
             }
         }
 
         let is_synchronous = durability == Durability::Sync;
+        let locks_position = is_synchronous && !names.is_empty();
+        let settings: Values = vec![Box::new(locks_position), Box::new(is_synchronous)];
         let mut statements: Vec<(&'static str, Values)> = vec![
             ("BEGIN", Vec::new()),
-            (
-                CONFIGURE_TRANSACTION,
-                vec![
-                    Box::new(is_synchronous && !names.is_empty()),
-                    Box::new(is_synchronous),
-                ],
-            ),
+            (CONFIGURE_TRANSACTION, settings),
             (LOCK_CHANNELS, vec![Box::new(names.clone())]),
             (SELECT_VERSIONS, Vec::new()),
         ];
@@ -218,10 +200,8 @@ impl<'a> PostgresTransaction<'a> {
 
     fn cache_dedup_record(&mut self, channel: &str, prefix: &str, record: DedupRecord) {
         let records = &mut self.locked_mut().dedup_records;
-        records
-            .entry((channel.into(), prefix.into()))
-            .or_default()
-            .push(record);
+        let key = (channel.into(), prefix.into());
+        records.entry(key).or_default().push(record);
     }
 
     /// Returns a channel's row. If no [`WriteIntent`] declared the channel, the row is locked now,
@@ -237,15 +217,13 @@ impl<'a> PostgresTransaction<'a> {
             }
         }
         self.locked_mut().channels.get_mut(name).ok_or_else(|| {
-            Error::new(
-                ErrorKind::InUse,
-                format!("channel {name} was deleted concurrently"),
-            )
+            let message = format!("channel {name} was deleted concurrently");
+            Error::new(ErrorKind::InUse, message)
         })
     }
 
     fn origin_id(&mut self, name: &str) -> Result<i32, Error> {
-        if let Some(id) = self.origins.get(name) {
+        if let Some(id) = self.connection.origins.get(name) {
             return Ok(*id);
         }
 
@@ -261,34 +239,20 @@ impl<'a> PostgresTransaction<'a> {
                 self.connection.query_one(select, &[&name])?
             }
         };
-        self.origins.insert(name.into(), id);
+        self.connection.origins.insert(name.into(), id);
         Ok(id)
     }
 
     fn take_buffered(&mut self) -> Vec<(&'static str, Values)> {
-        let BufferedRows {
-            mut messages,
-            may_conflict,
-            mut keys,
-            mut counters,
-            mut jobs,
-        } = std::mem::take(&mut self.rows);
-        let messages = messages.take().map(|(sql, values)| {
-            (
-                if may_conflict {
-                    sql
-                } else {
-                    INSERT_NEW_MESSAGES
-                },
-                values,
-            )
-        });
-        let inserts = [messages, keys.take(), counters.take(), jobs.take()];
-        inserts
-            .into_iter()
-            .flatten()
-            .chain(self.deferred.drain(..))
-            .collect()
+        let rows = &mut self.rows;
+        let mut messages = rows.messages.take();
+        let may_conflict = std::mem::take(&mut rows.may_conflict);
+        if !may_conflict && let Some((sql, _)) = &mut messages {
+            *sql = INSERT_NEW_MESSAGES;
+        }
+        let others = [rows.keys.take(), rows.counters.take(), rows.jobs.take()];
+        let inserts = messages.into_iter().chain(others.into_iter().flatten());
+        inserts.chain(self.deferred.drain(..)).collect()
     }
 
     /// Sends the buffered statements and returns the connection, on which later statements see
@@ -372,14 +336,12 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn last_position(&mut self) -> Result<Position, Error> {
-        if self.locked.position.is_none() {
-            let position = self.connection.query_one(LOCK_POSITION, &[])?;
-            self.locked_mut().position = Some((position, false));
+        if let Some((position, _)) = self.locked.position {
+            return Ok(position);
         }
-        Ok(self
-            .locked
-            .position
-            .map_or(Position::ZERO, |(position, _)| position))
+        let position = self.connection.query_one(LOCK_POSITION, &[])?;
+        self.locked_mut().position = Some((position, false));
+        Ok(position)
     }
 
     fn channel_last_hlc(&mut self, channel: &str) -> Result<Hlc, Error> {
@@ -496,16 +458,12 @@ impl Transaction for PostgresTransaction<'_> {
         prefix: &str,
         numbers: Range<u64>,
     ) -> Result<Vec<DedupRecord>, Error> {
-        let records = self
-            .locked
-            .dedup_records
-            .get(&(channel.into(), prefix.into()))
-            .map(Vec::as_slice)
-            .unwrap_or_default();
+        let key = (channel.into(), prefix.into());
+        let records = self.locked.dedup_records.get(&key).into_iter().flatten();
         let overlaps = |record: &&DedupRecord| {
             record.number < numbers.end && record.number + record.count > numbers.start
         };
-        Ok(records.iter().filter(overlaps).copied().collect())
+        Ok(records.filter(overlaps).copied().collect())
     }
 
     fn save_dedup_record(
@@ -596,17 +554,16 @@ impl Transaction for PostgresTransaction<'_> {
         self.connection.execute_with_next("ROLLBACK TO work");
         self.rows = BufferedRows::default();
         self.deferred.clear();
-        self.origins.clear();
+        self.connection.origins.clear();
         self.locked = self.locked_at_savepoint.take().expect("a savepoint is set");
         self.release_savepoint()
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
         if let Some((position, true)) = self.locked.position {
-            self.deferred.push((
-                "UPDATE hubbub.durable_position SET position = $1",
-                vec![Box::new(position.get() as i64)],
-            ));
+            let update = "UPDATE hubbub.durable_position SET position = $1";
+            self.deferred
+                .push((update, vec![Box::new(position.get() as i64)]));
         }
 
         let mut statements = self.take_buffered();
@@ -632,7 +589,7 @@ impl Drop for PostgresTransaction<'_> {
     fn drop(&mut self) {
         if !self.is_committed {
             // The cache may contain ids that this transaction inserted.
-            self.origins.clear();
+            self.connection.origins.clear();
             let _ = self.connection.execute_batch("ROLLBACK");
         }
     }

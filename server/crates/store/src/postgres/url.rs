@@ -1,6 +1,7 @@
 //! PostgreSQL connection URLs: `postgres://USER@HOST:PORT/DATABASE`, with the same parameters as
 //! `psql`.
 
+use super::connection::error_message;
 use super::timeline::TimelineFence;
 use super::tls::TlsOptions;
 use parking_lot::Mutex;
@@ -80,25 +81,15 @@ impl PostgresUrl {
     /// Returns the hosts in the order in which they are tried.
     pub fn hosts(&self) -> Vec<Host> {
         let ports = self.config.get_ports();
-        let port = |n: usize| {
-            ports
-                .get(n)
-                .or(ports.first())
-                .copied()
-                .unwrap_or(DEFAULT_PORT)
-        };
-        let addresses = self.config.get_hostaddrs();
-        let host = |(n, config_host): (usize, &ConfigHost)| match config_host {
-            ConfigHost::Tcp(name) => Host::Tcp(name.clone(), port(n), addresses.get(n).copied()),
-            ConfigHost::Unix(dir) => Host::Unix(dir.clone(), port(n)),
-        };
-        let hosts: Vec<Host> = self
-            .config
-            .get_hosts()
-            .iter()
-            .enumerate()
-            .map(host)
-            .collect();
+        let port = |n: usize| *ports.get(n).or(ports.first()).unwrap_or(&DEFAULT_PORT);
+        let mut hosts = Vec::new();
+        for (n, host) in self.config.get_hosts().iter().enumerate() {
+            let address = self.config.get_hostaddrs().get(n).copied();
+            hosts.push(match host {
+                ConfigHost::Tcp(name) => Host::Tcp(name.clone(), port(n), address),
+                ConfigHost::Unix(dir) => Host::Unix(dir.clone(), port(n)),
+            });
+        }
         if hosts.is_empty() {
             return vec![Host::Tcp("localhost".to_owned(), port(0), None)];
         }
@@ -117,11 +108,8 @@ impl PostgresUrl {
         }
         // Reject an unescaped `@` or `?` in the credentials, because part of the password would
         // then be displayed as the host.
-        if text.matches('@').count() > 1
-            || text
-                .split_once('@')
-                .is_some_and(|(credentials, _)| credentials.contains('?'))
-        {
+        let (credentials, location) = text.split_once('@').unwrap_or_default();
+        if credentials.contains('?') || location.contains('@') {
             return Err("encode @ as %40 and ? as %3F in user names and passwords".to_owned());
         }
 
@@ -165,13 +153,9 @@ impl PostgresUrl {
             let value = utf8_percent_encode(&value, NON_ALPHANUMERIC);
             params.push(format!("channel_binding={value}"));
         }
-        let base = move_hosts(
-            base,
-            given.remove("host"),
-            given.remove("port"),
-            variable,
-            &mut params,
-        );
+        let hosts = given.remove("host");
+        let ports = given.remove("port");
+        let base = move_hosts(base, hosts, ports, variable, &mut params);
         for (name, pair) in remaining {
             if given.contains_key(&name) && !IGNORED_PARAMETERS.contains(&name.as_str()) {
                 params.push(pair.to_owned());
@@ -179,9 +163,7 @@ impl PostgresUrl {
         }
 
         let url = format!("{base}?{}", params.join("&"));
-        let mut config: Config = url.parse().map_err(|error: tokio_postgres::Error| {
-            std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
-        })?;
+        let mut config: Config = url.parse().map_err(|error| error_message(&error))?;
 
         config.ssl_negotiation(tls.negotiation);
         if config.get_application_name().is_none() {
@@ -271,13 +253,12 @@ fn redact_password(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else {
         return text.to_owned();
     };
-    let rest = match rest
-        .split_once('@')
-        .and_then(|(credentials, location)| Some((credentials.split_once(':')?.0, location)))
+    let mut rest = rest.to_owned();
+    if let Some(at) = rest.find('@')
+        && let Some(colon) = rest[..at].find(':')
     {
-        Some((user, location)) => format!("{user}:***@{location}"),
-        None => rest.to_owned(),
-    };
+        rest.replace_range(colon + 1..at, "***");
+    }
     let Some((base, query)) = rest.split_once('?') else {
         return format!("{scheme}://{rest}");
     };
