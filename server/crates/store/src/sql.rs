@@ -33,6 +33,7 @@ use serde::de::DeserializeOwned;
 use serde::de::value::{self, StrDeserializer};
 use std::any::type_name;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Runs SQL statements on a connection, or inside a transaction. After an error, a transaction can
 /// only be rolled back.
@@ -152,7 +153,7 @@ pub enum Param<'a> {
     Texts(&'a [String]),
 }
 
-/// Converts a value to a statement parameter.
+/// Converts a value to a statement parameter. A [`Duration`] becomes milliseconds.
 pub trait ToParam {
     /// Borrows the value as a parameter.
     fn to_param(&self) -> Param<'_>;
@@ -183,6 +184,7 @@ to_param! {
     Seq => |seq| saturating_int(seq.get());
     Hlc => |hlc| saturating_int(hlc.get());
     Position => |position| saturating_int(position.get());
+    Duration => |duration| Param::Int(millis(*duration));
     str => |text| Param::Text(text);
     String => |text| Param::Text(text);
     [u8] => |bytes| Param::Bytes(bytes);
@@ -197,6 +199,11 @@ to_param! {
         SqlValue::Text(text) => Param::Text(text),
         SqlValue::Bytes(bytes) => Param::Bytes(bytes),
     };
+}
+
+/// Converts to milliseconds, clamped so that adding a timestamp cannot overflow.
+fn millis(duration: Duration) -> i64 {
+    duration.as_millis().min(1 << 60) as i64
 }
 
 fn saturating_int(number: u64) -> Param<'static> {

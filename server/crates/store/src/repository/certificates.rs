@@ -173,7 +173,7 @@ pub fn record_failure(
     if queue::nack(sql, &[lease], delay)? == [true] {
         let update = "UPDATE certificate SET error = $2, retry_ms = now_ms() + $3, token = NULL
             WHERE name = $1";
-        sql.execute(update, &[&name, &error, &(delay.as_millis() as i64)])?;
+        sql.execute(update, &[&name, &error, &delay])?;
     }
     Ok(())
 }

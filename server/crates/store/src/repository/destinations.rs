@@ -8,6 +8,7 @@
 //! Functions that write require [`super::lock_hub`], which also orders the row locks of concurrent
 //! transactions.
 
+use super::alerts::{self, TIMER_QUEUE};
 use super::feed;
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
@@ -25,7 +26,6 @@ pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 
 /// The longest time for which a failing destination delays the next attempt of an urgent page.
 pub const MAX_PAGE_PAUSE: Duration = Duration::from_secs(60);
-const MAX_PAGE_PAUSE_MS: i64 = MAX_PAGE_PAUSE.as_millis() as i64;
 
 const FEED: &str = "destinations";
 
@@ -279,8 +279,7 @@ pub fn set_code(
     let update =
         "UPDATE destination SET code = $2, code_expires_ms = now_ms() + $3, code_attempts = 0
         WHERE queue = $1";
-    sql.execute(update, &[&id, &code, &(ttl.as_millis() as i64)])
-        .map(drop)
+    sql.execute(update, &[&id, &code, &ttl]).map(drop)
 }
 
 /// Counts an attempt to enter a contact method's verification code, and returns that code. Returns
@@ -310,7 +309,7 @@ pub fn delete(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<(), Error> {
         };
         queue::set_timer(sql, PURGE_QUEUE, timer)?;
     }
-    super::alerts::cancel_deliveries(sql, ids)?;
+    alerts::cancel_deliveries(sql, ids)?;
     bump_version(sql, ids)
 }
 
@@ -344,7 +343,7 @@ pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, bool)>, Er
         WHERE (SELECT min(due_ms) FROM job WHERE job.queue = destination.queue) <= now_ms() AND ",
         may_send!()
     );
-    sql.query(select, &[&MAX_PAGE_PAUSE_MS])
+    sql.query(select, &[&MAX_PAGE_PAUSE])
 }
 
 /// Returns the subset of `destinations` that exist and are not paused.
@@ -356,7 +355,7 @@ pub fn active(
         "SELECT queue FROM destination WHERE queue = ANY($2) AND ",
         may_send!()
     );
-    sql.query(select, &[&MAX_PAGE_PAUSE_MS, &destinations])
+    sql.query(select, &[&MAX_PAGE_PAUSE, &destinations])
 }
 
 /// Returns the number of a destination's due pages that have exactly this priority, and of their owners.
@@ -538,22 +537,14 @@ pub fn record_error(
                 WHERE destination = (SELECT queue FROM destination
                         WHERE queue = $1 AND NOT (is_failing AND error_ms + $3 > now_ms()))
                     AND state IN ('queued', 'retrying') AND policy IS NOT NULL)";
-    sql.execute(
-        escalate,
-        &[
-            &destination,
-            &super::alerts::TIMER_QUEUE,
-            &MAX_PAGE_PAUSE_MS,
-        ],
-    )?;
+    sql.execute(escalate, &[&destination, &TIMER_QUEUE, &MAX_PAGE_PAUSE])?;
 
     let update = "UPDATE destination SET error = $2, error_ms = now_ms(), is_failing = true,
             is_outage = $4,
             paused_until_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3
                 ELSE paused_until_ms END
         WHERE queue = $1";
-    let pause_ms = pause.as_millis() as i64;
-    sql.execute(update, &[&destination, &error, &pause_ms, &is_outage])
+    sql.execute(update, &[&destination, &error, &pause, &is_outage])
         .map(drop)
 }
 

@@ -176,7 +176,6 @@ pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
 /// Deletes and returns the groups that have been unused for `lifetime`. Also resets the dead letter
 /// quotas whose accounting period began more than `lifetime` ago.
 pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<GroupRow>, Error> {
-    let lifetime = lifetime.as_millis() as i64;
     super::lock_hub(sql)?;
     sql.execute(
         "DELETE FROM dead_letter_usage WHERE since_ms < now_ms() - $1",
@@ -264,8 +263,7 @@ pub(crate) fn enqueue(
 pub fn shorten_leases(sql: &mut dyn Sql, amount: Duration) -> Result<(), Error> {
     let update = "UPDATE job SET due_ms = due_ms - $1
         WHERE queue IN (SELECT queue FROM consumer_group) AND due_ms > now_ms() AND is_leased";
-    sql.execute(update, &[&(amount.as_millis() as i64)])
-        .map(drop)
+    sql.execute(update, &[&amount]).map(drop)
 }
 
 /// Locks a leased job, and returns its metadata and its size in bytes. Returns `None` if the lease

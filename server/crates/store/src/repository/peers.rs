@@ -72,8 +72,7 @@ pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
         WHERE active_ms >= (SELECT coalesce(max(active_ms), 0) FROM cluster_secret
             WHERE active_ms <= now_ms() - $1)
         ORDER BY active_ms <= now_ms() DESC, active_ms DESC";
-    let overlap = ROTATION_OVERLAP.as_millis() as i64;
-    sql.query(select, &[&overlap])
+    sql.query(select, &[&ROTATION_OVERLAP])
 }
 
 /// Starts rotating to a new secret, which completes after [`ROTATION_DELAY`] plus
@@ -85,8 +84,7 @@ pub fn rotate_secret(sql: &mut dyn Sql, secret: &str) -> Result<(), Error> {
         &[&accepted],
     )?;
     let insert = "INSERT INTO cluster_secret (secret, active_ms) VALUES ($1, now_ms() + $2)";
-    sql.execute(insert, &[&secret, &(ROTATION_DELAY.as_millis() as i64)])
-        .map(drop)
+    sql.execute(insert, &[&secret, &ROTATION_DELAY]).map(drop)
 }
 
 impl FromRow for PeerRow {

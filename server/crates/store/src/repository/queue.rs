@@ -260,7 +260,7 @@ pub fn claim_many(
     let ids = selected.concat();
     let mut leased = HashMap::new();
     if !ids.is_empty() {
-        for job in sql.query::<Job>(update, &[&ids, &millis(lease_duration)])? {
+        for job in sql.query::<Job>(update, &[&ids, &lease_duration])? {
             leased.insert(job.lease.job, job);
         }
     }
@@ -357,7 +357,7 @@ pub fn extend(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result
     let update = "UPDATE job SET due_ms = now_ms() + $3 WHERE id = ANY($1) AND fence = $2";
     by_fence(leases)
         .iter()
-        .map(|(fence, jobs)| sql.execute(update, &[jobs, fence, &millis(duration)]))
+        .map(|(fence, jobs)| sql.execute(update, &[jobs, fence, &duration]))
         .sum()
 }
 
@@ -503,20 +503,13 @@ fn execute_per_lease(
     leases: &[Lease],
     duration: Option<Duration>,
 ) -> Result<Vec<bool>, Error> {
-    let params = |lease: &Lease| {
-        [lease.job, lease.fence]
-            .into_iter()
-            .chain(duration.map(millis))
-            .map(Param::Int)
-            .collect()
-    };
-    let changed = sql.execute_many(statement, &leases.iter().map(params).collect::<Vec<_>>())?;
+    let rows = leases.iter().map(|lease| {
+        let mut params = vec![Param::Int(lease.job), Param::Int(lease.fence)];
+        params.extend(duration.as_ref().map(Duration::to_param));
+        params
+    });
+    let changed = sql.execute_many(statement, &rows.collect::<Vec<_>>())?;
     Ok(changed.into_iter().map(|rows| rows > 0).collect())
-}
-
-/// Converts to milliseconds, clamped so that adding a timestamp cannot overflow.
-fn millis(duration: Duration) -> i64 {
-    duration.as_millis().min(1 << 60) as i64
 }
 
 impl FromRow for Lease {
