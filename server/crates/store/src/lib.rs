@@ -42,7 +42,7 @@ mod traits;
 pub use copy::{CopyStats, check_complete, copy};
 pub use error::{Error, ErrorKind};
 pub use hubbub_shared::encoding::Payload;
-pub use page::Page;
+pub use page::{Page, count_fitting};
 pub use postgres::{Postgres, PostgresUrl, Timeline, TimelineFence};
 pub use repository::retention::{Budget, ChannelPredicate, Expiry};
 pub use sql::{FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};

@@ -85,6 +85,23 @@ impl Page {
     }
 }
 
+/// Returns how many items with these `sizes` fit in a page. The first may exceed `max_bytes`.
+pub fn count_fitting(
+    sizes: impl Iterator<Item = usize>,
+    max_count: usize,
+    max_bytes: usize,
+) -> usize {
+    let mut total = 0;
+    let fitting = sizes
+        .take(max_count)
+        .enumerate()
+        .take_while(|(index, size)| {
+            total += size;
+            total <= max_bytes || *index == 0
+        });
+    fitting.count()
+}
+
 /// A row of [`select_messages`].
 #[derive(Debug, Clone)]
 pub(crate) struct StoredMessage {

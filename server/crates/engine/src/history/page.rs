@@ -5,6 +5,7 @@ use hubbub_persistence::{to_message, to_stored_record};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::protocol::event::Message;
+use hubbub_store::count_fitting;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,12 +33,8 @@ impl HistoryPage {
     /// Messages whose IDs have the same HLC timestamp stay on one page, because the next page
     /// starts after that timestamp.
     pub fn truncate(&mut self, limit: usize, max_bytes: usize) {
-        let mut bytes = 0;
-        let fits = self.messages.iter().take(limit).take_while(|message| {
-            bytes += message_bytes(message);
-            bytes <= max_bytes
-        });
-        let mut count = fits.count().max(1);
+        let sizes = self.messages.iter().map(message_bytes);
+        let mut count = count_fitting(sizes, limit, max_bytes).max(1);
         let hlc = |index: usize| self.messages.get(index)?.id.map(|id| id.hlc);
         while hlc(count).is_some() && hlc(count) == hlc(count - 1) {
             count += 1;

@@ -11,7 +11,7 @@
 //! empty table also suits a full one.
 
 use super::matching_channels::MatchingChannels;
-use crate::page::{is_live, select_messages};
+use crate::page::{count_fitting, is_live, select_messages};
 use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, SqlExt, ToParam, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::HashSet;
@@ -355,24 +355,6 @@ pub fn read(reader: &mut dyn Reader, query: &HistoryQuery<'_>) -> Result<Page, E
     })
 }
 
-/// Returns how many messages with these sizes fit in a page. The first may exceed `max_bytes`.
-fn count_fitting(
-    sizes: impl Iterator<Item = usize>,
-    max_messages: usize,
-    max_bytes: usize,
-) -> usize {
-    let mut total = 0;
-    let fits = |(index, size): &(usize, usize)| {
-        total += size;
-        total <= max_bytes || *index == 0
-    };
-    sizes
-        .take(max_messages)
-        .enumerate()
-        .take_while(fits)
-        .count()
-}
-
 /// Copies channel names into a list that can be a statement parameter.
 pub(crate) fn to_strings(names: &[&str]) -> Vec<String> {
     names.iter().map(|&name| name.to_owned()).collect()
@@ -618,18 +600,10 @@ impl PageSearch<'_> {
 
     /// Fetches the earliest messages found, as many as fit in a page.
     fn fetch(mut self, Expiry { now_ms, max_age_ms }: Expiry) -> Result<Page, Error> {
-        let HistoryQuery {
-            accept,
-            max_messages,
-            max_bytes,
-            ..
-        } = *self.query;
+        let query = self.query;
         self.found.sort_unstable();
-        let count = count_fitting(
-            self.found.iter().map(|(_, size, _)| *size),
-            max_messages.max(1),
-            max_bytes,
-        );
+        let sizes = self.found.iter().map(|(_, size, _)| *size);
+        let count = count_fitting(sizes, query.max_messages.max(1), query.max_bytes);
         if count < self.found.len() {
             self.stop_at(Some(self.found[count - 1].0));
         }
@@ -648,7 +622,9 @@ impl PageSearch<'_> {
                 .sql
                 .query(source.select(), &[&hlcs, &now_ms, &max_age_ms])?;
             for (channel, message) in rows {
-                if let Some(channel) = channel.filter(|name| accept(name)) {
+                if let Some(channel) = channel
+                    && (query.accept)(&channel)
+                {
                     page.push(channel, message);
                 }
             }

@@ -7,7 +7,7 @@
 //! the database clock.
 
 use crate::sql::decode_rows;
-use crate::{Error, FromRow, Param, Row, Sql, SqlExt, ToParam};
+use crate::{Error, FromRow, Param, Row, Sql, SqlExt, ToParam, count_fitting};
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -238,15 +238,9 @@ pub fn claim_many(
         .collect();
     let mut selected = Vec::new();
     for rows in sql.query_many(select, &params)? {
-        let mut ids = Vec::<i64>::new();
-        let mut bytes = 0;
-        for (id, size) in decode_rows::<(i64, usize)>(rows)? {
-            bytes += size;
-            if bytes > max_bytes && !ids.is_empty() {
-                break;
-            }
-            ids.push(id);
-        }
+        let (mut ids, sizes): (Vec<i64>, Vec<usize>) =
+            decode_rows::<(i64, usize)>(rows)?.into_iter().unzip();
+        ids.truncate(count_fitting(sizes.into_iter(), usize::MAX, max_bytes));
         selected.push(ids);
     }
 

@@ -9,7 +9,7 @@ use super::document::{self, Document, DocumentKey, select_documents};
 use super::inverted_index::{Candidates, Scan};
 use super::phrases::Phrases;
 use super::terms::Term;
-use crate::page::{StoredMessage, is_live, select_messages};
+use crate::page::{StoredMessage, count_fitting, is_live, select_messages};
 use crate::{Error, Expiry, HlcRange, Page, Reader, Sql, SqlExt};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
@@ -347,17 +347,11 @@ impl IndexSearch<'_> {
         });
         self.found.retain(|(id, _), _| id.hlc > self.range.after);
 
-        let mut keys = Vec::<DocumentKey>::new();
-        let mut bytes = 0;
-        for (key, size) in self.found.iter().rev() {
-            bytes += size;
-            if let Some((last, _)) = keys.last()
-                && (keys.len() == self.query.max_messages || bytes > self.query.max_bytes)
-            {
-                next = Some(*last);
-                break;
-            }
-            keys.push(*key);
+        let sizes = self.found.values().rev().copied();
+        let count = count_fitting(sizes, self.query.max_messages, self.query.max_bytes);
+        let keys: Vec<DocumentKey> = self.found.keys().rev().take(count).copied().collect();
+        if count < self.found.len() {
+            next = keys.last().map(|(id, _)| *id);
         }
 
         let mut page = Page::default();
