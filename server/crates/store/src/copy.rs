@@ -138,14 +138,12 @@ fn copy_channel(
     let name = channel.name;
     let mut next_page_after = Some(Hlc::ZERO);
     while let Some(after) = next_page_after {
-        let names = Some(&[name][..]);
-        let accept = &|channel: &str| channel == name;
         let query = HistoryQuery {
             after: Some(after),
             position: Position::from_hlc(after),
-            names,
+            names: Some(&[name]),
             prefixes: &[],
-            accept,
+            accept: &|channel| channel == name,
             max_messages: PAGE_MESSAGES,
             max_bytes: PAGE_BYTES,
         };

@@ -6,7 +6,7 @@
 //!
 //! The `state` column is 0 during the upload, 1 once it is complete, and 2 after deletion.
 
-use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
+use crate::{Error, FromRow, Param, Row, Sql, SqlExt, ToParam};
 use hubbub_shared::tenant::Tenant;
 use std::collections::BTreeMap;
 
@@ -70,11 +70,8 @@ fn owner(tenant: Tenant) -> String {
 fn charge(sql: &mut dyn Sql, owner: &str, bytes: usize) -> Result<(), Error> {
     let upsert = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, $2)
         ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes + excluded.bytes";
-    sql.execute_many(
-        upsert,
-        &[ALL_OWNERS, owner].map(|owner| vec![Param::Text(owner), Param::Int(bytes as i64)]),
-    )
-    .map(drop)
+    let rows = [ALL_OWNERS, owner].map(|owner| vec![Param::Text(owner), bytes.to_param()]);
+    sql.execute_many(upsert, &rows).map(drop)
 }
 
 /// Creates an empty, incomplete attachment without checking quotas, and returns its id.
@@ -214,11 +211,8 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
         .iter()
         .map(|(owner, bytes)| vec![Param::Text(owner), Param::Int(*bytes)]);
     sql.execute_many(release, &params.collect::<Vec<_>>())?;
-    let owners: Vec<String> = released
-        .into_keys()
-        .filter(|owner| *owner != ALL_OWNERS)
-        .map(str::to_owned)
-        .collect();
+    released.remove(ALL_OWNERS);
+    let owners: Vec<String> = released.into_keys().map(str::to_owned).collect();
     sql.execute(
         "DELETE FROM attachment_usage WHERE owner = ANY($1) AND bytes <= 0",
         &[&owners],
@@ -242,10 +236,8 @@ pub fn delete_upload(
 ) -> Result<(), Error> {
     let select = "SELECT id FROM attachment
         WHERE name = $1 AND coalesce(channel, '') = $2 AND owner = coalesce($3, owner)";
-    let ids = sql.query(
-        select,
-        &[&name, &channel.unwrap_or_default(), &tenant.map(owner)],
-    )?;
+    let channel = channel.unwrap_or_default();
+    let ids = sql.query(select, &[&name, &channel, &tenant.map(owner)])?;
     delete(sql, &ids)
 }
 

@@ -335,7 +335,7 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     alerts::delete_by_channel(sql, name)?;
     monitors::delete(sql, name)?;
     super::amendments::delete_by_channel(sql, name)?;
-    attachment::delete_by_channel(sql, name).map(drop)
+    attachment::delete_by_channel(sql, name)
 }
 
 /// Returns the last sequence number that the database has assigned to a durable message of a
@@ -370,9 +370,8 @@ pub(crate) fn copy(
         WHERE name = $1";
     let row: Vec<SqlValue> = source.query_one(select, &[&name])?;
     target.flush_channel(name)?;
-    target
-        .execute_many(update, &[row.iter().map(ToParam::to_param).collect()])
-        .map(drop)
+    let params = row.iter().map(ToParam::to_param).collect();
+    target.execute_many(update, &[params]).map(drop)
 }
 
 /// Returns the values of the columns `max_age_ms` and `max_bytes`.

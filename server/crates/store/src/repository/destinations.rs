@@ -163,10 +163,8 @@ pub fn with_fingerprint(
 
 /// Returns the destinations that the principal `author` has added, oldest first.
 pub fn added_by(sql: &mut dyn Sql, author: &Principal) -> Result<Vec<StoredDestination>, Error> {
-    sql.query(
-        select!("WHERE author = $1 ORDER BY queue"),
-        &[&author.to_json()],
-    )
+    let select = select!("WHERE author = $1 ORDER BY queue");
+    sql.query(select, &[&author.to_json()])
 }
 
 /// Returns the ids of the contact methods of the account with this case-folded name.
@@ -495,10 +493,7 @@ pub fn record_success(sql: &mut dyn Sql, destinations: &[DestinationId]) -> Resu
                 WHERE destination = $1 AND state IN ('queued', 'retrying') AND attempts > 0 AND step >= 0
             ) THEN failed_priority ELSE 0 END
         WHERE queue = $1";
-    let rows: Vec<_> = destinations
-        .iter()
-        .map(|id| vec![Param::Int(*id)])
-        .collect();
+    let rows = Vec::from_iter(destinations.iter().map(|id| vec![Param::Int(*id)]));
     sql.execute_many(update, &rows).map(drop)
 }
 

@@ -145,7 +145,7 @@ impl FeedVersion {
     pub(super) fn log_deletions(
         self,
         sql: &mut dyn Sql,
-        keys: &[(&str, i64)],
+        keys: &[(impl AsRef<str>, i64)],
     ) -> Result<(), Error> {
         if keys.is_empty() {
             return Ok(());
@@ -157,7 +157,7 @@ impl FeedVersion {
         let rows = keys.iter().map(|(key, at_ms)| {
             vec![
                 Param::Text(self.feed),
-                Param::Text(key),
+                Param::Text(key.as_ref()),
                 Param::Int(self.number),
                 Param::Int(*at_ms),
             ]

@@ -350,17 +350,13 @@ pub fn advance_backfill(
     backfill: &Backfill,
     after: Option<Hlc>,
 ) -> Result<bool, Error> {
+    let update = "UPDATE group_backfill SET after_hlc = $3 WHERE id = $1 AND after_hlc = $2";
+    let delete = "DELETE FROM group_backfill WHERE id = $1 AND after_hlc = $2";
     let changed = match after {
-        Some(after) => sql.execute(
-            "UPDATE group_backfill SET after_hlc = $3 WHERE id = $1 AND after_hlc = $2",
-            &[&backfill.id, &backfill.after, &after],
-        ),
-        None => sql.execute(
-            "DELETE FROM group_backfill WHERE id = $1 AND after_hlc = $2",
-            &[&backfill.id, &backfill.after],
-        ),
+        Some(after) => sql.execute(update, &[&backfill.id, &backfill.after, &after])?,
+        None => sql.execute(delete, &[&backfill.id, &backfill.after])?,
     };
-    Ok(changed? > 0)
+    Ok(changed > 0)
 }
 
 impl FromRow for GroupRow {

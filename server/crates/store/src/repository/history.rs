@@ -125,10 +125,7 @@ pub fn record_evicted_channels(
     if channels.is_empty() {
         return Ok(());
     }
-    let names: Vec<String> = channels
-        .iter()
-        .map(|(name, ..)| (*name).to_owned())
-        .collect();
+    let names = Vec::from_iter(channels.iter().map(|(name, ..)| name.to_string()));
     let select = "SELECT name FROM channel WHERE name = ANY($1)";
     let names_with_row = HashSet::<String>::from_iter(sql.query(select, &[&names])?);
 
@@ -223,10 +220,8 @@ pub fn evictions(
                 WHERE evicted_hlc > 0 AND evicted_hlc > $1
                     AND evicted_hlc > CASE WHEN is_durable THEN $2 ELSE CAST($3 AS BIGINT) END
                     AND name IS NOT NULL";
-            sql.query(
-                select,
-                &[&after.min(query.position.hlc()), &query.position, &after],
-            )?
+            let start = after.min(query.position.hlc());
+            sql.query(select, &[&start, &query.position, &after])?
         }
     };
 
@@ -285,17 +280,10 @@ pub fn newest(
             " ORDER BY hlc DESC LIMIT $6) AS newest"
         )
     );
-    let mut keys: Vec<(Hlc, usize)> = reader.query(
-        select,
-        &[
-            &channel,
-            &now_ms,
-            &max_age_ms,
-            &range.after,
-            &range.before,
-            &(max_messages + 1),
-        ],
-    )?;
+    let HlcRange { after, before } = range;
+    let limit = max_messages + 1;
+    let params: [&dyn ToParam; 6] = [&channel, &now_ms, &max_age_ms, &after, &before, &limit];
+    let mut keys: Vec<(Hlc, usize)> = reader.query(select, &params)?;
     keys.sort_unstable_by(|a, b| b.cmp(a));
     let count = count_fitting(keys.iter().map(|(_, size)| *size), max_messages, max_bytes);
 
@@ -329,10 +317,9 @@ pub fn read(reader: &mut dyn Reader, query: &HistoryQuery<'_>) -> Result<Page, E
         Expiry::NEVER
     };
     let names: Option<HashSet<&str>> = query.names.map(|names| names.iter().copied().collect());
-    let accept = &|name: &str| {
-        names
-            .as_ref()
-            .map_or_else(|| (query.accept)(name), |names| names.contains(name))
+    let accept = &|name: &str| match &names {
+        Some(names) => names.contains(name),
+        None => (query.accept)(name),
     };
     let query = &HistoryQuery { accept, ..*query };
 
@@ -418,15 +405,14 @@ struct PageSearch<'a> {
 
 impl PageSearch<'_> {
     fn find_durable(&mut self) -> Result<(), Error> {
-        let HistoryQuery {
-            position, names, ..
-        } = *self.query;
+        let position = self.query.position;
         let last_position = last_position(self.sql)?;
         if last_position <= position {
             return Ok(());
         }
 
         let select = select_keys!("message WHERE server = 0");
+        let names = self.query.names;
         if names.is_some_and(|names| names.len() <= MAX_INDEXED_CHANNELS)
             || !self.scan_all_channels(HlcIndex::Durable, select, position.hlc())?
         {
@@ -446,12 +432,8 @@ impl PageSearch<'_> {
             "staged_message AS message WHERE id > $1
                 AND ($4 OR channel IN (SELECT id FROM channel WHERE name = ANY($5)))"
         );
-        let end = self.scan_repeatedly(
-            HlcIndex::Staged,
-            select,
-            after,
-            &[&names.is_none(), &to_strings(names.unwrap_or_default())],
-        )?;
+        let params: [&dyn ToParam; 2] = [&names.is_none(), &to_strings(names.unwrap_or_default())];
+        let end = self.scan_repeatedly(HlcIndex::Staged, select, after, &params)?;
         self.stop_at(end);
         Ok(())
     }
@@ -496,13 +478,13 @@ impl PageSearch<'_> {
         // `server + 0` stops the planner from choosing the HLC index.
         let (ids, select_nth, select) = if source == HlcIndex::Durable {
             (
-                self.channels.with_messages_after(after),
+                self.channels.ids(|it| it.last_hlc > after),
                 select_nth!("server + 0 = 0 AND hlc <= $4"),
                 select_keys!("message WHERE channel = ANY($4) AND server + 0 = 0"),
             )
         } else {
             (
-                self.channels.with_write_behind_after(after),
+                self.channels.ids(|it| it.write_behind_hlc > after),
                 select_nth!(
                     "server + 0 <> 0
                     AND hlc <= CASE WHEN write_behind_hlc < $4 THEN write_behind_hlc ELSE $4 END"
@@ -577,10 +559,8 @@ impl PageSearch<'_> {
     ) -> Result<Option<Hlc>, Error> {
         let until = self.end.map_or(until, |end| end.min(until));
         let limit = self.query.max_messages + 1;
-        let rows: Vec<(Hlc, usize, Option<String>)> = self.sql.query(
-            select,
-            &[&[&after as &dyn ToParam, &until, &limit], params].concat(),
-        )?;
+        let params = [&[&after as &dyn ToParam, &until, &limit], params].concat();
+        let rows: Vec<(Hlc, usize, Option<String>)> = self.sql.query(select, &params)?;
         for (count, (hlc, size, channel)) in (1..).zip(&rows) {
             if channel.as_deref().is_some_and(self.query.accept) {
                 self.found.push((*hlc, *size, source));

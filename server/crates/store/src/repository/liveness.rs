@@ -103,10 +103,8 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
     )?;
     let leases = "UPDATE job SET due_ms = $1
         WHERE is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM destination)";
-    sql.execute(
-        leases,
-        &[&(now_ms + destinations::LEASE_DURATION.as_millis() as i64)],
-    )?;
+    let lease_end_ms = now_ms + destinations::LEASE_DURATION.as_millis() as i64;
+    sql.execute(leases, &[&lease_end_ms])?;
 
     for statement in [
         "DELETE FROM outage WHERE end_ms > $1",

@@ -16,10 +16,11 @@ pub(super) struct MatchingChannels<'a> {
 
 /// A channel's id, and the hybrid logical clock (HLC) values of its newest messages.
 #[derive(Clone, Copy)]
-struct ListedChannel {
+pub(super) struct ListedChannel {
     id: i64,
-    last_hlc: Hlc,
-    write_behind_hlc: Hlc,
+    pub last_hlc: Hlc,
+    /// The HLC value of the newest non-durable message.
+    pub write_behind_hlc: Hlc,
 }
 
 impl<'a> MatchingChannels<'a> {
@@ -69,17 +70,8 @@ impl<'a> MatchingChannels<'a> {
         Ok(true)
     }
 
-    /// Returns the ids of the listed channels that have had any message later than `hlc`.
-    pub(super) fn with_messages_after(&self, hlc: Hlc) -> Vec<i64> {
-        self.ids(|channel| channel.last_hlc > hlc)
-    }
-
-    /// Returns the ids of the listed channels that have had a non-durable message later than `hlc`.
-    pub(super) fn with_write_behind_after(&self, hlc: Hlc) -> Vec<i64> {
-        self.ids(|channel| channel.write_behind_hlc > hlc)
-    }
-
-    fn ids(&self, predicate: impl Fn(&ListedChannel) -> bool) -> Vec<i64> {
+    /// Returns the ids of the listed channels that satisfy `predicate`.
+    pub(super) fn ids(&self, predicate: impl Fn(&ListedChannel) -> bool) -> Vec<i64> {
         let selected = self.listed.iter().filter(|channel| predicate(channel));
         selected.map(|channel| channel.id).collect()
     }

@@ -110,14 +110,8 @@ pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error>
     let insert = "INSERT INTO monitor (channel, owner, tenant, ping_key, created_ms, grace_s,
             priority, armed_ms, is_passing, is_down, counts_activity, runs)
         VALUES ($1, '', $2, '', $3, 0, 0, 0, false, false, false, '[]')";
-    sql.execute(
-        insert,
-        &[
-            &monitor.channel,
-            &monitor.tenant.to_string(),
-            &monitor.created_ms,
-        ],
-    )?;
+    let tenant = monitor.tenant.to_string();
+    sql.execute(insert, &[&monitor.channel, &tenant, &monitor.created_ms])?;
     set_ping_key(sql, monitor)?;
     update(sql, monitor)?;
     mark_channel(sql, &monitor.channel, true)
@@ -184,11 +178,7 @@ pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, Principal, Option<String
 /// Stores the ping key of an existing monitor, and who has created that key.
 pub fn set_ping_key(sql: &mut dyn Sql, it: &Monitor) -> Result<(), Error> {
     let update = "UPDATE monitor SET ping_key = $2, owner = $3, token = $4 WHERE channel = $1";
-    let owner = it
-        .owner
-        .as_ref()
-        .map(Principal::to_json)
-        .unwrap_or_default();
+    let owner = it.owner.as_ref().map_or(String::new(), Principal::to_json);
     sql.execute(update, &[&it.channel, &it.ping_key, &owner, &it.token])
         .map(drop)
 }

@@ -264,12 +264,8 @@ pub fn claim_many(
 
 /// Deletes completed jobs. Returns for each lease whether it was still valid.
 pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> {
-    execute_per_lease(
-        sql,
-        "DELETE FROM job WHERE id = $1 AND fence = $2",
-        leases,
-        None,
-    )
+    let delete = "DELETE FROM job WHERE id = $1 AND fence = $2";
+    execute_per_lease(sql, delete, leases, None)
 }
 
 /// Ends leases after a failed attempt. The jobs become due after `delay`. If `delay` is zero, they
@@ -363,10 +359,8 @@ pub fn get(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<Option<Job>, 
 
 /// Deletes the job with this key, even if it is leased. Returns whether it existed.
 pub fn cancel(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Error> {
-    Ok(sql.execute(
-        "DELETE FROM job WHERE queue = $1 AND key = $2",
-        &[&queue, &key],
-    )? > 0)
+    let delete = "DELETE FROM job WHERE queue = $1 AND key = $2";
+    Ok(sql.execute(delete, &[&queue, &key])? > 0)
 }
 
 /// Like [`cancel`], unless a consumer holds an unexpired lease on the job. Returns whether it was

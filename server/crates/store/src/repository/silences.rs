@@ -4,7 +4,7 @@
 //! write require [`super::lock_hub`]. [`super::liveness::stamp`] deletes those that have ended.
 
 use super::destinations;
-use crate::{Error, FromRow, Row, Sql, SqlExt};
+use crate::{Error, FromRow, Row, Sql, SqlExt, ToParam};
 use hubbub_shared::principal::Principal;
 use hubbub_shared::tenant::Tenant;
 
@@ -68,11 +68,8 @@ pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
 /// Deletes a silence, if it exists.
 pub fn delete(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
     let delete = "DELETE FROM silence WHERE pattern = $1 AND is_planned = $2 AND since_ms = $3";
-    if sql.execute(
-        delete,
-        &[&silence.pattern, &silence.is_planned, &silence.since_ms],
-    )? == 0
-    {
+    let key: [&dyn ToParam; 3] = [&silence.pattern, &silence.is_planned, &silence.since_ms];
+    if sql.execute(delete, &key)? == 0 {
         return Ok(());
     }
     destinations::bump_version(sql, &[])

@@ -5,7 +5,7 @@
 //! leaves non-durable channels with several origins, whose size retention keeps small.
 
 use crate::sql::FromValue;
-use crate::{Error, Row, Sql, SqlExt};
+use crate::{Error, Row, Sql, SqlExt, ToParam};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::HashMap;
@@ -68,16 +68,11 @@ type Numbered = (Seq, i64);
 pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Result<Unread, Error> {
     // PostgreSQL plans a statement with a list parameter anew each time, which here takes longer
     // than running it.
-    let rows = match channels {
-        [name] => sql.query_rows(
-            select_ends!("name = $1"),
-            &[name, &marker.hlc, &marker.server],
-        )?,
-        _ => sql.query_rows(
-            select_ends!("name = ANY($1)"),
-            &[&channels, &marker.hlc, &marker.server],
-        )?,
+    let (select, names): (_, &dyn ToParam) = match channels {
+        [name] => (select_ends!("name = $1"), name),
+        _ => (select_ends!("name = ANY($1)"), &channels),
     };
+    let rows = sql.query_rows(select, &[names, &marker.hlc, &marker.server])?;
     let mut unread = Unread::default();
     let mut uncounted = Vec::<i64>::new();
     for mut row in rows {
@@ -186,11 +181,8 @@ impl Staged {
 
     /// Adds the staged messages of `channels` to the result of [`count`].
     pub fn add_to(&self, unread: &mut Unread, channels: &[String], marker: MessageId) {
-        for &id in channels
-            .iter()
-            .filter_map(|name| self.0.get(name))
-            .flatten()
-        {
+        let ids = channels.iter().filter_map(|name| self.0.get(name));
+        for &id in ids.flatten() {
             unread.count += u64::from(id > marker);
             unread.last = unread.last.max(Some(id));
         }

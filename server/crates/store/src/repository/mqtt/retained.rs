@@ -84,41 +84,30 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
             .min(version.now_ms)
     };
 
-    let channels: Vec<String> = updates
-        .iter()
-        .map(|update| update.channel.to_owned())
-        .collect();
+    let channels = Vec::from_iter(updates.iter().map(|update| update.channel.to_owned()));
     let last_updated = last_updates(sql, &channels)?;
-    // An update is superseded if the stored one is later. A stored time in the future is ignored,
-    // because it means that the database clock was set back.
-    let (superseded, current): (Vec<_>, Vec<_>) = updates.iter().partition(|update| {
-        last_updated
-            .get(update.channel)
-            .is_some_and(|at_ms| (published_ms(update) + 1..=version.now_ms).contains(at_ms))
-    });
-    let current = current.iter().map(|update| {
-        (
-            update.channel,
-            update.message.as_ref(),
-            published_ms(update),
-        )
-    });
-    write(sql, version, &current.collect::<Vec<_>>())?;
-
+    let mut current = Vec::new();
+    let mut superseded = Vec::new();
     let select =
         "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained WHERE channel = $1";
-    let stored_message = |update: &Update<'_>| {
-        let stored = sql.query_opt(select, &[&update.channel])?;
-        Ok((update.channel.to_owned(), stored))
-    };
+    for update in updates {
+        let at_ms = published_ms(update);
+        // An update is superseded if the stored one is later. A stored time in the future is
+        // ignored, because it means that the database clock was set back.
+        let stored_ms = last_updated.get(update.channel);
+        if stored_ms.is_some_and(|ms| (at_ms + 1..=version.now_ms).contains(ms)) {
+            let stored = sql.query_opt(select, &[&update.channel])?;
+            superseded.push((update.channel.to_owned(), stored));
+        } else {
+            current.push((update.channel, update.message.as_ref(), at_ms));
+        }
+    }
+    write(sql, version, &current)?;
     Ok(SaveOutcome {
         versions: version.number - 1..version.number,
         now_ms: version.now_ms,
         published_ms: updates.iter().map(published_ms).collect(),
-        superseded: superseded
-            .into_iter()
-            .map(stored_message)
-            .collect::<Result<_, Error>>()?,
+        superseded,
     })
 }
 
@@ -130,10 +119,8 @@ pub fn import(
     at_ms: i64,
 ) -> Result<(), Error> {
     let version = feed::advance(sql, FEED)?;
-    if last_updates(sql, &[channel.to_owned()])?
-        .get(channel)
-        .is_some_and(|stored_ms| *stored_ms > at_ms)
-    {
+    let last_updated = last_updates(sql, &[channel.to_owned()])?;
+    if last_updated.get(channel).is_some_and(|ms| *ms > at_ms) {
         return Ok(());
     }
     write(sql, version, &[(channel, message, at_ms)])
@@ -166,9 +153,7 @@ pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
         return Ok(());
     }
 
-    let version = feed::advance(sql, FEED)?;
-    let deleted: Vec<_> = rows.iter().map(|(key, at_ms)| (&**key, *at_ms)).collect();
-    version.log_deletions(sql, &deleted)
+    feed::advance(sql, FEED)?.log_deletions(sql, &rows)
 }
 
 /// Returns the changes after a cursor, with the channel of each message.
@@ -200,8 +185,7 @@ pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<RetainedS
 fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String, i64>, Error> {
     let select = "SELECT key, deleted_ms FROM feed_tombstone WHERE feed = $2 AND key = ANY($1)
         UNION ALL SELECT channel, updated_ms FROM mqtt_retained WHERE channel = ANY($1) ORDER BY 2";
-    let rows = sql.query(select, &[&channels, &FEED])?;
-    Ok(rows.into_iter().collect())
+    Ok(HashMap::from_iter(sql.query(select, &[&channels, &FEED])?))
 }
 
 fn write(
@@ -241,10 +225,7 @@ fn write(
             owner = excluded.owner, expires_ms = excluded.expires_ms, headers = excluded.headers,
             reply = excluded.reply, payload = excluded.payload";
     sql.execute_many(upsert, &rows)?;
-    let keys: Vec<_> = deleted
-        .iter()
-        .map(|(channel, _)| vec![Param::Text(channel)])
-        .collect();
+    let keys = Vec::from_iter(deleted.iter().map(|(name, _)| vec![Param::Text(name)]));
     sql.execute_many("DELETE FROM mqtt_retained WHERE channel = $1", &keys)?;
     version.log_deletions(sql, &deleted)
 }

@@ -50,10 +50,8 @@ pub struct Occupancy {
 impl Occupancy {
     /// Accounts for an additional job of the given size.
     pub(crate) fn grow(&mut self, bytes: usize) {
-        self.queue = QueueUsage {
-            jobs: self.queue.jobs + 1,
-            bytes: self.queue.bytes + bytes,
-        };
+        self.queue.jobs += 1;
+        self.queue.bytes += bytes;
         self.owner_bytes += bytes;
         self.total_bytes += bytes;
     }
@@ -90,11 +88,7 @@ pub fn write(
         let owner: String = row.take("owner")?;
         let mut position: i64 = row.take("last_position")?;
         missing.remove(&id);
-        let Writes {
-            add,
-            update,
-            remove,
-        } = &writes[&id];
+        let writes = &writes[&id];
         let owner_growth = growth.entry(owner.clone()).or_default();
         let before = QueueUsage {
             jobs: row.take("queued")?,
@@ -110,7 +104,7 @@ pub fn write(
 
         let mut jobs = Vec::new();
         let min_position = row.take::<i64>("now_ms")? * POSITIONS_PER_MS;
-        for job in add {
+        for job in &writes.add {
             if has_capacity(id, &occupancy, job) {
                 position = min_position.max(position + 1);
                 occupancy.grow(job.bytes());
@@ -120,23 +114,22 @@ pub fn write(
                 });
             }
         }
-        if jobs.is_empty() && update.is_empty() && remove.is_empty() {
+        if jobs.is_empty() && writes.update.is_empty() && writes.remove.is_empty() {
             continue;
         }
         queue::enqueue(sql, id, &jobs)?;
 
-        let rows = update
-            .iter()
-            .map(|(key, text)| vec![Param::Int(id), Param::Text(key), Param::Text(text)]);
-        sql.execute_many(
-            "UPDATE job SET metadata = $3 WHERE queue = $1 AND key = $2",
-            &rows.collect::<Vec<_>>(),
-        )?;
+        let update = "UPDATE job SET metadata = $3 WHERE queue = $1 AND key = $2";
+        let mut rows = Vec::new();
+        for (key, text) in &writes.update {
+            rows.push(vec![Param::Int(id), Param::Text(key), Param::Text(text)]);
+        }
+        sql.execute_many(update, &rows)?;
         let mut queued = occupancy.queue.jobs as i64;
         let mut bytes = occupancy.queue.bytes as i64;
-        if !remove.is_empty() {
+        if !writes.remove.is_empty() {
             let delete = "DELETE FROM job WHERE queue = $1 AND key = ANY($2) RETURNING bytes";
-            for removed in sql.query::<i64>(delete, &[&id, remove])? {
+            for removed in sql.query::<i64>(delete, &[&id, &writes.remove])? {
                 queued -= 1;
                 bytes -= removed;
             }
@@ -145,11 +138,8 @@ pub fn write(
         let bytes = bytes.max(0);
         *owner_growth += bytes - before.bytes as i64;
         total_growth += bytes - before.bytes as i64;
-        counters.push(
-            [id, queued.max(0), bytes, position]
-                .map(Param::Int)
-                .to_vec(),
-        );
+        let params = [id, queued.max(0), bytes, position].map(Param::Int);
+        counters.push(params.to_vec());
     }
 
     let update =

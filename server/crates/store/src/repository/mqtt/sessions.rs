@@ -266,28 +266,16 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
         return Ok(false);
     };
 
-    let version = changes
-        .iter()
-        .any(Mutation::affects_cache)
-        .then(|| feed::advance(sql, FEED))
-        .transpose()?;
-    if let Some(version) = version {
-        sql.execute(
-            "UPDATE mqtt_session SET version = $2 WHERE id = $1",
-            &[&id, &version.number],
-        )?;
+    let mut version = None;
+    if changes.iter().any(Mutation::affects_cache) {
+        let next = *version.insert(feed::advance(sql, FEED)?);
+        let update = "UPDATE mqtt_session SET version = $2 WHERE id = $1";
+        sql.execute(update, &[&id, &next.number])?;
         let unsubscribed = changes.iter().filter_map(|change| match change {
-            Mutation::Unsubscribe(number) => Some(format!("{key}/{number}")),
+            Mutation::Unsubscribe(number) => Some((format!("{key}/{number}"), next.now_ms)),
             _ => None,
         });
-        let keys: Vec<String> = unsubscribed.collect();
-        version.log_deletions(
-            sql,
-            &keys
-                .iter()
-                .map(|key| (&**key, version.now_ms))
-                .collect::<Vec<_>>(),
-        )?;
+        next.log_deletions(sql, &Vec::from_iter(unsubscribed))?;
     }
 
     write_packet_ids(sql, &[(fence, changes)])?;
@@ -370,10 +358,8 @@ pub fn apply_packet_ids(
 /// meantime.
 pub fn expire(sql: &mut dyn Sql, job: &queue::Job) -> Result<(), Error> {
     lock_hub(sql)?;
-    let session = job
-        .key
-        .as_deref()
-        .and_then(|key| key.strip_prefix("expiry/")?.parse().ok());
+    let key = job.key.as_deref().unwrap_or_default();
+    let session = key.strip_prefix("expiry/").and_then(|id| id.parse().ok());
     if let ([true], Some(session)) = (&queue::ack(sql, &[job.lease])?[..], session) {
         delete(sql, session)?;
     }
@@ -411,19 +397,13 @@ pub fn changes(
         let rows: Vec<SessionRow> = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
         let (updated, reattached): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.fence.token <= after);
-        let partial = load_subscriptions(sql, updated, after)?
-            .into_iter()
-            .map(|session| (session, Some(Vec::new())));
-        let full = load_subscriptions(sql, reattached, ALL_VERSIONS)?
-            .into_iter()
-            .map(|session| (session, None));
-        Ok(partial
-            .chain(full)
-            .map(|(session, unsubscribed)| SessionUpdate {
-                session,
-                unsubscribed,
-            })
-            .collect())
+        let mut sessions = load_subscriptions(sql, updated, after)?;
+        sessions.extend(load_subscriptions(sql, reattached, ALL_VERSIONS)?);
+        let updates = sessions.into_iter().map(|session| SessionUpdate {
+            unsubscribed: (session.fence.token <= after).then(Vec::new),
+            session,
+        });
+        Ok(updates.collect())
     })?;
 
     // A deleted key of the form `SESSION/NUMBER` stands for a subscription rather than a session.
@@ -432,17 +412,14 @@ pub fn changes(
         let Some((key, number)) = key.split_once('/') else {
             return true;
         };
-        unsubscribed
-            .entry(key.to_owned())
-            .or_default()
-            .extend(number.parse::<u64>());
+        let numbers = unsubscribed.entry(key.to_owned()).or_default();
+        numbers.extend(number.parse::<u64>());
         false
     });
     for row in &mut changes.rows {
         if let Some(numbers) = &mut row.unsubscribed {
-            *numbers = unsubscribed
-                .remove(&row.session.identity.key)
-                .unwrap_or_default();
+            let key = &row.session.identity.key;
+            *numbers = unsubscribed.remove(key).unwrap_or_default();
         }
     }
     Ok(changes)
@@ -475,12 +452,12 @@ fn write_packet_ids(sql: &mut dyn Sql, changes: &[(Fence, &[Mutation])]) -> Resu
     let mut received = Vec::new();
     let mut released = Vec::new();
     for ((session, packet), is_received) in latest {
-        let rows = if is_received {
-            &mut received
+        let row = vec![Param::Int(session), Param::Int(packet.into())];
+        if is_received {
+            received.push(row);
         } else {
-            &mut released
-        };
-        rows.push(vec![Param::Int(session), Param::Int(packet.into())]);
+            released.push(row);
+        }
     }
     let insert =
         "INSERT INTO mqtt_received (session, packet) VALUES ($1, $2) ON CONFLICT DO NOTHING";

@@ -13,7 +13,7 @@ use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
 use super::channels::{parent_share, release_abandoned};
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
-use crate::{BatchSize, ChannelState, Error, Sql, SqlExt, Transaction, WriteIntent};
+use crate::{BatchSize, ChannelState, Error, Sql, SqlExt, ToParam, Transaction, WriteIntent};
 use hubbub_shared::message::id::Hlc;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -270,12 +270,8 @@ impl Cleaner {
             UNION ALL SELECT id FROM (
                 SELECT id FROM channel WHERE NOT is_durable AND oldest_ms < $2
                 ORDER BY oldest_ms LIMIT $3) AS others";
-        let mut ids: Vec<i64> = self
-            .oversized
-            .iter()
-            .map(|(id, _)| *id)
-            .take(MAX_CHANNELS)
-            .collect();
+        let oversized = self.oversized.iter().take(MAX_CHANNELS);
+        let mut ids: Vec<i64> = oversized.map(|(id, _)| *id).collect();
         let oversized_count = ids.len();
         let room = MAX_CHANNELS - ids.len();
         ids.extend(sql.query::<i64>(select_due, &[&expiry.now_ms, &default_cutoff, &room])?);
@@ -337,13 +333,8 @@ impl Cleaner {
         if self.excess_bytes <= 0 {
             (channels, self.excess_bytes) = largest_share_channels(sql, excess)?;
         }
-        let sizes = Vec::from_iter(
-            channels
-                .iter()
-                .map(|&(_, size)| size)
-                .take(MAX_SWEEP_CHANNELS),
-        );
-        let (count, size) = level_largest(&sizes, self.excess_bytes);
+        channels.truncate(MAX_SWEEP_CHANNELS);
+        let (count, size) = level_largest(&channels, self.excess_bytes);
         self.target_size = size;
         self.oversized
             .extend(channels[..count].iter().map(|&(id, _)| (id, Limit::Budget)));
@@ -430,16 +421,10 @@ fn largest_share_channels(sql: &mut dyn Sql, excess: i64) -> Result<(Vec<(i64, i
             AND name IS NOT NULL AND messages > 0
             AND ($4 OR NOT is_durable OR name NOT IN (SELECT name FROM private_channel))
         ORDER BY size DESC, last_hlc LIMIT $2";
+    let overhead = MESSAGE_OVERHEAD_BYTES;
     let mut select = |include_private: bool| {
-        sql.query(
-            select_channels,
-            &[
-                &MESSAGE_OVERHEAD_BYTES,
-                &MAX_SWEEP_CHANNELS,
-                &share,
-                &include_private,
-            ],
-        )
+        let params: [&dyn ToParam; 4] = [&overhead, &MAX_SWEEP_CHANNELS, &share, &include_private];
+        sql.query(select_channels, &params)
     };
     let mut channels = select(false)?;
     if channels.is_empty() {
@@ -470,17 +455,16 @@ fn largest_share(shares: &[(String, i64)], excess: i64) -> Option<(&str, i64)> {
 /// Returns the first of `shares`, which are ordered largest first, and the bytes by which
 /// [`level_largest`] shrinks it.
 fn largest_excess<'a>(shares: &[(&'a str, i64)], excess: i64) -> Option<(&'a str, i64)> {
-    let sizes: Vec<i64> = shares.iter().map(|&(_, size)| size).collect();
-    let (_, level) = level_largest(&sizes, excess);
+    let (_, level) = level_largest(shares, excess);
     shares.first().map(|&(share, size)| (share, size - level))
 }
 
 /// Returns how many of `sizes` must shrink to free `excess` bytes, and their common size afterward.
-/// The sizes are in bytes, in descending order.
-fn level_largest(sizes: &[i64], excess: i64) -> (usize, i64) {
+/// Each entry is a key and a size in bytes, largest first.
+fn level_largest<K>(sizes: &[(K, i64)], excess: i64) -> (usize, i64) {
     let mut sum = 0;
     let mut level = 0;
-    for (count, &size) in sizes.iter().enumerate() {
+    for (count, &(_, size)) in sizes.iter().enumerate() {
         if size <= level {
             return (count, level);
         }

@@ -8,7 +8,7 @@ use super::document::{self, Document, DocumentKey, WHOLE_PAYLOAD};
 use super::inverted_index;
 use super::terms::Term;
 use crate::sql::SqlDialect;
-use crate::{BatchSize, Database, Durability, Error, Param, Sql, SqlExt, Transaction};
+use crate::{BatchSize, Database, Durability, Error, Param, Sql, SqlExt, ToParam, Transaction};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 use std::collections::{BTreeMap, HashSet};
@@ -117,10 +117,6 @@ fn next_batch(
         WHERE hlc <= CASE WHEN server = 0 THEN $1 ELSE CAST($2 AS BIGINT) END
         ORDER BY hlc LIMIT $3";
 
-    let Watermarks {
-        durable,
-        write_behind,
-    } = watermarks;
     let (min_batches, max_batches) = match size {
         BatchSize::Small => (1, 1),
         BatchSize::Large => LARGE_BATCH.into_inner(),
@@ -130,9 +126,9 @@ fn next_batch(
     let mut batch = Vec::new();
     let mut bytes = 0;
     for select in [select_new, select_queued] {
-        let rows: Vec<(DocumentKey, usize)> =
-            sql.query(select, &[&durable, &write_behind, &max_messages])?;
-        for (key, size) in rows {
+        let params: [&dyn ToParam; 3] =
+            [&watermarks.durable, &watermarks.write_behind, &max_messages];
+        for (key, size) in sql.query::<(DocumentKey, usize)>(select, &params)? {
             batch.push(key);
             bytes += size.min(MAX_SEARCHED_BYTES) + size / LOAD_FACTOR;
             if batch.len() == max_messages || bytes >= max_bytes {
@@ -206,28 +202,25 @@ fn write_entries(sql: &mut dyn Sql, documents: &[Document]) -> Result<(), Error>
     let mut entries: BTreeMap<Hlc, Vec<Term>> = BTreeMap::new();
     let mut mentions = Vec::new();
     for document in documents {
-        let (id, channel) = document.key();
-        document.push_terms(entries.entry(id.hlc).or_default());
-        mentions.extend(
-            document
-                .mentions()
-                .into_iter()
-                .map(|name| (id, channel, name)),
-        );
+        document.push_terms(entries.entry(document.id.hlc).or_default());
+        for name in document.mentions() {
+            mentions.push((document.key(), name));
+        }
     }
 
     let insert = "INSERT INTO search_mention (hlc, server, channel, name)
         VALUES ($1, $2, $3, $4)
         ON CONFLICT DO NOTHING";
-    let mentions: Vec<_> = mentions
-        .iter()
-        .map(|(id, channel, name)| {
-            let [hlc, server, channel] =
-                [id.hlc.get() as i64, id.server.into(), *channel].map(Param::Int);
-            vec![hlc, server, channel, Param::Text(name)]
-        })
-        .collect();
-    sql.execute_many(insert, &mentions)?;
+    let rows = mentions.iter().map(|((id, channel), name)| {
+        let server = id.server.to_param();
+        vec![
+            id.hlc.to_param(),
+            server,
+            channel.to_param(),
+            Param::Text(name),
+        ]
+    });
+    sql.execute_many(insert, &rows.collect::<Vec<_>>())?;
 
     entries.retain(|_, terms| !terms.is_empty());
     inverted_index::insert(sql, entries)

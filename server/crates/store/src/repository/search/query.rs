@@ -59,18 +59,17 @@ pub struct SearchMatches {
 /// Returns the newest unexpired messages that match `query`, whether or not they are indexed yet.
 pub fn find(reader: &mut dyn Reader, query: &SearchQuery<'_>) -> Result<SearchMatches, Error> {
     let expiry = reader.expiry();
+    let after = query.after.hlc.saturating_sub(1);
+    let before = query
+        .before
+        .hlc
+        .saturating_add(u64::from(query.before.server > 0));
     crate::snapshot(reader, |sql| {
         let mut search = IndexSearch {
             sql,
             query,
             expiry,
-            range: HlcRange {
-                after: query.after.hlc.saturating_sub(1),
-                before: query
-                    .before
-                    .hlc
-                    .saturating_add(u64::from(query.before.server > 0)),
-            },
+            range: HlcRange { after, before },
             is_cut_short: false,
             found: BTreeMap::new(),
             channels: HashMap::new(),
