@@ -121,10 +121,8 @@ fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> 
     }
     // Adopt the source's origin, so that the sequence numbers of durable channels stay valid and
     // continue in the target.
-    sql.execute(
-        "UPDATE origin SET name = $1 WHERE name = (SELECT origin FROM hub)",
-        &[&origin],
-    )?;
+    let update = "UPDATE origin SET name = $1 WHERE name = (SELECT origin FROM hub)";
+    sql.execute(update, &[&origin])?;
     sql.execute("UPDATE hub SET origin = $1, copying_from = $1", &[&origin])
         .map(drop)
 }

@@ -428,10 +428,8 @@ impl Transaction for PostgresTransaction<'_> {
     fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         let id = self.channel(name)?.id;
         self.flush_channel(name)?;
-        self.execute(
-            "UPDATE channel SET name = NULL, is_durable = false WHERE id = $1",
-            &[&id],
-        )?;
+        let update = "UPDATE channel SET name = NULL, is_durable = false WHERE id = $1";
+        self.execute(update, &[&id])?;
         let insert = "INSERT INTO channel (name, created_ms, last_seq, last_hlc)
             SELECT $1, now_ms(), last_seq, last_hlc FROM channel WHERE id = $2";
         self.execute(insert, &[&name, &id]).map(drop)

@@ -98,10 +98,8 @@ pub fn rewrite(
     )?;
     sql.set_message_size(channel, id, new.bytes())?;
     let growth = new.bytes() as i64 - old.bytes() as i64;
-    sql.execute(
-        "UPDATE channel SET bytes = bytes + $2, revision = revision + 1 WHERE name = $1",
-        &[&channel, &growth],
-    )?;
+    let update = "UPDATE channel SET bytes = bytes + $2, revision = revision + 1 WHERE name = $1";
+    sql.execute(update, &[&channel, &growth])?;
 
     let upsert = "INSERT INTO amendment (channel, hlc, server, version, is_deleted)
         VALUES ($1, $2, $3, $4, $5)

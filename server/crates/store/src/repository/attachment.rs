@@ -103,11 +103,8 @@ pub fn write_chunk(sql: &mut dyn Sql, id: i64, offset: usize, data: &[u8]) -> Re
 
 /// Resets the timeout after which an incomplete upload is considered abandoned.
 pub fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
-    sql.execute(
-        "UPDATE attachment SET created_ms = now_ms() WHERE id = $1 AND state = 0",
-        &[&id],
-    )
-    .map(drop)
+    let update = "UPDATE attachment SET created_ms = now_ms() WHERE id = $1 AND state = 0";
+    sql.execute(update, &[&id]).map(drop)
 }
 
 /// Makes an attachment visible.
@@ -213,11 +210,8 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
     sql.execute_many(release, &params.collect::<Vec<_>>())?;
     released.remove(ALL_OWNERS);
     let owners: Vec<String> = released.into_keys().map(str::to_owned).collect();
-    sql.execute(
-        "DELETE FROM attachment_usage WHERE owner = ANY($1) AND bytes <= 0",
-        &[&owners],
-    )
-    .map(drop)
+    let delete = "DELETE FROM attachment_usage WHERE owner = ANY($1) AND bytes <= 0";
+    sql.execute(delete, &[&owners]).map(drop)
 }
 
 /// Deletes the attachment with this name, if there is one.

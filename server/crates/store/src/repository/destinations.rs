@@ -213,10 +213,8 @@ pub fn account_exists(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<b
 pub fn create(sql: &mut dyn Sql, destination: &Definition) -> Result<DestinationId, Error> {
     // A queue's name must be unique, but the id that makes it so is not known yet.
     let id = queue::open(sql, "route/new")?;
-    sql.execute(
-        "UPDATE queue SET name = $2 WHERE id = $1",
-        &[&id, &format!("route/{id}")],
-    )?;
+    let update = "UPDATE queue SET name = $2 WHERE id = $1";
+    sql.execute(update, &[&id, &format!("route/{id}")])?;
 
     let insert = "INSERT INTO destination (queue, author, source, target, fingerprint, person,
             conditions, secret, is_device, token, after_s, label, is_trusted, is_verified, created_ms)
@@ -575,10 +573,8 @@ pub fn mark_failure_reported(sql: &mut dyn Sql, destination: DestinationId) -> R
 
 /// Ends a destination's pause, and makes its deliveries due now, in their original order.
 pub fn retry_now(sql: &mut dyn Sql, destination: DestinationId) -> Result<(), Error> {
-    sql.execute(
-        "UPDATE destination SET paused_until_ms = 0 WHERE queue = $1",
-        &[&destination],
-    )?;
+    let update = "UPDATE destination SET paused_until_ms = 0 WHERE queue = $1";
+    sql.execute(update, &[&destination])?;
     let update = "UPDATE job SET due_ms = created_ms
         WHERE queue = $1 AND due_ms > now_ms() AND NOT is_leased";
     sql.execute(update, &[&destination]).map(drop)

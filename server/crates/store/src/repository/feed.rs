@@ -177,10 +177,8 @@ impl FeedVersion {
         }
         let prune = "DELETE FROM feed_tombstone WHERE feed = $1 AND version <= $2";
         if sql.execute(prune, &[&self.feed, &horizon])? > 0 {
-            sql.execute(
-                "UPDATE feed SET horizon = $2 WHERE name = $1",
-                &[&self.feed, &horizon],
-            )?;
+            let update = "UPDATE feed SET horizon = $2 WHERE name = $1";
+            sql.execute(update, &[&self.feed, &horizon])?;
         }
         Ok(())
     }

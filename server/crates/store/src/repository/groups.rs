@@ -130,24 +130,18 @@ pub fn set_owner(
     owner: Option<&Principal>,
 ) -> Result<(), Error> {
     feed::advance(sql, FEED)?;
-    sql.execute(
-        "UPDATE consumer_group SET owner = $2 WHERE queue = $1",
-        &[&group, &owner.map(Principal::to_json)],
-    )
-    .map(drop)
+    let update = "UPDATE consumer_group SET owner = $2 WHERE queue = $1";
+    sql.execute(update, &[&group, &owner.map(Principal::to_json)])
+        .map(drop)
 }
 
 /// Deletes a group and frees its name. [`purge`] deletes its jobs later.
 pub fn delete(sql: &mut dyn Sql, group: QueueId) -> Result<(), Error> {
     feed::advance(sql, FEED)?;
-    sql.execute(
-        "UPDATE consumer_group SET name = NULL WHERE queue = $1",
-        &[&group],
-    )?;
-    sql.execute(
-        "UPDATE queue SET name = $2 WHERE id = $1",
-        &[&group, &format!("deleted-group/{group}")],
-    )?;
+    let update = "UPDATE consumer_group SET name = NULL WHERE queue = $1";
+    sql.execute(update, &[&group])?;
+    let update = "UPDATE queue SET name = $2 WHERE id = $1";
+    sql.execute(update, &[&group, &format!("deleted-group/{group}")])?;
     sql.execute("DELETE FROM group_backfill WHERE queue = $1", &[&group])
         .map(drop)
 }
@@ -166,21 +160,16 @@ pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
 
 /// Records that the groups currently have members, which postpones their expiry.
 pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
-    sql.execute(
-        "UPDATE consumer_group SET used_ms = now_ms() WHERE queue = ANY($1)",
-        &[&groups],
-    )
-    .map(drop)
+    let update = "UPDATE consumer_group SET used_ms = now_ms() WHERE queue = ANY($1)";
+    sql.execute(update, &[&groups]).map(drop)
 }
 
 /// Deletes and returns the groups that have been unused for `lifetime`. Also resets the dead letter
 /// quotas whose accounting period began more than `lifetime` ago.
 pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<GroupRow>, Error> {
     super::lock_hub(sql)?;
-    sql.execute(
-        "DELETE FROM dead_letter_usage WHERE since_ms < now_ms() - $1",
-        &[&lifetime],
-    )?;
+    let reset = "DELETE FROM dead_letter_usage WHERE since_ms < now_ms() - $1";
+    sql.execute(reset, &[&lifetime])?;
 
     let select = "SELECT queue, name, pattern, owner FROM consumer_group
         WHERE name IS NOT NULL AND used_ms < now_ms() - $1 FOR UPDATE";

@@ -103,11 +103,8 @@ pub fn import(
 
 /// Records that a channel's messages up to `hlc` were dropped before they could be saved.
 pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: Hlc) -> Result<(), Error> {
-    sql.execute(
-        "UPDATE channel SET evicted_hlc = $2 WHERE name = $1 AND evicted_hlc < $2",
-        &[&channel, &hlc],
-    )
-    .map(drop)
+    let update = "UPDATE channel SET evicted_hlc = $2 WHERE name = $1 AND evicted_hlc < $2";
+    sql.execute(update, &[&channel, &hlc]).map(drop)
 }
 
 /// Records the messages that were lost when channels were evicted from memory.

@@ -59,10 +59,8 @@ pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
     }
 
     let id = queue::open(sql, &format!("inbox/{account}"))?;
-    sql.execute(
-        "INSERT INTO inbox (account, queue) VALUES ($1, $2)",
-        &[&account, &id],
-    )?;
+    let insert = "INSERT INTO inbox (account, queue) VALUES ($1, $2)";
+    sql.execute(insert, &[&account, &id])?;
     Ok(Some(id))
 }
 
@@ -116,11 +114,8 @@ pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<InboxUsag
 
 /// Deletes an account's inbox with its messages.
 pub fn delete(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
-    sql.execute(
-        "DELETE FROM queue WHERE id IN (SELECT queue FROM inbox WHERE account = $1)",
-        &[&account],
-    )
-    .map(drop)
+    let delete = "DELETE FROM queue WHERE id IN (SELECT queue FROM inbox WHERE account = $1)";
+    sql.execute(delete, &[&account]).map(drop)
 }
 
 /// Returns the job owner for a sender's messages. It differs from the owner of the account's other

@@ -52,11 +52,8 @@ pub fn unregister(sql: &mut dyn Sql, id: &str) -> Result<(), Error> {
 
 /// Deletes the rows that have not been renewed for five minutes.
 pub fn expire(sql: &mut dyn Sql) -> Result<(), Error> {
-    sql.execute(
-        "DELETE FROM peer WHERE renewed_ms < now_ms() - $1",
-        &[&EXPIRY_MS],
-    )
-    .map(drop)
+    let delete = "DELETE FROM peer WHERE renewed_ms < now_ms() - $1";
+    sql.execute(delete, &[&EXPIRY_MS]).map(drop)
 }
 
 /// Returns all registered servers.
@@ -79,10 +76,8 @@ pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
 /// [`ROTATION_OVERLAP`].
 pub fn rotate_secret(sql: &mut dyn Sql, secret: &str) -> Result<(), Error> {
     let accepted = secrets(sql)?;
-    sql.execute(
-        "DELETE FROM cluster_secret WHERE NOT (secret = ANY($1))",
-        &[&accepted],
-    )?;
+    let delete = "DELETE FROM cluster_secret WHERE NOT (secret = ANY($1))";
+    sql.execute(delete, &[&accepted])?;
     let insert = "INSERT INTO cluster_secret (secret, active_ms) VALUES ($1, now_ms() + $2)";
     sql.execute(insert, &[&secret, &ROTATION_DELAY]).map(drop)
 }

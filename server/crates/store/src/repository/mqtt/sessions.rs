@@ -303,10 +303,8 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
                 )?;
             }
             Mutation::Unsubscribe(number) => {
-                sql.execute(
-                    "DELETE FROM mqtt_subscription WHERE session = $1 AND number = $2",
-                    &[&id, number],
-                )?;
+                let delete = "DELETE FROM mqtt_subscription WHERE session = $1 AND number = $2";
+                sql.execute(delete, &[&id, number])?;
             }
             Mutation::RetainedSent => {
                 let update = "UPDATE mqtt_subscription
@@ -320,11 +318,9 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
             }
             Mutation::Detach { expiry_s, will } => detach(sql, id, &key, *expiry_s, will.as_ref())?,
             Mutation::Reattach(server_origin) => {
-                sql.execute(
-                    "UPDATE mqtt_session SET connected_server = $2, disconnected_ms = NULL
-                    WHERE id = $1",
-                    &[&id, server_origin],
-                )?;
+                let update = "UPDATE mqtt_session SET connected_server = $2, disconnected_ms = NULL
+                    WHERE id = $1";
+                sql.execute(update, &[&id, server_origin])?;
                 cancel_expiry(sql, id)?;
             }
         }
