@@ -11,7 +11,7 @@ use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_shared::names::fold_case;
 use hubbub_store::repository::{self, destinations, feed, inbox, lock_hub, monitors, queue};
-use hubbub_store::{Error, Reader, Row, Sql, SqlExt};
+use hubbub_store::{Error, FromRow, Reader, Row, Sql, SqlExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -91,14 +91,11 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     let mut rows = read(sql, None)?;
     // Treat a rule's grantee as a known account, so that the hub stays access-controlled even if
     // only the rules remain.
-    for grantee in rows
-        .rules
-        .keys()
-        .map(|(grantee, _)| grantee)
-        .chain(rows.accounts.keys())
-        .filter(|grantee| *grantee != EVERYONE)
-    {
-        rows.names.entry(grantee.clone()).or_default();
+    let grantees = rows.rules.keys().map(|(grantee, _)| grantee);
+    for name in grantees.chain(rows.accounts.keys()) {
+        if name != EVERYONE {
+            rows.names.entry(name.clone()).or_default();
+        }
     }
 
     let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
@@ -125,27 +122,16 @@ pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Resul
     write_rules_and_bans(sql, changes)?;
     people::write(sql, changes)?;
     if changes.affects_acl() || changes.welcome.is_some() {
-        write_state(
-            sql,
-            changes.affects_acl(),
-            !changes.names.is_empty(),
-            changes.welcome.as_deref(),
-        )?;
+        write_state(sql, changes)?;
     }
 
+    let accounts = changes.accounts.keys().chain(changes.names.keys());
+    let rules = changes.rules.keys();
+    let rules = rules.map(|(grantee, subject)| (grantee.clone(), subject.to_string()));
     let keys = ChangedKeys {
-        accounts: changes
-            .accounts
-            .keys()
-            .chain(changes.names.keys())
-            .cloned()
-            .collect(),
+        accounts: accounts.cloned().collect(),
         tokens: changes.tokens.keys().cloned().collect(),
-        rules: changes
-            .rules
-            .keys()
-            .map(|(grantee, subject)| (grantee.clone(), subject.to_string()))
-            .collect(),
+        rules: rules.collect(),
         bans: changes.bans.keys().cloned().collect(),
         invitations: changes.invitations.keys().cloned().collect(),
         private_channels: changes.private_channels.keys().cloned().collect(),
@@ -185,14 +171,14 @@ pub fn write_authors(
     changes: &AclChanges,
     author: &Principal,
 ) -> Result<(), Error> {
-    let rules = changes
-        .rules
-        .iter()
-        .map(|((grantee, subject), new)| (format!("rule/{grantee}/{subject}"), new.is_some()));
-    let bans = changes
-        .bans
-        .iter()
-        .map(|(target, new)| (format!("ban/{target}"), new.is_some()));
+    // Each object, and whether it exists after the change.
+    let mut objects = Vec::new();
+    for ((grantee, subject), new) in &changes.rules {
+        objects.push((format!("rule/{grantee}/{subject}"), new.is_some()));
+    }
+    for (target, new) in &changes.bans {
+        objects.push((format!("ban/{target}"), new.is_some()));
+    }
     // A sign-up is the work of whoever has sent the invitation.
     let invitation = changes
         .invitations
@@ -202,23 +188,22 @@ pub fn write_authors(
         (Principal::Anonymous, Some(invitation)) => &invitation.issued_by,
         _ => author,
     };
-    let mut accounts = Vec::new();
     for (key, new) in &changes.accounts {
         let is_own = author
             .account()
             .is_some_and(|id| id.name.eq_ignore_ascii_case(key));
         let (account, change) = (format!("account/{key}"), format!("change/{key}"));
         match (cache.account(key), new) {
-            (None, Some(_)) => accounts.push((account, true)),
-            (_, None) => accounts.extend([(account, false), (change, false)]),
+            (None, Some(_)) => objects.push((account, true)),
+            (_, None) => objects.extend([(account, false), (change, false)]),
             (Some(old), Some(new)) => {
                 if !is_own && (old.role != new.role || changes.has_new_password(cache, key)) {
-                    accounts.push((change, true));
+                    objects.push((change, true));
                 }
             }
         }
     }
-    for (object, exists) in rules.chain(bans).chain(accounts) {
+    for (object, exists) in objects {
         sql.execute("DELETE FROM acl_author WHERE object = $1", &[&object])?;
         if exists && let Some(account) = author.account() {
             let insert = "INSERT INTO acl_author (object, author, token) VALUES ($1, $2, $3)";
@@ -250,20 +235,20 @@ pub fn authored_by(
 
 /// Sets the flags that record whether the database has ever had access control or an account, and
 /// optionally the welcome message. The flags are never cleared.
-pub fn write_state(
-    sql: &mut dyn Sql,
-    has_acl: bool,
-    has_account: bool,
-    welcome: Option<&str>,
-) -> Result<(), Error> {
+fn write_state(sql: &mut dyn Sql, changes: &AclChanges) -> Result<(), Error> {
+    let has_acl = changes.affects_acl();
+    let has_account = !changes.names.is_empty();
     let upsert = "INSERT INTO acl_state (id, had_acl, had_account, welcome)
         VALUES (1, $1, $2, coalesce($3, ''))
         ON CONFLICT (id) DO UPDATE
         SET had_acl = acl_state.had_acl OR excluded.had_acl,
             had_account = acl_state.had_account OR excluded.had_account,
             welcome = coalesce($3, acl_state.welcome)";
-    sql.execute(upsert, &[&has_acl, &has_account, &welcome])
-        .map(drop)
+    sql.execute(
+        upsert,
+        &[&has_acl, &has_account, &changes.welcome.as_deref()],
+    )
+    .map(drop)
 }
 
 /// Stores the last-used times of tokens and ping keys. These times are not cached.
@@ -463,22 +448,13 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
         "acl_rule",
         "SELECT grantee, subject, access FROM acl_rule",
         "grantee",
-        |keys| keys
-            .rules
-            .iter()
-            .map(|(grantee, _)| grantee.clone())
-            .collect(),
-        |row: &mut Row| Ok((
-            row.take::<String>("subject")?,
-            row.take::<String>("access")?
-        ))
+        |keys| keys.rules.iter().map(|(it, _)| it.clone()).collect(),
+        <(String, String)>::from_row
     );
     for (grantee, (subject, access)) in rules {
         let (Ok(parsed), Ok(access)) = (subject.parse(), access.parse()) else {
-            return Err(corrupt_row_error(
-                "acl_rule",
-                &format!("{grantee}/{subject}"),
-            ));
+            let key = format!("{grantee}/{subject}");
+            return Err(corrupt_row_error("acl_rule", &key));
         };
         let key = (grantee, parsed);
         if keys.is_none() || changes.rules.contains_key(&key) {
@@ -511,17 +487,14 @@ fn decode_account(row: &mut Row) -> Result<Account, Error> {
 }
 
 fn decode_token(row: &mut Row) -> Result<Token, Error> {
+    let restrictions: Option<String> = row.take("restrictions")?;
     Ok(Token {
         account: row.take("name")?,
         serial: row.take::<i64>("serial")? as u64,
         hash: row.take("hash")?,
         label: row.take("label")?,
         expires_ms: row.take("expires_ms")?,
-        restrictions: row
-            .take::<Option<String>>("restrictions")?
-            .as_deref()
-            .map(from_json)
-            .transpose()?,
+        restrictions: restrictions.as_deref().map(from_json).transpose()?,
         issued_by: from_json(&row.take::<String>("issued_by")?)?,
         logged_out: row.take("logged_out")?,
         created_ms: row.take("created_ms")?,

@@ -2,12 +2,11 @@
 
 use super::history_writer::Writer;
 use super::{Callback, StoreShared, WriteOp, health};
-use hubbub_hub::CommitReceipt;
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::token_bucket::{Rate, TokenBucket};
-use hubbub_store::{BatchSize, Durability, Error, ErrorKind, Replication, Urgency, WriteIntent};
+use hubbub_store::{BatchSize, Durability, Error, ErrorKind, Urgency, WriteIntent};
 use std::time::{Duration, Instant};
 
 /// Background work uses small batches while synchronous commits have used more than half of a token
@@ -78,11 +77,6 @@ impl Writer {
 
     /// Commits `ops` in one transaction and reports their results.
     pub(super) fn commit(&mut self, mut ops: Vec<Box<dyn WriteOp>>) {
-        let earlier_failure = |op: &dyn WriteOp| {
-            op.pipeline_receipt()
-                .and_then(CommitReceipt::failure)
-                .cloned()
-        };
         let rejected: Vec<_> = ops
             .extract_if(.., |op| earlier_failure(&**op).is_some())
             .collect();
@@ -105,23 +99,20 @@ impl Writer {
         } else {
             Durability::Sync
         };
-        let commit_result =
-            if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
-                // The commit would block indefinitely while holding its channel locks.
-                Err(Error::unavailable("the replica is unavailable"))
-            } else {
-                self.transact(durability, &intents, |transaction| {
-                    for op in &mut ops {
-                        // No operation inherits the urgency of the previous one.
-                        transaction.set_urgency(Urgency::Ordinary)?;
-                        op.write(transaction, &hub)?;
-                    }
-                    shared
-                        .commit_hook
-                        .get()
-                        .map_or(Ok(()), |hook| hook.write(transaction, &ops))
-                })
-            };
+        let commit_result = if !is_relaxed && shared.is_replica_down() {
+            // The commit would block indefinitely while holding its channel locks.
+            Err(Error::unavailable("the replica is unavailable"))
+        } else {
+            self.transact(durability, &intents, |transaction| {
+                for op in &mut ops {
+                    // No operation inherits the urgency of the previous one.
+                    transaction.set_urgency(Urgency::Ordinary)?;
+                    op.write(transaction, &hub)?;
+                }
+                let hook = shared.commit_hook.get();
+                hook.map_or(Ok(()), |hook| hook.write(transaction, &ops))
+            })
+        };
 
         if let Err(error) = &commit_result {
             self.in_doubt.extend(ops.drain(..in_doubt_count));
@@ -185,12 +176,16 @@ impl Writer {
         ops: Vec<Box<dyn WriteOp>>,
         result: impl Fn(&dyn WriteOp) -> Result<(), ProtocolError>,
     ) {
-        let to_callback = |op: Box<dyn WriteOp>| -> Callback {
+        let mut callbacks = Vec::<Callback>::with_capacity(ops.len());
+        for op in ops {
             let result = result(&*op);
-            Box::new(move |hub, turn| op.finish(result, hub, turn))
-        };
-        let _ = self
-            .callbacks
-            .send_blocking(ops.into_iter().map(to_callback).collect());
+            callbacks.push(Box::new(move |hub, turn| op.finish(result, hub, turn)));
+        }
+        let _ = self.callbacks.send_blocking(callbacks);
     }
+}
+
+/// Returns the error of an earlier operation that the same client has pipelined.
+fn earlier_failure(op: &dyn WriteOp) -> Option<ProtocolError> {
+    op.pipeline_receipt()?.failure().cloned()
 }

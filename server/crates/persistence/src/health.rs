@@ -26,39 +26,37 @@ pub(super) fn describe(replication: Replication) -> Option<StoreInfo> {
         Replication::LocalFile => return None,
         Replication::Sync => (
             "two-machines",
-            "has a synchronous replica: acknowledged durable messages are stored on two machines",
+            "PostgreSQL has a synchronous replica: acknowledged durable messages are stored on \
+             two machines",
         ),
         Replication::Async => (
             "two-machines-soon",
-            "has an asynchronous replica: the most recent commits can be lost in a failover",
+            "PostgreSQL has an asynchronous replica: the most recent commits can be lost in a \
+             failover",
         ),
         Replication::Standalone => (
             "one-machine",
-            "has no replica: acknowledged durable messages are stored on one machine",
+            "PostgreSQL has no replica: acknowledged durable messages are stored on one machine",
         ),
         Replication::ReplicaDown => (
             "no-replica",
-            "is waiting for its replica: durable channels reject messages, other channels still \
-             work",
+            "PostgreSQL is waiting for its replica: durable channels reject messages, other \
+             channels still work",
         ),
         Replication::Unavailable => (
             "unavailable",
-            "is unavailable: durable channels reject messages, other channels still work",
+            "the database is unavailable: durable channels reject messages, other channels still \
+             work",
         ),
     };
     let writable = !matches!(
         replication,
         Replication::ReplicaDown | Replication::Unavailable
     );
-    let subject = if replication == Replication::Unavailable {
-        "the database"
-    } else {
-        "PostgreSQL"
-    };
     Some(StoreInfo {
         writable,
         durability: code.to_owned(),
-        description: format!("{subject} {description}"),
+        description: description.to_owned(),
     })
 }
 

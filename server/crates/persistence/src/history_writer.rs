@@ -262,7 +262,8 @@ impl Writer {
     }
 
     fn sync(&mut self) {
-        if self.next_sync.take_if(|at| *at <= clock::now()).is_some() {
+        if self.next_sync.is_some_and(|at| at <= clock::now()) {
+            self.next_sync = None;
             let result = self.database.sync();
             // Record only failures. On PostgreSQL, a sync succeeds even without a connection.
             if result.is_err() {
@@ -293,16 +294,14 @@ impl Writer {
             return;
         }
 
-        let is_sweep_due = self.next_sweep <= started
+        let is_sweep = self.unswept_bytes.is_some()
+            && self.next_sweep <= started
             && (self.next_routine_sweep <= started || self.is_sweep_urgent());
-        let sweep = self.unswept_bytes.take_if(|_| is_sweep_due);
-        let limits = &self.hub.limits;
-        let sweep = sweep.map(|_| Budget {
-            bytes: limits.history_disk_bytes as u64,
-            channels: limits.max_channels,
+        let sweep = is_sweep.then(|| Budget {
+            bytes: self.hub.limits.history_disk_bytes as u64,
+            channels: self.hub.limits.max_channels,
             is_public: self.shared.access.clone().and_then(public_channels),
         });
-        let is_sweep = sweep.is_some();
         let max_arrears = MAX_ARREARS_BATCHES * self.database.cleanup_batch(BatchSize::Large);
         let arrears = self.cleanup_arrears.unwrap_or(0).min(max_arrears);
         let limit = self.database.cleanup_batch(self.batch_size()) + arrears;
@@ -310,6 +309,7 @@ impl Writer {
         self.cleanup_arrears = matches!(has_more, Ok(true)).then_some(0);
         let now = clock::now();
         if is_sweep {
+            self.unswept_bytes = None;
             self.next_sweep = now + ((now - started) * SWEEP_PAUSE_FACTOR).min(CLEANUP_INTERVAL);
             let seconds = self.hub.channels.count() / SWEPT_CHANNELS_PER_SECOND;
             self.next_routine_sweep = now + Duration::from_secs(seconds as u64);
@@ -357,13 +357,7 @@ impl Writer {
         let mut attempts = 0;
         let started = clock::now();
         let result = loop {
-            let result = self
-                .database
-                .begin(durability, intents)
-                .and_then(|mut transaction| {
-                    write(&mut *transaction)?;
-                    transaction.commit()
-                });
+            let result = self.database.transact(durability, intents, &mut write);
             attempts += 1;
             let may_succeed = match result.as_ref().map_err(|error| error.kind) {
                 // This says nothing about the health of the database.
@@ -378,14 +372,9 @@ impl Writer {
             }
         };
 
-        self.hub
-            .counters
-            .commit_latency
-            .observe(clock::since(started));
-        self.hub
-            .counters
-            .failed_commits
-            .add(u64::from(result.is_err()));
+        let counters = &self.hub.counters;
+        counters.commit_latency.observe(clock::since(started));
+        counters.failed_commits.add(u64::from(result.is_err()));
         if durability == Durability::Sync || !intents.is_empty() {
             self.unswept_bytes.get_or_insert(0);
         }
@@ -403,18 +392,17 @@ impl Writer {
             // The success of a small write does not prove that space has been freed.
             return;
         }
+        let error = result.as_ref().err();
+        let was_failing = self.last_error.is_some();
+        self.last_error = error.map(|error| error.kind);
         self.shared
             .is_failing
-            .store(result.is_err(), Ordering::Relaxed);
-        let problem = result.as_ref().err().map(|error| error.message.clone());
-        let previous_error = std::mem::replace(
-            &mut self.last_error,
-            result.as_ref().err().map(|error| error.kind),
-        );
-        if problem.is_some() == previous_error.is_some() {
+            .store(error.is_some(), Ordering::Relaxed);
+        if error.is_some() == was_failing {
             return;
         }
 
+        let problem = error.map(|error| error.message.clone());
         match &problem {
             Some(problem) => log::error!(
                 "{problem}; until the database recovers, durable channels reject messages and \
@@ -424,15 +412,12 @@ impl Writer {
         }
 
         let publish_event: Callback = Box::new(move |hub, turn| {
-            let problem = problem.as_deref();
-            hub.publish_sys_event(
-                &SysEvent::ServerDisk {
-                    name: &hub.name,
-                    origin: &hub.origin,
-                    problem,
-                },
-                turn,
-            );
+            let event = SysEvent::ServerDisk {
+                name: &hub.name,
+                origin: &hub.origin,
+                problem: problem.as_deref(),
+            };
+            hub.publish_sys_event(&event, turn);
         });
         let _ = self.callbacks.send_blocking(vec![publish_event]);
     }

@@ -63,13 +63,11 @@ impl Indexer {
         }
 
         let has_more = !shared.is_failing.load(Ordering::Relaxed) && self.index(database, shared);
-        let pause = self.pacer.pause(started, hub);
-        self.next_run = clock::now()
-            + if has_more {
-                pause
-            } else {
-                pause.max(INDEX_INTERVAL)
-            };
+        let mut pause = self.pacer.pause(started, hub);
+        if !has_more {
+            pause = pause.max(INDEX_INTERVAL);
+        }
+        self.next_run = clock::now() + pause;
     }
 
     /// Indexes a batch. Returns `true` if there may be another.

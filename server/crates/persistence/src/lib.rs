@@ -33,7 +33,7 @@ use hubbub_hub::quota::memory;
 use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_runtime::rt;
-use hubbub_services::fair_queue::{FairQueue, Flow};
+use hubbub_services::fair_queue::FairQueue;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
@@ -137,11 +137,9 @@ pub fn restore(
     let metadata_version = channels::cursor(&mut *reader)?.version;
     hub.channels.set_metadata_version(metadata_version);
     reader.for_each_channel(&mut |row| {
-        new_retention.extend(
-            policy
-                .new_retention(&row, &hub.channels.history)
-                .map(|retention| (row.name.to_owned(), retention)),
-        );
+        if let Some(retention) = policy.new_retention(&row, &hub.channels.history) {
+            new_retention.push((row.name.to_owned(), retention));
+        }
         let restored = hub.channels.restore(RestoredChannel {
             name: row.name,
             created_ms: row.created_ms,
@@ -213,6 +211,12 @@ struct StoreShared {
     access: Option<Arc<AccessControl>>,
 }
 
+impl StoreShared {
+    fn is_replica_down(&self) -> bool {
+        *self.replication.lock() == Some(Replication::ReplicaDown)
+    }
+}
+
 #[derive(Default)]
 struct WriteQueue {
     ops: Vec<Box<dyn WriteOp>>,
@@ -271,7 +275,6 @@ impl Store {
         }
         let writer = WriterThread {
             writer,
-            shared: shared.clone(),
             timer: rt::LazyTimer::default(),
             next_flush_round: clock::now(),
         };
@@ -345,14 +348,12 @@ impl Store {
 
     /// Returns the current replication state, or `None` for a healthy SQLite database.
     pub fn health(&self) -> Option<StoreInfo> {
-        let replication = (*self.shared.replication.lock())?;
-        let is_failing = replication != Replication::ReplicaDown
-            && self.shared.is_failing.load(Ordering::Relaxed);
-        health::describe(if is_failing {
-            Replication::Unavailable
-        } else {
-            replication
-        })
+        let mut replication = (*self.shared.replication.lock())?;
+        if replication != Replication::ReplicaDown && self.shared.is_failing.load(Ordering::Relaxed)
+        {
+            replication = Replication::Unavailable;
+        }
+        health::describe(replication)
     }
 
     /// Returns `true` unless the database is known to reject commits.
@@ -367,7 +368,7 @@ impl Store {
 
     /// Returns `true` while PostgreSQL waits for its replica. Only commits without an fsync succeed.
     pub fn is_replica_down(&self) -> bool {
-        *self.shared.replication.lock() == Some(Replication::ReplicaDown)
+        self.shared.is_replica_down()
     }
 
     /// Records the replication state and logs it if it changed.
@@ -385,20 +386,6 @@ impl Store {
                 log::info!("{}", info.description);
             }
         }
-    }
-
-    /// Runs `read` on the reader thread, which serves tenants round-robin.
-    fn read_for(&self, tenant: u64, read: impl FnOnce(&mut dyn Reader) + Send + 'static) {
-        let key = (
-            Flow {
-                caller: tenant,
-                is_long: false,
-            },
-            self.next_read_id.fetch_add(1, Ordering::Relaxed),
-        );
-        self.shared.reads.lock().insert(key, Box::new(read));
-        // Sending fails only after the store is closed.
-        let _ = self.read_signal.try_send(());
     }
 
     /// Waits for the callbacks of the next completed operations. Returns `None` after the store is
@@ -433,15 +420,19 @@ struct WriterThread {
     timer: rt::LazyTimer,
     /// The earliest time at which to serve calls of [`Store::flush`].
     next_flush_round: Instant,
-    shared: Arc<StoreShared>,
 }
 
 impl WriterThread {
     fn run_requested_flushes(&mut self) {
-        let mut requests = std::mem::take(&mut self.shared.queue.lock().flushes);
+        let mut requests = std::mem::take(&mut self.writer.shared.queue.lock().flushes);
         if !requests.is_empty() {
             self.next_flush_round = flush::serve(&mut self.writer, &mut requests);
-            self.shared.queue.lock().flushes.splice(..0, requests);
+            self.writer
+                .shared
+                .queue
+                .lock()
+                .flushes
+                .splice(..0, requests);
         }
     }
 
@@ -460,13 +451,11 @@ impl WriterThread {
                 return self.writer.flush_all();
             }
 
-            if *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
+            if self.writer.shared.is_replica_down() {
                 // Publishers cannot retry while the replica is down. Postpone cleanup so that their
                 // idempotency keys do not expire.
-                self.writer.next_cleanup = self
-                    .writer
-                    .next_cleanup
-                    .max(clock::now() + RECONNECT_INTERVAL);
+                let earliest = clock::now() + RECONNECT_INTERVAL;
+                self.writer.next_cleanup = self.writer.next_cleanup.max(earliest);
             }
 
             if self.next_flush_round <= clock::now() {
@@ -488,14 +477,14 @@ impl WriterThread {
         next: &mut NextTick,
         context: &mut Context<'_>,
     ) -> Poll<(Vec<Box<dyn WriteOp>>, bool)> {
-        self.shared.wakeup.register(context.waker());
+        self.writer.shared.wakeup.register(context.waker());
         let history = &self.writer.hub.channels.history;
         if let Some(at) = next.on_change
             && history.poll_changed(context.waker())
         {
             next.at = next.at.min(at);
         }
-        let mut queue = self.shared.queue.lock();
+        let mut queue = self.writer.shared.queue.lock();
         if std::mem::take(&mut queue.cleanup_requested) {
             next.at = clock::now();
             self.writer.next_cleanup = next.at;

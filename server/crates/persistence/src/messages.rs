@@ -1,5 +1,6 @@
 //! Converts between stored records and the messages that clients see.
 
+use crate::flush::history_limits;
 use hubbub_hub::{Hub, Timestamp};
 use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::Hlc;
@@ -25,17 +26,14 @@ pub fn import(
     messages: &[Message],
     hub: &Hub,
 ) -> Result<u64, Error> {
-    let cache_limits = hub.channels.history.limits;
     let server = hub.channels.history.server();
     let limits = |channel: &str| {
-        hub.channels
-            .retention(channel)
-            .is_none()
-            .then_some((cache_limits.messages as u64, cache_limits.bytes as u64))
+        let is_durable = hub.channels.retention(channel).is_some();
+        (!is_durable).then(|| history_limits(hub))
     };
-    channels
-        .iter()
-        .try_for_each(|channel| transaction.flush_channel(channel))?;
+    for channel in channels {
+        transaction.flush_channel(channel)?;
+    }
 
     let mut added = 0;
     for message in messages {
@@ -60,12 +58,9 @@ pub fn import(
             headers: message.headers.as_json(),
             reply: message.reply.as_deref(),
         };
-        added += u64::from(history::import(
-            transaction,
-            &message.channel,
-            record,
-            limits(&message.channel),
-        )?);
+        let channel = &message.channel;
+        let is_new = history::import(transaction, channel, record, limits(channel))?;
+        added += u64::from(is_new);
     }
     for channel in channels {
         if let Some(limits) = limits(channel) {

@@ -53,14 +53,12 @@ impl RetentionPolicy {
     /// [`RetentionPolicy::save`]. Otherwise, `limit` holds the default, and is raised to the stored
     /// value if that is greater.
     pub fn resolve_limit(&mut self, option: &str, limit: &mut usize, is_explicit: bool) {
-        let stored = self
-            .stored
-            .get(option)
-            .and_then(|value| value.parse().ok())
-            .unwrap_or(0);
+        let stored: Option<usize> = self.stored.get(option).and_then(|value| value.parse().ok());
         if is_explicit {
             self.configured.push((option.to_owned(), limit.to_string()));
-        } else if stored > *limit {
+        } else if let Some(stored) = stored
+            && stored > *limit
+        {
             log::info!(
                 "using --{option} {stored} from an earlier start; set the option to lower it"
             );
@@ -135,13 +133,10 @@ pub(super) fn store_retention(
     metadata_version: i64,
 ) -> Result<(), Error> {
     for batch in changes.chunks(BATCH_SIZE) {
-        let intents: Vec<_> = batch
-            .iter()
-            .map(|(name, _)| WriteIntent::new(name))
-            .collect();
-        let mut transaction = database.begin(Durability::Relaxed, &intents)?;
-        channels::set_retention(&mut *transaction, batch, metadata_version)?;
-        transaction.commit()?;
+        let intents = Vec::from_iter(batch.iter().map(|(name, _)| WriteIntent::new(name)));
+        database.transact(Durability::Relaxed, &intents, |sql| {
+            channels::set_retention(sql, batch, metadata_version)
+        })?;
     }
     Ok(())
 }
@@ -151,13 +146,11 @@ pub fn stored_rules(sql: &mut dyn Sql) -> Result<Vec<(Pattern, Retention)>, Erro
     let parse = |key: &str| {
         let (pattern, limits) = key.strip_prefix("policy/keep/")?.rsplit_once('=')?;
         let (seconds, bytes) = limits.split_once('/')?;
-        Some((
-            Pattern::parse(pattern).ok()?,
-            Retention {
-                seconds: seconds.parse().ok(),
-                bytes: bytes.parse().ok(),
-            },
-        ))
+        let retention = Retention {
+            seconds: seconds.parse().ok(),
+            bytes: bytes.parse().ok(),
+        };
+        Some((Pattern::parse(pattern).ok()?, retention))
     };
     let select = "SELECT key FROM access WHERE key LIKE 'policy/keep/%' ORDER BY at_ms DESC";
     let keys: Vec<String> = sql.query(select, &[])?;

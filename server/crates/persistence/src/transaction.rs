@@ -1,13 +1,15 @@
 //! Runs database transactions and queries on the store's threads, and returns their results as
 //! futures.
 
-use super::{Store, WriteOp};
+use super::{ReadOp, Store, WriteOp};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use hubbub_hub::{Hub, TurnContext};
+use hubbub_services::fair_queue::Flow;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::{Durability, Error, Reader, Transaction, WriteIntent};
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 type WriteWork<T> = Box<dyn FnMut(&mut dyn Transaction) -> Result<T, Error> + Send>;
@@ -76,11 +78,19 @@ impl Store {
         work: impl FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
         let (sender, receiver) = oneshot::channel();
-        self.read_for(tenant, move |reader| {
+        let read: ReadOp = Box::new(move |reader| {
             if !sender.is_canceled() {
                 let _ = sender.send(work(reader).map_err(|error| query_error(&error)));
             }
         });
+        let flow = Flow {
+            caller: tenant,
+            is_long: false,
+        };
+        let id = self.next_read_id.fetch_add(1, Ordering::Relaxed);
+        self.shared.reads.lock().insert((flow, id), read);
+        // Sending fails only after the store is closed.
+        let _ = self.read_signal.try_send(());
         Pending(receiver)
     }
 
@@ -95,7 +105,7 @@ impl Store {
         self.write(Box::new(TransactionOp {
             work,
             durability,
-            channels,
+            intents: channels.iter().map(|name| WriteIntent::new(name)).collect(),
             writes_acl,
             output: None,
             sender,
@@ -130,7 +140,7 @@ impl<T> Future for Pending<T> {
 struct TransactionOp<T> {
     work: WriteWork<T>,
     durability: Durability,
-    channels: Vec<String>,
+    intents: Vec<WriteIntent>,
     writes_acl: fn(&T) -> bool,
     /// The output or the refusal of the latest run of `work`.
     output: Option<Result<T, ProtocolError>>,
@@ -143,10 +153,7 @@ impl<T: Send + 'static> WriteOp for TransactionOp<T> {
     }
 
     fn write_intents(&self) -> Vec<WriteIntent> {
-        self.channels
-            .iter()
-            .map(|channel| WriteIntent::new(channel))
-            .collect()
+        self.intents.clone()
     }
 
     fn durability(&self) -> Durability {

@@ -48,7 +48,7 @@ pub fn copy(
     let mut channel_reader = source.reader()?;
     let mut reader = source.reader()?;
     check_complete(&mut *reader)?;
-    transact(target, Durability::Sync, |sql| {
+    target.transact(Durability::Sync, &[], |sql| {
         prepare_target(sql, source.origin())
     })?;
 
@@ -80,7 +80,7 @@ pub fn copy(
 
     // The last durable message may have been deleted.
     let position = history::last_position(&mut *reader)?;
-    transact(target, Durability::Sync, |sql| {
+    target.transact(Durability::Sync, &[], |sql| {
         let raise = match sql.dialect() {
             SqlDialect::Sqlite => "UPDATE deleted_position SET position = $1 WHERE position < $1",
             SqlDialect::Postgres => "UPDATE durable_position SET position = $1 WHERE position < $1",
@@ -227,7 +227,7 @@ impl TableCopier {
                 .iter()
                 .map(|row| row.iter().map(ToParam::to_param).collect())
                 .collect();
-            transact(target, Durability::Relaxed, |sql| {
+            target.transact(Durability::Relaxed, &[], |sql| {
                 sql.execute_many(self.insert, &rows).map(drop)
             })?;
             copied += rows.len() as u64;
@@ -240,17 +240,6 @@ impl TableCopier {
         }
         Ok(copied)
     }
-}
-
-/// Runs `work` in a transaction and commits it.
-fn transact(
-    database: &mut dyn Database,
-    durability: Durability,
-    work: impl FnOnce(&mut dyn Transaction) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let mut transaction = database.begin(durability, &[])?;
-    work(&mut *transaction)?;
-    transaction.commit()
 }
 
 /// Leaks `sql`, because prepared statements are cached by `&'static str`. This is harmless, because

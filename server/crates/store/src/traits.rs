@@ -159,6 +159,20 @@ pub trait Database: Send {
     fn finish(&mut self) -> Result<(), Error>;
 }
 
+impl dyn Database + '_ {
+    /// Runs `work` in a transaction, and commits it unless `work` fails.
+    pub fn transact(
+        &mut self,
+        durability: Durability,
+        intents: &[WriteIntent],
+        work: impl FnOnce(&mut dyn Transaction) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut transaction = self.begin(durability, intents)?;
+        work(&mut *transaction)?;
+        transaction.commit()
+    }
+}
+
 /// A write transaction. Rolled back if it is dropped or any operation fails.
 pub trait Transaction: Sql {
     /// Appends a message to a durable channel and returns its sequence number.

@@ -192,11 +192,8 @@ impl Writer {
                     Hlc::ZERO
                 };
                 if last_stored_hlc > Hlc::ZERO || unsaved.dropped_until.is_some() {
-                    losses.push((
-                        name,
-                        unsaved.dropped_until.unwrap_or_default(),
-                        last_stored_hlc,
-                    ));
+                    let last_unsaved_hlc = unsaved.dropped_until.unwrap_or_default();
+                    losses.push((name, last_unsaved_hlc, last_stored_hlc));
                 }
             }
             history::record_evicted_channels(transaction, &losses)
@@ -238,7 +235,7 @@ fn flush_limit(size: BatchSize) -> usize {
 }
 
 /// Returns the limits of a non-durable channel's history, in messages and bytes.
-fn history_limits(hub: &Hub) -> (u64, u64) {
+pub(crate) fn history_limits(hub: &Hub) -> (u64, u64) {
     let limits = hub.channels.history.limits;
     (limits.messages as u64, limits.bytes as u64)
 }
@@ -259,9 +256,7 @@ fn write_channel(
         .map(|(seq, record)| to_stored_record(*seq, &hub.origin, record))
         .collect();
     let limits = history_limits(hub);
-    let includes_latest = records
-        .last()
-        .is_some_and(|last| last.seq == unsaved.last_seq);
+    let includes_latest = records.last().map(|last| last.seq) == Some(unsaved.last_seq);
     // A retry may include messages that an earlier part has stored, which staging would duplicate.
     if may_stage
         && unsaved_cost(unsaved) <= SMALL_FLUSH
@@ -290,21 +285,15 @@ fn write_channel(
 
 /// Converts an in-memory record to its stored form.
 pub fn to_stored_record<'a>(seq: Seq, origin: &'a str, record: &'a CachedRecord<'_>) -> Record<'a> {
-    let CachedRecord {
-        hlc,
-        at_ms,
-        from,
-        item,
-    } = record;
     Record {
-        hlc: *hlc,
+        hlc: record.hlc,
         seq,
         origin,
         server: None,
-        at_ms: *at_ms,
-        from,
-        payload: item.payload,
-        headers: item.headers,
-        reply: item.reply.as_deref(),
+        at_ms: record.at_ms,
+        from: record.from,
+        payload: record.item.payload,
+        headers: record.item.headers,
+        reply: record.item.reply.as_deref(),
     }
 }

@@ -7,6 +7,7 @@
 mod batch;
 
 use self::batch::MAX_STAGED_CHANNELS;
+pub(crate) use self::batch::history_limits;
 pub use self::batch::to_stored_record;
 use super::Store;
 use super::history_writer::{RETRY_DELAY, Writer};
