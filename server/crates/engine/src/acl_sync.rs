@@ -8,6 +8,7 @@ use hubbub_auth::{AccessControl, token_id_and_hash};
 use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::Tenant;
 use hubbub_net::writer::Writer;
+use hubbub_persistence::Store;
 use hubbub_persistence::acl::{self, SecretName, SecretUse};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -35,7 +36,7 @@ const MAX_REJECTED: usize = 10_000;
 /// Synchronizes a server's [`AccessControl`] cache with the database.
 pub struct AclSync {
     cluster: Arc<ClusterView>,
-    engine: Engine,
+    store: Arc<Store>,
     /// Serializes cache updates. A commit holds this lock until its change is in the cache.
     ///
     /// The guarded flag is `true` while database reads are failing, so that the failure is logged
@@ -64,7 +65,7 @@ impl AclSync {
     pub fn new(cluster: Arc<ClusterView>, engine: Engine, writer: &Arc<Writer>) -> AclSync {
         AclSync {
             follower: Follower::new("acl", &cluster, writer),
-            engine,
+            store: engine.store,
             cluster,
             update_lock: rt::Mutex::new(false),
             enforcement_waiters: Mutex::default(),
@@ -90,18 +91,14 @@ impl AclSync {
         write: impl Fn(&mut dyn Transaction, &AclChanges) -> Result<(i64, T), Error> + Send + 'static,
         on_commit: impl FnOnce(&AclChanges, &T),
     ) -> Result<T, ProtocolError> {
-        let busy_error = || {
-            ProtocolError::new(
-                Code::Storage,
-                "the database is not accepting writes; try again later",
-            )
+        let deadline = clock::now() + QUEUE_TIMEOUT;
+        let Some(guard) = rt::timeout_at(deadline, self.update_lock.lock()).await else {
+            let message = "the database is not accepting writes; try again later";
+            return Err(ProtocolError::new(Code::Storage, message));
         };
-        let guard = rt::timeout_at(clock::now() + QUEUE_TIMEOUT, self.update_lock.lock())
-            .await
-            .ok_or_else(busy_error)?;
 
         let access = self.cluster.access.clone();
-        let transaction = self.engine.store.transact_acl(
+        let transaction = self.store.transact_acl(
             move |sql| {
                 acl::lock(sql, &access)?;
                 let mut changes = plan(&access)?;
@@ -127,20 +124,17 @@ impl AclSync {
     pub async fn refresh(&self) -> Result<(), ProtocolError> {
         let mut is_failing = self.update_lock.lock().await;
         let access = self.cluster.access.clone();
-        let refreshed = self.engine.store.query(Tenant::default().id, move |sql| {
+        let refreshed = self.store.query(Tenant::default().id, move |sql| {
             Ok(acl::refresh(sql, &access))
         });
-        let error = refreshed.await?.err();
-        if !*is_failing && let Some(error) = &error {
+        let result = refreshed.await?;
+        let was_failing = std::mem::replace(&mut *is_failing, result.is_err());
+        let Err(error) = result else { return Ok(()) };
+        if !was_failing {
             log::warn!("cannot read accounts and rules; using the cached ones: {error}");
         }
-        *is_failing = error.is_some();
-        error.map_or(Ok(()), |_| {
-            Err(ProtocolError::new(
-                Code::Storage,
-                "cannot read accounts and rules",
-            ))
-        })
+        let message = "cannot read accounts and rules";
+        Err(ProtocolError::new(Code::Storage, message))
     }
 
     /// Starts applying the changes that other servers make. Changes by connected peers are applied
@@ -186,8 +180,7 @@ impl AclSync {
         }
         // Unlike a query, a transaction runs after this write.
         self.save_uses();
-        let store = &self.engine.store;
-        store
+        self.store
             .transact_without_fsync(move |sql| acl::record_rejections(sql, &ids))
             .await
     }
@@ -200,8 +193,10 @@ impl AclSync {
             .retain(|_, at_ms| (now_ms - *at_ms).abs() < USE_INTERVAL_MS);
         let unsaved = std::mem::take(&mut uses.unsaved);
         if !unsaved.is_empty() {
-            let store = &self.engine.store;
-            drop(store.transact_without_fsync(move |sql| acl::save_uses(sql, &unsaved)));
+            drop(
+                self.store
+                    .transact_without_fsync(move |sql| acl::save_uses(sql, &unsaved)),
+            );
         }
     }
 
@@ -212,7 +207,7 @@ impl AclSync {
         tenant_id: u64,
         account: Option<String>,
     ) -> HashMap<String, i64> {
-        let stored = self.engine.store.query(tenant_id, move |sql| {
+        let stored = self.store.query(tenant_id, move |sql| {
             acl::token_uses(sql, account.as_deref())
         });
         let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
@@ -227,8 +222,7 @@ impl AclSync {
     /// Returns the account that set each `rule/GRANTEE/SUBJECT` and `ban/TARGET`, or nothing while
     /// the database is unavailable.
     pub async fn authors(&self, tenant_id: u64) -> BTreeMap<String, String> {
-        let store = &self.engine.store;
-        let stored = store.query(tenant_id, |sql| acl::authors(sql));
+        let stored = self.store.query(tenant_id, |sql| acl::authors(sql));
         let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
         stored.and_then(Result::ok).unwrap_or_default()
     }

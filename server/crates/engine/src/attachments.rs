@@ -214,15 +214,11 @@ impl Attachments {
         tenant: u64,
     ) -> Result<Option<Bytes>, ProtocolError> {
         let skipped = offset % CHUNK_BYTES;
-        let chunk = self
-            .store
-            .query(tenant, move |sql| {
-                attachment::read_chunk(sql, id, offset - skipped)
-            })
-            .await?;
-        Ok(chunk
-            .filter(|chunk| skipped < chunk.len())
-            .map(|chunk| Bytes::from(chunk).slice(skipped..)))
+        let read = self.store.query(tenant, move |sql| {
+            attachment::read_chunk(sql, id, offset - skipped)
+        });
+        let chunk = read.await?.unwrap_or_default();
+        Ok((skipped < chunk.len()).then(|| Bytes::from(chunk).slice(skipped..)))
     }
 
     /// Periodically removes expired, abandoned and deleted attachments. Performs no writes if there
@@ -232,11 +228,8 @@ impl Attachments {
         loop {
             let read = self.store.query(Tenant::default().id, |sql| {
                 let expired = attachment::expired(sql, RETENTION_MS, UPLOAD_IDLE_TIMEOUT_MS)?;
-                Ok((
-                    expired,
-                    attachment::needs_purge(sql)?,
-                    repository::now_ms(sql)?,
-                ))
+                let needs_purge = attachment::needs_purge(sql)?;
+                Ok((expired, needs_purge, repository::now_ms(sql)?))
             });
             if let Ok((mut expired, needs_purge, now_ms)) = read.await {
                 // Expiry uses the database's clock, which may be on another machine. Expire nothing
@@ -245,10 +238,8 @@ impl Attachments {
                     instant: clock::now(),
                     unix_ms: now_ms,
                 };
-                if !clock
-                    .get_or_insert_with(|| ClockMonitor::new(now))
-                    .is_steady(now)
-                {
+                let clock = clock.get_or_insert_with(|| ClockMonitor::new(now));
+                if !clock.is_steady(now) {
                     expired.clear();
                 }
                 if (needs_purge || !expired.is_empty()) && self.remove(expired).await.is_ok() {
@@ -273,11 +264,10 @@ impl Attachments {
     async fn purge(&self) -> Result<(), ProtocolError> {
         loop {
             let _guard = self.write_lock.lock().await;
-            if !self
+            let has_more = self
                 .store
-                .transact_without_fsync(|sql| attachment::purge(sql))
-                .await?
-            {
+                .transact_without_fsync(|sql| attachment::purge(sql));
+            if !has_more.await? {
                 return Ok(());
             }
         }
@@ -297,9 +287,8 @@ impl Upload {
         self.reserve(chunk.len())?;
 
         let Upload { id, tenant, .. } = *self;
-        let Attachments {
-            budget, ref store, ..
-        } = *self.attachments;
+        let budget = self.attachments.budget;
+        let store = &self.attachments.store;
         let _guard = self.attachments.write_lock.lock().await;
         // A refusal without a savepoint would let one client make the others' commits repeat.
         let write = store.transact_without_fsync(move |sql| {
@@ -321,9 +310,8 @@ impl Upload {
     /// Fails with `too-large` if the attachment exceeds the tenant's quota.
     pub async fn finish(&mut self, last_chunk: Bytes) -> Result<Attachment, ProtocolError> {
         let Upload { id, tenant, .. } = *self;
-        let Attachments {
-            budget, ref store, ..
-        } = *self.attachments;
+        let budget = self.attachments.budget;
+        let store = &self.attachments.store;
         let offset = self.written;
         let size = offset + last_chunk.len();
         if !last_chunk.is_empty() {
@@ -370,7 +358,7 @@ impl Upload {
         let budget = self.attachments.budget;
         let has_evicted = self.attachments.store.transact_without_fsync(move |sql| {
             let usage = FileUsage::lock(sql, tenant, budget)?;
-            let victims = select_victims(sql, usage, size)?.unwrap_or_default();
+            let victims = select_victims(sql, usage, size)?;
             if attachment::set_charge(sql, id, usage.charge(size))? {
                 attachment::delete(sql, &victims)?;
             }
@@ -384,13 +372,8 @@ impl Upload {
 
     /// Reserves `bytes` from the tenant's share of [`MAX_INCOMPLETE_UPLOAD_BYTES`].
     fn reserve(&mut self, bytes: usize) -> Result<(), ProtocolError> {
-        let Attachments {
-            budget,
-            in_flight_bytes,
-            ..
-        } = &*self.attachments;
-        let mut in_flight_bytes = in_flight_bytes.lock();
-        let capacity = MAX_INCOMPLETE_UPLOAD_BYTES.min(*budget);
+        let mut in_flight_bytes = self.attachments.in_flight_bytes.lock();
+        let capacity = MAX_INCOMPLETE_UPLOAD_BYTES.min(self.attachments.budget);
         let used: usize = in_flight_bytes.values().sum();
         let tenant_total = in_flight_bytes.get(&self.tenant.id).unwrap_or(&0) + bytes;
         // Exclude the tenant's own usage, so that a single file can use its entire quota.
@@ -415,12 +398,8 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut entry) = self
-            .attachments
-            .in_flight_bytes
-            .lock()
-            .entry(self.tenant.id)
-        {
+        let in_flight_bytes = &self.attachments.in_flight_bytes;
+        if let Entry::Occupied(mut entry) = in_flight_bytes.lock().entry(self.tenant.id) {
             *entry.get_mut() -= self.written;
             if *entry.get() == 0 {
                 entry.remove();
@@ -500,40 +479,29 @@ impl FileUsage {
     fn fits(self, size: usize, freed: usize) -> bool {
         let bytes = self.charge(size);
         let used = self.total_bytes.saturating_sub(freed);
-        used + bytes <= self.budget
-            && self.tenant.may_hold(
-                self.tenant_bytes.saturating_sub(freed) + bytes,
-                used,
-                self.budget,
-            )
+        let own = self.tenant_bytes.saturating_sub(freed) + bytes;
+        used + bytes <= self.budget && self.tenant.may_hold(own, used, self.budget)
     }
 
     /// Returns `true` if an attachment of `size` bytes fits after all eligible attachments are
     /// evicted.
     fn fits_after_eviction(self, size: usize) -> bool {
-        self.fits(
-            size,
-            if self.tenant.is_limited() {
-                self.tenant_bytes
-            } else {
-                self.total_bytes
-            },
-        )
+        if self.tenant.is_limited() {
+            self.fits(size, self.tenant_bytes)
+        } else {
+            self.fits(size, self.total_bytes)
+        }
     }
 }
 
-/// Selects the attachments to evict, oldest first, so that `size` bytes fit. Returns `None` if
+/// Selects the attachments to evict, oldest first, so that `size` bytes fit. Selects none if
 /// eviction cannot free enough.
 ///
 /// The tenant's own attachments are selected first. Only unlimited tenants may evict those of other
 /// tenants.
-fn select_victims(
-    sql: &mut dyn Sql,
-    usage: FileUsage,
-    size: usize,
-) -> Result<Option<Vec<i64>>, Error> {
+fn select_victims(sql: &mut dyn Sql, usage: FileUsage, size: usize) -> Result<Vec<i64>, Error> {
     if !usage.fits_after_eviction(size) {
-        return Ok(None);
+        return Ok(Vec::new());
     }
 
     let tenant = usage.tenant;
@@ -560,5 +528,5 @@ fn select_victims(
             }
         }
     }
-    Ok(fits(freed).then_some(victims))
+    Ok(if fits(freed) { victims } else { Vec::new() })
 }

@@ -14,7 +14,6 @@ use hubbub_store::repository::channels::{self, StoredChannel, StoredMetadata};
 use hubbub_store::{Error, Reader, Sql};
 use parking_lot::Mutex;
 use std::collections::HashSet;
-use std::future::Future;
 use std::sync::Arc;
 
 /// A change to one channel.
@@ -108,31 +107,26 @@ impl ChannelSync {
         // Do a dry run first, so that a rejected command takes no lock. On PostgreSQL, locking a
         // channel creates its row.
         let dry_run = plan.clone();
-        self.engine
-            .store
-            .query(tenant, move |sql| dry_run(sql))
-            .await?;
+        let store = &self.engine.store;
+        store.query(tenant, move |sql| dry_run(sql)).await?;
 
-        let transaction = self
-            .engine
-            .store
-            .transact_channels(vec![name.clone()], move |sql| {
-                // Write the channel's buffered messages first, so that `plan` can tell whether the
-                // channel has been used.
-                sql.flush_channel(&name)?;
-                let (previous, change) = plan(sql)?;
-                match &change {
-                    ChannelChange::Put(new) if *new == previous.metadata => {}
-                    ChannelChange::Put(new) => {
-                        channels::put(sql, &name, new)?;
-                        if previous.metadata.topic.is_some() {
-                            sql.request_scrub();
-                        }
+        let transaction = store.transact_channels(vec![name.clone()], move |sql| {
+            // Write the channel's buffered messages first, so that `plan` can tell whether the
+            // channel has been used.
+            sql.flush_channel(&name)?;
+            let (previous, change) = plan(sql)?;
+            match &change {
+                ChannelChange::Put(new) if *new == previous.metadata => {}
+                ChannelChange::Put(new) => {
+                    channels::put(sql, &name, new)?;
+                    if previous.metadata.topic.is_some() {
+                        sql.request_scrub();
                     }
-                    ChannelChange::Delete => channels::delete(sql, &name)?,
                 }
-                Ok((previous, change))
-            });
+                ChannelChange::Delete => channels::delete(sql, &name)?,
+            }
+            Ok((previous, change))
+        });
         let (previous, change) = transaction.await?;
         let affects_messages = match change {
             ChannelChange::Put(new) => new.retention != previous.metadata.retention,
@@ -143,7 +137,7 @@ impl ChannelSync {
             }
         };
         if affects_messages {
-            self.engine.store.request_cleanup();
+            store.request_cleanup();
             self.propagate().await?;
         } else {
             futures::join!(self.refresh(), self.follower.refresh_peers()).0?;

@@ -154,12 +154,8 @@ impl Conversations {
         for client in clients {
             turn.yield_if_needed().await;
             let login = client.login();
-            if access.allows(
-                login.as_deref(),
-                Permission::Read,
-                SubjectKind::Channel,
-                name,
-            ) {
+            let login = login.as_deref();
+            if access.allows(login, Permission::Read, SubjectKind::Channel, name) {
                 hub.send(&client, &Outgoing::Amended(message), 0, &mut turn);
             }
         }
@@ -194,10 +190,9 @@ fn read_page(sql: &mut dyn Reader, version: i64) -> Result<(Vec<Message>, i64, b
     let mut messages = Vec::new();
     for amendment in &page {
         let stored = amendments::get(sql, &amendment.channel, amendment.id)?;
-        let converted = stored
-            .iter()
-            .map(|(name, record)| to_message(name, &record));
-        messages.extend(converted.flatten());
+        for (name, record) in stored.iter() {
+            messages.extend(to_message(name, &record));
+        }
     }
     let end = page.last().map_or(latest, |last| last.version);
     Ok((messages, end, end < latest))

@@ -11,7 +11,6 @@ use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -12,11 +12,13 @@ use futures::future::{Either, select};
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_hub::{AccountId, Client, Timestamp};
 use hubbub_net::writer::Writer;
+use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::DirectRef;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::Sql;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::inbox::{self, OfflineEnvelope};
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
@@ -94,10 +96,8 @@ impl Inboxes {
         loop {
             let account_added = self.account_added.listen();
             for account in std::mem::take(&mut *self.new_accounts.lock()) {
-                rt::spawn(
-                    self.clone()
-                        .deliver_all(account, engine.clone(), writer.clone()),
-                );
+                let this = self.clone();
+                rt::spawn(this.deliver_all(account, engine.clone(), writer.clone()));
             }
 
             // An inbox hint is a notification that a message was stored. Its recipient may have
@@ -107,13 +107,8 @@ impl Inboxes {
                     let Hint::Inbox(name) = hint else {
                         continue;
                     };
-                    if let Some(client) = writer
-                        .hub
-                        .clients
-                        .find(&name)
-                        .iter()
-                        .find(|client| client.accepts_direct())
-                    {
+                    let clients = writer.hub.clients.find(&name);
+                    if let Some(client) = clients.iter().find(|client| client.accepts_direct()) {
                         self.deliver_to(client);
                     }
                 }
@@ -130,7 +125,7 @@ impl Inboxes {
             let pause = match claimed {
                 Ok(ClaimOutcome::Empty) => continue,
                 Ok(ClaimOutcome::Jobs(jobs)) => {
-                    send(&engine, &writer, &account, client, jobs).await;
+                    send(&engine.store, &writer, &account, client, jobs).await;
                     continue;
                 }
                 // The messages are leased to another connection, which may still fail.
@@ -183,19 +178,14 @@ async fn claim(
         max_bytes: client.outbox.reply_capacity() / 6,
         lease_duration: LEASE_DURATION,
     };
-    engine
-        .try_claim(
-            client.tenant().id,
-            move |sql| inbox::find(sql, &name, serial),
-            claim,
-            false,
-        )
-        .await
+    let find = move |sql: &mut dyn Sql| inbox::find(sql, &name, serial);
+    let tenant = client.tenant().id;
+    engine.try_claim(tenant, find, claim, false).await
 }
 
 /// Writes messages to a client and spawns a task to confirm their delivery.
 async fn send(
-    engine: &Engine,
+    store: &Arc<Store>,
     writer: &Writer,
     account: &AccountId,
     client: Arc<Client>,
@@ -204,55 +194,46 @@ async fn send(
     let hub = &writer.hub;
     let mut turn = writer.turn();
     let is_queued = can_receive(&client, account)
-        && jobs.iter().all(|job| match envelope::decode(job) {
-            Ok((
-                OfflineEnvelope {
-                    from,
-                    at_ms,
-                    stored,
-                },
-                message,
-            )) => {
-                let at = Timestamp::from_unix_ms(at_ms);
-                let payload = message.payload.get();
-                let direct = DirectRef {
-                    from: &from,
-                    origin: &hub.origin,
-                    at: at.as_str(),
-                    payload,
-                    stored: stored.as_ref(),
-                };
-                hub.send_direct(&client, direct, &mut turn).is_ok()
-            }
-            Err(error) => {
-                log::error!(account = &*account.name; "discarding an offline message: {error}");
-                true
-            }
-        });
+        && jobs
+            .iter()
+            .all(|job| match envelope::decode::<OfflineEnvelope>(job) {
+                Ok((envelope, message)) => {
+                    let at = Timestamp::from_unix_ms(envelope.at_ms);
+                    let direct = DirectRef {
+                        from: &envelope.from,
+                        origin: &hub.origin,
+                        at: at.as_str(),
+                        payload: message.payload.get(),
+                        stored: envelope.stored.as_ref(),
+                    };
+                    hub.send_direct(&client, direct, &mut turn).is_ok()
+                }
+                Err(error) => {
+                    log::error!(account = &*account.name; "discarding an offline message: {error}");
+                    true
+                }
+            });
     turn.finish().await;
 
     let leases: Vec<Lease> = jobs.iter().map(|job| job.lease).collect();
-    if is_queued && wait_until_written(engine, &client, &leases).await {
-        rt::spawn(confirm(engine.clone(), client, leases));
+    if is_queued && wait_until_written(store, &client, &leases).await {
+        rt::spawn(confirm(store.clone(), client, leases));
     } else {
         // If the release fails, the messages return to the inbox when their leases expire.
-        let _ = engine
-            .store
-            .transact_without_fsync(move |sql| queue::release(sql, &leases))
-            .await;
+        let release = store.transact_without_fsync(move |sql| queue::release(sql, &leases));
+        let _ = release.await;
     }
 }
 
 /// Waits until the client's outbox is empty, renewing the leases meanwhile. Returns `false` if any
 /// output was discarded.
-async fn wait_until_written(engine: &Engine, client: &Client, leases: &[Lease]) -> bool {
+async fn wait_until_written(store: &Store, client: &Client, leases: &[Lease]) -> bool {
     let mut renewed_at = clock::now();
     while client.outbox.queued() > 0 {
         if clock::since(renewed_at) > LEASE_DURATION / 3 {
             let leases = leases.to_vec();
             drop(
-                engine
-                    .store
+                store
                     .transact_without_fsync(move |sql| queue::extend(sql, &leases, LEASE_DURATION)),
             );
             renewed_at = clock::now();
@@ -263,7 +244,7 @@ async fn wait_until_written(engine: &Engine, client: &Client, leases: &[Lease]) 
 }
 
 /// Deletes written messages, or returns them to the inbox if the connection is reset.
-async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
+async fn confirm(store: Arc<Store>, client: Arc<Client>, leases: Vec<Lease>) {
     let written_at = clock::now();
     let is_reset = loop {
         let is_reset = client.stream().is_some_and(|stream| stream.is_reset());
@@ -284,12 +265,8 @@ async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
     let complete = if is_reset { queue::release } else { queue::ack };
     loop {
         let leases = leases.clone();
-        if engine
-            .store
-            .transact_without_fsync(move |sql| complete(sql, &leases))
-            .await
-            .is_ok()
-        {
+        let write = store.transact_without_fsync(move |sql| complete(sql, &leases));
+        if write.await.is_ok() {
             return;
         }
         drop(client.take());

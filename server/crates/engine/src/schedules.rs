@@ -5,6 +5,7 @@
 use super::{Engine, Queue};
 use hubbub_hub::Principal;
 use hubbub_hub::quota::{Tenant, exceeded, memory, network};
+use hubbub_persistence::Store;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -15,6 +16,7 @@ use hubbub_store::repository::{self, envelope, schedule};
 use hubbub_store::{Error, Sql};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of rows that one listing query scans, which takes 1–2 ms.
@@ -158,7 +160,7 @@ pub fn scoped_key(scope: &str, channel: &str, key: &str) -> String {
 pub struct Schedules {
     /// The queue that holds the schedules.
     pub timers: Queue,
-    engine: Engine,
+    store: Arc<Store>,
 }
 
 impl Schedules {
@@ -166,7 +168,7 @@ impl Schedules {
     pub fn new(engine: &Engine) -> Schedules {
         Schedules {
             timers: engine.queue(schedule::QUEUE),
-            engine: engine.clone(),
+            store: engine.store.clone(),
         }
     }
 
@@ -185,11 +187,8 @@ impl Schedules {
         delay: Option<Duration>,
         tenant: Tenant,
     ) -> Result<(MessageId, i64), ProtocolError> {
-        if !self
-            .engine
-            .store
-            .has_capacity(new_schedule.message.payload.get().len())
-        {
+        let payload = new_schedule.message.payload.get();
+        if !self.store.has_capacity(payload.len()) {
             return Err(memory::exhausted_error());
         }
         let transaction = self.timers.transact(move |sql, queue| {
@@ -289,16 +288,13 @@ impl Schedules {
                 .collect();
             Ok((schedules, next))
         };
-        Ok(self
-            .timers
-            .query(tenant.id, read)
-            .await?
-            .unwrap_or_default())
+        let page = self.timers.query(tenant.id, read).await?;
+        Ok(page.unwrap_or_default())
     }
 
     /// Returns the distinct senders of all schedules.
     pub async fn senders(&self) -> Result<Vec<ScheduleSender>, ProtocolError> {
-        let read = self.engine.store.query(Tenant::default().id, |sql| {
+        let read = self.store.query(Tenant::default().id, |sql| {
             Ok(schedule::senders(sql)?
                 .iter()
                 .filter_map(|json| serde_json::from_str(json).ok())
@@ -313,8 +309,7 @@ impl Schedules {
         senders: &[ScheduleSender],
     ) -> Result<u64, ProtocolError> {
         let senders: Vec<String> = senders.iter().map(ScheduleSender::to_json).collect();
-        self.engine
-            .store
+        self.store
             .transact(move |sql| schedule::delete_by_senders(sql, &senders))
             .await
     }

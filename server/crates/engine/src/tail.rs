@@ -34,11 +34,8 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
     let tail = &writer.hub.channels.tail;
     loop {
-        rt::timeout_at(
-            clock::now() + POLL_INTERVAL,
-            poll_fn(|context| tail.poll_behind(context)),
-        )
-        .await;
+        let behind = poll_fn(|context| tail.poll_behind(context));
+        rt::timeout_at(clock::now() + POLL_INTERVAL, behind).await;
 
         let after = tail.lock().position();
         let read = store.query(Tenant::default().id, move |reader| {
@@ -165,10 +162,8 @@ fn close_clients_with_gaps(hub: &Hub, turn: &mut TurnContext) {
     let lagging = hub.channels.tail.lock().lagging();
     for (key, client) in lagging {
         if let Some(client) = client {
-            let error = ProtocolError::new(
-                Code::Storage,
-                "the database is available again; reconnect to catch up",
-            );
+            let message = "the database is available again; reconnect to catch up";
+            let error = ProtocolError::new(Code::Storage, message);
             hub.close(&client, CloseReason::Error(error), turn);
         }
         hub.channels.tail.lock().remove_lagging(key);

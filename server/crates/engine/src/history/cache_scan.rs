@@ -112,10 +112,8 @@ impl CacheScan {
             self.page.until = end.map(MessageId::last_with);
         }
 
-        while self
-            .backlog
-            .first()
-            .is_some_and(|(next, _)| *next <= self.until())
+        while let Some((next, _)) = self.backlog.first()
+            && *next <= self.until()
         {
             if turn.should_yield() {
                 return None;
@@ -252,14 +250,11 @@ impl ChannelSearch {
             };
             self.activity_key = *last_key + 1;
             turn.consume_budget(ENTRY_COST * active.len() * patterns.len());
-            let is_match =
-                |channel: &Arc<Channel>| patterns.iter().any(|p| p.matches(&channel.name));
-            self.found.extend(
-                active
-                    .into_iter()
-                    .map(|(_, channel)| channel)
-                    .filter(is_match),
-            );
+            for (_, channel) in active {
+                if patterns.iter().any(|it| it.matches(&channel.name)) {
+                    self.found.push(channel);
+                }
+            }
         }
 
         if !pattern.has_wildcards() {

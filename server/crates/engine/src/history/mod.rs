@@ -92,7 +92,7 @@ pub fn read_latest(
     reader: &mut dyn Reader,
     channel: &str,
     since: ReadStart,
-    limit: usize,
+    mut limit: usize,
     mut window: Option<RetentionWindow>,
     server: u16,
 ) -> Result<HistoryPage, Error> {
@@ -100,9 +100,9 @@ pub fn read_latest(
     if window.is_some() && channels::get(reader, channel)?.metadata.retention.is_some() {
         window = None;
     }
-    let limit = window
-        .as_ref()
-        .map_or(limit, |window| window.limits.messages.min(limit));
+    if let Some(window) = &window {
+        limit = limit.min(window.limits.messages);
+    }
     let after = match since {
         ReadStart::Start | ReadStart::AfterSeq(_) => Hlc::ZERO,
         ReadStart::Time(at_ms) => MessageId::last_before(at_ms).hlc,

@@ -10,6 +10,7 @@ use crate::history::ForwardRead;
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_hub::PrivateChannels;
 use hubbub_hub::groups::ConsumerGroup;
+use hubbub_persistence::Pending;
 use hubbub_shared::clock;
 use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::message::id::Hlc;
@@ -17,7 +18,7 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::groups::{self, Backfill};
 use hubbub_store::repository::history;
-use hubbub_store::{HlcRange, Record};
+use hubbub_store::{HlcRange, Page, Record};
 use std::sync::Arc;
 
 impl Engine {
@@ -28,18 +29,10 @@ impl Engine {
         private: &PrivateChannels,
         tenant: u64,
     ) -> Result<(), ProtocolError> {
-        let Backfill {
-            queue,
-            after,
-            until,
-            ..
-        } = backfill;
+        let queue = backfill.queue;
+        let until = backfill.until;
         let pattern = Pattern::parse(&backfill.pattern)?;
-        let read = ForwardRead::new(pattern.clone(), after);
-        let page = self
-            .store
-            .query(tenant, move |sql| read.records(sql))
-            .await?;
+        let page = self.read_after(&pattern, backfill.after, tenant).await?;
         let next = page.resume_after().filter(|hlc| *hlc < until);
 
         let mut jobs = Vec::new();
@@ -84,10 +77,7 @@ impl Engine {
             history::newest(sql, &name, HlcRange::ALL, 1, 0)
         });
         let newest = newest.await?;
-        let until = newest
-            .iter()
-            .next()
-            .map_or(Hlc::ZERO, |(_, letter)| letter.hlc);
+        let until = newest.iter().next().map_or(Hlc::ZERO, |(_, it)| it.hlc);
         let mut retried = 0;
 
         while let Some(after) = self
@@ -95,11 +85,7 @@ impl Engine {
             .query(tenant, move |sql| groups::retried_hlc(sql, id))
             .await?
         {
-            let read = ForwardRead::new(channel.clone(), after);
-            let page = self
-                .store
-                .query(tenant, move |sql| read.records(sql))
-                .await?;
+            let page = self.read_after(&channel, after, tenant).await?;
             let mut letters: Vec<_> = page.iter().map(|(_, letter)| letter).collect();
             letters.retain(|letter| letter.hlc <= until);
             let Some(last) = letters.last().map(|letter| letter.hlc) else {
@@ -121,6 +107,12 @@ impl Engine {
         }
         Ok(retried)
     }
+
+    /// Reads the next page of the messages that match `pattern`. The query is charged to `tenant`.
+    fn read_after(&self, pattern: &Pattern, after: Hlc, tenant: u64) -> Pending<Page> {
+        let read = ForwardRead::new(pattern.clone(), after);
+        self.store.query(tenant, move |sql| read.records(sql))
+    }
 }
 
 /// Converts a dead letter back to a job. Returns `None` if it has failed in a group on another
@@ -135,10 +127,9 @@ fn dead_letter_to_job(
     let (channel, headers) = JobFailure::remove_headers(&message.headers, &pattern.to_string())
         .filter(|(channel, _)| private.matches(pattern, channel))?;
     // With the id of its message, the job can be edited and deleted like a new one.
-    let source_id = message.headers.get(SOURCE_ID);
-    envelope.id = source_id
-        .and_then(|id| id.parse().ok())
-        .unwrap_or(envelope.id);
+    if let Some(Ok(id)) = message.headers.get(SOURCE_ID).map(|id| id.parse()) {
+        envelope.id = id;
+    }
     message.headers = headers;
     Some(GroupJob::encode(&channel, &envelope, message.item()))
 }

@@ -55,12 +55,11 @@ impl JobFailure {
     ) -> Headers<'static> {
         let mut dead_letter_headers = Headers::default();
         job_headers.for_each(|name, value| {
-            let prefix = if is_reserved(name) {
-                ORIGINAL_PREFIX
+            if is_reserved(name) {
+                dead_letter_headers.append(&format!("{ORIGINAL_PREFIX}{name}"), &value);
             } else {
-                ""
-            };
-            dead_letter_headers.append(&format!("{prefix}{name}"), &value);
+                dead_letter_headers.append(name, &value);
+            }
         });
         let values = [
             &self.attempts.to_string(),
@@ -123,10 +122,8 @@ impl JobFailure {
                 job_headers.append(name, &value);
             }
         });
-        Some((
-            dead_letter_headers.get("channel")?.into_owned(),
-            job_headers,
-        ))
+        let channel = dead_letter_headers.get("channel")?.into_owned();
+        Some((channel, job_headers))
     }
 }
 
@@ -193,10 +190,8 @@ impl GroupJob {
         group_queues: &[QueueId],
         jobs: &[GroupJob],
     ) -> Result<(), Error> {
-        transaction.enqueue_for_groups(
-            group_queues,
-            &jobs.iter().map(GroupJob::to_row).collect::<Vec<_>>(),
-        )
+        let rows: Vec<_> = jobs.iter().map(GroupJob::to_row).collect();
+        transaction.enqueue_for_groups(group_queues, &rows)
     }
 
     fn to_row(&self) -> NewJob<'_> {

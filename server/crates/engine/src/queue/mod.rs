@@ -63,17 +63,15 @@ impl Engine {
             return Ok(ClaimOutcome::NotDue(delay));
         }
 
-        let jobs = self
-            .store
-            .transact_without_fsync(move |sql| {
-                if !is_paging {
-                    return queue::claim(sql, id, claim);
-                }
-                sql.set_urgency(Urgency::Critical)?;
-                lock_hub(sql)?;
-                queue::claim_weighted(sql, id, claim)
-            })
-            .await?;
+        let leased = self.store.transact_without_fsync(move |sql| {
+            if !is_paging {
+                return queue::claim(sql, id, claim);
+            }
+            sql.set_urgency(Urgency::Critical)?;
+            lock_hub(sql)?;
+            queue::claim_weighted(sql, id, claim)
+        });
+        let jobs = leased.await?;
         Ok(if jobs.is_empty() {
             ClaimOutcome::NotDue(CONTENTION_PAUSE)
         } else {
@@ -102,7 +100,9 @@ impl Queue {
             let queue = queue::open(sql, name)?;
             work(sql, queue)
         });
-        transaction.await.inspect(|_| self.wake_consumers())
+        let output = transaction.await?;
+        self.wake_consumers();
+        Ok(output)
     }
 
     /// Runs `work` on the reader thread, charged to `tenant`. Returns `None` if the queue does not
@@ -112,15 +112,12 @@ impl Queue {
         tenant: u64,
         work: impl FnOnce(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
     ) -> Result<Option<R>, ProtocolError> {
-        let store = &self.engine.store;
         let name = self.name;
-        store
-            .query(tenant, move |sql| {
-                queue::find(sql, name)?
-                    .map(|queue| work(sql, queue))
-                    .transpose()
-            })
-            .await
+        let query = self.engine.store.query(tenant, move |sql| {
+            let queue = queue::find(sql, name)?;
+            queue.map(|queue| work(sql, queue)).transpose()
+        });
+        query.await
     }
 
     /// Wakes the consumers on all servers with a hint (a best-effort notification).
@@ -196,14 +193,9 @@ impl Consumer {
         if self.pauses_on_clock_jump && !engine.store.may_expire() {
             return Ok(ClaimOutcome::NotDue(POLL_INTERVAL));
         }
-        engine
-            .try_claim(
-                Tenant::default().id,
-                move |sql| queue::find(sql, name),
-                claim,
-                self.is_paging,
-            )
-            .await
+        let find = move |sql: &mut dyn Sql| queue::find(sql, name);
+        let tenant = Tenant::default().id;
+        engine.try_claim(tenant, find, claim, self.is_paging).await
     }
 
     /// Deletes completed jobs. Returns whether each lease was still valid, or fails with `storage`.
@@ -211,11 +203,9 @@ impl Consumer {
         if leases.is_empty() {
             return Ok(Vec::new());
         }
-        self.queue
-            .engine
-            .store
-            .transact_without_fsync(move |sql| queue::ack(sql, &leases))
-            .await
+        let store = &self.queue.engine.store;
+        let transaction = store.transact_without_fsync(move |sql| queue::ack(sql, &leases));
+        transaction.await
     }
 
     /// Schedules failed jobs for a retry after `delay`. Returns whether each lease was still valid,
@@ -228,11 +218,10 @@ impl Consumer {
         if leases.is_empty() {
             return Ok(Vec::new());
         }
-        let transaction = self
-            .queue
-            .engine
-            .store
-            .transact_without_fsync(move |sql| queue::nack(sql, &leases, delay));
-        transaction.await.inspect(|_| self.queue.wake_consumers())
+        let store = &self.queue.engine.store;
+        let transaction = store.transact_without_fsync(move |sql| queue::nack(sql, &leases, delay));
+        let validity = transaction.await?;
+        self.queue.wake_consumers();
+        Ok(validity)
     }
 }
