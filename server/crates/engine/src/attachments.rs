@@ -48,12 +48,12 @@ pub struct Attachments {
     in_flight_bytes: Mutex<HashMap<u64, usize>>,
 }
 
-/// Where a new attachment belongs.
+/// The channel, tenant and base URL of a new attachment.
 #[derive(Clone, Copy)]
 pub struct UploadTarget<'a> {
     /// The channel whose deletion also deletes the file. `None` for a file that is sent to a user.
     pub channel: Option<&'a str>,
-    /// Whose quota the file is charged to.
+    /// The tenant whose quota the file is charged to.
     pub tenant: Tenant,
     /// The start of the download URL, without a trailing slash.
     pub base_url: &'a str,
@@ -290,7 +290,8 @@ impl Upload {
         let budget = self.attachments.budget;
         let store = &self.attachments.store;
         let _guard = self.attachments.write_lock.lock().await;
-        // A refusal without a savepoint would let one client make the others' commits repeat.
+        // Return the error as a value. This transaction has no savepoint, so a refusal would roll
+        // back the whole group commit.
         let write = store.transact_without_fsync(move |sql| {
             if !FileUsage::lock(sql, tenant, budget)?.fits_after_eviction(offset + chunk.len()) {
                 return Ok(Some(over_quota_error()));

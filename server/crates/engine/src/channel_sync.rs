@@ -189,7 +189,8 @@ impl ChannelSync {
                 return;
             }
 
-            // A peer that has passed the barrier accepts no more non-durable messages for them.
+            // Once a peer has refreshed its cache, it accepts no more non-durable messages for
+            // these channels.
             self.follower.refresh_peers().await;
             let flush = || self.conversations.flush_channels(names.clone());
             while flush().await.is_err() {

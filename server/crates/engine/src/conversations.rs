@@ -1,4 +1,4 @@
-//! Keeps the servers and the database in agreement about the messages of conversations.
+//! Synchronizes the messages of conversations between the servers' caches and the database.
 //!
 //! Messages of non-durable channels reach the database with a delay, so a command that reads or
 //! changes them there first asks all servers to flush. In the other direction, each server follows
@@ -39,7 +39,8 @@ const PAGE_SIZE: usize = 16;
 /// Saves the messages of the channels that match some patterns. Returns whether all were saved.
 const FLUSH: Procedure<Vec<String>, bool> = Procedure::new("flush");
 
-/// One server's side of the agreement. See the [module documentation](self).
+/// Flushes messages on all servers, and applies the edits and deletions in the database to this
+/// server.
 pub struct Conversations {
     store: Arc<Store>,
     writer: Arc<Writer>,

@@ -33,8 +33,8 @@ pub struct SecretUse {
     pub id: String,
     /// In milliseconds since the Unix epoch.
     pub at_ms: i64,
-    /// What the admins are told if the secret is rejected later. `None` for a session, on which no
-    /// script relies.
+    /// The description that is reported to admins if the secret is rejected later. `None` for a
+    /// session, on which no script relies.
     pub name: Option<SecretName>,
 }
 
@@ -42,7 +42,7 @@ pub struct SecretUse {
 pub struct SecretName {
     /// The account of a token, or the author of a ping key.
     pub owner: String,
-    /// For people, such as `token 3f9c01d2ab45 of ci`.
+    /// A description for people, such as `token 3f9c01d2ab45 of ci`.
     pub text: String,
 }
 
@@ -64,7 +64,8 @@ impl ChangedKeys {
     }
 }
 
-/// Fills the cache at startup. Fails with [`hubbub_store::ErrorKind::Corrupt`] if any row is invalid.
+/// Fills the cache at startup. Fails with [`hubbub_store::ErrorKind::Corrupt`] if any row is
+/// invalid.
 pub fn restore(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
     hubbub_store::snapshot(reader, |sql| reload(sql, access))
 }
@@ -164,7 +165,8 @@ pub fn load_if_changed(
     load(sql).map(|(cache, _)| Some(access.with_cache(cache)))
 }
 
-/// Records who has let somebody into the accounts, and set the rules and bans, in `changes`.
+/// Records `author` for the new accounts, the rules and the bans in `changes`, and for the changes
+/// to another account's role or password.
 pub fn write_authors(
     sql: &mut dyn Sql,
     cache: &AclCache,
@@ -179,7 +181,7 @@ pub fn write_authors(
     for (target, new) in &changes.bans {
         objects.push((format!("ban/{target}"), new.is_some()));
     }
-    // A sign-up is the work of whoever has sent the invitation.
+    // The author of a sign-up is the issuer of the invitation.
     let invitation = changes
         .invitations
         .keys()

@@ -1,4 +1,4 @@
-//! Group commits, and how background work makes way for them.
+//! Group commits, and their priority over background work.
 
 use super::history_writer::Writer;
 use super::{Callback, StoreShared, WriteOp, health};
@@ -60,7 +60,7 @@ impl Writer {
         }
     }
 
-    /// Reads a clock that stands still during [`Writer::yield_to_commits`].
+    /// Returns the current time, minus the total time spent in [`Writer::yield_to_commits`].
     pub(super) fn background_time(&self) -> Instant {
         clock::now() - self.yielded
     }

@@ -105,7 +105,7 @@ pub(super) struct Writer {
     pub indexer: Option<Indexer>,
     /// The earliest time for the next sweep.
     next_sweep: Instant,
-    /// The same, unless [`Writer::is_sweep_urgent`].
+    /// The earliest time for the next sweep that is not [urgent](Writer::is_sweep_urgent).
     next_routine_sweep: Instant,
     /// The bytes written since the last sweep, or `None` if no sweep is needed. `Some(0)` means
     /// that nothing was flushed, but another kind of write may have grown a channel or lowered its
@@ -124,7 +124,8 @@ pub(super) struct Writer {
     next_scrub: Instant,
 }
 
-/// Returns the filter for the channels to which strangers may write, if a rule lets them.
+/// Returns the filter for the channels to which anonymous clients may write, or `None` if the hub
+/// has no accounts or no rule lets them write.
 fn public_channels(access: Arc<AccessControl>) -> Option<ChannelPredicate> {
     let has_rule = access
         .cache()
@@ -242,7 +243,8 @@ impl Writer {
         };
     }
 
-    /// Removes deleted content from the database's files. What has to wait is left to a later tick.
+    /// Removes deleted content from the database's files. A scrub that cannot run now stays pending
+    /// until a later tick.
     pub(super) fn scrub(&mut self) {
         let started = clock::now();
         if self.next_scrub > started {
@@ -360,7 +362,7 @@ impl Writer {
             let result = self.database.transact(durability, intents, &mut write);
             attempts += 1;
             let may_succeed = match result.as_ref().map_err(|error| error.kind) {
-                // This says nothing about the health of the database.
+                // A refusal is not a database failure, so it is not recorded as one.
                 Err(ErrorKind::Refused) => return result,
                 _ if attempts == MAX_ATTEMPTS => false,
                 Err(ErrorKind::InUse) => clock::since(started) < MAX_RETRY_TIME,

@@ -207,7 +207,7 @@ struct StoreShared {
     /// The time before which the search index is not updated.
     indexing_deferred_until: Mutex<Option<Instant>>,
     commit_hook: OnceLock<Arc<dyn CommitHook>>,
-    /// Decides which channels are open to strangers.
+    /// Decides which channels anonymous clients may write to.
     access: Option<Arc<AccessControl>>,
 }
 

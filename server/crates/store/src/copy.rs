@@ -37,8 +37,8 @@ pub struct CopyStats {
 ///
 /// # Errors
 ///
-/// [`crate::ErrorKind::Other`] if the target contains channels or accounts, unless they were left by an
-/// interrupted copy of the same source.
+/// [`crate::ErrorKind::Other`] if the target contains channels or accounts, unless they were left
+/// by an interrupted copy of the same source.
 pub fn copy(
     source: &dyn Database,
     target: &mut dyn Database,

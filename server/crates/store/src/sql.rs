@@ -82,7 +82,8 @@ pub trait Sql {
     }
 }
 
-/// The queries of [`Sql`] that decode their rows. They are generic, so a trait object cannot have them.
+/// Queries that decode their rows. They are separate from [`Sql`], because generic methods would
+/// make that trait unusable as `dyn Sql`.
 pub trait SqlExt: Sql {
     /// Runs a statement and returns its rows.
     fn query<T: FromRow>(
@@ -103,8 +104,8 @@ pub trait SqlExt: Sql {
         rows.first_mut().map(T::from_row).transpose()
     }
 
-    /// Runs a statement and returns its first row. Fails with [`crate::ErrorKind::Corrupt`] if there is
-    /// none.
+    /// Runs a statement and returns its first row. Fails with [`crate::ErrorKind::Corrupt`] if
+    /// there is none.
     fn query_one<T: FromRow>(
         &mut self,
         sql: &'static str,
@@ -251,7 +252,8 @@ impl Row {
     ///
     /// # Errors
     ///
-    /// [`crate::ErrorKind::Corrupt`] if the column is missing, has the wrong type or is out of range.
+    /// [`crate::ErrorKind::Corrupt`] if the column is missing, has the wrong type or is out of
+    /// range.
     pub fn take<T: FromValue>(&mut self, name: &str) -> Result<T, Error> {
         let mut columns = self.values.iter_mut().zip(&*self.names);
         let column = columns.find(|(value, column)| value.is_some() && ***column == *name);
@@ -283,7 +285,7 @@ impl<T: FromValue> FromRow for T {
     }
 }
 
-/// All columns that are left.
+/// Takes all remaining columns.
 impl FromRow for Vec<SqlValue> {
     fn from_row(row: &mut Row) -> Result<Vec<SqlValue>, Error> {
         Ok(row.values.iter_mut().filter_map(Option::take).collect())

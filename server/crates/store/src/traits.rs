@@ -32,11 +32,11 @@ pub enum BatchSize {
 /// How much of a full disk's reserve a write may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
-    /// None of the part that is set aside for paging.
+    /// May not use the space that is reserved for paging.
     Ordinary,
-    /// A share, so that minor alerts cannot crowd out critical ones.
+    /// May use a quarter of the reserve, so that minor alerts leave room for critical ones.
     Alert,
-    /// All of it. For critical alerts, acknowledgments, timers and deliveries.
+    /// May use the whole reserve. For critical alerts, acknowledgments, timers and deliveries.
     Critical,
 }
 

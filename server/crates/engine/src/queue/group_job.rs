@@ -32,8 +32,8 @@ pub struct Envelope {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct JobFailure {
     pub group: String,
-    /// The group's channel or pattern, which tells it from others of its name. For a route, its
-    /// source.
+    /// The group's channel or pattern, which distinguishes groups with the same name. For a route,
+    /// its source.
     pub pattern: String,
     /// Why the last attempt failed.
     pub reason: String,

@@ -28,8 +28,8 @@ use tokio_postgres::{AsyncMessage, Client, Error as PgError, SimpleQueryMessage,
 
 /// The default connect timeout per host. Allows for several round trips on a slow network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// For how long after a comparison of all hosts new connections go straight to the chosen one. An
-/// unreachable host then delays a start or a failover only once.
+/// How long new connections reuse the chosen host before all hosts are probed again. An unreachable
+/// host then delays a start or a failover only once.
 const CHOICE_LIFETIME: Duration = Duration::from_secs(10);
 /// The timeout per statement. Allows for a lagging replica, or a large page from a slow disk.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -140,7 +140,7 @@ impl PgConnection {
             url.fence.save();
             match connected {
                 Ok(connection) if Some(&host) == current.as_ref() => return Ok(connection),
-                // A later host may turn out to have replaced this one.
+                // Probe the other hosts too: one of them may be a primary on a newer timeline.
                 Ok(connection) => primaries.push((host, connection)),
                 Err(error) => {
                     errors.push(format!("{host}: {error}"));

@@ -54,8 +54,8 @@ impl TimelineFence {
         *self.newest.lock()
     }
 
-    /// Learns of a peer's timeline. If it is newer, connections to the old primary end before their
-    /// next use. Does not block.
+    /// Records the timeline that a peer reports. If it is newer, connections to the old primary end
+    /// before their next use. Does not block.
     pub fn observe(&self, timeline: Timeline) {
         let mut newest = self.newest.lock();
         if newest.is_none_or(|newest| newest.precedes(timeline)) {
@@ -68,7 +68,8 @@ impl TimelineFence {
             .is_some_and(|newest| timeline.precedes(newest))
     }
 
-    /// Checks the timeline of a new connection. Fails with [`crate::ErrorKind::Unavailable`] if it is outdated.
+    /// Checks the timeline of a new connection. Fails with [`crate::ErrorKind::Unavailable`] if it
+    /// is outdated.
     pub(super) fn admit(&self, timeline: Timeline) -> Result<(), Error> {
         let mut newest = self.newest.lock();
         if let Some(newest) = *newest

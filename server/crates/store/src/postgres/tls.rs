@@ -40,8 +40,9 @@ pub(super) struct TlsOptions {
 }
 
 impl TlsOptions {
-    /// Reads the options from `take`, which returns the value of a libpq parameter. If the URL
-    /// itself `has_roots`, TLS is required by default, or an impostor could simply decline it.
+    /// Reads the options from `take`, which returns the value of a libpq parameter. `has_roots` is
+    /// whether the URL itself sets `sslrootcert`. TLS is then required by default, because an
+    /// attacker could otherwise avoid verification by declining TLS.
     pub(super) fn parse(
         mut take: impl FnMut(&str) -> Option<String>,
         has_roots: bool,

@@ -15,8 +15,8 @@ use std::collections::HashMap;
 /// The name of the queue of alert timers. A timer's key is the alert's id.
 pub const TIMER_QUEUE: &str = "alert-timers";
 
-/// The value that is stored as the tenant of alerts that the hub opens itself. Apart from its own
-/// few, it has at most one for each channel with a monitor, and one for each account with rejected
+/// The value that is stored as the tenant of alerts that the hub opens itself. They need no quota:
+/// besides a few about the hub, there is at most one per monitor, and one per account with rejected
 /// schedules.
 pub(super) const HUB_TENANT: &str = "hub";
 
@@ -58,18 +58,20 @@ pub struct Alert {
     pub reporters: Vec<String>,
     /// The number of times that paging has restarted, as after news or a silence.
     pub round: i64,
-    /// The time at which the escalation clock read zero. `None` until it starts.
+    /// The time from which the delays of the escalation steps are measured. `None` until escalation
+    /// starts.
     pub paging_since_ms: Option<i64>,
-    /// The reading at which the escalation clock stops, because nobody may be paged.
+    /// The elapsed escalation time, in milliseconds, at which escalation pauses because nobody may
+    /// be paged.
     pub paused_after_ms: Option<i64>,
-    /// Identifies the policy and the steps that the escalation clock measures.
+    /// A digest of the escalation policy and the steps that `paging_since_ms` refers to.
     pub policy_digest: Option<String>,
     /// The paging status while the alert is open. It comes with the time of the next page if one is
     /// planned, and otherwise with the time since which it has applied.
     pub paging: Option<(PagingStatus, i64)>,
     /// The recipients that could not be paged, as JSON. Empty if there are none.
     pub skipped: String,
-    /// Who has last started the next step by hand.
+    /// The name of the last person to escalate the alert manually.
     pub escalated_by: Option<String>,
     pub escalated_ms: Option<i64>,
     pub acked_by: Option<String>,
@@ -306,7 +308,7 @@ pub fn count_urgent(sql: &mut dyn Sql, tenant: Tenant, priority: u8) -> Result<u
     sql.query_one(select, &[&tenant.to_string(), &priority])
 }
 
-/// Returns who opened the oldest of a tenant's unresolved alerts.
+/// Returns the [`Alert::opened_by`] of the oldest of a tenant's unresolved alerts.
 pub fn first_author(sql: &mut dyn Sql, tenant: Tenant) -> Result<Option<String>, Error> {
     let select = "SELECT opened_by FROM alert WHERE tenant = $1 AND resolved_ms IS NULL
         ORDER BY id LIMIT 1";
@@ -528,8 +530,8 @@ pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), 
 /// Records a notification as queued, and returns its id. Returns `None` if the destination already
 /// has one for this round and step.
 ///
-/// An unsent notification is replaced if its obstacle may be gone: it was canceled with an error,
-/// or its destination was deleted.
+/// An unsent notification is replaced if it was canceled with an error, or if its destination was
+/// deleted.
 pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<i64>, Error> {
     let insert = "INSERT INTO alert_delivery (alert, round, step, fingerprint, destination, policy, kind,
             person, reason, state, queued_ms, updated_ms, thread)
@@ -558,8 +560,8 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
     )
 }
 
-/// Moves what was only forwarded in the previous round to the current one, so that it is not
-/// forwarded again.
+/// Moves the notifications without an escalation policy from the previous round to the current one,
+/// so that they are not sent again.
 pub fn carry_over_forwards(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET round = $2
         WHERE alert = $1 AND round = $3 AND policy IS NULL AND step >= 0";
@@ -633,7 +635,8 @@ pub fn cancel_delivery(
         WHERE id = $1 AND state <> 'accepted'";
     sql.execute(update, &[&id, &attempts, &error])?;
     if error.is_some() {
-        // The pages that this one has replaced must also be sent once the obstacle is gone.
+        // Copy the error to the pages that this one has replaced, so that `add_delivery` can queue
+        // them again too.
         let replaced = "UPDATE alert_delivery SET error = $2
             WHERE state = 'canceled' AND error IS NULL AND step >= 0 AND (alert, round, destination)
                 = (SELECT alert, round, destination FROM alert_delivery WHERE id = $1)";
@@ -741,9 +744,10 @@ pub fn page_summaries(
         .map(HashMap::from_iter)
 }
 
-/// Finds the open alerts whose first page of the round was queued before `before_ms`, and which have
-/// reached nobody since. Returns the channel, the priority and the destination of their pending
-/// pages, without duplicates. What is only forwarded to a person does not count.
+/// Finds the open alerts whose first page of the round was queued before `before_ms`, and which
+/// have reached nobody since. Returns the channel, the priority and the destination of their
+/// pending pages, without duplicates. Notifications to a person that no escalation policy has sent
+/// do not count.
 pub fn overdue_pages(
     sql: &mut dyn Sql,
     before_ms: i64,

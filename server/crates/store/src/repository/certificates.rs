@@ -148,7 +148,7 @@ pub fn challenge_response(sql: &mut dyn Sql, token: &str) -> Result<Option<Strin
 }
 
 /// Stores a new key and chain, and makes their renewal due after `delay`. Needs no lease, because a
-/// certificate that arrives late is as good as any.
+/// certificate is valid even if the lease of its order has expired.
 pub fn record_success(
     sql: &mut dyn Sql,
     name: &str,

@@ -317,7 +317,7 @@ pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
 /// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and
 /// monitor. If the name is used again, sequence numbers continue from the deleted channel's last one.
 ///
-/// Only the jobs remain that tell a paged target of a resolution.
+/// Keeps the jobs that notify an already paged target that an alert was resolved.
 pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     // This takes the hub lock, which must precede the locks on the usage counters.
     let version = feed::advance(sql, FEED)?;

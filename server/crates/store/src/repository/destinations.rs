@@ -112,8 +112,8 @@ macro_rules! due_pages {
     };
 }
 
-/// The condition that a destination may send. A pause holds its pages back for at most [`MAX_PAGE_PAUSE`]
-/// after the error, which must be the parameter `$1` in milliseconds.
+/// The condition that a destination may send. A pause delays its pages for at most
+/// [`MAX_PAGE_PAUSE`] after the error, which must be the parameter `$1` in milliseconds.
 macro_rules! may_send {
     () => {
         concat!(
@@ -433,8 +433,8 @@ pub fn set_paid_pages(
         .map(drop)
 }
 
-/// Postpones a destination's due pages of at most this priority to `until_ms`, in milliseconds since the
-/// Unix epoch. `owner` selects one sender's.
+/// Postpones a destination's due pages of at most this priority to `until_ms`, in milliseconds
+/// since the Unix epoch. If `owner` is set, only the pages of that job owner are postponed.
 ///
 /// Returns leases on them, which last until they are claimed, held again or replaced.
 pub fn hold_pages(
@@ -474,7 +474,8 @@ pub fn excess_jobs(
 /// Records that the targets of `destinations` have accepted a delivery. If one had been failing, the
 /// deliveries about alerts that wait for a retry become due within a second.
 pub fn record_success(sql: &mut dyn Sql, destinations: &[DestinationId]) -> Result<(), Error> {
-    /// After this many attempts, a follow-up returns to its backoff, so that it keeps the rest.
+    /// After this many attempts, a follow-up is no longer retried early, so that it does not use up
+    /// its remaining attempts.
     const MAX_EARLY_ATTEMPTS: i64 = 15;
 
     // The delay bounds the retries of a page that fails while other deliveries succeed.

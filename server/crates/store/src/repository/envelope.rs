@@ -47,7 +47,8 @@ pub fn update<T: Serialize + DeserializeOwned>(
     serde_json::to_string(&metadata).ok()
 }
 
-/// Decodes a job's envelope and message. Fails with [`crate::ErrorKind::Corrupt`] if the job is malformed.
+/// Decodes a job's envelope and message. Fails with [`crate::ErrorKind::Corrupt`] if the job is
+/// malformed.
 pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, ItemBuf<'_>), Error> {
     let id = job.lease.job;
     let corrupt = |reason: String| Error::corrupt(format!("job {id} is unreadable: {reason}"));

@@ -16,7 +16,8 @@ const MAX_GAP_MS: i64 = 3_000;
 /// A gap below this may be a slow commit, which only delays pings. It is an outage only if a grace
 /// period is too short for such a delay.
 const MAX_STALL_MS: i64 = 15_000;
-/// The number of outages that are retained. An older one excuses nothing.
+/// The number of outages that are retained. An older one no longer extends the deadlines of
+/// monitors.
 const MAX_OUTAGES: usize = 100;
 
 /// Returns `true` if the hub has a monitor, a silence that has begun or an unresolved alert, or if
@@ -86,8 +87,8 @@ pub fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<i64>>, Error> {
     Ok(rows.into_iter().map(|(start, end)| start..end).collect())
 }
 
-/// Brings back what was postponed by a clock that was `step_ms` ahead. Timers fire now, so that
-/// their alerts, monitors and rotations set them anew.
+/// Corrects the stored times after the clock was set back by `step_ms`. Makes the timers of alerts
+/// and monitors due now, so that their handlers reschedule them.
 fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
     let unpaged = "UPDATE alert SET paging_status_ms = paging_status_ms - $1
         WHERE paging_status = 'nobody'";

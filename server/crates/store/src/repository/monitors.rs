@@ -19,7 +19,7 @@ pub struct Monitor {
     /// The principal that has created the ping key and may change the monitor. `None` if the stored
     /// value is corrupt.
     pub owner: Option<Principal>,
-    /// The ID of the token with which it did so.
+    /// The ID of the token with which `owner` has created the ping key.
     pub token: Option<String>,
     /// The tenant whose quota the monitor counts toward.
     pub tenant: Tenant,
@@ -175,7 +175,7 @@ pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, Principal, Option<String
     sql.query(select, &[])
 }
 
-/// Stores the ping key of an existing monitor, and who has created that key.
+/// Stores the ping key, the owner and the token of an existing monitor.
 pub fn set_ping_key(sql: &mut dyn Sql, it: &Monitor) -> Result<(), Error> {
     let update = "UPDATE monitor SET ping_key = $2, owner = $3, token = $4 WHERE channel = $1";
     let owner = it.owner.as_ref().map_or(String::new(), Principal::to_json);

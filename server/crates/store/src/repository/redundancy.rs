@@ -1,4 +1,5 @@
-//! The servers and the database replica that the hub has had, so that it can miss them.
+//! Tracks the hub's *parts*, which are its servers and its database replica, in order to detect
+//! when one is lost.
 
 use super::{lock_hub, now_ms, peers};
 use crate::{Error, Sql, SqlExt};
@@ -15,7 +16,7 @@ const STOP_GRACE_MS: i64 = 600_000;
 /// milliseconds since the Unix epoch.
 type Parts = BTreeMap<String, Option<i64>>;
 
-/// What a server sees of the hub's parts, besides the registry of servers.
+/// One server's observations, which [`update`] combines with the registry of servers.
 pub struct Sighting<'a> {
     pub own_name: &'a str,
     pub has_replica: bool,
@@ -42,8 +43,8 @@ pub fn lost(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     sql.query(select, &[])
 }
 
-/// Records that a server is being stopped on purpose. It is missed only if it leaves one other server
-/// alone.
+/// Records that a server is being stopped on purpose. It later counts as lost only if exactly one
+/// other server remains.
 pub fn record_stop(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
     lock_hub(sql)?;
     let now_ms = now_ms(sql)?;
@@ -51,7 +52,7 @@ pub fn record_stop(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
     parts.remove(name);
     let servers = parts.iter().filter(|(name, _)| *name != REPLICA);
     match servers.filter(|(_, lost_ms)| lost_ms.is_none()).count() {
-        // The whole hub is being stopped, so only the parts that have failed are missed.
+        // The whole hub is being stopped, so keep only the parts that have failed.
         0 => parts.retain(|_, lost_ms| *lost_ms <= Some(now_ms + GRACE_MS)),
         1 => drop(parts.insert(name.to_owned(), Some(now_ms + STOP_GRACE_MS))),
         _ => {}
@@ -76,7 +77,7 @@ fn reconcile(sql: &mut dyn Sql, mut parts: Parts, sighting: &Sighting<'_>) -> Re
     for name in present {
         let is_new_server = name != REPLICA && !parts.contains_key(&name);
         if is_new_server {
-            // It replaces an absent one, as when a container gets another host name.
+            // A new server replaces an absent one, as when a container gets another host name.
             let is_absent_server =
                 |name: &String, lost_ms: &mut Option<i64>| name != REPLICA && lost_ms.is_some();
             parts.extract_if(.., is_absent_server).next();

@@ -27,7 +27,8 @@ pub struct Silence {
 }
 
 impl Silence {
-    /// Returns `false` until a planned silence begins. Any other has begun, whatever a clock says.
+    /// Returns `false` until a planned silence begins. An unplanned silence has always begun, even
+    /// if the clock was set back.
     pub fn has_begun(&self, now_ms: i64) -> bool {
         !self.is_planned || self.since_ms <= now_ms
     }

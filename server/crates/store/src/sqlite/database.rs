@@ -322,7 +322,7 @@ impl Database for Sqlite {
     }
 
     fn scrub(&mut self) -> Result<(), Error> {
-        // On a full disk, the log might not get its space back, so this waits.
+        // Postpone the scrub on a full disk, where a truncated log might be unable to grow again.
         self.writer.space.measure(&self.writer.files);
         if self.writer.needs_scrub
             && !self.writer.space.is_log_cramped

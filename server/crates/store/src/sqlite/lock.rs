@@ -40,7 +40,8 @@ impl WriteLock {
     /// Acquires the lock. After `timeout`, fails with [`ErrorKind::Unavailable`] and a message that
     /// names the process holding the lock.
     pub(super) fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
-        // A waiter that is suspended in the turnstile delays each other process only once.
+        // Skip the turnstile after a timeout, so that a suspended process that holds it causes only
+        // one delay.
         let _place = (!self.turnstile.is_overdue())
             .then(|| self.turnstile.acquire(timeout / TURNSTILE_DIVISOR));
         self.lock.acquire(timeout)

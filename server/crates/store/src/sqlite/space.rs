@@ -40,7 +40,7 @@ const UNLIMITED: u64 = 0xffff_fffe;
 const MIN_FREE_BYTES: u64 = 512 << 10;
 /// The ballast's file name is that of the database with this suffix.
 pub(super) const BALLAST_SUFFIX: &str = ".reserve";
-/// The space that is released first, to see who gets it.
+/// The bytes that are released first, to test whether this user can allocate the freed space.
 const PROBE_BYTES: u64 = 32 << 10;
 /// Enough for the files that a server writes when it starts.
 const START_BYTES: u64 = 256 << 10;
@@ -143,8 +143,8 @@ impl SpaceLimit {
         MAX_RESERVE.min(self.total / 4)
     }
 
-    /// Grows the ballast towards its full size. Only a server that `is_stopping` takes the space for
-    /// that from the reserve, so that it is still there at the next start.
+    /// Grows the ballast towards its full size. If `is_stopping`, it may use the reserve for that,
+    /// so that the space is available at the next start.
     pub(super) fn refill_ballast(&self, files: &Files, is_stopping: bool) -> io::Result<()> {
         let path = files.companion(BALLAST_SUFFIX);
         let size = (self.reserve() / 2).min(length(&path) + self.free);
@@ -160,8 +160,8 @@ impl SpaceLimit {
         Ok(())
     }
 
-    /// Frees an eighth of the ballast if the last write was critical. Whatever has filled the disk
-    /// would take the rest too. Returns `true` if it did.
+    /// Frees an eighth of the ballast if the last write was critical. Freeing more would only give
+    /// it to the program that has filled the disk. Returns `true` if a release was attempted.
     pub(super) fn release_ballast(&mut self, files: &Files) -> io::Result<bool> {
         if self.urgency != Urgency::Critical || self.is_ballast_spent {
             return Ok(false);
@@ -170,7 +170,7 @@ impl SpaceLimit {
         let log = private_file_options().open(files.companion("-wal"))?;
         let log_end = log.metadata()?.len();
         self.is_ballast_spent = !release_space(&files.companion(BALLAST_SUFFIX), step)?;
-        // The log takes its share at once, or the step might last for only one commit.
+        // Preallocate half of the freed space for the log, before another program takes it.
         let _ = fallocate(log, FallocateFlags::KEEP_SIZE, log_end, step / 2);
         Ok(true)
     }

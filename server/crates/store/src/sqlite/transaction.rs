@@ -578,7 +578,8 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn roll_back_to_savepoint(&mut self) -> Result<(), Error> {
         self.flush_and_execute("ROLLBACK TO work")?;
-        // Most refusals precede any write, and must not cost the publishers their caches.
+        // Most refusals precede any write. The caches are then still valid, and reloading them
+        // would slow down publishers.
         if self.connection.total_changes() != self.changes_at_savepoint {
             self.writer.clear_caches();
             self.staged_rows = None;

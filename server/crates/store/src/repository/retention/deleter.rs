@@ -165,7 +165,8 @@ impl<'a> Deleter<'a> {
         Ok(true)
     }
 
-    /// Removes what other tables hold about the deleted messages, and writes the channels' rows.
+    /// Removes the search index entries and amendments of the deleted messages, and writes the
+    /// channels' rows.
     pub(super) fn finish(mut self) -> Result<(), Error> {
         if !self.deleted.is_empty() {
             search::forget(self.sql, self.deleted)?;

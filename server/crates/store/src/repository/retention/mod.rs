@@ -81,7 +81,8 @@ impl Expiry {
 /// Within a share, private durable channels lose messages last, because others can flood the public
 /// ones.
 ///
-/// Before any of that, the channels of strangers shrink to a sixteenth of the space.
+/// The channels to which anonymous clients may write shrink first, down to a sixteenth of the
+/// space.
 #[derive(Clone)]
 pub struct Budget {
     /// The maximum disk usage of messages, in bytes.
@@ -89,8 +90,8 @@ pub struct Budget {
     /// The maximum number of channels. The rows of empty channels are deleted as this limit is
     /// approached.
     pub channels: usize,
-    /// Selects the non-durable channels to which strangers may write, or is `None` if there are no such
-    /// channels. Their durable ones are those in the share `anonymous`.
+    /// Selects the non-durable channels to which anonymous clients may write, or is `None` if there
+    /// are no such channels. Their durable ones are those in the share `anonymous`.
     pub is_public: Option<ChannelPredicate>,
 }
 
@@ -373,7 +374,8 @@ impl Cleaner {
     }
 }
 
-/// Returns the id and the size in bytes of each channel of strangers, largest first.
+/// Returns the id and the size in bytes of each channel to which anonymous clients may write,
+/// largest first.
 fn strangers_channels(sql: &mut dyn Sql, budget: &Budget) -> Result<Vec<(i64, i64)>, Error> {
     let mut channels = Vec::new();
     let Some(is_public) = &budget.is_public else {

@@ -58,8 +58,8 @@ pub(crate) fn reindex(sql: &mut dyn Transaction, id: MessageId) -> Result<(), Er
     inverted_index::remove(sql, &[id.hlc.get() as i64])
 }
 
-/// Removes what the index holds about messages that this transaction has deleted. Messages that
-/// still exist are unaffected, even if they have one of these HLC values.
+/// Removes the index entries of messages that this transaction has deleted. Messages that still
+/// exist are unaffected, even if they have one of these HLC values.
 pub(crate) fn forget(sql: &mut dyn Sql, mut hlcs: Vec<i64>) -> Result<(), Error> {
     macro_rules! delete_from {
         ($table:literal) => {

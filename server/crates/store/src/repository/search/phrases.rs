@@ -103,7 +103,7 @@ struct QueryWord {
     is_last: bool,
 }
 
-/// What must precede a [`QueryWord`].
+/// The condition on the text before a [`QueryWord`].
 #[derive(Debug, Clone)]
 enum Separator {
     /// The [`punctuation`] within an address or a path.
