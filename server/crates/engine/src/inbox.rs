@@ -10,7 +10,7 @@ use super::{ClaimOutcome, Engine, POLL_INTERVAL};
 use event_listener::Event;
 use futures::future::{Either, select};
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_hub::{AccountId, Client, Timestamp};
+use hubbub_hub::{AccountId, Client, Hub, Timestamp, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
@@ -191,28 +191,11 @@ async fn send(
     client: Arc<Client>,
     jobs: Vec<Job>,
 ) {
-    let hub = &writer.hub;
     let mut turn = writer.turn();
-    let is_queued = can_receive(&client, account)
-        && jobs
-            .iter()
-            .all(|job| match envelope::decode::<OfflineEnvelope>(job) {
-                Ok((envelope, message)) => {
-                    let at = Timestamp::from_unix_ms(envelope.at_ms);
-                    let direct = DirectRef {
-                        from: &envelope.from,
-                        origin: &hub.origin,
-                        at: at.as_str(),
-                        payload: message.payload.get(),
-                        stored: envelope.stored.as_ref(),
-                    };
-                    hub.send_direct(&client, direct, &mut turn).is_ok()
-                }
-                Err(error) => {
-                    log::error!(account = &*account.name; "discarding an offline message: {error}");
-                    true
-                }
-            });
+    let mut is_queued = can_receive(&client, account);
+    for job in &jobs {
+        is_queued = is_queued && send_one(&writer.hub, account, &client, job, &mut turn);
+    }
     turn.finish().await;
 
     let leases: Vec<Lease> = jobs.iter().map(|job| job.lease).collect();
@@ -223,6 +206,33 @@ async fn send(
         let release = store.transact_without_fsync(move |sql| queue::release(sql, &leases));
         let _ = release.await;
     }
+}
+
+/// Queues one message for a client, and returns `false` if that fails. A corrupt message is logged
+/// and counts as sent, so that it is deleted.
+fn send_one(
+    hub: &Hub,
+    account: &AccountId,
+    client: &Arc<Client>,
+    job: &Job,
+    turn: &mut TurnContext,
+) -> bool {
+    let (envelope, message) = match envelope::decode::<OfflineEnvelope>(job) {
+        Ok(decoded) => decoded,
+        Err(error) => {
+            log::error!(account = &*account.name; "discarding an offline message: {error}");
+            return true;
+        }
+    };
+    let at = Timestamp::from_unix_ms(envelope.at_ms);
+    let direct = DirectRef {
+        from: &envelope.from,
+        origin: &hub.origin,
+        at: at.as_str(),
+        payload: message.payload.get(),
+        stored: envelope.stored.as_ref(),
+    };
+    hub.send_direct(client, direct, turn).is_ok()
 }
 
 /// Waits until the client's outbox is empty, renewing the leases meanwhile. Returns `false` if any
