@@ -31,26 +31,15 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     let mut key_error = None;
     let scanned = Scanner::new(text).object(|key, value| {
         if key.contains('\\') {
-            key_error.get_or_insert_with(|| {
-                ProtocolError::new(Code::BadJson, "command keys must not contain escapes")
-            });
+            key_error.get_or_insert_with(|| "command keys must not contain escapes".to_owned());
         } else if members[..count].iter().any(|(k, _)| *k == key) {
-            key_error.get_or_insert_with(|| {
-                let message = format!("duplicate key {}", quote(key));
-                ProtocolError::new(Code::BadJson, message)
-            });
+            key_error.get_or_insert_with(|| format!("duplicate key {}", quote(key)));
         } else if count == MAX_COMMAND_KEYS {
-            key_error.get_or_insert_with(|| {
-                ProtocolError::new(
-                    Code::BadJson,
-                    format!("a command may have at most {MAX_COMMAND_KEYS} keys"),
-                )
-            });
+            key_error.get_or_insert_with(|| format!("a command may have at most {count} keys"));
         } else {
             members[count] = (key, value);
             count += 1;
         }
-        Ok(())
     });
 
     let members = &members[..count];
@@ -64,8 +53,8 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         id: valid_id,
     };
     scanned.map_err(|error| with_id(error.into_protocol_error()))?;
-    if let Some(error) = key_error {
-        return Err(with_id(error));
+    if let Some(message) = key_error {
+        return Err(with_id(ProtocolError::new(Code::BadJson, message)));
     }
     if id.is_some() && valid_id.is_none() {
         let message = format!("id must be a string or a number of at most {MAX_ID_BYTES} bytes");
@@ -93,23 +82,18 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     let mut values = [None; MAX_ARGS];
     for (slot, arg) in values.iter_mut().zip(spec.args) {
         *slot = find(arg.name).map(Value::Json);
+        if arg.required && slot.is_none() {
+            let keys: Vec<_> = spec.args.iter().map(|a| a.name).collect();
+            let message = format!(
+                "{} requires {}; valid arguments: {}",
+                spec.name,
+                quote(arg.name),
+                keys.join(", ")
+            );
+            return Err(with_id(ProtocolError::bad_argument(message)));
+        }
     }
     let command = Command { spec, id, values };
-    if let Some(arg) = spec
-        .args
-        .iter()
-        .zip(&values)
-        .find_map(|(a, v)| (a.required && v.is_none()).then_some(a))
-    {
-        let keys: Vec<_> = spec.args.iter().map(|a| a.name).collect();
-        let message = format!(
-            "{} requires {}; valid arguments: {}",
-            spec.name,
-            quote(arg.name),
-            keys.join(", ")
-        );
-        return Err(with_id(ProtocolError::bad_argument(message)));
-    }
     // Aliases such as `get name` and `set name` need an extra check. They are always longer than
     // the canonical name, so the length test skips the check for most commands.
     if op.len() > spec.name.len() {

@@ -64,10 +64,7 @@ impl<'a> Scanner<'a> {
 
     /// Scans an object, calling `member` with each unquoted key and raw value. Only whitespace may
     /// surround the object.
-    pub fn object(
-        mut self,
-        mut member: impl FnMut(&'a str, &'a str) -> Result<(), ScanError>,
-    ) -> Result<(), ScanError> {
+    pub fn object(mut self, mut member: impl FnMut(&'a str, &'a str)) -> Result<(), ScanError> {
         self.skip_whitespace();
         self.expect(b'{', "an object")?;
         self.scan_members(1, Some(&mut member))?;
@@ -161,11 +158,10 @@ impl<'a> Scanner<'a> {
         Ok((key, value))
     }
 
-    #[allow(clippy::type_complexity)]
     fn scan_members(
         &mut self,
         depth: usize,
-        mut member: Option<&mut dyn FnMut(&'a str, &'a str) -> Result<(), ScanError>>,
+        mut member: Option<&mut dyn FnMut(&'a str, &'a str)>,
     ) -> Result<(), ScanError> {
         if depth > MAX_JSON_DEPTH {
             return Err(ScanError::TooDeep);
@@ -178,7 +174,7 @@ impl<'a> Scanner<'a> {
         loop {
             let (key, value) = self.member(depth)?;
             if let Some(member) = member.as_mut() {
-                member(key, value)?;
+                member(key, value);
             }
             match self.peek() {
                 Some(b',') => self.pos += 1,

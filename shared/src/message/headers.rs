@@ -212,10 +212,7 @@ impl<'a> Headers<'a> {
         let Some(json) = self.as_json() else {
             return;
         };
-        let _ = Scanner::new(json).object(|name, value| {
-            visit(&unescape(name), value);
-            Ok(())
-        });
+        let _ = Scanner::new(json).object(|name, value| visit(&unescape(name), value));
     }
 }
 
@@ -227,7 +224,6 @@ fn scan_strings<'a>(json: &'a str, mut visit: impl FnMut(&'a str)) -> bool {
     let object = Scanner::new(json).object(|name, value| {
         has_only_strings &= value.starts_with('"');
         visit(name);
-        Ok(())
     });
     object.is_ok() && has_only_strings
 }

@@ -99,7 +99,7 @@ impl<'a> Task<'a> {
             return Some(raw.into());
         }
         let is_object = |text: &str| {
-            text.trim_start().starts_with('{') && Scanner::new(text).object(|_, _| Ok(())).is_ok()
+            text.trim_start().starts_with('{') && Scanner::new(text).object(|_, _| {}).is_ok()
         };
         self.text().filter(|text| is_object(text))
     }

@@ -191,35 +191,29 @@ fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolErr
         )
     };
     let text = simdutf8::basic::from_utf8(body).map_err(|_| invalid())?;
-    let mut members = [None; 2];
+    let mut first = None;
     let mut count = 0;
     let scanned = Scanner::new(text).object(|key, value| {
-        if let Some(slot) = members.get_mut(count) {
-            *slot = Some((key, value));
-        }
+        first.get_or_insert((key, value));
         count += 1;
-        Ok(())
     });
+    let (Some((key, value)), 1, Ok(()) | Err(ScanError::NumberTooLarge(_))) =
+        (first, count, scanned)
+    else {
+        return Err(invalid());
+    };
 
-    match (scanned, members) {
-        (Ok(()) | Err(ScanError::NumberTooLarge(_)), [Some((key, value)), None]) => {
-            // A key may contain escapes.
-            let key = json::parse_string(&format!("\"{key}\""))
-                .ok_or_else(invalid)?
-                .into_owned();
-            let service = SERVICES
-                .into_iter()
-                .find(|service| *service == key)
-                .ok_or_else(invalid)?;
-            scanned.map_err(ScanError::into_protocol_error)?;
-            // Reject numbers sent as strings, which the services themselves would accept.
-            if service != "palindrome" && value.starts_with('"') {
-                return Err(invalid());
-            }
-            Ok((service, Payload::Json(value)))
-        }
-        _ => Err(invalid()),
+    // A key may contain escapes.
+    let quoted_key = format!("\"{key}\"");
+    let key = json::parse_string(&quoted_key).ok_or_else(invalid)?;
+    let service = SERVICES.into_iter().find(|service| *service == key);
+    let service = service.ok_or_else(invalid)?;
+    scanned.map_err(ScanError::into_protocol_error)?;
+    // Reject numbers sent as strings, which the services themselves would accept.
+    if service != "palindrome" && value.starts_with('"') {
+        return Err(invalid());
     }
+    Ok((service, Payload::Json(value)))
 }
 
 fn too_large(max: usize) -> ProtocolError {

@@ -46,12 +46,11 @@ impl<'a> RawMembers<'a> {
                 "py/object" => &mut members.class,
                 "data" => &mut members.data,
                 "py/state" => &mut members.state,
-                _ => return Ok(()),
+                _ => return,
             };
             if slot.replace(value).is_some() {
                 members.duplicate_key = Some(key);
             }
-            Ok(())
         });
         (members, scanned)
     }
@@ -220,10 +219,7 @@ fn uses_jsonpickle_directive(raw: &str) -> bool {
     let mut found = false;
     if memchr::memmem::find(raw.as_bytes(), b"\"py/").is_some() {
         // A scan error means that the value is not an object, and so has no keys.
-        let _ = Scanner::new(raw).object(|key, _| {
-            found |= KEYS.contains(&key);
-            Ok(())
-        });
+        let _ = Scanner::new(raw).object(|key, _| found |= KEYS.contains(&key));
     }
     found
 }
@@ -250,7 +246,6 @@ pub(super) fn without_class(raw: &str) -> Cow<'_, str> {
             let comma = if stripped.len() > 1 { comma } else { "" };
             stripped.extend([comma, &raw[start..offset_of(value) + value.len()]]);
         }
-        Ok(())
     });
 
     match end {
