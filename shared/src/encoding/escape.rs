@@ -96,21 +96,13 @@ pub fn push_json_string(text: &str, out: &mut Vec<u8>) {
             b'\n' => b"\\n",
             b'\r' => b"\\r",
             b'\t' => b"\\t",
-            0..=0x1f => b"",
+            0..=0x1f => br"\u00",
             _ => continue,
         };
         out.extend_from_slice(&bytes[start..at]);
-        if escape.is_empty() {
-            out.extend([
-                b'\\',
-                b'u',
-                b'0',
-                b'0',
-                hex_digit(byte >> 4),
-                hex_digit(byte),
-            ]);
-        } else {
-            out.extend_from_slice(escape);
+        out.extend_from_slice(escape);
+        if escape == br"\u00" {
+            out.extend([hex_digit(byte >> 4), hex_digit(byte)]);
         }
         start = at + 1;
     }

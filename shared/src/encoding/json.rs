@@ -5,7 +5,7 @@
 use super::escape::push_json_string;
 use super::scan::Scanner;
 pub use super::scan::parse_string;
-use super::{DirectRef, MessageRef, Payload, PublishedRef};
+use super::{DirectRef, MessageRef, Outgoing, Payload, PublishedRef, Revocation};
 use crate::names::quote;
 use crate::protocol::command::{Command, CommandSpec, Encodings, MAX_ARGS, Value};
 use crate::protocol::error::{Code, ProtocolError};
@@ -103,12 +103,11 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
 }
 
 /// Parses a JSON string or an array of strings. Returns `None` for any other value.
-pub fn parse_string_list(raw: &str) -> Option<Vec<Cow<'_, str>>> {
-    if let Some(single) = parse_string(raw) {
-        return Some(vec![single]);
+pub(crate) fn parse_string_list(raw: &str) -> Option<Vec<Cow<'_, str>>> {
+    match parse_string(raw) {
+        Some(single) => Some(vec![single]),
+        None => serde_json::from_str(raw).ok(),
     }
-    let list: Vec<Cow<'_, str>> = serde_json::from_str(raw).ok()?;
-    Some(list)
 }
 
 /// Tracks whether each byte of a JSON text is inside a string.
@@ -184,6 +183,24 @@ pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     }
 }
 
+/// Appends a reply or event. A reply to a command without an id has `null` in `re`.
+pub(super) fn push(item: &Outgoing<'_>, out: &mut Vec<u8>) {
+    match *item {
+        Outgoing::Direct(direct) => push_direct(&direct, out),
+        Outgoing::Amended(message) => push_amended(&message.to_ref(), out),
+        Outgoing::Request(id, service, from, data) => push_request(id, service, from, data, out),
+        Outgoing::Job(message, delivery, attempt) => push_job(message, delivery, attempt, out),
+        Outgoing::Notice(code, message) => push_notice(code, message, out),
+        Outgoing::Revoked(revocation) => push_revocation(revocation, out),
+        Outgoing::Closing(error, retry_ms, servers) => push_closing(error, retry_ms, servers, out),
+        Outgoing::Ping => out.extend_from_slice(br#"{"event":"ping"}"#),
+        Outgoing::Ok(id, reply) => push_ok(id, reply, out),
+        Outgoing::Published(id, _, published) => push_published(id, &published, out),
+        Outgoing::Response(id, _, response) => push_response(id, response, out),
+        Outgoing::Error(id, error) => push_error(id, error, out),
+    }
+}
+
 /// Appends a `message` event.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_before_payload(message, out);
@@ -200,7 +217,7 @@ pub fn push_amended(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 }
 
 /// Appends a work-queue job: a `message` event that also has a delivery id and an attempt number.
-pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
+fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
     push_message(message, out);
     // Remove the closing brace.
     out.pop();
@@ -328,7 +345,7 @@ pub(crate) fn push_trailing_fields(
 }
 
 /// Appends a `direct` event.
-pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
+fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"event":"direct","from":""#);
     out.extend_from_slice(direct.from.as_bytes());
     out.extend_from_slice(br#"","origin":""#);
@@ -364,57 +381,46 @@ pub fn push_request(
 
 /// Appends a `notice` event.
 pub fn push_notice(code: &str, message: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(br#"{"event":"notice","code":"#);
-    push_json_string(code, out);
-    out.extend_from_slice(br#","message":"#);
-    push_json_string(message, out);
+    out.extend_from_slice(br#"{"event":"notice""#);
+    push_member("code", code, out);
+    push_member("message", message, out);
     out.push(b'}');
 }
 
-/// Appends an `access` notice. `fields` are the keys and values that identify the subscription or
-/// service that has ended.
-pub fn push_revocation(fields: &[(&str, &str)], message: &str, out: &mut Vec<u8>) {
-    push_notice("access", message, out);
+/// Appends an `access` notice, with the members that identify what has ended.
+fn push_revocation(revocation: Revocation<'_>, out: &mut Vec<u8>) {
+    push_notice("access", &revocation.to_string(), out);
+    // Remove the closing brace.
     out.pop();
-    for (key, value) in fields {
-        out.push(b',');
-        push_json_string(key, out);
-        out.push(b':');
-        push_json_string(value, out);
+    match revocation {
+        Revocation::Subscription(channel) => push_member("channel", channel, out),
+        Revocation::Group { group, channel } => {
+            push_member("channel", channel, out);
+            push_member("group", group, out);
+        }
+        Revocation::Service(service) => push_member("service", service, out),
     }
     out.push(b'}');
 }
 
 /// Appends a `closing` event. Its `alternate_servers` field lists other servers that the client can
 /// connect to.
-pub fn push_closing(
+pub(crate) fn push_closing(
     error: &ProtocolError,
     retry_ms: u64,
-    alternate_servers: &[String],
+    servers: &[String],
     out: &mut Vec<u8>,
 ) {
-    out.extend_from_slice(br#"{"event":"closing","code":"#);
-    push_json_string(error.code.as_str(), out);
-    out.extend_from_slice(br#","message":"#);
-    push_json_string(&error.message, out);
-    push_denial_reason(error, out);
-    out.extend_from_slice(br#","retry_ms":"#);
-    out.extend_from_slice(itoa::Buffer::new().format(retry_ms).as_bytes());
-    out.extend_from_slice(br#","alternate_servers":["#);
-    for (n, addr) in alternate_servers.iter().enumerate() {
-        if n > 0 {
-            out.push(b',');
-        }
-        push_json_string(addr, out);
-    }
-    out.extend_from_slice(b"]}");
+    out.extend_from_slice(br#"{"event":"closing","#);
+    push_error_members(error, Some(retry_ms), out);
+    out.extend_from_slice(br#","alternate_servers":"#);
+    serde_json::to_writer(&mut *out, servers).expect("strings serialize to JSON");
+    out.push(b'}');
 }
 
 /// Appends the reply to a publish. This reply is on the hot path, so it is written without serde.
-/// `id` is the command's id, which replies echo in their `re` field.
-pub fn push_published(id: &str, published: &PublishedRef<'_>, out: &mut Vec<u8>) {
-    out.extend_from_slice(br#"{"re":"#);
-    out.extend_from_slice(id.as_bytes());
+fn push_published(id: Option<&str>, published: &PublishedRef<'_>, out: &mut Vec<u8>) {
+    begin_reply(id, out);
     out.extend_from_slice(br#","ok":{"origin":""#);
     out.extend_from_slice(published.origin.as_bytes());
     out.extend_from_slice(br#"","seq":"#);
@@ -428,18 +434,16 @@ pub fn push_published(id: &str, published: &PublishedRef<'_>, out: &mut Vec<u8>)
 }
 
 /// Appends a reply that carries a service's response.
-pub fn push_response(id: &str, response: Payload<'_>, out: &mut Vec<u8>) {
-    out.extend_from_slice(br#"{"re":"#);
-    out.extend_from_slice(id.as_bytes());
+fn push_response(id: Option<&str>, response: Payload<'_>, out: &mut Vec<u8>) {
+    begin_reply(id, out);
     out.extend_from_slice(br#","ok":{"data":"#);
     push_payload(response, out);
     out.extend_from_slice(b"}}");
 }
 
 /// Appends the reply to a successful command.
-pub fn push_ok(id: &str, reply: &Reply, out: &mut Vec<u8>) {
-    out.extend_from_slice(br#"{"re":"#);
-    out.extend_from_slice(id.as_bytes());
+fn push_ok(id: Option<&str>, reply: &Reply, out: &mut Vec<u8>) {
+    begin_reply(id, out);
     out.extend_from_slice(br#","ok":"#);
     let at = out.len();
     push_reply(reply, out);
@@ -458,27 +462,41 @@ pub fn push_reply(reply: &Reply, out: &mut Vec<u8>) {
     serde_json::to_writer(out, reply).expect("replies have only string keys");
 }
 
-/// Appends an error reply. `re` is null if the command had no id.
-pub fn push_error(id: Option<&str>, error: &ProtocolError, out: &mut Vec<u8>) {
-    out.extend_from_slice(br#"{"re":"#);
-    out.extend_from_slice(id.unwrap_or("null").as_bytes());
-    out.extend_from_slice(br#","error":{"code":"#);
-    push_json_string(error.code.as_str(), out);
-    out.extend_from_slice(br#","message":"#);
-    push_json_string(&error.message, out);
-    push_denial_reason(error, out);
-    if let Some(retry_ms) = error.retry_ms {
-        out.extend_from_slice(format!(",\"retry_ms\":{retry_ms}").as_bytes());
-    }
+/// Appends an error reply.
+fn push_error(id: Option<&str>, error: &ProtocolError, out: &mut Vec<u8>) {
+    begin_reply(id, out);
+    out.extend_from_slice(br#","error":{"#);
+    push_error_members(error, error.retry_ms, out);
     out.extend_from_slice(b"}}");
 }
 
-/// Appends the `reason` field of an error, if it has one.
-fn push_denial_reason(error: &ProtocolError, out: &mut Vec<u8>) {
+/// Opens the object of a reply, whose member `re` echoes the command's raw `id`.
+#[inline]
+fn begin_reply(id: Option<&str>, out: &mut Vec<u8>) {
+    out.extend_from_slice(br#"{"re":"#);
+    out.extend_from_slice(id.unwrap_or("null").as_bytes());
+}
+
+/// Appends the members that describe an error, without a leading comma.
+fn push_error_members(error: &ProtocolError, retry_ms: Option<u64>, out: &mut Vec<u8>) {
+    out.extend_from_slice(br#""code":"#);
+    push_json_string(error.code.as_str(), out);
+    push_member("message", &error.message, out);
     if let Some(reason) = error.reason {
         out.extend_from_slice(br#","reason":"#);
-        serde_json::to_writer(out, &reason).expect("a unit variant serializes to JSON");
+        serde_json::to_writer(&mut *out, &reason).expect("a unit variant serializes to JSON");
     }
+    if let Some(retry_ms) = retry_ms {
+        out.extend_from_slice(format!(r#","retry_ms":{retry_ms}"#).as_bytes());
+    }
+}
+
+/// Appends a comma and a member whose value is a string.
+fn push_member(key: &str, value: &str, out: &mut Vec<u8>) {
+    out.push(b',');
+    push_json_string(key, out);
+    out.push(b':');
+    push_json_string(value, out);
 }
 
 #[cfg(test)]
@@ -511,7 +529,7 @@ mod tests {
         ]}]}"#;
         let mut out = Vec::new();
         push_ok(
-            "1",
+            Some("1"),
             &Reply::History(serde_json::from_str(history).expect("a history")),
             &mut out,
         );

@@ -106,17 +106,8 @@ pub enum Outgoing<'a> {
     Job(&'a MessageRef<'a>, &'a str, u32),
     /// A notice: code and text.
     Notice(&'a str, &'a str),
-    /// A notice that the subscription to this channel or pattern was revoked.
-    SubscriptionRevoked(&'a str),
-    /// A notice that a subscription ended because its consumer group was deleted.
-    GroupDeleted {
-        /// The name of the group.
-        group: &'a str,
-        /// The channel or pattern of the subscription.
-        channel: &'a str,
-    },
-    /// A notice that the client may no longer provide this service.
-    ServiceRevoked(&'a str),
+    /// A notice that the hub has ended a subscription or a service of the client.
+    Revoked(Revocation<'a>),
     /// The last event before closing: reason, reconnect delay in milliseconds, and addresses of
     /// other servers.
     Closing(&'a ProtocolError, u64, &'a [String]),
@@ -130,6 +121,34 @@ pub enum Outgoing<'a> {
     Response(Option<&'a str>, &'a str, Payload<'a>),
     /// The reply to a rejected command: command id and error.
     Error(Option<&'a str>, &'a ProtocolError),
+}
+
+/// Something that the hub has taken from a client. `Display` writes the text of the notice.
+#[derive(Debug, Clone, Copy)]
+pub enum Revocation<'a> {
+    /// The subscription to this channel or pattern, which the client may no longer read.
+    Subscription(&'a str),
+    /// A subscription whose consumer group was deleted.
+    Group {
+        /// The name of the group.
+        group: &'a str,
+        /// The channel or pattern of the subscription.
+        channel: &'a str,
+    },
+    /// A service that the client may no longer provide.
+    Service(&'a str),
+}
+
+impl std::fmt::Display for Revocation<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Subscription(channel) => write!(f, "the subscription to {channel} was revoked"),
+            Self::Group { group, channel } => {
+                write!(f, "the consumer group {group} on {channel} was deleted")
+            }
+            Self::Service(service) => write!(f, "permission to offer {service} was revoked"),
+        }
+    }
 }
 
 impl Encoding {
@@ -154,34 +173,16 @@ impl Encoding {
         }
     }
 
-    /// Returns the maximum length of a line or frame, in bytes.
-    fn max_unit_len(self, limits: &Limits) -> usize {
-        match self {
-            Encoding::Text => limits.max_line,
-            Encoding::Json | Encoding::Frame => limits.max_frame,
-        }
-    }
-
     /// Appends a reply or event. With the `Json` and `Frame` encodings, a successful command gets a
     /// reply only if it has an id.
     #[inline]
     pub fn push(self, item: &Outgoing<'_>, out: &mut Vec<u8>) {
-        match self {
-            Encoding::Text => push_text(item, out),
-            Encoding::Json => {
-                if push_json(item, out) {
-                    out.push(b'\n');
-                }
-            }
-            Encoding::Frame => {
-                let at = out.len();
-                out.extend_from_slice(&[0; 4]);
-                if push_json(item, out) {
-                    set_frame_length(out, at, 0);
-                } else {
-                    out.truncate(at);
-                }
-            }
+        match item {
+            _ if self == Encoding::Text => text::push(item, out),
+            Outgoing::Ok(None, _)
+            | Outgoing::Published(None, ..)
+            | Outgoing::Response(None, ..) => {}
+            _ => self.push_object(0, out, |out| json::push(item, out)),
         }
     }
 
@@ -191,21 +192,27 @@ impl Encoding {
         match self {
             Encoding::Text => text::push_message(message, out),
             Encoding::Json | Encoding::Frame => {
-                self.push_object(out, |out| json::push_message(message, out))
+                self.push_object(0, out, |out| json::push_message(message, out))
             }
         }
     }
 
-    /// Appends the JSON object produced by `write`, as a frame or as a line.
+    /// Appends the JSON object produced by `write`, as a frame or as a line. `deferred_len` is the
+    /// number of bytes that the caller inserts into it later.
     #[inline]
-    pub(crate) fn push_object(self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn push_object(
+        self,
+        deferred_len: usize,
+        out: &mut Vec<u8>,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
         let at = out.len();
         if self == Encoding::Frame {
             out.extend_from_slice(&[0; 4]);
         }
         write(out);
         if self == Encoding::Frame {
-            set_frame_length(out, at, 0);
+            set_frame_length(out, at, deferred_len);
         } else {
             out.push(b'\n');
         }
@@ -231,30 +238,18 @@ impl Encoding {
         length: usize,
         out: &mut Vec<u8>,
     ) -> usize {
-        let start = out.len();
-        match self {
-            Encoding::Text => text::push_before_payload(message, out),
-            Encoding::Json => {
-                json::push_before_payload(message, out);
-            }
-            Encoding::Frame => {
-                out.extend_from_slice(&[0; 4]);
-                json::push_before_payload(message, out);
-            }
+        if self == Encoding::Text {
+            text::push_before_payload(message, out);
+            out.push(b'\n');
+            return out.len() - 1;
         }
 
-        let at = out.len();
-        match self {
-            Encoding::Text => out.push(b'\n'),
-            Encoding::Json => {
-                json::push_after_payload(message, out);
-                out.push(b'\n');
-            }
-            Encoding::Frame => {
-                json::push_after_payload(message, out);
-                set_frame_length(out, start, length);
-            }
-        }
+        let mut at = 0;
+        self.push_object(length, out, |out| {
+            json::push_before_payload(message, out);
+            at = out.len();
+            json::push_after_payload(message, out);
+        });
         at
     }
 
@@ -287,84 +282,6 @@ pub(crate) fn set_frame_length(out: &mut [u8], at: usize, deferred_len: usize) {
 #[inline]
 fn is_blank(text: &str) -> bool {
     text.as_bytes().first().is_none_or(u8::is_ascii_whitespace) && text.trim().is_empty()
-}
-
-fn push_text(item: &Outgoing<'_>, out: &mut Vec<u8>) {
-    match item {
-        Outgoing::Direct(direct) => text::push_direct(direct, out),
-        Outgoing::Amended(message) => text::push_amended(message, out),
-        Outgoing::Request(id, service, from, payload) => {
-            text::push_request(id, service, from, *payload, out)
-        }
-        Outgoing::Job(message, delivery, attempt) => {
-            text::push_job(message, delivery, *attempt, out)
-        }
-        Outgoing::Notice(_, message) => text::push_notice(message, out),
-        Outgoing::SubscriptionRevoked(channel) => {
-            text::push_notice(&subscription_revoked(channel), out)
-        }
-        Outgoing::GroupDeleted { group, channel } => {
-            text::push_notice(&group_deleted(group, channel), out)
-        }
-        Outgoing::ServiceRevoked(service) => text::push_notice(&service_revoked(service), out),
-        Outgoing::Closing(error, _, _) => text::push_closing(error, out),
-        Outgoing::Ping => text::push_notice("ping", out),
-        Outgoing::Ok(_, reply) => text::push_ok(reply, out),
-        Outgoing::Published(_, channel, published) => {
-            text::push_published(channel, published.subscribers, out)
-        }
-        Outgoing::Response(_, service, response) => text::push_response(service, *response, out),
-        Outgoing::Error(_, error) => text::push_error(error, out),
-    }
-}
-
-fn subscription_revoked(channel: &str) -> String {
-    format!("the subscription to {channel} was revoked")
-}
-
-fn group_deleted(group: &str, channel: &str) -> String {
-    format!("the consumer group {group} on {channel} was deleted")
-}
-
-fn service_revoked(service: &str) -> String {
-    format!("permission to offer {service} was revoked")
-}
-
-/// Appends `item` as a JSON object. Returns `false` if it is omitted.
-fn push_json(item: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
-    match item {
-        Outgoing::Direct(direct) => json::push_direct(direct, out),
-        Outgoing::Amended(message) => json::push_amended(&message.to_ref(), out),
-        Outgoing::Request(id, service, from, payload) => {
-            json::push_request(id, service, from, *payload, out)
-        }
-        Outgoing::Job(message, delivery, attempt) => {
-            json::push_job(message, delivery, *attempt, out)
-        }
-        Outgoing::Notice(code, message) => json::push_notice(code, message, out),
-        Outgoing::SubscriptionRevoked(channel) => {
-            json::push_revocation(&[("channel", channel)], &subscription_revoked(channel), out)
-        }
-        Outgoing::GroupDeleted { group, channel } => {
-            let fields = [("channel", *channel), ("group", *group)];
-            json::push_revocation(&fields, &group_deleted(group, channel), out)
-        }
-        Outgoing::ServiceRevoked(service) => {
-            json::push_revocation(&[("service", service)], &service_revoked(service), out)
-        }
-        Outgoing::Closing(error, retry_ms, alternate_servers) => {
-            json::push_closing(error, *retry_ms, alternate_servers, out)
-        }
-        Outgoing::Ping => out.extend_from_slice(br#"{"event":"ping"}"#),
-        Outgoing::Ok(Some(id), reply) => json::push_ok(id, reply, out),
-        Outgoing::Published(Some(id), _, published) => json::push_published(id, published, out),
-        Outgoing::Response(Some(id), _, response) => json::push_response(id, *response, out),
-        Outgoing::Ok(None, _) | Outgoing::Published(None, ..) | Outgoing::Response(None, ..) => {
-            return false;
-        }
-        Outgoing::Error(id, error) => json::push_error(*id, error, out),
-    }
-    true
 }
 
 /// Splits a connection's input into lines or frames.
@@ -420,19 +337,18 @@ impl Decoder {
         encoding: Encoding,
         limits: &Limits,
     ) -> Decoded<'a> {
-        let max = encoding.max_unit_len(limits);
+        let (kind, max) = match encoding {
+            Encoding::Text => ("text line", limits.max_line),
+            Encoding::Json | Encoding::Frame => ("JSON line", limits.max_frame),
+        };
         let newline = memchr::memchr(b'\n', &input[self.scanned..]).map(|at| at + self.scanned);
         let length = match newline {
             Some(at) => at - usize::from(at > 0 && input[at - 1] == b'\r'),
             None => input.len() - usize::from(input.last() == Some(&b'\r')),
         };
         if length > max {
-            let kind = if encoding == Encoding::Text {
-                "text line"
-            } else {
-                "JSON line"
-            };
-            return Decoded::Fatal(too_large(kind, max, None));
+            let message = format!("a {kind} may have at most {max} bytes");
+            return Decoded::Fatal(ProtocolError::new(Code::TooLarge, message));
         }
 
         match newline {
@@ -454,22 +370,14 @@ fn decode_frame(input: &[u8], max: usize) -> Decoded<'_> {
     };
     let length = u32::from_be_bytes(*length) as usize;
     if length > max {
-        return Decoded::Fatal(too_large("frame", max, Some(length)));
+        let message =
+            format!("a frame may have at most {max} bytes, but its length prefix is {length}");
+        return Decoded::Fatal(ProtocolError::new(Code::TooLarge, message));
     }
     match input.get(4..4 + length) {
         Some(body) => Decoded::Complete(body, 4 + length),
         None => Decoded::Incomplete,
     }
-}
-
-fn too_large(kind: &str, max: usize, declared: Option<usize>) -> ProtocolError {
-    let detail = declared
-        .map(|n| format!(", but its length prefix is {n}"))
-        .unwrap_or_default();
-    ProtocolError::new(
-        Code::TooLarge,
-        format!("a {kind} may have at most {max} bytes{detail}"),
-    )
 }
 
 #[cfg(test)]

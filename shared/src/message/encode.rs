@@ -20,7 +20,7 @@ pub fn push_batch(
             encoding.push_message(&item.in_batch(first, n), out);
             continue;
         }
-        encoding.push_object(out, |out| {
+        encoding.push_object(0, out, |out| {
             prefixes.push(n, out);
             json::push_payload(item.payload, out);
             json::push_trailing_fields(first.via, item.headers, item.reply.as_deref(), out);

@@ -543,18 +543,16 @@ impl CommandSpec {
             .flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
         // Never suggest the word that was just rejected.
         let names = names.filter(|name| !name.eq_ignore_ascii_case(word));
-        ProtocolError::new(
-            Code::BadCommand,
-            match closest_match(word, names) {
-                Some(name) => {
-                    format!(
-                        "unknown command {}; did you mean {name}? use help to list commands",
-                        quote(word)
-                    )
-                }
-                None => format!("unknown command {}; use help to list commands", quote(word)),
-            },
-        )
+        let hint = closest_match(word, names).map(|name| format!("did you mean {name}? "));
+        let hint = hint.unwrap_or_default() + "use help to list commands";
+        let message = format!("unknown command {}; {hint}", quote(word));
+        ProtocolError::new(Code::BadCommand, message)
+    }
+
+    /// Returns the error for a missing argument.
+    pub(crate) fn missing_argument(&self, name: &str) -> ProtocolError {
+        let usage = self.usage_line();
+        ProtocolError::bad_argument(format!("{} requires {name}; usage: {usage}", self.name))
     }
 
     /// Returns the arguments that name a channel, service or user (depending on `kind`) and must
@@ -729,11 +727,7 @@ impl<'a> Command<'a> {
 
     /// Returns the error for a missing argument.
     pub fn missing_argument(&self, name: &str) -> ProtocolError {
-        ProtocolError::bad_argument(format!(
-            "{} requires {name}; usage: {}",
-            self.spec.name,
-            self.spec.usage_line()
-        ))
+        self.spec.missing_argument(name)
     }
 
     fn invalid_argument(&self, name: &str, expected: &str, actual: &str) -> ProtocolError {

@@ -10,7 +10,7 @@ use hubbub_core::translate::SUBJECTS;
 use hubbub_hub::outbox::format::ZeroCopyEncoder;
 use hubbub_hub::{ChannelFilter, Client, Format, Handler, HandlerAction, TurnContext};
 use hubbub_net::websocket::{push_binary, rewrite_binary};
-use hubbub_shared::encoding::{MessageRef, Outgoing};
+use hubbub_shared::encoding::{MessageRef, Outgoing, Revocation};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::Reply;
 use std::sync::Arc;
@@ -107,7 +107,7 @@ fn push_outgoing(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
             &permissions_violation("Publish", "a durable channel", Some(error)),
             out,
         ),
-        Outgoing::SubscriptionRevoked(pattern) => push_error(
+        Outgoing::Revoked(Revocation::Subscription(pattern)) => push_error(
             &permissions_violation("Subscription", &SUBJECTS.name(pattern), None),
             out,
         ),

@@ -14,7 +14,7 @@ pub use self::rows::{approximate_duration, pluralize, quoted};
 
 use self::rows::{RowWriter, field, list_summary, remark, with_omission_notes};
 use super::escape::{is_printable_ascii, push_escaped};
-use super::{DirectRef, MessageRef, Payload, json};
+use super::{MessageRef, Outgoing, Payload, json};
 use crate::message::amendment::{DELETED_BY, EDITED};
 use crate::message::headers::Headers;
 use crate::message::notification::Notification;
@@ -70,13 +70,7 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
         };
         values[n] = Some(value).filter(|t| !t.is_empty()).map(Value::Text);
         if arg.required && values[n].is_none() {
-            let message = format!(
-                "{} requires {}; usage: {}",
-                spec.name,
-                arg.name,
-                spec.usage_line()
-            );
-            return Err(ProtocolError::bad_argument(message));
+            return Err(spec.missing_argument(arg.name));
         }
     }
 
@@ -271,6 +265,37 @@ pub fn verbatim_payload(payload: Payload<'_>) -> Option<&str> {
     }
 }
 
+/// Appends a reply or event.
+pub(super) fn push(item: &Outgoing<'_>, out: &mut Vec<u8>) {
+    match *item {
+        Outgoing::Direct(direct) => push_line(&["<", direct.from, "> "], direct.payload, out),
+        Outgoing::Amended(message) => {
+            push_notice(&format!("changed: {}", message_row(message)), out)
+        }
+        Outgoing::Request(id, service, from, data) => push_request(id, service, from, data, out),
+        Outgoing::Job(message, delivery, attempt) => push_job(message, delivery, attempt, out),
+        Outgoing::Notice(_, message) => push_notice(message, out),
+        Outgoing::Revoked(revocation) => push_notice(&revocation.to_string(), out),
+        Outgoing::Closing(error, ..) => {
+            push_line(&["* closing: "], Payload::Text(&error.to_string()), out)
+        }
+        Outgoing::Ping => push_notice("ping", out),
+        Outgoing::Ok(_, reply) => push_ok(reply, out),
+        Outgoing::Published(_, channel, reply) => push_published(channel, reply.subscribers, out),
+        Outgoing::Response(_, service, data) => push_line(&["ok ", service, ": "], data, out),
+        Outgoing::Error(_, error) => push_line(&["error "], Payload::Text(&error.to_string()), out),
+    }
+}
+
+/// Appends a line that consists of the parts of `prefix`, verbatim, and the escaped `payload`.
+fn push_line(prefix: &[&str], payload: Payload<'_>, out: &mut Vec<u8>) {
+    for part in prefix {
+        out.extend_from_slice(part.as_bytes());
+    }
+    push_payload(payload, out);
+    out.push(b'\n');
+}
+
 /// Appends a channel message.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_before_payload(message, out);
@@ -285,14 +310,9 @@ pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mu
     } else {
         String::new()
     };
-    out.extend_from_slice(
-        format!(
-            "[{} {delivery}{attempt}] {}: ",
-            quoted(message.channel),
-            message.from
-        )
-        .as_bytes(),
-    );
+    let channel = quoted(message.channel);
+    let prefix = format!("[{channel} {delivery}{attempt}] {}: ", message.from);
+    out.extend_from_slice(prefix.as_bytes());
     push_title_and_attachment(message.headers, out);
     push_payload(message.payload, out);
     out.push(b'\n');
@@ -386,24 +406,6 @@ fn search_rows(found: &SearchReply, rows: &mut RowWriter<'_>) -> String {
     }
 }
 
-/// Appends the notice that a message was edited or deleted.
-pub fn push_amended(message: &Message, out: &mut Vec<u8>) {
-    let Message {
-        channel, from, at, ..
-    } = message;
-    let text = message_text(message);
-    push_notice(&format!("changed: {at} [{channel}] {from}: {text}"), out);
-}
-
-/// Appends a direct message.
-pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
-    out.push(b'<');
-    out.extend_from_slice(direct.from.as_bytes());
-    out.extend_from_slice(b"> ");
-    push_payload(direct.payload, out);
-    out.push(b'\n');
-}
-
 /// Appends a request to a service provider.
 ///
 /// The line's prefix differs from that of a direct message, so that clients cannot forge requests.
@@ -414,30 +416,16 @@ pub fn push_request(
     payload: Payload<'_>,
     out: &mut Vec<u8>,
 ) {
-    let service = quoted(service);
-    out.extend_from_slice(format!("request {request_id} {service} {from}: ").as_bytes());
-    push_payload(payload, out);
-    out.push(b'\n');
+    let prefix = format!("request {request_id} {} {from}: ", quoted(service));
+    push_line(&[&prefix], payload, out);
 }
 
 /// Appends a notice. A notice that starts with `closing: ` gets an extra prefix, so that it cannot
 /// be mistaken for a `closing` event.
 pub fn push_notice(message: &str, out: &mut Vec<u8>) {
-    let prefix: &[u8] = if message.starts_with("closing: ") {
-        b"* notice: "
-    } else {
-        b"* "
-    };
-    out.extend_from_slice(prefix);
-    push_escaped(message, out);
-    out.push(b'\n');
-}
-
-/// Appends a `closing` event.
-pub fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
-    out.extend_from_slice(b"* closing: ");
-    push_escaped(&error.to_string(), out);
-    out.push(b'\n');
+    let is_ambiguous = message.starts_with("closing: ");
+    let prefix = if is_ambiguous { "* notice: " } else { "* " };
+    push_line(&[prefix], Payload::Text(message), out);
 }
 
 /// Appends the reply to a publish.
@@ -446,22 +434,6 @@ pub fn push_published(channel: &str, subscribers: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(channel.as_bytes());
     out.extend_from_slice(b" to ");
     out.extend_from_slice(itoa::Buffer::new().format(subscribers).as_bytes());
-    out.push(b'\n');
-}
-
-/// Appends a service's response.
-pub fn push_response(service: &str, response: Payload<'_>, out: &mut Vec<u8>) {
-    out.extend_from_slice(b"ok ");
-    out.extend_from_slice(service.as_bytes());
-    out.extend_from_slice(b": ");
-    push_payload(response, out);
-    out.push(b'\n');
-}
-
-/// Appends an error reply.
-pub fn push_error(error: &ProtocolError, out: &mut Vec<u8>) {
-    out.extend_from_slice(b"error ");
-    push_escaped(&error.to_string(), out);
     out.push(b'\n');
 }
 
@@ -640,7 +612,8 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             list_summary(&list.sessions, "session", list.truncated, &[])
         }
         Reply::Request(reply) => {
-            return push_response(&reply.service, Payload::Json(reply.data.get()), out);
+            let data = Payload::Json(reply.data.get());
+            return push_line(&["ok ", &reply.service, ": "], data, out);
         }
         Reply::Services(list) => {
             for service in &list.services {
@@ -725,12 +698,8 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         }
     };
 
-    out.extend_from_slice(b"ok");
-    if !summary.is_empty() {
-        out.push(b' ');
-        push_escaped(&summary, out);
-    }
-    out.push(b'\n');
+    let prefix = if summary.is_empty() { "ok" } else { "ok " };
+    push_line(&[prefix], Payload::Text(&summary), out);
 }
 
 /// Wraps `text` at word boundaries into lines of at most `width` characters. Longer words are not

@@ -1,7 +1,7 @@
 //! Tests of command parsing and output in the text encoding.
 
 use super::*;
-use crate::encoding::{Encoding, Outgoing, PublishedRef};
+use crate::encoding::{DirectRef, Encoding, Outgoing, PublishedRef};
 use crate::message::Seq;
 use crate::message::id::MessageId;
 use crate::names::{ChannelName, ClientName};

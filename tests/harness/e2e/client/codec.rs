@@ -4,7 +4,7 @@
 //! that one test covers all encodings.
 
 use crate::client::socket::Socket;
-use hubbub_shared::encoding::{DirectRef, MessageRef, Payload, text};
+use hubbub_shared::encoding::{DirectRef, Encoding, MessageRef, Outgoing, Payload, text};
 use hubbub_shared::protocol::command::{ArgKind, CommandSpec, Value as Arg};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::event::{self, Incoming};
@@ -168,7 +168,7 @@ impl PendingCommands {
                     Ok(_) => render_ok(&command, &object["ok"]),
                     Err(error) => {
                         let mut out = Vec::new();
-                        text::push_error(&error, &mut out);
+                        Encoding::Text.push(&Outgoing::Error(None, &error), &mut out);
                         to_lines(out)
                     }
                 };
@@ -262,15 +262,17 @@ fn render_event(event: &event::ServerEvent) -> String {
                 None => text::push_message(&message, &mut out),
             }
         }
-        event::ServerEvent::Amended(message) => text::push_amended(message, &mut out),
-        event::ServerEvent::Direct(d) => text::push_direct(
-            &DirectRef {
+        event::ServerEvent::Amended(message) => {
+            Encoding::Text.push(&Outgoing::Amended(message), &mut out)
+        }
+        event::ServerEvent::Direct(d) => Encoding::Text.push(
+            &Outgoing::Direct(DirectRef {
                 from: &d.from,
                 origin: &d.origin,
                 at: &d.at,
                 payload: Payload::Json(d.data.get()),
                 stored: None,
-            },
+            }),
             &mut out,
         ),
         event::ServerEvent::Request(r) => text::push_request(
@@ -281,7 +283,9 @@ fn render_event(event: &event::ServerEvent) -> String {
             &mut out,
         ),
         event::ServerEvent::Notice(n) => text::push_notice(&n.message, &mut out),
-        event::ServerEvent::Closing(c) => text::push_closing(&c.error, &mut out),
+        event::ServerEvent::Closing(c) => {
+            Encoding::Text.push(&Outgoing::Closing(&c.error, 0, &[]), &mut out)
+        }
         event::ServerEvent::Ping => text::push_notice("ping", &mut out),
         event::ServerEvent::Unknown(name) => panic!("unknown event: {name}"),
     }

@@ -4,7 +4,7 @@
 use crate::context::{Caller, Server, default_name};
 use hubbub_auth::AUTHORIZATION_COST;
 use hubbub_hub::{ANONYMOUS_PREFIX, Client, CloseReason, TurnContext};
-use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::encoding::{Outgoing, Revocation};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl Server {
         self.hub.channels.unsubscribe(client, pattern);
         self.hub.send(
             client,
-            &Outgoing::SubscriptionRevoked(pattern.as_str()),
+            &Outgoing::Revoked(Revocation::Subscription(pattern.as_str())),
             0,
             turn,
         );
@@ -90,7 +90,8 @@ impl Server {
                 &name,
             );
             if result.is_err() && services.withdraw(client, &name).is_ok() {
-                hub.send(client, &Outgoing::ServiceRevoked(&name), 0, turn);
+                let notice = Outgoing::Revoked(Revocation::Service(&name));
+                hub.send(client, &notice, 0, turn);
             }
         }
 

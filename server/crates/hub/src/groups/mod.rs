@@ -18,7 +18,7 @@ use crate::turn::TurnContext;
 use event_listener::EventListener;
 use group::GroupActivity;
 use hubbub_shared::clock;
-use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::encoding::{Outgoing, Revocation};
 use hubbub_shared::names::{Pattern, validate_client_name};
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::{Mutex, RwLock};
@@ -223,10 +223,10 @@ impl Groups {
         drop(cache);
 
         let pattern = group.pattern();
-        let notice = Outgoing::GroupDeleted {
+        let notice = Outgoing::Revoked(Revocation::Group {
             group: group.name(),
             channel: pattern.as_str(),
-        };
+        });
         for client in group.members() {
             channels.unsubscribe(&client, pattern);
             turn.write(&client, 0, |out| client.encode(&notice, out));
