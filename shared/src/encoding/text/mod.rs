@@ -12,7 +12,7 @@ mod rows;
 
 pub use self::rows::{approximate_duration, pluralize, quoted};
 
-use self::rows::{RowWriter, field, list_summary, remark, with_omission_notes};
+use self::rows::{RowWriter, field, list_summary, prefixed, remark, text_if, with_omission_notes};
 use super::escape::{is_printable_ascii, push_escaped};
 use super::{MessageRef, Outgoing, Payload, json};
 use crate::message::amendment::{DELETED_BY, EDITED};
@@ -26,7 +26,6 @@ use crate::protocol::reply::{
     AccessReply, ClientInfo, CommandHelp, HistoryReply, Reply, SearchReply,
 };
 use std::borrow::Cow;
-use std::fmt::Write as _;
 
 /// Parses a non-blank command line, without its terminator.
 #[inline]
@@ -305,11 +304,7 @@ pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 /// Appends a job, including the delivery id to pass to `ack`.
 pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
-    let attempt = if attempt > 1 {
-        format!(" attempt {attempt}")
-    } else {
-        String::new()
-    };
+    let attempt = prefixed(" attempt ", (attempt > 1).then_some(attempt));
     let channel = quoted(message.channel);
     let prefix = format!("[{channel} {delivery}{attempt}] {}: ", message.from);
     out.extend_from_slice(prefix.as_bytes());
@@ -400,10 +395,7 @@ fn search_rows(found: &SearchReply, rows: &mut RowWriter<'_>) -> String {
     if found.incomplete {
         summary.push_str("; the newest messages may be missing");
     }
-    match found.next {
-        Some(id) => format!("{summary}; continue with before={id}"),
-        None => summary,
-    }
+    summary + &prefixed("; continue with before=", found.next)
 }
 
 /// Appends a request to a service provider.
@@ -489,14 +481,11 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     server.load,
                     server.client_addr,
                     server.uptime_s,
-                    if server.is_self { " (this server)" } else { "" }
+                    text_if(server.is_self, " (this server)")
                 ));
             }
-            let store = list
-                .store
-                .as_ref()
-                .map(|store| format!("; {}", store.description));
-            pluralize(list.servers.len(), "server") + &store.unwrap_or_default()
+            let store = list.store.as_ref().map(|store| &store.description);
+            pluralize(list.servers.len(), "server") + &prefixed("; ", store)
         }
         Reply::Channels(list) => {
             for channel in &list.channels {
@@ -505,7 +494,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     "subscribers={} messages={}",
                     channel.subscribers, channel.messages
                 );
-                let durable = if channel.durable { " durable" } else { "" };
+                let durable = text_if(channel.durable, " durable");
                 rows.row(&format!(
                     "{} {counts} retention={}{durable}{topic}",
                     channel.name, channel.retention
@@ -515,12 +504,8 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         }
         Reply::Topic(topic) if topic.topic.is_empty() => format!("{} has no topic", topic.channel),
         Reply::Topic(topic) => {
-            let by = topic
-                .set_by
-                .as_deref()
-                .map(|by| format!(" (set by {by})"))
-                .unwrap_or_default();
-            format!("topic of {}: {}{by}", topic.channel, topic.topic)
+            let by = topic.set_by.as_ref().map(|by| format!(" (set by {by})"));
+            format!("topic of {}: {}", topic.channel, topic.topic) + &by.unwrap_or_default()
         }
         Reply::Subscribed(subscribed) => format!(
             "{} {}",
@@ -564,11 +549,8 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             format!("imported {}", pluralize(import.added, "message"))
         }
         Reply::Schedule(schedule) => {
-            let warning = if schedule.in_memory {
-                "; it will be lost if this server restarts"
-            } else {
-                ""
-            };
+            let warning = "; it will be lost if this server restarts";
+            let warning = text_if(schedule.in_memory, warning);
             format!("scheduled {} for {}{warning}", schedule.id, schedule.at)
         }
         Reply::Schedules(list) => {
@@ -584,10 +566,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         }
         Reply::Retained(list) => {
             for retained in &list.retained {
-                let expiry = retained
-                    .expires_at
-                    .as_ref()
-                    .map_or(String::new(), |at| format!(", expires {at}"));
+                let expiry = prefixed(", expires ", retained.expires_at.as_ref());
                 rows.row(&format!(
                     "{} [{}] {}{expiry}",
                     retained.at,
@@ -643,18 +622,10 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             rows.access(list);
             pluralize(list.accounts.len(), "account")
         }
-        Reply::Decision(decision) => format!(
-            "{}: {}",
-            if decision.allowed {
-                "allowed"
-            } else {
-                "not allowed"
-            },
-            decision.reason
-        ),
+        Reply::Decision(decision) if decision.allowed => format!("allowed: {}", decision.reason),
+        Reply::Decision(decision) => format!("not allowed: {}", decision.reason),
         Reply::Token(token) => {
-            let expiry = token.expires_at.as_ref().map(|at| format!(" until {at}"));
-            let expiry = expiry.unwrap_or_default();
+            let expiry = prefixed(" until ", token.expires_at.as_ref());
             format!(
                 "token {} of {}{expiry}: {}",
                 token.id, token.account, token.token
@@ -668,12 +639,10 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     if stats.redacted && (key == "redacted" || value == 0) {
                         continue;
                     }
-                    rows.row(&format!(
-                        "{key}: {}",
-                        value
-                            .as_str()
-                            .map_or_else(|| value.to_string(), str::to_owned)
-                    ));
+                    match value.as_str() {
+                        Some(text) => rows.row(&format!("{key}: {text}")),
+                        None => rows.row(&format!("{key}: {value}")),
+                    }
                 }
             }
             if stats.redacted {
@@ -687,10 +656,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             } else {
                 format!("created {}", reply.channel)
             };
-            match &reply.warning {
-                Some(warning) => format!("{summary}; {warning}"),
-                None => summary,
-            }
+            summary + &prefixed("; ", reply.warning.as_ref())
         }
         Reply::Done(done) => {
             rows.warning(done.warning.as_deref());
@@ -725,11 +691,7 @@ pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
 impl RowWriter<'_> {
     fn access(&mut self, list: &AccessReply) {
         for account in &list.accounts {
-            let password = if account.password {
-                ""
-            } else {
-                " (no password)"
-            };
+            let password = text_if(!account.password, " (no password)");
             self.row(&format!(
                 "account {} {}{password}",
                 account.name, account.role
@@ -829,22 +791,16 @@ impl RowWriter<'_> {
     }
 
     fn client_row(&mut self, info: &ClientInfo) {
-        let ClientInfo {
-            name,
-            ip,
-            port,
-            encoding,
-            duration_s,
-            server,
-            ..
-        } = info;
-        let mut line = format!("{name} {ip}:{port} {encoding} {duration_s:.1}s server={server}");
+        let mut line = format!(
+            "{} {}:{} {} {:.1}s server={}",
+            info.name, info.ip, info.port, info.encoding, info.duration_s, info.server
+        );
         if !info.channels.is_empty() {
-            let _ = write!(line, " channels={}", info.channels.join(","));
+            line += &format!(" channels={}", info.channels.join(","));
         }
         line += &field("closed", info.reason.as_ref());
         if let (Some(messages_in), Some(messages_out)) = (info.messages_in, info.messages_out) {
-            let _ = write!(line, " in={messages_in} out={messages_out}");
+            line += &format!(" in={messages_in} out={messages_out}");
         }
         self.row(&line);
     }

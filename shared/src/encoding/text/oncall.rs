@@ -3,7 +3,9 @@
 //! Each private function writes the rows of one reply and returns the summary for its `ok` line.
 
 use super::delivery::{format_conditions, format_seconds, status_fields};
-use super::rows::{RowWriter, field, list_summary, pluralize, quoted, with_omission_notes};
+use super::rows::{
+    RowWriter, field, list_summary, pluralize, quoted, text_if, with_omission_notes,
+};
 use crate::duration::whole_months;
 use crate::protocol::oncall::{
     ContactInfo, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyInfo, PolicyReply,
@@ -36,7 +38,7 @@ pub fn policy_heading(policy: &PolicyInfo) -> String {
         channels => channels.join(","),
     };
     let conditions = format_conditions(&policy.conditions);
-    let note = if policy.unused { " (unused)" } else { "" };
+    let note = text_if(policy.unused, " (unused)");
     let heading = format!("policy {}{note}: {channels} {conditions}", policy.name);
     heading.trim_end().to_owned()
         + &field("repeat", policy.repeat_s.map(format_seconds))
@@ -102,7 +104,7 @@ pub fn rotation_heading(rotation: &RotationInfo) -> String {
         field("hours", rotation.hours.as_deref().map(quoted)),
     ];
     let people = rotation.people.join(" ");
-    let note = if rotation.unused { " (unused)" } else { "" };
+    let note = text_if(rotation.unused, " (unused)");
     format!(
         "rotation {}{note}: {people}{}",
         rotation.name,
@@ -129,7 +131,7 @@ pub(super) fn contact(reply: &ContactReply, rows: &mut RowWriter<'_>) -> String 
         ));
     }
     rows.warning(reply.warning.as_deref());
-    let verb = if reply.created { "added " } else { "" };
+    let verb = text_if(reply.created, "added ");
     format!("{verb}contact method {}", contact_row(&reply.contact))
 }
 

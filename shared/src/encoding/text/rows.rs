@@ -61,13 +61,19 @@ pub(super) fn field(name: &str, value: Option<impl Display>) -> String {
     value.map_or(String::new(), |value| format!(" {name}={value}"))
 }
 
+/// Returns `prefix` followed by the value, or an empty string if there is no value.
+pub(super) fn prefixed(prefix: &str, value: Option<impl Display>) -> String {
+    value.map_or(String::new(), |value| format!("{prefix}{value}"))
+}
+
+/// Returns `text` if `condition` holds, and otherwise an empty string.
+pub(super) fn text_if(condition: bool, text: &str) -> &str {
+    if condition { text } else { "" }
+}
+
 /// Returns ` — TEXT`, or an empty string if there is no text.
 pub(super) fn remark(text: &str) -> String {
-    if text.is_empty() {
-        String::new()
-    } else {
-        format!(" — {text}")
-    }
+    format!("{}{text}", text_if(!text.is_empty(), " — "))
 }
 
 /// Returns the summary of a list: its length, and why it is incomplete. `missing` names the servers
