@@ -52,10 +52,7 @@ pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz
         lower = lower.replacen('t', " ", 1);
     }
     let lower = lower.replace(" am", "am").replace(" pm", "pm");
-    let words: Vec<&str> = lower
-        .split([' ', ','])
-        .filter(|word| !word.is_empty())
-        .collect();
+    let words = split_words(&lower);
     if let ["in" | "within", delay @ ..] | [delay @ .., "from", "now"] = &words[..] {
         return parse_delay_words(delay)
             .and_then(|delay| now.clone().checked_add_signed(delay))
@@ -78,13 +75,15 @@ pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz
 /// Parses a delay whose numbers may be words, such as `two hours` or `in half an hour`.
 pub fn parse_delay(text: &str) -> Option<std::time::Duration> {
     let lower = text.to_ascii_lowercase();
-    let words: Vec<&str> = lower
-        .split([' ', ','])
-        .filter(|word| !word.is_empty())
-        .collect();
+    let words = split_words(&lower);
     parse_delay_words(words.strip_prefix(&["in"]).unwrap_or(&words))?
         .to_std()
         .ok()
+}
+
+fn split_words(text: &str) -> Vec<&str> {
+    let words = text.split([' ', ',']);
+    words.filter(|word| !word.is_empty()).collect()
 }
 
 /// Parses a duration whose numbers may be words.
@@ -144,25 +143,15 @@ fn parse_day_and_time(
 
     let date = match (date, month, day, year) {
         (date, None, None, None) => date,
-        (None, Some(month), Some(day), Some(year)) => {
-            Some(NaiveDate::from_ymd_opt(year, month, day)?)
-        }
-        (None, Some(month), Some(day), None) => {
+        (None, Some(month), Some(day), year) => {
             let has_passed = (month, day) < (today.month(), today.day());
-            Some(NaiveDate::from_ymd_opt(
-                today.year() + i32::from(has_passed),
-                month,
-                day,
-            )?)
+            let year = year.unwrap_or(today.year() + i32::from(has_passed));
+            Some(NaiveDate::from_ymd_opt(year, month, day)?)
         }
         _ => return None,
     };
-    let next_weekday = |weekday| {
-        today
-            .iter_days()
-            .skip(1)
-            .find(|date| date.weekday() == weekday)
-    };
+    let mut next_week = today.iter_days().skip(1).take(7);
+    let date = date.or_else(|| next_week.find(|date| Some(date.weekday()) == weekday));
     // In `tonight at 9:30`, the part of the day implies `pm`.
     let time = match (time, day_part) {
         (Some(time), Some(part)) if part.hour() > 12 && time.hour() < 12 => {
@@ -170,7 +159,7 @@ fn parse_day_and_time(
         }
         _ => time.or(day_part),
     };
-    Some((date.or_else(|| weekday.and_then(next_weekday)), time))
+    Some((date, time))
 }
 
 fn parse_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {

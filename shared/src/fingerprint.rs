@@ -48,27 +48,14 @@ impl FromStr for Fingerprint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Fingerprint, String> {
-        let invalid = || "expected SHA256: followed by 64 hexadecimal digits".to_owned();
-        let text = text.trim();
-        let has_prefix = text
-            .get(..PREFIX.len())
-            .is_some_and(|start| start.eq_ignore_ascii_case(PREFIX));
-        let digits = if has_prefix {
-            &text[PREFIX.len()..]
-        } else {
-            text
-        };
-
-        let digits = digits.chars().filter(|c| *c != ':').map(|c| c.to_digit(16));
-        let digits: Vec<u32> = digits.collect::<Option<_>>().ok_or_else(invalid)?;
-        let bytes: Vec<u8> = digits
-            .chunks_exact(2)
-            .map(|pair| (pair[0] << 4 | pair[1]) as u8)
-            .collect();
-        match bytes.try_into() {
-            Ok(bytes) if digits.len() == 64 => Ok(Fingerprint(bytes)),
-            _ => Err(invalid()),
+        let text = text.trim().to_ascii_uppercase();
+        let digits = text.strip_prefix(PREFIX).unwrap_or(&text).replace(':', "");
+        if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err("expected SHA256: followed by 64 hexadecimal digits".to_owned());
         }
+        Ok(Fingerprint(std::array::from_fn(|index| {
+            u8::from_str_radix(&digits[2 * index..][..2], 16).expect("the digits are hexadecimal")
+        })))
     }
 }
 

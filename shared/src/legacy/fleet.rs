@@ -12,12 +12,13 @@ pub const REPORTS_CHANNEL: &str = "fleet.reports";
 pub const ALL_CHANNELS: &str = "fleet.>";
 
 /// The outcome of a client's test run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum FleetStatus {
     /// The client sent `done`.
     Pass,
     /// The client disconnected without sending `done`.
+    #[default]
     Aborted,
 }
 
@@ -96,7 +97,7 @@ pub enum FleetEvent {
 }
 
 /// The results of one client.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClientReport {
     /// The client's id within the test run.
     pub id: u64,
@@ -189,12 +190,10 @@ impl FleetReport {
             push_row(row.each_ref().map(String::as_str), widths, &mut out);
         }
 
-        for client in self
-            .clients
-            .iter()
-            .filter(|client| client.status == FleetStatus::Aborted)
-        {
-            out.push_str(&format!("{} aborted: {}\n", client.id, client.reason));
+        for client in &self.clients {
+            if client.status == FleetStatus::Aborted {
+                out.push_str(&format!("{} aborted: {}\n", client.id, client.reason));
+            }
         }
         out
     }

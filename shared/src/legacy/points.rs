@@ -25,19 +25,12 @@ pub fn encode_response(random: &[u8; RANDOM_LEN]) -> [u8; RESPONSE_LEN] {
 
 /// Decodes two points from four little-endian `u32` values, each mapped linearly onto [-1, 1].
 pub fn decode_points(random: &[u8; RANDOM_LEN]) -> [[f64; 2]; 2] {
-    let coordinate = |offset: usize| {
-        let integer = u32::from_le_bytes([
-            random[offset],
-            random[offset + 1],
-            random[offset + 2],
-            random[offset + 3],
-        ]);
-        f64::from(integer) / f64::from(u32::MAX) * 2.0 - 1.0
-    };
-    [
-        [coordinate(0), coordinate(4)],
-        [coordinate(8), coordinate(12)],
-    ]
+    let (words, _) = random.as_chunks();
+    [[0, 1], [2, 3]].map(|point| {
+        point.map(|index| {
+            f64::from(u32::from_le_bytes(words[index])) / f64::from(u32::MAX) * 2.0 - 1.0
+        })
+    })
 }
 
 #[cfg(test)]

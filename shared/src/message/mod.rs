@@ -210,37 +210,20 @@ struct Serialized {
 }
 
 impl From<ItemBuf<'_>> for Serialized {
-    fn from(
-        ItemBuf {
-            payload,
-            headers,
-            reply,
-        }: ItemBuf<'_>,
-    ) -> Serialized {
-        let headers = headers.as_json().map(Into::into);
-        let reply = reply.map(Into::into);
+    fn from(item: ItemBuf<'_>) -> Serialized {
         Serialized {
-            payload: payload.get().to_text().into(),
-            headers,
-            reply,
+            payload: item.payload.get().to_text().into(),
+            headers: item.headers.as_json().map(Into::into),
+            reply: item.reply.map(Into::into),
         }
     }
 }
 
 impl From<Serialized> for ItemBuf<'_> {
-    fn from(
-        Serialized {
-            payload,
-            headers,
-            reply,
-        }: Serialized,
-    ) -> Self {
-        let headers = Headers::trusted(headers);
-        let reply = reply.map(Into::into);
+    fn from(item: Serialized) -> Self {
         ItemBuf {
-            payload: PayloadBuf::Text(payload.into()),
-            headers,
-            reply,
+            reply: item.reply.map(Into::into),
+            ..ItemBuf::text(item.payload, Headers::trusted(item.headers))
         }
     }
 }

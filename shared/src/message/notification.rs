@@ -186,14 +186,12 @@ fn non_blank(value: Cow<'_, str>) -> Option<Cow<'_, str>> {
 /// Parses a priority given as a number from 1 to 5 or as a name. `urgent` is an alias of `max`.
 pub fn parse_priority(text: &str) -> Option<u8> {
     let text = text.trim();
-    let matches_word = |word: &str| text.eq_ignore_ascii_case(word);
-    let index = PRIORITIES
-        .iter()
-        .position(|word| matches_word(word))
-        .or_else(|| matches_word("urgent").then_some(4));
-    index
-        .map(|index| index as u8 + 1)
-        .or_else(|| text.parse().ok().filter(|number| (1..=5).contains(number)))
+    let is_named = |name: &str| text.eq_ignore_ascii_case(name);
+    match PRIORITIES.into_iter().position(is_named) {
+        Some(index) => Some(index as u8 + 1),
+        None if is_named("urgent") => Some(5),
+        None => text.parse().ok().filter(|number| (1..=5).contains(number)),
+    }
 }
 
 fn parse_tags(text: &str) -> Vec<String> {

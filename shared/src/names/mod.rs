@@ -94,8 +94,7 @@ name_type! {
 impl ClientName {
     /// Parses a client name. Fails with `bad-name` if it is invalid.
     pub fn parse(text: &str) -> Result<Self, ProtocolError> {
-        check_client_name(text)?;
-        Ok(ClientName(text.into()))
+        Ok(ClientName(validate_client_name(text)?.into()))
     }
 
     /// Returns [`HUB_SENDER`], which [`ClientName::parse`] rejects.
@@ -124,11 +123,6 @@ pub fn fold_case(name: &str) -> Box<str> {
     name.to_ascii_lowercase().into_boxed_str()
 }
 
-/// Validates a client or group name without allocating. Fails with `bad-name`.
-pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
-    check_client_name(text).map(|()| text)
-}
-
 /// Validates the sender of a published message: a client's name, [`HUB_SENDER`] or
 /// [`RELAY_SENDER`]. Fails with `bad-name`.
 pub fn validate_sender(text: &str) -> Result<&str, ProtocolError> {
@@ -138,7 +132,8 @@ pub fn validate_sender(text: &str) -> Result<&str, ProtocolError> {
     validate_client_name(text)
 }
 
-fn check_client_name(text: &str) -> Result<(), ProtocolError> {
+/// Validates a client or group name without allocating. Fails with `bad-name`.
+pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
     const RULE: &str = "a name must be 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ | and \
                         start with a letter, a digit or _";
     let bytes = text.as_bytes();
@@ -148,14 +143,11 @@ fn check_client_name(text: &str) -> Result<(), ProtocolError> {
             .first()
             .is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_')
         && bytes.iter().all(is_allowed);
-    if is_valid {
-        Ok(())
-    } else {
-        Err(ProtocolError::new(
-            Code::BadName,
-            format!("{}: {RULE}", quote(text)),
-        ))
+    if !is_valid {
+        let message = format!("{}: {RULE}", quote(text));
+        return Err(ProtocolError::new(Code::BadName, message));
     }
+    Ok(text)
 }
 
 /// Returns the candidate closest to `input` by edit distance, if it is close enough to be a typo.

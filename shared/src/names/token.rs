@@ -19,35 +19,18 @@ pub const EMPTY: &str = "%";
 /// Returns `true` if `byte` is an ASCII character that never needs escaping in a token.
 #[inline]
 pub const fn is_plain(byte: u8) -> bool {
+    const PLAIN: &[u8] =
+        b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz_-+=@:/~!&'()";
     const TABLE: [bool; 256] = {
         let mut table = [false; 256];
-        let mut byte = 0;
-        while byte < table.len() {
-            table[byte] = needs_no_escape(byte as u8);
-            byte += 1;
+        let mut index = 0;
+        while index < PLAIN.len() {
+            table[PLAIN[index] as usize] = true;
+            index += 1;
         }
         table
     };
     TABLE[byte as usize]
-}
-
-const fn needs_no_escape(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric()
-        || matches!(
-            byte,
-            b'_' | b'-'
-                | b'+'
-                | b'='
-                | b'@'
-                | b':'
-                | b'/'
-                | b'~'
-                | b'!'
-                | b'&'
-                | b'\''
-                | b'('
-                | b')'
-        )
 }
 
 /// Appends the canonical token for `text`. In the first token of a name (`is_first`), a leading `$`

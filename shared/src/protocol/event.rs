@@ -227,22 +227,13 @@ impl Message {
         rest = rest.strip_prefix(r#"data":"#)?;
         let mut data = serde_json::Deserializer::from_str(rest).into_iter::<Box<RawValue>>();
         let value = data.next()?.ok()?;
-        let end = data.byte_offset();
-        rest = &rest[end..];
+        rest = &rest[data.byte_offset()..];
 
         let trailing = match rest.strip_prefix(',') {
             Some(fields) => serde_json::from_str(&format!("{{{fields}")).ok()?,
             None if rest == "}" => TrailingFields::default(),
             None => return None,
         };
-        let TrailingFields {
-            via,
-            headers,
-            reply,
-            delivery,
-            attempt,
-        } = trailing;
-        let data = value;
         Some(Message {
             channel,
             from,
@@ -250,12 +241,12 @@ impl Message {
             origin,
             at,
             id,
-            data,
-            via,
-            headers,
-            reply,
-            delivery,
-            attempt,
+            data: value,
+            via: trailing.via,
+            headers: trailing.headers,
+            reply: trailing.reply,
+            delivery: trailing.delivery,
+            attempt: trailing.attempt,
         })
     }
 }

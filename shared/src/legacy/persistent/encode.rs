@@ -9,7 +9,6 @@ use super::{Dialect, OPEN};
 use crate::encoding::escape::push_json_string;
 use crate::encoding::{Payload, json, set_frame_length};
 use crate::names::quote;
-use std::convert::Infallible;
 use std::fmt;
 
 /// The name of an error response in the plain dialect.
@@ -19,14 +18,11 @@ pub const ERROR_CLASS: &str = "pc_protocol.error.ErrorResponse";
 
 /// Appends a response frame with the given name or class.
 pub fn push_response(dialect: Dialect, type_name: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
-    let Ok(()) = push_message::<Infallible>(dialect, type_name, out, |out| {
-        match (dialect, payload) {
-            (Dialect::Pickle, Payload::Json(raw)) => {
-                json::push_spaced(&without_class(raw), out);
-            }
-            _ => json::push_payload(payload, out),
+    push_message(dialect, type_name, out, |out| match (dialect, payload) {
+        (Dialect::Pickle, Payload::Json(raw)) => {
+            json::push_spaced(&without_class(raw), out);
         }
-        Ok(())
+        _ => json::push_payload(payload, out),
     });
 }
 
@@ -36,13 +32,12 @@ pub fn push_error(dialect: Dialect, status: u16, description: &str, out: &mut Ve
         Dialect::Plain => (ERROR, ":", ","),
         Dialect::Pickle => (ERROR_CLASS, ": ", ", "),
     };
-    let Ok(()) = push_message::<Infallible>(dialect, type_name, out, |out| {
+    push_message(dialect, type_name, out, |out| {
         out.extend_from_slice(
             format!("{{\"code\"{colon}{status}{comma}\"description\"{colon}").as_bytes(),
         );
         push_json_string(description, out);
         out.push(b'}');
-        Ok(())
     });
 }
 
@@ -69,10 +64,12 @@ pub fn push_request<E>(
             request_class(module_prefix, &stem)
         }
     };
-    push_message(dialect, &type_name, out, write_data).map_err(|error| {
+    let mut result = Ok(());
+    push_message(dialect, &type_name, out, |out| result = write_data(out));
+    if result.is_err() {
         out.truncate(start);
-        EncodeError::Data(error)
-    })
+    }
+    result.map_err(EncodeError::Data)
 }
 
 /// An error from encoding a request.
@@ -98,12 +95,12 @@ impl<E: fmt::Display> fmt::Display for EncodeError<E> {
     }
 }
 
-fn push_message<E>(
+fn push_message(
     dialect: Dialect,
     type_name: &str,
     out: &mut Vec<u8>,
-    write_data: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
-) -> Result<(), E> {
+    write_data: impl FnOnce(&mut Vec<u8>),
+) {
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
     match dialect {
@@ -111,27 +108,22 @@ fn push_message<E>(
             out.extend_from_slice(br#"{"name":"#);
             push_json_string(type_name, out);
             out.extend_from_slice(br#","data":"#);
-            write_data(out)?;
+            write_data(out);
         }
         Dialect::Pickle => {
             out.extend_from_slice(br#"{"py/object": "#);
             push_json_string(type_name, out);
             out.extend_from_slice(br#", "data": "#);
-            push_with_class(type_name, out, write_data)?;
+            push_with_class(type_name, out, write_data);
         }
     }
     out.push(b'}');
     set_frame_length(out, at, 0);
-    Ok(())
 }
 
 /// Appends the payload with its class as the first member. Values other than objects are written
 /// unchanged.
-fn push_with_class<E>(
-    type_name: &str,
-    out: &mut Vec<u8>,
-    write_data: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
-) -> Result<(), E> {
+fn push_with_class(type_name: &str, out: &mut Vec<u8>, write_data: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(br#"{"py/object": "#);
     push_json_string(&data_class(type_name), out);
@@ -140,7 +132,7 @@ fn push_with_class<E>(
     // Write the payload directly to `out`. If it is an object, its opening brace is redundant and
     // is replaced with a space.
     let at = out.len();
-    write_data(out)?;
+    write_data(out);
     match out[at..].trim_ascii() {
         [b'{', inner @ .., b'}'] if inner.trim_ascii().is_empty() => {
             out.truncate(at - 1);
@@ -152,7 +144,6 @@ fn push_with_class<E>(
         }
         _ => drop(out.drain(start..at)),
     }
-    Ok(())
 }
 
 #[cfg(test)]

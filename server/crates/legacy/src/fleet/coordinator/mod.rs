@@ -376,17 +376,9 @@ impl Coordinator {
                 phase: Phase::HasId,
                 report: ClientReport {
                     id,
-                    status: FleetStatus::Aborted,
-                    reason: String::new(),
                     client: identity.client,
                     addr: identity.addr,
-                    ran_s: 0.0,
-                    cpu_percent: None,
-                    memory_percent: None,
-                    files: 0,
-                    file_mb: None,
-                    chunk_mb: None,
-                    heartbeats: 0,
+                    ..ClientReport::default()
                 },
                 cpu: Mean::default(),
                 memory: Mean::default(),
