@@ -32,8 +32,8 @@ const LINE_COST: usize = 4 << 10;
 pub struct FleetConnection {
     fleet: Arc<Fleet>,
     member: Arc<FleetMember>,
-    /// When the client last sent a line or was assigned its id.
-    last_activity: Option<Instant>,
+    /// When the client connected, last sent a line or was assigned its id.
+    last_activity: Instant,
     /// Whether this connection has noticed that its client was assigned an id. Another connection's
     /// task may make the assignment.
     has_seen_id: bool,
@@ -48,7 +48,7 @@ impl FleetConnection {
         FleetConnection {
             fleet: fleet.clone(),
             member,
-            last_activity: None,
+            last_activity: client.connected.instant,
             has_seen_id: false,
             has_pending_line: false,
             is_closed: false,
@@ -57,7 +57,7 @@ impl FleetConnection {
 
     fn handle_line(&mut self, line: &[u8], turn: &mut TurnContext) {
         turn.consume_budget(LINE_COST);
-        self.last_activity = Some(turn.now.instant);
+        self.last_activity = turn.now.instant;
         if let Err(error) = self.fleet.authorize(&self.member) {
             return self.close(
                 CloseReason::Error(error),
@@ -86,14 +86,6 @@ impl FleetConnection {
 
     fn idle_timeout(&self) -> Duration {
         Duration::from_secs(self.fleet.server.hub.limits.idle_timeout_s)
-    }
-
-    /// Restarts the idle timeout if the client has just been assigned an id.
-    fn check_id_assigned(&mut self, now: Instant) {
-        if !self.has_seen_id && self.member.has_id() {
-            self.has_seen_id = true;
-            self.last_activity = Some(now);
-        }
     }
 
     /// Closes the connection. If the client has not finished, the report lists it as aborted and
@@ -137,7 +129,11 @@ impl Protocol for FleetConnection {
                 }
             }
         }
-        self.check_id_assigned(turn.now.instant);
+        // The assignment of an id restarts the idle timeout.
+        if self.has_work() {
+            self.has_seen_id = true;
+            self.last_activity = turn.now.instant;
+        }
         // Discard any input that follows the close.
         if self.is_closed { unread.len() } else { used }
     }
@@ -162,10 +158,8 @@ impl Protocol for FleetConnection {
 
     fn deadline(&self) -> Option<Instant> {
         let is_exempt = self.is_closed || self.member.is_queued();
-        let since = self
-            .last_activity
-            .unwrap_or(self.member.client.connected.instant);
-        (!is_exempt).then(|| since + self.idle_timeout())
+
+        (!is_exempt).then(|| self.last_activity + self.idle_timeout())
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {

@@ -7,14 +7,14 @@ use super::archive;
 use super::coordinator::{ClientIdentity, Coordinator, FleetEffect, LineOutcome};
 use super::line::FleetLine;
 use hubbub_core::{Caller, ChannelUpdate, Messages, Server};
-use hubbub_hub::{Client, Item, LogLimit, TurnContext};
+use hubbub_hub::{Client, Item, LogLimit, Now, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::legacy::fleet::{FleetReport, REPORTS_CHANNEL};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -118,26 +118,16 @@ impl Fleet {
         turn: &mut TurnContext,
     ) -> LineOutcome {
         let key = member.client.key;
-        let outcome = {
-            let mut state = self.state.lock();
-            if line == FleetLine::GetCid {
-                state.members.entry(key).or_insert_with(|| member.clone());
-            }
-            let outcome =
-                state
-                    .coordinator
-                    .handle_line(key, line, || member.identity.clone(), turn.now);
-            if state.coordinator.is_queued(key) {
+        if line == FleetLine::GetCid {
+            self.state.lock().members.insert(key, member.clone());
+        }
+        self.update(turn, |coordinator, now| {
+            let outcome = coordinator.handle_line(key, line, || member.identity.clone(), now);
+            if coordinator.is_queued(key) {
                 member.status.store(QUEUED, Ordering::Release);
             }
-            state.collect_effects();
-            if matches!(outcome, LineOutcome::Done | LineOutcome::QueueFull) {
-                state.members.remove(&key);
-            }
             outcome
-        };
-        self.perform_effects(turn);
-        outcome
+        })
     }
 
     /// Logs an invalid line and publishes an event for it, subject to a rate limit.
@@ -160,14 +150,9 @@ impl Fleet {
             suppressed;
             "invalid line from fleet client: {reason}"
         );
-        {
-            let mut state = self.state.lock();
-            state
-                .coordinator
-                .report_invalid_line(member.client.key, line, reason);
-            state.collect_effects();
-        }
-        self.perform_effects(turn);
+        self.update(turn, |coordinator, _| {
+            coordinator.report_invalid_line(member.client.key, line, reason)
+        });
     }
 
     pub(crate) fn handle_disconnect(
@@ -176,33 +161,32 @@ impl Fleet {
         reason: &str,
         turn: &mut TurnContext,
     ) {
-        {
-            let mut state = self.state.lock();
-            state
-                .coordinator
-                .handle_disconnect(member.client.key, reason, turn.now);
-            state.collect_effects();
-            state.members.remove(&member.client.key);
-        }
-        self.perform_effects(turn);
+        let key = member.client.key;
+        self.update(turn, |coordinator, now| {
+            coordinator.handle_disconnect(key, reason, now)
+        });
+        self.state.lock().members.remove(&key);
     }
 
-    /// Performs all pending effects, unless another task is already doing so.
-    fn perform_effects(&self, turn: &mut TurnContext) {
-        if std::mem::replace(&mut self.state.lock().is_performing_effects, true) {
-            return;
+    /// Applies `change` to the coordinator. Then performs the resulting effects, unless another task
+    /// is already performing effects and will reach them.
+    fn update<T>(
+        &self,
+        turn: &mut TurnContext,
+        change: impl FnOnce(&mut Coordinator, Now) -> T,
+    ) -> T {
+        let mut state = self.state.lock();
+        let output = change(&mut state.coordinator, turn.now);
+        state.collect_effects();
+
+        if !state.is_performing_effects {
+            state.is_performing_effects = true;
+            while let Some((member, effect)) = state.pending_effects.pop_front() {
+                MutexGuard::unlocked(&mut state, || self.perform(member, effect, turn));
+            }
+            state.is_performing_effects = false;
         }
-        loop {
-            let (member, effect) = {
-                let mut state = self.state.lock();
-                let Some(next) = state.pending_effects.pop_front() else {
-                    state.is_performing_effects = false;
-                    return;
-                };
-                next
-            };
-            self.perform(member, effect, turn);
-        }
+        output
     }
 
     fn perform(&self, member: Arc<FleetMember>, effect: FleetEffect, turn: &mut TurnContext) {
@@ -243,24 +227,15 @@ impl Fleet {
         }
 
         // Make the channel permanent so that its history retains recent reports.
-        let created = (!self
-            .server
-            .hub
-            .channels
-            .metadata
-            .is_permanent(REPORTS_CHANNEL))
-        .then(|| {
-            let topic = Some("the reports of test fleets".to_owned());
-            self.server.update_channel(
-                None,
-                REPORTS_CHANNEL,
-                ChannelUpdate {
-                    topic,
-                    ..Default::default()
-                },
-                turn.now,
-            )
-        });
+        let server = &self.server;
+        let mut created = None;
+        if !server.hub.channels.metadata.is_permanent(REPORTS_CHANNEL) {
+            let update = ChannelUpdate {
+                topic: Some("the reports of test fleets".to_owned()),
+                ..Default::default()
+            };
+            created = Some(server.update_channel(None, REPORTS_CHANNEL, update, turn.now));
+        }
         self.publish(&member, REPORTS_CHANNEL, &report.to_json(), turn);
 
         let data_dir = self.data_dir.clone();

@@ -10,7 +10,7 @@
 use super::line::FleetLine;
 use hubbub_hub::{Now, Timestamp, seconds};
 use hubbub_shared::legacy::fleet::{ClientReport, FleetEvent, FleetReport, FleetStatus};
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Instant;
 
 /// The maximum number of concurrently running clients, as in the protocol's original server.
@@ -70,6 +70,8 @@ enum Phase {
 #[derive(Debug)]
 struct ActiveClient {
     key: u64,
+    /// The channel of the client's events.
+    channel: String,
     phase: Phase,
     report: ClientReport,
     cpu: Mean,
@@ -122,8 +124,6 @@ pub(super) struct Coordinator {
     server: String,
     run: Option<TestRun>,
     queue: VecDeque<QueuedClient>,
-    /// The keys of the clients in `queue`, to avoid scanning the queue for every line received.
-    queued_keys: HashSet<u64>,
     /// The base name and numeric suffix of the previous run.
     last_run_name: (String, u32),
     effects: VecDeque<FleetEffect>,
@@ -136,7 +136,6 @@ impl Coordinator {
             server: server.to_owned(),
             run: None,
             queue: VecDeque::new(),
-            queued_keys: HashSet::new(),
             last_run_name: (String::new(), 0),
             effects: VecDeque::new(),
         }
@@ -148,7 +147,7 @@ impl Coordinator {
     }
 
     pub(super) fn is_queued(&self, key: u64) -> bool {
-        self.queued_keys.contains(&key)
+        self.queue.iter().any(|queued| queued.key == key)
     }
 
     /// Handles a line from a client.
@@ -229,111 +228,58 @@ impl Coordinator {
                 return LineOutcome::Done;
             }
         };
-        self.publish_event(key, event);
+        let effect = FleetEffect::Publish(key, active.channel.clone(), event);
+        self.effects.push_back(effect);
         LineOutcome::Accepted
     }
 
     /// Publishes an event about an invalid line, if the client is active.
     pub(super) fn report_invalid_line(&mut self, key: u64, line: String, reason: &str) {
-        if let Some(id) = self.id(key) {
-            self.publish_event(
-                key,
-                FleetEvent::InvalidLine {
-                    id,
-                    line,
-                    reason: reason.to_owned(),
-                },
-            );
+        if let Some(active) = self.run.as_mut().and_then(|run| run.find(key)) {
+            let id = active.report.id;
+            let reason = reason.to_owned();
+            let event = FleetEvent::InvalidLine { id, line, reason };
+            let effect = FleetEffect::Publish(key, active.channel.clone(), event);
+            self.effects.push_back(effect);
         }
     }
 
     /// Handles a disconnect. Does nothing if the client has already sent `done` or never joined.
     pub(super) fn handle_disconnect(&mut self, key: u64, reason: &str, now: Now) {
-        if self.queued_keys.remove(&key) {
-            let Some(index) = self.queue.iter().position(|queued| queued.key == key) else {
-                return;
-            };
-            let queued = self.queue.remove(index);
-            if let (Some(queued), Some(run)) = (queued, &self.run) {
-                let channel = queue_channel(run);
-                let event = FleetEvent::LeftQueue {
-                    client: queued.identity.client,
-                };
-                self.effects
-                    .push_back(FleetEffect::Publish(key, channel, event));
+        let index = self.queue.iter().position(|queued| queued.key == key);
+        match index.and_then(|index| self.queue.remove(index)) {
+            Some(queued) => {
+                let client = queued.identity.client;
+                self.publish_queue_event(key, FleetEvent::LeftQueue { client });
             }
-        } else if self.id(key).is_some() {
-            self.finish_client(key, FleetStatus::Aborted, reason, now);
+            None => self.finish_client(key, FleetStatus::Aborted, reason, now),
         }
-    }
-
-    /// Returns the id of an active client.
-    fn id(&self, key: u64) -> Option<u64> {
-        let active = self
-            .run
-            .as_ref()?
-            .active
-            .iter()
-            .find(|active| active.key == key)?;
-        Some(active.report.id)
     }
 
     fn enqueue(&mut self, key: u64, identity: ClientIdentity, now: Now) -> LineOutcome {
         if self.queue.len() >= MAX_QUEUED {
             return LineOutcome::QueueFull;
         }
-        self.ensure_run(now);
-        self.queued_keys.insert(key);
+        let client = identity.client.clone();
         self.queue.push_back(QueuedClient {
             key,
             identity,
             queued_at: now.instant,
         });
         self.activate_queued(now);
-        if let (Some(queued), Some(run)) =
-            (self.queue.back().filter(|last| last.key == key), &self.run)
-        {
-            let event = FleetEvent::Waiting {
-                client: queued.identity.client.clone(),
-                position: self.queue.len(),
-            };
-            self.effects
-                .push_back(FleetEffect::Publish(key, queue_channel(run), event));
+        if self.is_queued(key) {
+            let position = self.queue.len();
+            self.publish_queue_event(key, FleetEvent::Waiting { client, position });
         }
         LineOutcome::Accepted
-    }
-
-    fn ensure_run(&mut self, now: Now) {
-        if self.run.is_none() {
-            let name = self.next_run_name(now);
-            self.run = Some(TestRun {
-                name,
-                started_at: now,
-                next_id: FIRST_ID,
-                active: Vec::new(),
-                ended: Vec::new(),
-            });
-        }
     }
 
     /// Generates a run name of the form `SERVER-20260501T093000Z`, with a numeric suffix if several
     /// runs start in the same second. Characters that are invalid in channel names are replaced.
     fn next_run_name(&mut self, now: Now) -> String {
-        let sanitize = |ch: char| {
-            if ch.is_ascii_alphanumeric() || ch == '_' {
-                ch
-            } else {
-                '-'
-            }
-        };
-        let server: String = self.server.chars().map(sanitize).collect();
-        let timestamp: String = now
-            .timestamp()
-            .as_str()
-            .chars()
-            .take(19)
-            .filter(|ch| !"-:".contains(*ch))
-            .collect();
+        let is_invalid = |ch: char| !ch.is_ascii_alphanumeric() && ch != '_';
+        let server = self.server.replace(is_invalid, "-");
+        let timestamp = format!("{:.19}", now.timestamp().as_str()).replace(['-', ':'], "");
         let name = format!("{server}-{timestamp}Z");
         let number = if self.last_run_name.0 == name {
             self.last_run_name.1 + 1
@@ -348,31 +294,32 @@ impl Coordinator {
         }
     }
 
-    /// Assigns ids to queued clients while capacity remains.
+    /// Assigns ids to queued clients while capacity remains. Starts a run if there is none.
     fn activate_queued(&mut self, now: Now) {
-        let Some(run) = &mut self.run else {
-            return;
-        };
-        while run.active.len() < MAX_ACTIVE && run.next_id < FIRST_ID + MAX_CLIENTS_PER_RUN {
-            let Some(QueuedClient {
-                key,
-                identity,
-                queued_at,
-            }) = self.queue.pop_front()
-            else {
-                return;
-            };
-            self.queued_keys.remove(&key);
+        let mut run = self.run.take().unwrap_or_else(|| TestRun {
+            name: self.next_run_name(now),
+            started_at: now,
+            next_id: FIRST_ID,
+            active: Vec::new(),
+            ended: Vec::new(),
+        });
+        while run.active.len() < MAX_ACTIVE
+            && run.next_id < FIRST_ID + MAX_CLIENTS_PER_RUN
+            && let Some(queued) = self.queue.pop_front()
+        {
+            let QueuedClient { key, identity, .. } = queued;
             let id = run.next_id;
             run.next_id += 1;
             let event = FleetEvent::Joined {
                 id,
                 client: identity.client.clone(),
                 addr: identity.addr.clone(),
-                waited_s: seconds(now.instant.saturating_duration_since(queued_at)),
+                waited_s: seconds(now.instant.saturating_duration_since(queued.queued_at)),
             };
+            let channel = format!("fleet.{}.{id}", run.name);
             run.active.push(ActiveClient {
                 key,
+                channel: channel.clone(),
                 phase: Phase::HasId,
                 report: ClientReport {
                     id,
@@ -383,27 +330,25 @@ impl Coordinator {
                 cpu: Mean::default(),
                 memory: Mean::default(),
             });
-            self.effects.push_back(FleetEffect::Activate(key));
+            self.effects.extend([
+                FleetEffect::Activate(key),
+                FleetEffect::Send(key, format!("set_cid:{id}\n")),
+                FleetEffect::Publish(key, channel, event),
+            ]);
+        }
+        self.run = Some(run);
+    }
+
+    /// Publishes an event about a queued client. The channel's last token means the waiting line.
+    fn publish_queue_event(&mut self, key: u64, event: FleetEvent) {
+        if let Some(run) = &self.run {
+            let channel = format!("fleet.{}.line", run.name);
             self.effects
-                .push_back(FleetEffect::Send(key, format!("set_cid:{id}\n")));
-            self.effects
-                .push_back(FleetEffect::Publish(key, client_channel(run, id), event));
+                .push_back(FleetEffect::Publish(key, channel, event));
         }
     }
 
-    fn publish_event(&mut self, key: u64, event: FleetEvent) {
-        let Some(run) = &self.run else {
-            return;
-        };
-        if let Some(active) = run.active.iter().find(|active| active.key == key) {
-            self.effects.push_back(FleetEffect::Publish(
-                key,
-                client_channel(run, active.report.id),
-                event,
-            ));
-        }
-    }
-
+    /// Adds an active client to the report of its run. Does nothing if `key` is not active.
     fn finish_client(&mut self, key: u64, status: FleetStatus, reason: &str, now: Now) {
         let Some(run) = &mut self.run else {
             return;
@@ -411,49 +356,32 @@ impl Coordinator {
         let Some(index) = run.active.iter().position(|active| active.key == key) else {
             return;
         };
-        let ActiveClient {
-            phase,
-            mut report,
-            cpu,
-            memory,
-            ..
-        } = run.active.remove(index);
-        if let Phase::Started(started_at) = phase {
+        let active = run.active.remove(index);
+        let mut report = active.report;
+        if let Phase::Started(started_at) = active.phase {
             report.ran_s = seconds(now.instant.saturating_duration_since(started_at));
         }
         report.status = status;
         reason.clone_into(&mut report.reason);
-        report.cpu_percent = cpu.value();
-        report.memory_percent = memory.value();
+        report.cpu_percent = active.cpu.value();
+        report.memory_percent = active.memory.value();
         run.ended.push(report.clone());
-        let effect = FleetEffect::Publish(
-            key,
-            client_channel(run, report.id),
-            FleetEvent::Ended(report),
-        );
+        let effect = FleetEffect::Publish(key, active.channel, FleetEvent::Ended(report));
         self.effects.push_back(effect);
 
         self.activate_queued(now);
-        if self.run.as_ref().is_some_and(|run| run.active.is_empty()) {
-            self.finish_run(key, now);
+        if let Some(run) = self.run.take_if(|run| run.active.is_empty()) {
+            self.finish_run(run, key, now);
             // Clients can only remain queued here if the run reached `MAX_CLIENTS_PER_RUN`.
             if !self.queue.is_empty() {
-                self.ensure_run(now);
                 self.activate_queued(now);
             }
         }
     }
 
-    fn finish_run(&mut self, key: u64, now: Now) {
-        let Some(TestRun {
-            name,
-            started_at,
-            mut ended,
-            ..
-        }) = self.run.take()
-        else {
-            return;
-        };
+    fn finish_run(&mut self, run: TestRun, key: u64, now: Now) {
+        let started_at = run.started_at;
+        let mut ended = run.ended;
         ended.sort_by_key(|client| client.id);
         let passed = ended
             .iter()
@@ -468,27 +396,14 @@ impl Coordinator {
             passed,
             aborted: ended.len() as u64 - passed,
             clients: ended,
-            run: name,
+            run: run.name,
         };
-        let effect = FleetEffect::Publish(
-            key,
-            format!("fleet.{}.report", report.run),
-            FleetEvent::Report(report.clone()),
-        );
-        self.effects.push_back(effect);
-        self.effects
-            .push_back(FleetEffect::Report(key, Box::new(report)));
+        let channel = format!("fleet.{}.report", report.run);
+        self.effects.extend([
+            FleetEffect::Publish(key, channel, FleetEvent::Report(report.clone())),
+            FleetEffect::Report(key, Box::new(report)),
+        ]);
     }
-}
-
-fn client_channel(run: &TestRun, id: u64) -> String {
-    format!("fleet.{}.{id}", run.name)
-}
-
-/// Returns the channel for events about queued clients. Its last token, `line`, means the waiting
-/// line.
-fn queue_channel(run: &TestRun) -> String {
-    format!("fleet.{}.line", run.name)
 }
 
 #[cfg(test)]
