@@ -146,22 +146,26 @@ impl BlobConnection {
         self.close_if_replied(turn);
     }
 
+    fn awaits_request(&self) -> bool {
+        !matches!(self.state, BlobState::AwaitingReply | BlobState::Closed)
+    }
+
     fn close_if_replied(&mut self, turn: &mut TurnContext) {
         if self.has_work() {
-            self.close(CloseReason::Silent("answered"), turn);
+            self.close("answered", turn);
         }
     }
 
     fn reject(&mut self, error: &ProtocolError, reason: &'static str, turn: &mut TurnContext) {
         self.server.hub.send_error(&self.client, None, error, turn);
-        self.close(CloseReason::Silent(reason), turn);
+        self.close(reason, turn);
     }
 
-    fn close(&mut self, reason: CloseReason, turn: &mut TurnContext) {
-        if self.state != BlobState::Closed {
-            self.state = BlobState::Closed;
-            self.server.hub.close(&self.client, reason, turn);
-        }
+    fn close(&mut self, reason: &'static str, turn: &mut TurnContext) {
+        self.state = BlobState::Closed;
+        self.server
+            .hub
+            .close(&self.client, CloseReason::Silent(reason), turn);
     }
 }
 
@@ -226,24 +230,21 @@ fn too_large(max: usize) -> ProtocolError {
 impl Protocol for BlobConnection {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let unread = input.unread();
-        match self.state {
-            BlobState::Closed => unread.len(),
+        if !self.awaits_request() {
+            self.close_if_replied(turn);
             // Ignore anything after the request.
-            BlobState::AwaitingReply => {
-                self.close_if_replied(turn);
+            return unread.len();
+        }
+        match self.decode_request(unread, self.server.hub.limits.max_frame) {
+            None => 0,
+            Some(Ok((body, used))) => {
+                self.submit_request(body, turn);
+                used
+            }
+            Some(Err(error)) => {
+                self.reject(&error, "request too large", turn);
                 unread.len()
             }
-            _ => match self.decode_request(unread, self.server.hub.limits.max_frame) {
-                None => 0,
-                Some(Ok((body, used))) => {
-                    self.submit_request(body, turn);
-                    used
-                }
-                Some(Err(error)) => {
-                    self.reject(&error, "request too large", turn);
-                    unread.len()
-                }
-            },
         }
     }
 
@@ -268,18 +269,17 @@ impl Protocol for BlobConnection {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let awaits_request = !matches!(self.state, BlobState::AwaitingReply | BlobState::Closed);
         let timeout = Duration::from_secs(self.server.hub.limits.idle_timeout_s);
-        awaits_request.then(|| self.client.connected.instant + timeout)
+        self.awaits_request()
+            .then(|| self.client.connected.instant + timeout)
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        self.close(CloseReason::Silent("timed out waiting for a request"), turn);
+        self.close("timed out waiting for a request", turn);
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
-        if !matches!(self.state, BlobState::AwaitingReply | BlobState::Closed) && !unread.is_empty()
-        {
+        if self.awaits_request() && !unread.is_empty() {
             if unread.starts_with(b"{") && detect_framing(unread).is_none() {
                 self.client.set_format(&BARE);
             }

@@ -126,8 +126,7 @@ impl PersistentConnection {
                 (Dialect::Pickle, name) => truncate_name(&format!("{name}-req")),
             };
             let description = format!("Invalid open request: {description}");
-            self.send_legacy_error(status_code(Code::BadArgument), &description, turn);
-            return self.close(CloseReason::Silent("invalid open request"), turn);
+            return self.refuse_open(&description, "invalid open request", turn);
         }
 
         match request_name {
@@ -168,8 +167,7 @@ impl PersistentConnection {
     ) {
         if self.server.hub.is_draining() || self.server.drain_timeout().is_some() {
             let description = "Shutting down, not accepting connections.";
-            self.send_legacy_error(status_code(Code::BadArgument), description, turn);
-            return self.close(CloseReason::Silent("open request during shutdown"), turn);
+            return self.refuse_open(description, "open request during shutdown", turn);
         }
 
         self.state = PersistentPhase::Open;
@@ -235,9 +233,8 @@ impl PersistentConnection {
     }
 
     fn send_response(&self, response_type: &str, json: &str, turn: &mut TurnContext) {
-        let dialect = self.dialect;
         turn.write(&self.client, 0, |out| {
-            push_response(dialect, response_type, Payload::Json(json), out)
+            push_response(self.dialect, response_type, Payload::Json(json), out)
         });
     }
 
@@ -246,14 +243,19 @@ impl PersistentConnection {
         self.server.hub.send_error(&self.client, None, error, turn);
     }
 
-    /// Sends an error whose status and text are defined by the legacy protocol.
-    fn send_legacy_error(&self, status: u16, description: &str, turn: &mut TurnContext) {
+    /// Sends error 400 with a `description` that the protocol defines, and closes the connection.
+    fn refuse_open(&mut self, description: &str, reason: &'static str, turn: &mut TurnContext) {
         self.server.hub.counters.errors.add(1);
         turn.consume_budget(ERROR_COST);
-        let dialect = self.dialect;
         turn.write(&self.client, 0, |out| {
-            push_error(dialect, status, description, out)
+            push_error(
+                self.dialect,
+                status_code(Code::BadArgument),
+                description,
+                out,
+            )
         });
+        self.close(CloseReason::Silent(reason), turn);
     }
 
     fn timeout(&self) -> Duration {
@@ -265,17 +267,14 @@ impl PersistentConnection {
     }
 
     fn close(&mut self, reason: CloseReason, turn: &mut TurnContext) {
-        if self.state != PersistentPhase::Closed {
-            self.state = PersistentPhase::Closed;
-            self.server.hub.close(&self.client, reason, turn);
-        }
+        self.state = PersistentPhase::Closed;
+        self.server.hub.close(&self.client, reason, turn);
     }
 }
 
 impl Protocol for PersistentConnection {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let unread = input.unread();
-        let server = self.server.clone();
         self.last_activity = turn.now.instant;
         let mut used = 0;
         while self.state != PersistentPhase::Closed && !turn.should_yield() {
@@ -290,7 +289,10 @@ impl Protocol for PersistentConnection {
             if !self.client.outbox.is_open() {
                 break;
             }
-            match self.decoder.decode(&unread[used..], &server.hub.limits) {
+            match self
+                .decoder
+                .decode(&unread[used..], &self.server.hub.limits)
+            {
                 Decoded::Incomplete => break,
                 Decoded::Complete(frame, length) => {
                     used += length;
