@@ -92,9 +92,7 @@ impl Protocols {
 
     /// Notifies NATS clients that the server is draining.
     pub async fn announce_drain(&self) {
-        let mut turn = self.server.writer.turn();
-        self.nats.broadcast_info(&mut turn);
-        turn.finish().await;
+        self.nats.broadcast_info().await;
     }
 
     /// Returns the main client port, which serves the native protocol unless the first bytes

@@ -614,6 +614,15 @@ pub struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
+    /// Creates the command `op` without an id or arguments.
+    pub fn new(op: Op) -> Self {
+        Command {
+            spec: op.spec(),
+            id: None,
+            values: [None; MAX_ARGS],
+        }
+    }
+
     /// Returns the raw value of an argument. Panics in debug builds if the command does not declare
     /// `name`.
     pub fn value(&self, name: &str) -> Option<Value<'a>> {

@@ -130,7 +130,7 @@ fn decode_general(
     let Some((kind, start)) = decode_op_kind(bytes)? else {
         return Ok(None);
     };
-    let too_long = || ProtocolError::new(Code::BadCommand, "maximum control line exceeded");
+    let too_long = || violation("maximum control line exceeded");
     let Some(end) = memchr::memchr(b'\n', &bytes[..bytes.len().min(MAX_LINE_BYTES)]) else {
         return if bytes.len() < MAX_LINE_BYTES {
             Ok(None)
@@ -149,19 +149,12 @@ fn decode_general(
         return Err(too_long());
     }
 
-    let text = || {
-        let not_utf8 =
-            |_| ProtocolError::new(Code::BadCommand, "Parser Error: a line must be UTF-8");
-        std::str::from_utf8(arguments).map_err(not_utf8)
-    };
+    let text =
+        || str::from_utf8(arguments).map_err(|_| violation("Parser Error: a line must be UTF-8"));
     let op = match kind {
         OpKind::Pub | OpKind::Hpub => {
-            let publish = decode_publish(
-                text()?,
-                kind == OpKind::Hpub,
-                &bytes[end + 1..],
-                max_payload,
-            )?;
+            let rest = &bytes[end + 1..];
+            let publish = decode_publish(text()?, kind == OpKind::Hpub, rest, max_payload)?;
             return Ok(publish.map(|(publish, length)| (Op::Publish(publish), end + 1 + length)));
         }
         OpKind::Sub => match first_words(text()?) {
@@ -192,12 +185,9 @@ fn decode_general(
 /// Identifies the operation at the start of `bytes` and returns the length of its name. Fails as
 /// soon as no name can match.
 fn decode_op_kind(bytes: &[u8]) -> Result<Option<(OpKind, usize)>, ProtocolError> {
-    let normalize = |byte: u8| {
-        if byte == b'\t' {
-            b' '
-        } else {
-            byte.to_ascii_uppercase()
-        }
+    let normalize = |byte: u8| match byte {
+        b'\t' => b' ',
+        _ => byte.to_ascii_uppercase(),
     };
     let is_match = |name: &str| {
         name.bytes()
@@ -228,19 +218,13 @@ fn decode_publish<'a>(
     let mut size = || words.next_back().and_then(parse_number).ok_or_else(usage);
     let total = size()?;
     let header_len = if has_headers { size()? } else { 0 };
-    let (Some(subject), reply, None, true) = (
-        words.next(),
-        words.next(),
-        words.next(),
-        header_len <= total,
-    ) else {
+    let subject = words.next().ok_or_else(usage)?;
+    let reply = words.next();
+    if words.next().is_some() || header_len > total {
         return Err(usage());
-    };
+    }
     if total > max_payload {
-        return Err(ProtocolError::new(
-            Code::BadCommand,
-            "Maximum Payload Violation",
-        ));
+        return Err(violation("Maximum Payload Violation"));
     }
 
     let Some((body, after)) = rest.split_at_checked(total) else {
@@ -276,8 +260,13 @@ fn parse_number(word: &str) -> Option<usize> {
     if is_valid { word.parse().ok() } else { None }
 }
 
+/// Returns an error that is sent in an `-ERR` before the connection is closed.
+pub(super) fn violation(text: &'static str) -> ProtocolError {
+    ProtocolError::new(Code::BadCommand, text)
+}
+
 fn unknown_operation() -> ProtocolError {
-    ProtocolError::new(Code::BadCommand, "Unknown Protocol Operation")
+    violation("Unknown Protocol Operation")
 }
 
 /// Parses the argument of `CONNECT` or `INFO`. As in nats-server, `null` counts as an empty object,

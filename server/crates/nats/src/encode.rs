@@ -25,12 +25,7 @@ pub(super) fn push_message(
         message.headers,
         |name, value| match original_header_name(name) {
             _ if !supports_headers => {}
-            Some(name)
-                if !name.is_empty()
-                    && name
-                        .bytes()
-                        .all(|byte| byte.is_ascii_graphic() && byte != b':') =>
-            {
+            Some(name) if is_header_name(name) => {
                 lines.extend([name, ": ", &one_line(value), "\r\n"]);
             }
             None if name == STATUS_HEADER && is_status(value) => {
@@ -55,6 +50,13 @@ pub(super) fn bare_payload<'a>(message: &MessageRef<'a>) -> Option<&'a [u8]> {
         }
         _ => None,
     }
+}
+
+fn is_header_name(name: &str) -> bool {
+    !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && byte != b':')
 }
 
 /// Returns `true` if `text` starts with a three-digit status code. Client libraries fail to parse

@@ -89,9 +89,7 @@ impl Nats {
                 .chain(serving_peers.filter_map(|peer| peer.nats_addr.get().copied()))
                 .collect();
             if std::mem::replace(&mut *self.addrs.lock(), addrs.clone()) != addrs {
-                let mut turn = self.server.writer.turn();
-                self.broadcast_info(&mut turn);
-                turn.finish().await;
+                self.broadcast_info().await;
             }
             changed.await;
         }
@@ -101,9 +99,7 @@ impl Nats {
     /// disconnected or the grace period ends.
     pub async fn lame_duck(&self) {
         self.is_lame_duck.store(true, Ordering::Relaxed);
-        let mut turn = self.server.writer.turn();
-        self.broadcast_info(&mut turn);
-        turn.finish().await;
+        self.broadcast_info().await;
 
         let deadline = clock::now() + GRACE_PERIOD;
         loop {
@@ -127,10 +123,12 @@ impl Nats {
     }
 
     /// Sends `INFO` to every client that accepts updates.
-    pub fn broadcast_info(&self, turn: &mut TurnContext) {
+    pub async fn broadcast_info(&self) {
+        let mut turn = self.server.writer.turn();
         for client in self.info_clients.lock().values() {
-            self.send_info(client, turn);
+            self.send_info(client, &mut turn);
         }
+        turn.finish().await;
     }
 
     /// Registers a client for `INFO` updates.

@@ -26,6 +26,7 @@ use hubbub_net::listener::ProtocolFactory;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_ID_BYTES, MAX_PENDING_COMMANDS};
 use options::NatsOptions;
+use services::SERVICE_DESCRIPTION;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -61,6 +62,7 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
         }
 
         Box::new(NatsSession {
+            server: nats.server.clone(),
             nats: nats.clone(),
             client: client.clone(),
             caller: Caller::new(client.clone()),
@@ -84,6 +86,7 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
 
 /// The protocol state of one NATS connection.
 struct NatsSession {
+    server: Arc<Server>,
     nats: Arc<Nats>,
     client: Arc<Client>,
     caller: Caller,
@@ -128,14 +131,14 @@ impl NatsSession {
     }
 
     fn send_error(&self, error: &str, turn: &mut TurnContext) {
-        self.nats.server.hub.counters.errors.add(1);
-        self.nats.server.hub.log_failure(&self.client, error);
+        self.server.hub.counters.errors.add(1);
+        self.server.hub.log_failure(&self.client, error);
         send(&self.client, 0, turn, |out| push_error(error, out));
     }
 
     fn close(&self, error: ProtocolError, turn: &mut TurnContext) {
         let reason = CloseReason::Error(error);
-        self.nats.server.hub.close(&self.client, reason, turn);
+        self.server.hub.close(&self.client, reason, turn);
     }
 
     /// Executes one operation. An error closes the connection.
@@ -144,15 +147,14 @@ impl NatsSession {
         &mut self,
         op: Op<'b>,
         batch: &mut PublishBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
         if !self.is_connected && !matches!(op, Op::Connect(_)) {
-            server.finish_connect(&mut self.caller, "", turn)?;
+            self.server.finish_connect(&mut self.caller, "", turn)?;
             self.is_connected = true;
         }
         if !matches!(op, Op::Publish(_)) {
-            self.flush(batch, server, turn);
+            self.flush(batch, turn);
             turn.record_command();
         }
 
@@ -162,57 +164,49 @@ impl NatsSession {
                     "HPUB requires the headers option in CONNECT",
                 ));
             }
-            Op::Publish(publish) => self.publish(&publish, batch, server, turn),
-            Op::Connect(options) => self.connect(options, server, turn)?,
-            Op::Subscribe(subject, group, sid) => match self
-                .subscribe(subject, group, sid, server, turn)
-            {
+            Op::Publish(publish) => self.publish(&publish, batch, turn),
+            Op::Connect(options) => self.connect(options, turn)?,
+            Op::Subscribe(subject, group, sid) => match self.subscribe(subject, group, sid, turn) {
                 Ok(()) => self.send_ok(turn),
                 Err(_) if !is_valid_subject(subject) => self.send_error("Invalid Subject", turn),
-                Err(error) => self.send_error(
-                    &permissions_violation("Subscription", subject, Some(&error)),
-                    turn,
-                ),
+                Err(error) => {
+                    let text = permissions_violation("Subscription", subject, Some(&error));
+                    self.send_error(&text, turn);
+                }
             },
             Op::Unsubscribe(sid, max_messages) => {
                 if let Some(sub) = self.subscriptions.get(sid).cloned() {
                     sub.max_messages.store(max_messages, Ordering::Relaxed);
-                    self.remove_if_exhausted(&sub, server, turn);
+                    if !sub.has_capacity() {
+                        self.remove(&sub, turn);
+                    }
                 }
                 self.send_ok(turn);
             }
-            Op::Ping => self.ping(server, turn),
+            Op::Ping => self.ping(turn),
             Op::Pong => {}
         }
         Ok(())
     }
 
-    fn connect(
-        &mut self,
-        options: &[u8],
-        server: &Server,
-        turn: &mut TurnContext,
-    ) -> Result<(), ProtocolError> {
+    fn connect(&mut self, options: &[u8], turn: &mut TurnContext) -> Result<(), ProtocolError> {
         let identity = self.options.update(options)?;
         if !self.is_connected {
             if self.pending_login.is_none() {
-                let secret = if identity.pass.is_empty() {
-                    &identity.auth_token
-                } else {
-                    &identity.pass
-                };
-                self.pending_login = server
-                    .authenticate(&self.client, &identity.user, secret, turn)?
+                self.pending_login = self
+                    .server
+                    .authenticate(&self.client, &identity.user, &identity.pass, turn)?
                     .map(Box::new);
             }
             if let Some(login) = &mut self.pending_login {
-                let Some(result) = login.poll(server, &self.client, turn) else {
+                let Some(result) = login.poll(&self.server, &self.client, turn) else {
                     self.is_paused = true;
                     return Ok(());
                 };
                 result?;
             }
-            server.finish_connect(&mut self.caller, &identity.name, turn)?;
+            self.server
+                .finish_connect(&mut self.caller, &identity.name, turn)?;
             self.pending_login = None;
             self.is_connected = true;
 
@@ -230,9 +224,9 @@ impl NatsSession {
     /// Client libraries use `PING` to flush. The `PONG` is therefore withheld until the client's
     /// earlier subscriptions have reached the other servers, and its earlier messages to durable
     /// channels have been committed.
-    fn ping(&mut self, server: &Server, turn: &mut TurnContext) {
+    fn ping(&mut self, turn: &mut TurnContext) {
         if std::mem::take(&mut self.needs_subscription_sync) {
-            server.sync_subscriptions(&self.client);
+            self.server.sync_subscriptions(&self.client);
         }
         self.is_paused = self.client.pending_commands() > 0;
         if !self.is_paused {
@@ -248,15 +242,14 @@ impl NatsSession {
         subject: &str,
         group: Option<&str>,
         sid: &str,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
-        self.remove_exhausted(server, turn);
+        self.remove_exhausted(turn);
         if self.subscriptions.contains_key(sid) {
             return Ok(());
         }
         let pattern = SUBJECTS.pattern(subject)?;
-        let max = server.hub.limits.max_subscriptions;
+        let max = self.server.hub.limits.max_subscriptions;
         if self.subscriptions.len() >= max || sid.len() > MAX_ID_BYTES {
             let message = format!(
                 "a client may have at most {max} subscriptions, with IDs of up to {MAX_ID_BYTES} \
@@ -275,29 +268,27 @@ impl NatsSession {
                 .filter(|number: &u32| itoa::Buffer::new().format(*number) == sid),
             number: self.last_subscription_number,
             pattern: pattern.clone(),
-            acl: ReadFilter::new(&server.access, &self.client, &pattern),
+            acl: ReadFilter::new(&self.server.access, &self.client, &pattern),
             may_be_endpoint: group.is_some() && !pattern.has_wildcards(),
             supports_headers: self.options.headers,
             matched: AtomicU64::new(0),
             max_messages: AtomicU64::new(u64::MAX),
             exhausted_flag: self.has_exhausted_subscriptions.clone(),
         });
-        let group = group.map(translate::group_name);
-        let number = sub.number;
         let subscription = ClientSubscription {
-            group,
-            number,
+            group: group.map(translate::group_name),
+            number: sub.number,
             handler: Some(sub.clone()),
             ..ClientSubscription::new(pattern)
         };
-        server.subscribe(&self.client, &[subscription], turn)?;
+        self.server.subscribe(&self.client, &[subscription], turn)?;
 
         self.needs_subscription_sync = true;
-        self.register_endpoint(&sub, server);
+        self.register_endpoint(&sub);
         self.subscriptions.insert(sub.sid.clone(), sub);
         if subject == "$SRV.PING" && !std::mem::replace(&mut self.is_service, true) {
             for sub in self.subscriptions.values() {
-                self.register_endpoint(sub, server);
+                self.register_endpoint(sub);
             }
         }
         Ok(())
@@ -305,64 +296,43 @@ impl NatsSession {
 
     /// Registers a subscription as a hub service if it is an endpoint of a NATS service. Errors are
     /// ignored, since NATS clients can still reach the endpoint.
-    fn register_endpoint(&self, sub: &NatsSubscription, server: &Server) {
+    fn register_endpoint(&self, sub: &NatsSubscription) {
         if self.is_service && sub.may_be_endpoint {
             let name = sub.pattern.as_str();
-            let _ = server.serve(
-                &self.caller,
-                name,
-                services::SERVICE_DESCRIPTION,
-                &format!("{} {}", SUBJECTS.name(name), sub.sid),
-            );
+            let address = format!("{} {}", SUBJECTS.name(name), sub.sid);
+            let _ = self
+                .server
+                .serve(&self.caller, name, SERVICE_DESCRIPTION, &address);
         }
     }
 
     /// Removes the subscriptions that have reached their auto-unsubscribe limit.
-    fn remove_exhausted(&mut self, server: &Server, turn: &mut TurnContext) {
+    fn remove_exhausted(&mut self, turn: &mut TurnContext) {
         if self
             .has_exhausted_subscriptions
             .swap(false, Ordering::AcqRel)
         {
-            let exhausted: Vec<_> = self
-                .subscriptions
-                .values()
-                .filter(|sub| !sub.has_capacity())
-                .cloned()
-                .collect();
-            for sub in &exhausted {
-                self.remove_if_exhausted(sub, server, turn);
+            let subscriptions = self.subscriptions.values();
+            let exhausted = subscriptions.filter(|sub| !sub.has_capacity());
+            for sub in Vec::from_iter(exhausted.cloned()) {
+                self.remove(&sub, turn);
             }
         }
     }
 
-    fn remove_if_exhausted(
-        &mut self,
-        sub: &NatsSubscription,
-        server: &Server,
-        turn: &mut TurnContext,
-    ) {
-        if sub.has_capacity() {
-            return;
-        }
+    fn remove(&mut self, sub: &NatsSubscription, turn: &mut TurnContext) {
         turn.consume_budget(SUBSCRIPTION_SCAN_COST * self.subscriptions.len());
         self.subscriptions.remove(&sub.sid);
-        server
-            .hub
-            .channels
-            .unsubscribe_number(&self.client, sub.number);
-        if self.is_service
-            && server
-                .services
-                .withdraw(&self.client, sub.pattern.as_str())
-                .is_ok()
-        {
+        let Server { hub, services, .. } = &*self.server;
+        hub.channels.unsubscribe_number(&self.client, sub.number);
+
+        let name = sub.pattern.as_str();
+        if self.is_service && services.withdraw(&self.client, name).is_ok() {
             // Another subscription to the same subject can take over the service.
-            for other in self
-                .subscriptions
-                .values()
-                .filter(|other| other.pattern == sub.pattern)
-            {
-                self.register_endpoint(other, server);
+            for other in self.subscriptions.values() {
+                if other.pattern == sub.pattern {
+                    self.register_endpoint(other);
+                }
             }
         }
     }
@@ -389,15 +359,14 @@ fn is_literal_subject(subject: &str) -> bool {
 impl Protocol for NatsSession {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let unread = input.unread();
-        let server = self.nats.server.clone();
         let mut consumed = 0;
         if self.awaits_tls {
             if !self.client.is_encrypted() {
                 if !unread.is_empty() {
                     let text = "expected a TLS handshake first";
                     let reason = CloseReason::Silent(text);
-                    server.hub.log_failure(&self.client, text);
-                    server.hub.close(&self.client, reason, turn);
+                    self.server.hub.log_failure(&self.client, text);
+                    self.server.hub.close(&self.client, reason, turn);
                 }
                 return unread.len();
             }
@@ -407,7 +376,7 @@ impl Protocol for NatsSession {
 
         self.caller.refresh();
         self.is_paused = false;
-        self.remove_exhausted(&server, turn);
+        self.remove_exhausted(turn);
         self.command_slot.release(&mut self.caller);
 
         let mut batch = PublishBatch::new(input.receive_buffer());
@@ -418,9 +387,9 @@ impl Protocol for NatsSession {
             && self.command_slot.is_empty()
         {
             let limits = if self.is_connected {
-                &server.hub.limits
+                &self.server.hub.limits
             } else {
-                server.limits_for(&self.caller)
+                self.server.limits_for(&self.caller)
             };
             match decode::decode(&unread[consumed..], limits.max_frame) {
                 Ok(None) => break,
@@ -428,7 +397,7 @@ impl Protocol for NatsSession {
                     self.last_activity = turn.now.instant;
                     self.pings_out = 0;
                     self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
-                    result = self.execute(op, &mut batch, &server, turn);
+                    result = self.execute(op, &mut batch, turn);
                     consumed += if self.is_paused { 0 } else { length };
                     self.is_paused |= self.client.pending_commands() >= MAX_PENDING_COMMANDS;
                 }
@@ -436,7 +405,7 @@ impl Protocol for NatsSession {
             }
         }
 
-        self.flush(&mut batch, &server, turn);
+        self.flush(&mut batch, turn);
         if let Err(error) = result {
             self.close(error, turn);
         }
@@ -471,7 +440,7 @@ impl Protocol for NatsSession {
         let timeout = if self.is_connected {
             PING_INTERVAL
         } else {
-            Duration::from_secs(self.nats.server.hub.limits.idle_timeout_s)
+            Duration::from_secs(self.server.hub.limits.idle_timeout_s)
         };
         Some(self.last_activity + timeout)
     }

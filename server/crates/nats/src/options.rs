@@ -1,6 +1,6 @@
 //! Parsing of the options in a NATS `CONNECT`.
 
-use super::decode::parse_json_object;
+use super::decode::{parse_json_object, violation};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -25,8 +25,8 @@ pub(super) struct NatsOptions {
 #[derive(Default)]
 pub(super) struct ConnectIdentity {
     pub user: String,
+    /// The password, or else the token.
     pub pass: String,
-    pub auth_token: String,
     pub name: String,
     pub lang: String,
     pub version: String,
@@ -54,6 +54,7 @@ impl NatsOptions {
     pub(super) fn update(&mut self, json: &[u8]) -> Result<ConnectIdentity, ProtocolError> {
         let mut identity = ConnectIdentity::default();
         let mut protocol = i64::from(self.supports_async_info);
+        let mut token = String::new();
         let mut selects_account = false;
         for (key, value) in parse_json_object(json)?
             .into_iter()
@@ -69,7 +70,7 @@ impl NatsOptions {
                 "protocol" => protocol = parse_option(&key, value)?,
                 "user" => identity.user = parse_option(&key, value)?,
                 "pass" => identity.pass = parse_option(&key, value)?,
-                "auth_token" => identity.auth_token = parse_option(&key, value)?,
+                "auth_token" => token = parse_option(&key, value)?,
                 "name" => identity.name = parse_option(&key, value)?,
                 "lang" => identity.lang = parse_option(&key, value)?,
                 "version" => identity.version = parse_option(&key, value)?,
@@ -88,16 +89,13 @@ impl NatsOptions {
             ));
         }
         if !matches!(protocol, 0 | 1) {
-            return Err(ProtocolError::new(
-                Code::BadCommand,
-                "invalid client protocol",
-            ));
+            return Err(violation("invalid client protocol"));
         }
         if self.no_responders && !self.headers {
-            return Err(ProtocolError::new(
-                Code::BadCommand,
-                "no responders requires headers support",
-            ));
+            return Err(violation("no responders requires headers support"));
+        }
+        if identity.pass.is_empty() {
+            identity.pass = token;
         }
         self.supports_async_info = protocol == 1;
         Ok(identity)

@@ -12,11 +12,11 @@ use super::services::{
 use super::subscription::send;
 use super::{NatsSession, SUBSCRIPTION_SCAN_COST, has_empty_token, is_literal_subject};
 use hubbub_core::translate::SUBJECTS;
-use hubbub_core::{Call, NewRequest, PublishBatch, Server};
+use hubbub_core::{Call, NewRequest, PublishBatch};
 use hubbub_hub::{Handler, TurnContext, check_size};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::ItemBuf;
-use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS};
+use hubbub_shared::protocol::command::{Command, Op};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::time::Duration;
 
@@ -34,23 +34,22 @@ impl NatsSession {
         &mut self,
         publish: &Publish<'b>,
         batch: &mut PublishBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) {
         let subject = publish.subject;
         if self.options.pedantic && !is_literal_subject(subject) {
-            self.flush(batch, server, turn);
+            self.flush(batch, turn);
             // nats-server reports the error but still processes the message.
             self.send_error("Invalid Publish Subject", turn);
         }
-        match self.add_to_batch(publish, batch, server, turn) {
+        match self.add_to_batch(publish, batch, turn) {
             Ok(()) if self.options.verbose => {
                 self.send_ok(turn);
-                self.flush(batch, server, turn);
+                self.flush(batch, turn);
             }
             Ok(()) => {}
             Err(error) => {
-                self.flush(batch, server, turn);
+                self.flush(batch, turn);
                 self.reject_publish(subject, &error, turn);
             }
         }
@@ -61,7 +60,6 @@ impl NatsSession {
         &mut self,
         publish: &Publish<'b>,
         batch: &mut PublishBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
         let subject = publish.subject;
@@ -78,16 +76,16 @@ impl NatsSession {
         check_size(
             message.payload.get(),
             message.headers.as_json(),
-            &server.hub.limits,
+            &self.server.hub.limits,
         )?;
 
         let is_same_kind = |first: &ItemBuf<'_>| first.reply.is_some() == message.reply.is_some();
         if !batch.accepts(subject, &message) || !batch.messages.first().is_some_and(is_same_kind) {
-            self.flush(batch, server, turn);
+            self.flush(batch, turn);
             if has_empty_token(subject) {
                 // No subscription matches such a subject.
                 let reason = "dropped a message, because its subject has an empty token";
-                server.hub.log_failure(&self.client, reason);
+                self.server.hub.log_failure(&self.client, reason);
                 if self.options.no_responders
                     && let Some(reply) = message.reply.as_deref()
                     && let Some(target) = self.reply_target(subject, reply, true, turn)
@@ -97,11 +95,11 @@ impl NatsSession {
                 turn.record_command();
                 return Ok(());
             }
-            if self.try_handle_internally(subject, &message, server, turn) {
+            if self.try_handle_internally(subject, &message, turn) {
                 turn.record_command();
                 return Ok(());
             }
-            batch.begin(subject.into(), &SUBJECTS, &self.caller, server, turn)?;
+            batch.begin(subject.into(), &SUBJECTS, &self.caller, &self.server, turn)?;
         }
 
         // If a request has no responders, all of the client's subscriptions are searched for its
@@ -110,7 +108,7 @@ impl NatsSession {
             && batch.messages.len() * self.subscriptions.len() > MAX_INBOX_LOOKUPS;
         batch.messages.push(message);
         if is_costly || subject.starts_with(DISCOVERY_PREFIX) {
-            self.flush(batch, server, turn);
+            self.flush(batch, turn);
         }
         Ok(())
     }
@@ -123,7 +121,6 @@ impl NatsSession {
         &self,
         subject: &str,
         message: &ItemBuf<'_>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> bool {
         let text = match message.payload.get() {
@@ -140,11 +137,11 @@ impl NatsSession {
             }
             let error = message.headers.get(ERROR_HEADER);
             // This fails if the request has timed out. NATS does not report that to the responder.
-            let _ = server.services.respond(
+            let _ = self.server.services.respond(
                 &self.client,
                 id,
                 error.as_deref().map_or(text, Err),
-                &server.hub,
+                &self.server.hub,
                 turn,
             );
             return true;
@@ -155,7 +152,7 @@ impl NatsSession {
         };
         let service = SUBJECTS.channel(subject);
         let is_jetstream = subject.starts_with("$JS.");
-        if !is_jetstream && !server.is_for_service(&service, SERVICE_DESCRIPTION) {
+        if !is_jetstream && !self.server.is_for_service(&service, SERVICE_DESCRIPTION) {
             return false;
         }
         let Some(target) = self.reply_target(subject, reply, true, turn) else {
@@ -180,10 +177,10 @@ impl NatsSession {
                     fairness_key: None,
                     idempotency_key: None,
                 };
-                server.request(&self.client, &request, turn)
+                self.server.request(&self.client, &request, turn)
             });
         if let Err(error) = result {
-            server.reject(&self.client, Some(&id), &error, turn);
+            self.server.reject(&self.client, Some(&id), &error, turn);
         }
         true
     }
@@ -213,23 +210,18 @@ impl NatsSession {
             supports_headers: self.options.headers,
             no_responders: self.options.no_responders && is_sole_responder,
             has_subscribers: !is_sole_responder,
-            started: self.nats.server.cluster.started.timestamp().to_string(),
+            started: self.server.cluster.started.timestamp().to_string(),
         })
     }
 
     /// Publishes `batch`, then replies to its discovery requests and to requests that have no
     /// responders.
-    pub(super) fn flush(
-        &mut self,
-        batch: &mut PublishBatch<'_>,
-        server: &Server,
-        turn: &mut TurnContext,
-    ) {
+    pub(super) fn flush(&mut self, batch: &mut PublishBatch<'_>, turn: &mut TurnContext) {
         if batch.messages.is_empty() {
             return;
         }
         let has_no_receivers =
-            match batch.publish(self.options.echo, None, &self.caller, server, turn) {
+            match batch.publish(self.options.echo, None, &self.caller, &self.server, turn) {
                 Ok(published) => published.is_some_and(|published| published.receivers == 0),
                 Err(error) => {
                     self.reject_publish(&batch.name, &error, turn);
@@ -246,7 +238,7 @@ impl NatsSession {
             {
                 match self.reply_target(&batch.name, reply, has_no_receivers, turn) {
                     Some(target) if is_discovery => {
-                        self.list_services(&target.to_command_id(), server, turn)
+                        self.list_services(&target.to_command_id(), turn)
                     }
                     Some(target) => {
                         send(&self.client, 0, turn, |out| target.push_no_responders(out))
@@ -259,24 +251,25 @@ impl NatsSession {
     }
 
     /// Runs the hub's `services` command. Its result is sent to the client as discovery replies.
-    fn list_services(&mut self, id: &str, server: &Server, turn: &mut TurnContext) {
-        let spec = CommandSpec::find("services").expect("services is a known command");
+    fn list_services(&mut self, id: &str, turn: &mut TurnContext) {
         let command = Command {
-            spec,
             id: Some(id),
-            values: [None; MAX_ARGS],
+            ..Command::new(Op::Services)
         };
         match hubbub_core::run(Call {
-            server: &self.nats.server,
+            server: &self.server,
             caller: &mut self.caller,
             command: &command,
             turn,
         }) {
-            Ok(outcome) => {
-                self.command_slot
-                    .handle_outcome(&self.client, Some(id), outcome, server, turn)
-            }
-            Err(error) => server.reject(&self.client, Some(id), &error, turn),
+            Ok(outcome) => self.command_slot.handle_outcome(
+                &self.client,
+                Some(id),
+                outcome,
+                &self.server,
+                turn,
+            ),
+            Err(error) => self.server.reject(&self.client, Some(id), &error, turn),
         }
         turn.record_command();
     }
