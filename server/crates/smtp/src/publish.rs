@@ -40,13 +40,9 @@ impl Smtp {
         transaction: Transaction,
         raw: RawMail,
     ) -> Result<bool> {
-        // The parsed mail takes over the charge for the raw one.
-        let RawMail {
-            bytes,
-            memory: _memory,
-        } = raw;
+        // `raw.memory` is held until this function returns, and so also covers the parsed mail.
         let recipients = transaction.recipients;
-        let mut mail = self.parse(client, bytes).await?;
+        let mut mail = self.parse(client, raw.bytes).await?;
         let is_to_hub = self.is_to_own_sender(&mail, &recipients);
         mail.is_response |= if transaction.has_sender {
             is_to_hub && self.is_from_own_target(&mail)
@@ -67,10 +63,7 @@ impl Smtp {
             // A bounce or a vacation notice is no sign of life.
             recipient.caller.skips_monitor |= mail.hops == Some(MAX_HOPS);
             let published = match recipient.ping.take() {
-                Some((signal, owner)) => {
-                    self.publish_ping(client, &recipient, signal, owner, &mail)
-                        .await
-                }
+                Some(ping) => self.publish_ping(client, recipient, ping, &mail).await,
                 None => {
                     self.publish_message(client, recipient, &mail, &mut stored_bytes)
                         .await
@@ -129,14 +122,12 @@ impl Smtp {
     async fn publish_ping(
         &self,
         client: &Client,
-        recipient: &Recipient,
-        mut signal: PingSignal,
-        mut owner: Principal,
+        recipient: Recipient,
+        (mut signal, mut owner): (PingSignal, Principal),
         mail: &InboundMail,
     ) -> Result<()> {
-        let Recipient {
-            address, caller, ..
-        } = recipient;
+        let address = &recipient.address;
+        let caller = &recipient.caller;
         // A bounce or a vacation notice is no evidence that the job has run.
         if mail.is_response && !signal.is_failure() {
             signal = PingSignal::Log;

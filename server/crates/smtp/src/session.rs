@@ -57,7 +57,7 @@ enum State {
     Data(DataReader),
     Task {
         /// Yields `None` if it panics.
-        task: ClientTask<Option<Completion>>,
+        task: ClientTask<Option<Continuation>>,
         /// Makes a drain wait for the reply too.
         _pending: PendingCommand,
     },
@@ -73,14 +73,11 @@ enum Challenge {
     Password(String),
 }
 
-/// The result of a command's task.
-enum Completion {
-    Login(Result<Recipient>),
-    Recipient(Result<Recipient>),
-    Mail(Result<bool>),
-    /// A mail after which the connection ends.
-    LastMail(Result<bool>),
-}
+/// A function that replies to a command, given the result of its task.
+type Finish<T> = fn(&mut SmtpSession, Result<T>, &mut TurnContext);
+
+/// A [`Finish`] that is bound to its result.
+type Continuation = Box<dyn FnOnce(&mut SmtpSession, &mut TurnContext) + Send>;
 
 impl SmtpSession {
     /// Greets a new client.
@@ -170,16 +167,22 @@ impl SmtpSession {
             }
             State::Data(reader) => {
                 let mail = reader.read(input, &self.client)?;
-                self.publish(mail, Completion::Mail);
+                self.publish(mail, Self::finish_mail);
             }
-            State::Task { task, .. } => match task.take()? {
-                Some(completion) => self.complete(completion, turn),
-                None => self.close(
-                    Code::Internal,
-                    "the command failed; see the hub's log",
-                    turn,
-                ),
-            },
+            State::Task { task, .. } => {
+                let Some(continuation) = task.take()? else {
+                    self.close(
+                        Code::Internal,
+                        "the command failed; see the hub's log",
+                        turn,
+                    );
+                    return Some(());
+                };
+                continuation(self, turn);
+                self.state = State::Command;
+                // A draining server watches this counter to detect that a reply has been sent.
+                self.smtp.server.hub.counters.deferred_replies.add(1);
+            }
         }
         Some(())
     }
@@ -329,13 +332,13 @@ impl SmtpSession {
     fn log_in(&mut self, user: &str, password: &str, turn: &mut TurnContext) {
         self.login_address = None;
         if let Some(address) = Address::from_login(user, password) {
-            return self.authorize(address, Completion::Login);
+            return self.authorize(address, |session, result, turn| {
+                session.login_address = result.as_ref().ok().map(|to| to.address.clone());
+                session.finish_login(result.map(drop), turn);
+            });
         }
-        match self
-            .smtp
-            .server
-            .authenticate(&self.client, user, password, turn)
-        {
+        let server = &self.smtp.server;
+        match server.authenticate(&self.client, user, password, turn) {
             Ok(Some(login)) => self.state = State::Password(login),
             result => self.finish_login(result.map(drop), turn),
         }
@@ -363,74 +366,72 @@ impl SmtpSession {
         };
         let recipients = &transaction.recipients;
         match address {
-            Err(error) => self.refuse_recipient(&error, turn),
+            Err(error) => self.finish_recipient(Err(error), turn),
             Ok(address) if recipients.iter().any(|other| other.address == address) => {
                 self.reply(OK, turn);
             }
             Ok(_) if recipients.len() == MAX_MAIL_RECIPIENTS => {
                 self.reply("452 4.5.3 too many recipients; send another mail", turn);
             }
-            Ok(address) => self.authorize(address, Completion::Recipient),
+            Ok(address) => self.authorize(address, Self::finish_recipient),
         }
     }
 
-    fn refuse_recipient(&mut self, error: &ProtocolError, turn: &mut TurnContext) {
-        // The other recipients would stand for the login's address, and could report a success.
-        if self.login_address.is_some() {
-            self.reset();
-        }
-        self.reply(&refusal(error), turn);
-    }
-
-    fn authorize(&mut self, address: Address, completion: fn(Result<Recipient>) -> Completion) {
-        let smtp = self.smtp.clone();
-        let client = self.client.clone();
-        self.spawn(async move { completion(smtp.authorize(&client, address).await) });
-    }
-
-    fn publish(&mut self, mail: Result<RawMail>, completion: fn(Result<bool>) -> Completion) {
-        let smtp = self.smtp.clone();
-        let client = self.client.clone();
-        let transaction = self.transaction.take().expect("DATA needs a transaction");
-        let published = async move { smtp.publish(&client, transaction, mail?).await };
-        self.spawn(published.map(completion));
-    }
-
-    fn spawn(&mut self, work: impl Future<Output = Completion> + Send + 'static) {
-        let task = ClientTask::spawn(&self.client, supervisor::isolate_task(work.map(Some)));
-        let _pending = PendingCommand::new(&self.client);
-        self.state = State::Task { task, _pending };
-    }
-
-    fn complete(&mut self, completion: Completion, turn: &mut TurnContext) {
-        match completion {
-            Completion::Login(result) => {
-                let result = result.map(|recipient| self.login_address = Some(recipient.address));
-                self.finish_login(result, turn);
-            }
-            Completion::Recipient(Ok(recipient)) => {
+    fn finish_recipient(&mut self, result: Result<Recipient>, turn: &mut TurnContext) {
+        match result {
+            Ok(recipient) => {
                 let transaction = self.transaction.as_mut().expect("RCPT needs a transaction");
                 transaction.recipients.push(recipient);
                 self.reply(OK, turn);
             }
-            Completion::Recipient(Err(error)) => self.refuse_recipient(&error, turn),
-            Completion::LastMail(result) => {
-                self.complete(Completion::Mail(result), turn);
-                return self.quit(turn);
-            }
-            Completion::Mail(result) => {
-                self.reset();
-                self.mail_deadline = turn.now.instant + MAX_MAIL_TIME;
-                match result {
-                    Ok(true) => self.reply("250 2.0.0 published", turn),
-                    Ok(false) => self.reply(NOT_FORWARDED, turn),
-                    Err(error) => self.reply(&refusal(&error), turn),
+            Err(error) => {
+                // The other recipients would stand for the login's address, and could report a success.
+                if self.login_address.is_some() {
+                    self.reset();
                 }
+                self.reply(&refusal(&error), turn);
             }
         }
-        self.state = State::Command;
-        // A draining server watches this counter to detect that a reply has been sent.
-        self.smtp.server.hub.counters.deferred_replies.add(1);
+    }
+
+    /// Replies with the result of [`Smtp::publish`].
+    fn finish_mail(&mut self, result: Result<bool>, turn: &mut TurnContext) {
+        self.reset();
+        self.mail_deadline = turn.now.instant + MAX_MAIL_TIME;
+        match result {
+            Ok(true) => self.reply("250 2.0.0 published", turn),
+            Ok(false) => self.reply(NOT_FORWARDED, turn),
+            Err(error) => self.reply(&refusal(&error), turn),
+        }
+    }
+
+    fn authorize(&mut self, address: Address, finish: Finish<Recipient>) {
+        let smtp = self.smtp.clone();
+        let client = self.client.clone();
+        let authorized = async move { smtp.authorize(&client, address).await };
+        self.spawn(authorized, finish);
+    }
+
+    fn publish(&mut self, mail: Result<RawMail>, finish: Finish<bool>) {
+        let smtp = self.smtp.clone();
+        let client = self.client.clone();
+        let transaction = self.transaction.take().expect("DATA needs a transaction");
+        let published = async move { smtp.publish(&client, transaction, mail?).await };
+        self.spawn(published, finish);
+    }
+
+    /// Runs `work` in a task. The session reads no input until it has passed the result to `finish`.
+    fn spawn<T: Send + 'static>(
+        &mut self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+        finish: Finish<T>,
+    ) {
+        let work = work.map(move |result| -> Option<Continuation> {
+            Some(Box::new(move |session, turn| finish(session, result, turn)))
+        });
+        let task = ClientTask::spawn(&self.client, supervisor::isolate_task(work));
+        let _pending = PendingCommand::new(&self.client);
+        self.state = State::Task { task, _pending };
     }
 }
 
@@ -498,7 +499,10 @@ impl Protocol for SmtpSession {
         if let State::Data(reader) = &mut self.state
             && let Some(mail) = reader.end_loosely()
         {
-            self.publish(mail, Completion::LastMail);
+            self.publish(mail, |session, result, turn| {
+                session.finish_mail(result, turn);
+                session.quit(turn);
+            });
         }
     }
 
