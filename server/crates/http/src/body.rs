@@ -136,10 +136,7 @@ impl RequestBody {
     async fn next_frame(&mut self) -> Result<Bytes, HttpError> {
         let frame = self.incoming.frame().await.transpose();
         let frame = frame.map_err(|_| {
-            HttpError::new(
-                40000,
-                "truncated request body or malformed chunked encoding",
-            )
+            HttpError::bad_request("truncated request body or malformed chunked encoding")
         })?;
         self.is_fully_received = frame.is_none() || self.incoming.is_end_stream();
         Ok(frame

@@ -40,6 +40,11 @@ impl HttpError {
         }
     }
 
+    /// Creates an error with status 400, for which ntfy has no more specific code.
+    pub(crate) fn bad_request(message: impl Into<Cow<'static, str>>) -> HttpError {
+        HttpError::new(40000, message)
+    }
+
     /// Returns the error for a path that nothing serves.
     pub(crate) fn not_found() -> HttpError {
         HttpError::new(40401, "page not found")

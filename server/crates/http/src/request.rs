@@ -44,10 +44,9 @@ impl<'a> HttpRequest<'a> {
     pub(crate) fn new(parts: &'a Parts) -> Result<HttpRequest<'a>, HttpError> {
         let query = parts.uri.query().unwrap_or_default();
         if query.split('&').nth(MAX_PARAMETERS).is_some() {
-            return Err(HttpError::new(
-                40000,
-                format!("a query may have at most {MAX_PARAMETERS} parameters"),
-            ));
+            return Err(HttpError::bad_request(format!(
+                "a query may have at most {MAX_PARAMETERS} parameters"
+            )));
         }
         let headers = &parts.headers;
 
@@ -55,7 +54,7 @@ impl<'a> HttpRequest<'a> {
         let host_count = headers.get_all(header::HOST).iter().count();
         let is_http_10 = parts.version == Version::HTTP_10;
         if host_count > 1 || host_count == 0 && !is_http_10 {
-            return Err(HttpError::new(40000, "send exactly one Host header"));
+            return Err(HttpError::bad_request("send exactly one Host header"));
         }
         // hyper decodes `chunked` but ignores any other transfer coding, as in `gzip, chunked`.
         let mut codings = headers
@@ -63,8 +62,7 @@ impl<'a> HttpRequest<'a> {
             .iter()
             .enumerate();
         if codings.any(|(index, it)| index > 0 || !it.as_bytes().eq_ignore_ascii_case(b"chunked")) {
-            return Err(HttpError::new(
-                40000,
+            return Err(HttpError::bad_request(
                 "unsupported Transfer-Encoding; expected chunked",
             ));
         }
@@ -218,7 +216,7 @@ impl<'a> HttpRequest<'a> {
         self.header(alert::HOPS_HTTP_HEADER)
             .map(str::parse)
             .transpose()
-            .map_err(|_| HttpError::new(40000, "Hubbub-Hops must be a number from 0 to 255"))
+            .map_err(|_| HttpError::bad_request("Hubbub-Hops must be a number from 0 to 255"))
     }
 
     /// Returns `true` if a boolean parameter is present and set to a true value.

@@ -69,7 +69,7 @@ impl FilterHandle {
         if filter.tags.len().max(filter.priorities.len()) > MAX_VALUES {
             let message =
                 format!("a filter may have at most {MAX_VALUES} tags and {MAX_VALUES} priorities");
-            return Err(HttpError::new(40000, message));
+            return Err(HttpError::bad_request(message));
         }
 
         if filter == MessageFilter::default() {

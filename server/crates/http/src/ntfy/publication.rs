@@ -370,8 +370,7 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
         .transpose()?;
     if let Some(state) = alert_state {
         if publication.is_transient {
-            return Err(HttpError::new(
-                40000,
+            return Err(HttpError::bad_request(
                 "an alert must be stored, so it cannot use Cache: no",
             ));
         }
@@ -379,8 +378,7 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
     }
     if let Some(duration) = get("alert_for") {
         if alert_state != Some(AlertState::Acked) {
-            return Err(HttpError::new(
-                40000,
+            return Err(HttpError::bad_request(
                 "Alert-For limits an acknowledgment, so it requires Alert: acked",
             ));
         }

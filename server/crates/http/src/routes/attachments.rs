@@ -128,7 +128,7 @@ impl HttpSession {
                 clock::now() + Duration::from_millis(UPLOAD_IDLE_TIMEOUT_MS.unsigned_abs());
             let chunk = rt::timeout_at(deadline, body.read(CHUNK_BYTES)).await;
             let chunk =
-                chunk.ok_or_else(|| HttpError::new(40000, "upload timed out; please retry"))??;
+                chunk.ok_or_else(|| HttpError::bad_request("upload timed out; please retry"))??;
             size += chunk.len();
             body::check_length(size, max)?;
             if size > charged_bytes {

@@ -26,12 +26,9 @@ pub(crate) fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
             .iter()
             .find(|spec| spec.name == name && spec.encodings != Encodings::TextOnly)
         {
-            Some(_) => HttpError::new(
-                40000,
-                format!(
-                    "{name} requires a persistent connection; use the WebSocket at /v1/connect"
-                ),
-            ),
+            Some(_) => HttpError::bad_request(format!(
+                "{name} requires a persistent connection; use the WebSocket at /v1/connect"
+            )),
             None => HttpError::new(
                 40401,
                 format!("unknown endpoint /v1/{name}; see /openapi.json"),
@@ -80,7 +77,7 @@ impl<'a> Arguments<'a> {
                             spec.name,
                             names.join(", ")
                         );
-                        HttpError::new(40000, message)
+                        HttpError::bad_request(message)
                     })?;
                 query_values[index] = Some(value);
             }
@@ -133,10 +130,10 @@ impl<'a> Arguments<'a> {
                     .zip(&values)
                     .find(|(arg, value)| arg.required && value.is_none());
                 if let Some((arg, _)) = missing {
-                    return Err(HttpError::new(
-                        40000,
-                        format!("{} requires the argument {}", spec.name, arg.name),
-                    ));
+                    return Err(HttpError::bad_request(format!(
+                        "{} requires the argument {}",
+                        spec.name, arg.name
+                    )));
                 }
                 Ok(Command {
                     spec,

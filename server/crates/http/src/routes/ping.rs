@@ -27,7 +27,7 @@ fn parse_signal(segment: Option<&str>) -> Result<PingSignal, HttpError> {
                    /0 to /255";
     segment
         .map_or(Some(PingSignal::Success), PingSignal::parse)
-        .ok_or_else(|| HttpError::new(40000, message))
+        .ok_or_else(|| HttpError::bad_request(message))
 }
 
 /// The query parameters of a ping.
@@ -44,7 +44,7 @@ impl PingQuery {
     fn parse(request: &HttpRequest<'_>, is_failure: bool) -> Result<PingQuery, HttpError> {
         if request.has_trailing_slash && !is_failure {
             let message = "a ping URL must not end with a slash; is the exit status missing?";
-            return Err(HttpError::new(40000, message));
+            return Err(HttpError::bad_request(message));
         }
 
         let is_run_id = |text: &str| {
@@ -68,7 +68,7 @@ impl PingQuery {
                          and /start, /fail or the exit status goes before the question mark",
                         quote(&format!("{name}={value}"))
                     );
-                    return Err(HttpError::new(40000, message));
+                    return Err(HttpError::bad_request(message));
                 }
             }
         }

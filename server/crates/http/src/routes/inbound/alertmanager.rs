@@ -45,10 +45,9 @@ pub(super) fn convert_group(
 
     let invalid = |problem: &str| {
         let example = r#"{"status":"firing","groupKey":"…","alerts":[{"labels":{…}}]}"#;
-        Err(HttpError::new(
-            40000,
-            format!("{problem}; expected {example}"),
-        ))
+        Err(HttpError::bad_request(format!(
+            "{problem}; expected {example}"
+        )))
     };
     let state = match (text(&group["status"]), group["alerts"].is_array()) {
         ("firing", true) => AlertState::Open,

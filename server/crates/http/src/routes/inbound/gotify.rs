@@ -98,7 +98,7 @@ pub(super) fn convert(
         FIELDS.map(|name| to_text(fields.get(name).unwrap_or(&query[name])));
     if message.trim().is_empty() && title.trim().is_empty() {
         let reason = r#"the field message is required, as in {"message":"disk full"}"#;
-        return Err(HttpError::new(40000, reason));
+        return Err(HttpError::bad_request(reason));
     }
     let priority = match priority.trim() {
         "" => DEFAULT_PRIORITY,

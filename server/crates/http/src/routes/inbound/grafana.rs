@@ -39,7 +39,7 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
 }
 
 fn convert_legacy(json: &Value) -> Result<Converted, HttpError> {
-    let invalid = |message: &'static str| Err(HttpError::new(40000, message));
+    let invalid = |message: &'static str| Err(HttpError::bad_request(message));
     let (state, priority) = match text(&json["state"]) {
         "alerting" | "no_data" => (
             AlertState::Open,

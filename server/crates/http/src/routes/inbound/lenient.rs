@@ -31,7 +31,7 @@ pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<
         let fields = multipart_fields(body.clone(), boundary, names).now_or_never();
         return fields
             .and_then(Result::ok)
-            .ok_or_else(|| HttpError::new(40000, "the body is not a complete multipart form"));
+            .ok_or_else(|| HttpError::bad_request("the body is not a complete multipart form"));
     }
 
     // Otherwise `Content-Type` is no guide, because `curl -d` labels JSON as a form.

@@ -79,7 +79,7 @@ pub(crate) fn error_response(error: &HttpError) -> Response {
 /// Converts an event. Fails with 400 if a required field is missing or invalid.
 pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     let event = parse_object(body)?;
-    let invalid = |message: &'static str| Err(HttpError::new(40000, message));
+    let invalid = |message: &'static str| Err(HttpError::bad_request(message));
     let state = match text(&event["event_action"]) {
         "trigger" => AlertState::Open,
         "acknowledge" => AlertState::Acked,

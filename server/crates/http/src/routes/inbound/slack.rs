@@ -34,7 +34,7 @@ pub(super) fn convert(body: &Bytes, content_type: &str) -> Result<Converted, Htt
     if message.title.is_empty() && message.text.is_empty() {
         let example = r#"{"text":"disk full"}"#;
         let reason = format!("the payload has no text, blocks or attachments; send {example}");
-        return Err(HttpError::new(40000, reason));
+        return Err(HttpError::bad_request(reason));
     }
     message.push_line(text(&fields[lenient::OTHER_FIELDS]));
 
