@@ -9,17 +9,16 @@ use crate::auth::oidc::{
 };
 use crate::auth::{add_token, new_account, parse_account_name, with_token_quota};
 use crate::context::task::BlockingTask;
-use crate::context::{Call, Caller, Outcome, OwnedCall, Result, Server};
+use crate::context::{Call, Outcome, OwnedCall, Result, Server};
 use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{AclCache, new_token, token_id_and_hash};
-use hubbub_hub::{Client, Timestamp, TurnContext};
+use hubbub_hub::{Client, Timestamp};
 use hubbub_runtime::logging::audit::{self, Actor};
+use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, fold_case, quote};
-use hubbub_shared::protocol::command::{Command, MAX_ARGS};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_SSO_TOKEN_TTL;
 use hubbub_shared::protocol::reply::{Reply, TokenReply};
-use hubbub_shared::{Op, clock};
 use std::sync::Arc;
 use unicode_normalization::UnicodeNormalization;
 
@@ -72,23 +71,11 @@ impl Server {
 /// Finishes a login that [`Server::start_sso`] has started on any server, and replies with a token.
 /// Fails with `not-allowed` if the person may not log in.
 pub fn finish_sso(
-    server: &Arc<Server>,
-    caller: &mut Caller,
-    turn: &mut TurnContext,
+    call: Call<'_>,
     response: AuthorizationResponse,
     redirect_uri: String,
 ) -> Result<Outcome> {
-    let client = caller.client()?.clone();
-    let call = Call {
-        server,
-        caller,
-        command: &Command {
-            spec: Op::Login.spec(),
-            id: None,
-            values: [None; MAX_ARGS],
-        },
-        turn,
-    };
+    let client = call.caller.client()?.clone();
     call.spawn(|call| async move {
         log_in(call, response, redirect_uri)
             .await

@@ -146,12 +146,9 @@ fn push_sse_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
 fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     if control_event(&Headers::trusted(message.headers)).is_none() {
         let text = message.payload.to_text();
-        out.extend(text.bytes().map(|byte| {
-            if matches!(byte, b'\n' | b'\r') {
-                b' '
-            } else {
-                byte
-            }
+        out.extend(text.bytes().map(|byte| match byte {
+            b'\n' | b'\r' => b' ',
+            _ => byte,
         }));
     }
     out.push(b'\n');
@@ -177,7 +174,7 @@ fn push_frame_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
 }
 
 /// The [`Protocol`] of a client that receives a message stream.
-pub(crate) struct NtfyStream {
+struct NtfyStream {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
@@ -216,17 +213,13 @@ impl StreamRequest {
         request: &HttpRequest<'_>,
     ) -> Result<StreamRequest, HttpError> {
         let filter = FilterHandle::from_request(request, client)?;
-        let subscribe = |name: &str| {
-            let subscription = ClientSubscription::new(Pattern::parse(name)?);
-            Ok(ClientSubscription {
+        let mut subscriptions = Vec::new();
+        for name in topics.split(',') {
+            subscriptions.push(ClientSubscription {
                 number: filter.filter_id,
-                ..subscription
-            })
-        };
-        let subscriptions: Vec<ClientSubscription> = topics
-            .split(',')
-            .map(subscribe)
-            .collect::<Result<_, hubbub_shared::ProtocolError>>()?;
+                ..ClientSubscription::new(Pattern::parse(name)?)
+            });
+        }
         server.authorize_subscribe(client, &subscriptions)?;
         let is_poll = request.is_enabled(&["x-poll", "poll", "po"]);
         let since = parse_since(request, is_poll, clock::unix_ms(), &server.hub)?;
@@ -256,12 +249,8 @@ impl StreamRequest {
     pub(crate) fn scheduled_patterns(&self, request: &HttpRequest<'_>) -> Option<Vec<Pattern>> {
         let is_requested = !matches!(self.since, NtfySince::Now)
             && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
-        is_requested.then(|| {
-            self.subscriptions
-                .iter()
-                .map(|subscription| subscription.pattern.clone())
-                .collect()
-        })
+        let patterns = self.subscriptions.iter().map(|it| it.pattern.clone());
+        is_requested.then(|| patterns.collect())
     }
 
     /// Adds scheduled messages to the end of the replay, each with its due time.
@@ -297,7 +286,7 @@ impl StreamRequest {
         server: &Arc<Server>,
         client: &Arc<Client>,
         turn: &mut TurnContext,
-    ) -> Result<NtfyStream, HttpError> {
+    ) -> Result<Box<dyn Protocol>, HttpError> {
         let start = match self.since {
             NtfySince::Replay(start) => Some(start),
             NtfySince::Now => None,
@@ -327,9 +316,8 @@ impl StreamRequest {
             server,
             caller: &mut caller,
             command: &Command {
-                spec: Op::Subscribe.spec(),
                 id,
-                values: Default::default(),
+                ..Command::new(Op::Subscribe)
             },
             turn,
         };
@@ -360,7 +348,7 @@ impl StreamRequest {
             scheduled_lease,
         };
         stream.send_scheduled(turn);
-        Ok(stream)
+        Ok(Box::new(stream))
     }
 }
 

@@ -4,7 +4,6 @@ use crate::error::HttpError;
 use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use crate::session::HttpSession;
-use hubbub_shared::clock;
 use hyper::header;
 
 impl HttpSession {
@@ -21,7 +20,7 @@ impl HttpSession {
                 "there is no such calendar; the calendar command gives you a new URL",
             )
         })?;
-        server.admit_public(&self.client, clock::now())?;
+        self.admit_public()?;
 
         let rotation = request.query_parameter(&["rotation"]).map(String::from);
         let person = request.query_parameter(&["person"]).map(String::from);

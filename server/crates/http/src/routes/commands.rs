@@ -9,32 +9,23 @@ use hubbub_shared::protocol::command::{
 };
 use std::borrow::Cow;
 
-/// Returns the commands that are available under `/v1`.
-pub(crate) fn supported_commands() -> impl Iterator<Item = &'static CommandSpec> {
-    COMMANDS.iter().filter(|spec| {
-        spec.encodings != Encodings::TextOnly && spec.semantics != Semantics::ConnectionScoped
-    })
+/// Returns `true` if a command is available under `/v1`.
+pub(crate) fn is_supported(spec: &CommandSpec) -> bool {
+    spec.encodings != Encodings::TextOnly && spec.semantics != Semantics::ConnectionScoped
 }
 
 /// Looks up the command served at `/v1/NAME`.
 pub(crate) fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
-    if let Some(spec) = supported_commands().find(|spec| spec.name == name) {
-        return Ok(spec);
+    match COMMANDS.iter().find(|spec| spec.name == name) {
+        Some(spec) if is_supported(spec) => Ok(spec),
+        Some(spec) if spec.encodings != Encodings::TextOnly => Err(HttpError::bad_request(
+            format!("{name} requires a persistent connection; use the WebSocket at /v1/connect"),
+        )),
+        _ => Err(HttpError::new(
+            40401,
+            format!("unknown endpoint /v1/{name}; see /openapi.json"),
+        )),
     }
-    Err(
-        match COMMANDS
-            .iter()
-            .find(|spec| spec.name == name && spec.encodings != Encodings::TextOnly)
-        {
-            Some(_) => HttpError::bad_request(format!(
-                "{name} requires a persistent connection; use the WebSocket at /v1/connect"
-            )),
-            None => HttpError::new(
-                40401,
-                format!("unknown endpoint /v1/{name}; see /openapi.json"),
-            ),
-        },
-    )
 }
 
 /// The arguments of a request, from which a [`Command`] borrows.
@@ -66,19 +57,14 @@ impl<'a> Arguments<'a> {
         if body.trim_ascii().is_empty() {
             let mut query_values: [Option<Cow<'a, str>>; MAX_ARGS] = Default::default();
             for (name, value) in request.query_pairs().filter(|(name, _)| name != "auth") {
-                let index = spec
-                    .args
-                    .iter()
-                    .position(|arg| arg.name == name)
-                    .ok_or_else(|| {
-                        let names: Vec<_> = spec.args.iter().map(|arg| arg.name).collect();
-                        let message = format!(
-                            "unknown argument {name:?} for {}; expected one of: {}",
-                            spec.name,
-                            names.join(", ")
-                        );
-                        HttpError::bad_request(message)
-                    })?;
+                let Some(index) = spec.args.iter().position(|arg| arg.name == name) else {
+                    let names: Vec<_> = spec.args.iter().map(|arg| arg.name).collect();
+                    return Err(HttpError::bad_request(format!(
+                        "unknown argument {name:?} for {}; expected one of: {}",
+                        spec.name,
+                        names.join(", ")
+                    )));
+                };
                 query_values[index] = Some(value);
             }
             return Ok(Arguments::Query(query_values));
@@ -110,37 +96,21 @@ impl<'a> Arguments<'a> {
 
     /// Builds the command. It needs no id, because the HTTP response carries the reply.
     pub(crate) fn to_command(&self, spec: &'static CommandSpec) -> Result<Command<'_>, HttpError> {
+        let mut command = Command::new(spec.op);
         match self {
             Arguments::Json(text) => {
-                let command =
-                    json::parse(text).map_err(|failure| HttpError::from(failure.error))?;
-                Ok(Command {
-                    id: None,
-                    ..command
-                })
+                command.values = json::parse(text).map_err(|failure| failure.error)?.values
             }
             Arguments::Query(query_values) => {
-                let mut values = [None; MAX_ARGS];
-                for (value, query_value) in values.iter_mut().zip(query_values) {
-                    *value = query_value.as_deref().map(Value::Text);
+                for (index, arg) in spec.args.iter().enumerate() {
+                    command.values[index] = query_values[index].as_deref().map(Value::Text);
+                    if arg.required && command.values[index].is_none() {
+                        let message = format!("{} requires the argument {}", spec.name, arg.name);
+                        return Err(HttpError::bad_request(message));
+                    }
                 }
-                let missing = spec
-                    .args
-                    .iter()
-                    .zip(&values)
-                    .find(|(arg, value)| arg.required && value.is_none());
-                if let Some((arg, _)) = missing {
-                    return Err(HttpError::bad_request(format!(
-                        "{} requires the argument {}",
-                        spec.name, arg.name
-                    )));
-                }
-                Ok(Command {
-                    spec,
-                    id: None,
-                    values,
-                })
             }
         }
+        Ok(command)
     }
 }

@@ -19,7 +19,7 @@ pub(crate) mod websocket;
 use self::attachments::NewFile;
 use self::commands::Arguments;
 use self::inbound::{gotify, pagerduty};
-use self::websocket::{WebSocketTunnel, handshake_response};
+use self::websocket::handshake_response;
 use super::body::RequestBody;
 use super::endpoint::{Endpoint, PingCredential, WebhookFormat};
 use super::error::HttpError;
@@ -37,12 +37,11 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use hubbub_core::{BlockingTask, Call, Outcome};
 use hubbub_engine::attachments::{RETENTION_MS, Upload};
-use hubbub_hub::{CommandResult, DeliveryScope, HttpReply, Now, TurnContext};
-use hubbub_net::connection_handler::Protocol;
+use hubbub_hub::{DeliveryScope, HttpReply, Now, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
-use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
+use hubbub_shared::protocol::command::{Command, CommandSpec, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ALERT_BODY_BYTES;
 use hubbub_shared::protocol::reply::{Reply, StatsReply};
@@ -387,17 +386,9 @@ impl HttpSession {
         match (request.method, path) {
             ("GET", ["stats"]) => Ok(response::json(&account::Stats::from(self.stats().await?))),
             ("GET", ["connect"]) => {
-                let response = handshake_response(request, None)?;
-                self.upgrade(|Self { shared, client, .. }, turn| {
-                    let inner = (shared.native_protocol)(client, turn);
-                    Ok(Box::new(WebSocketTunnel::native(
-                        shared.server.clone(),
-                        client,
-                        inner,
-                    )))
-                })
-                .await?;
-                Ok(response)
+                let shared = self.shared.clone();
+                self.open_tunnel(request, None, &shared.native_protocol)
+                    .await
             }
             ("GET", ["health"]) => Ok(response::json(&account::Health::new(&self.shared.server))),
             ("GET", ["health", "ready"]) => Ok(check_response(self.readiness())),
@@ -443,16 +434,7 @@ impl HttpSession {
                         "unknown WebSocket endpoint; subscribe to a channel at /CHANNEL/ws",
                     )
                 })?;
-                let response = handshake_response(request, Some(name))?;
-                self.upgrade(|Self { client, .. }, turn| {
-                    Ok(Box::new(WebSocketTunnel::byte_stream(
-                        server.clone(),
-                        client,
-                        factory(client, turn),
-                    )))
-                })
-                .await?;
-                response
+                self.open_tunnel(request, Some(name), factory).await?
             }
             ["openapi.json"] => response::ok(JSON, openapi::document().await),
             ["metrics"] => {
@@ -488,7 +470,7 @@ impl HttpSession {
                 let files = shared.files.clone().ok_or_else(|| {
                     HttpError::new(40401, "attachments are disabled on this server")
                 })?;
-                server.admit_public(&self.client, clock::now())?;
+                self.admit_public()?;
                 let file = self
                     .wait_for(files.find((*name).to_owned(), self.client.tenant().id))
                     .await?;
@@ -529,22 +511,13 @@ impl HttpSession {
                 .await?;
         }
         if let Some(patterns) = stream_request.scheduled_patterns(request) {
-            stream_request.add_scheduled(
-                &self
-                    .wait_for(hubbub_core::list_scheduled(&server, &self.caller, patterns))
-                    .await?,
-            );
+            let scheduled = hubbub_core::list_scheduled(&server, &self.caller, patterns);
+            stream_request.add_scheduled(&self.wait_for(scheduled).await?);
         }
 
         let is_poll = stream_request.is_poll();
-        let start = |session: &mut HttpSession,
-                     turn: &mut TurnContext|
-         -> Result<Box<dyn Protocol>, HttpError> {
-            Ok(Box::new(stream_request.start(
-                &server,
-                &session.client,
-                turn,
-            )?))
+        let start = |session: &mut HttpSession, turn: &mut TurnContext| {
+            stream_request.start(&server, &session.client, turn)
         };
         if let Some(response) = handshake {
             self.upgrade(start).await?;
@@ -573,12 +546,11 @@ impl HttpSession {
 
     /// Returns the server's statistics, if the caller is permitted to read them.
     async fn stats(&mut self) -> Result<StatsReply, HttpError> {
-        let command = build_command(Op::Stats, &[]);
         self.run_turn(|Self { shared, caller, .. }, turn| {
             match hubbub_core::run(Call {
                 server: &shared.server,
                 caller,
-                command: &command,
+                command: &Command::new(Op::Stats),
                 turn,
             })? {
                 Outcome::Reply(Reply::Stats(stats)) => Ok(*stats),
@@ -635,30 +607,22 @@ impl HttpSession {
         } else {
             DeliveryScope::Cluster
         };
-        let published = self.execute(|server, caller, turn| {
+        let sequence_id = publication.headers.get("sequence");
+        let op = if due.is_some() {
+            Op::Schedule
+        } else {
+            Op::Publish
+        };
+        let command = publish_command(op, &publication, sequence_id.as_deref());
+        let published = self.execute(&command, |call| {
             if file.is_some() {
                 // The rate limit was already charged before the upload, so disable it for this
                 // command. It is restored before the connection's next command.
-                caller.rate = None;
+                call.caller.rate = None;
             }
-            let sequence_id = publication.headers.get("sequence");
-            let op = if due.is_some() {
-                Op::Schedule
-            } else {
-                Op::Publish
-            };
-            let command = publish_command(op, &publication, sequence_id.as_deref());
             match due {
-                Some(due) => hubbub_core::schedule_notification(
-                    Call {
-                        server,
-                        caller,
-                        command: &command,
-                        turn,
-                    },
-                    due,
-                ),
-                None => hubbub_core::publish_command(server, caller, &command, scope, turn),
+                Some(due) => hubbub_core::schedule_notification(call, due),
+                None => run_publish(call, scope),
             }
         });
         let result = published.await;
@@ -714,12 +678,12 @@ impl HttpSession {
         let server = &self.shared.server;
         let canceled = hubbub_core::cancel_notification(server, &self.caller, topic, sequence_id);
         let was_never_published = self.wait_for(canceled).await?;
-        let deleted = self.execute(|server, caller, turn| {
+        let command = publish_command(Op::Publish, &event, None);
+        let deleted = self.execute(&command, |call| {
             if was_never_published {
                 return hubbub_core::reply_done("");
             }
-            let command = publish_command(Op::Publish, &event, None);
-            hubbub_core::publish_command(server, caller, &command, DeliveryScope::Cluster, turn)
+            run_publish(call, DeliveryScope::Cluster)
         });
         Ok(match deleted.await? {
             Ok(reply) => echo(&reply, &event),
@@ -757,23 +721,11 @@ impl HttpSession {
                 format!("send a POST request to change the {}", spec.name),
             ));
         }
-        Ok(response::reply(self.execute_command(command).await?))
-    }
-
-    /// Runs a command as the caller, like [`HttpSession::execute`].
-    async fn execute_command(&mut self, command: &Command<'_>) -> Result<CommandResult, HttpError> {
-        self.execute(|server, caller, turn| match command.spec.op {
-            Op::Publish => {
-                hubbub_core::publish_command(server, caller, command, DeliveryScope::Cluster, turn)
-            }
-            _ => hubbub_core::run(Call {
-                server,
-                caller,
-                command,
-                turn,
-            }),
-        })
-        .await
+        let result = self.execute(command, |call| match spec.op {
+            Op::Publish => run_publish(call, DeliveryScope::Cluster),
+            _ => hubbub_core::run(call),
+        });
+        Ok(response::reply(result.await?))
     }
 }
 
@@ -850,11 +802,7 @@ fn is_publish(request: &hyper::http::request::Parts) -> bool {
 
 /// Builds the command `op`, ignoring any `arguments` that this command does not accept.
 fn build_command<'a>(op: Op, arguments: &[(&str, Option<Value<'a>>)]) -> Command<'a> {
-    let mut command = Command {
-        spec: op.spec(),
-        id: None,
-        values: [None; MAX_ARGS],
-    };
+    let mut command = Command::new(op);
     for (name, value) in arguments {
         if let Some(index) = command.spec.args.iter().position(|arg| arg.name == *name) {
             command.values[index] = *value;
@@ -872,6 +820,11 @@ fn publish_command<'a>(op: Op, message: &'a Publication<'_>, key: Option<&'a str
         ("headers", message.headers.as_json().map(Value::Json)),
     ];
     build_command(op, &arguments)
+}
+
+/// Runs a `publish` command, which [`hubbub_core::run`] leaves to the protocols.
+fn run_publish(call: Call<'_>, scope: DeliveryScope) -> Result<Outcome, ProtocolError> {
+    hubbub_core::publish_command(call.server, call.caller, call.command, scope, call.turn)
 }
 
 /// Returns the response to a successful publish.

@@ -4,7 +4,7 @@
 //! types, whose doc comments become the descriptions.
 
 use super::attachments::UploadResponse;
-use super::commands::supported_commands;
+use super::commands::is_supported;
 use super::inbound::{gotify, pagerduty};
 use crate::error::ErrorBody;
 use crate::ntfy::account::{
@@ -15,7 +15,7 @@ use crate::ntfy::stream::{self, STREAM_KINDS};
 use crate::response::JSON;
 use hubbub_runtime::rt;
 use hubbub_shared::Op;
-use hubbub_shared::protocol::command::{Arg, ArgKind, CommandSpec, Semantics};
+use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Semantics};
 use hubbub_shared::protocol::reply;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
@@ -39,7 +39,7 @@ fn generate() -> Value {
         schemas: settings.into_generator(),
         paths: json!({}),
     };
-    for spec in supported_commands() {
+    for spec in COMMANDS.iter().filter(|spec| is_supported(spec)) {
         api.add_command(spec);
     }
     api.add_server_info();

@@ -7,13 +7,13 @@ use crate::error::HttpError;
 use crate::request::{HttpRequest, is_truthy};
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
-use hubbub_core::{Call, MAX_PING_BYTES, PingSignal, text_reply};
+use hubbub_core::{MAX_PING_BYTES, PingSignal, text_reply};
+use hubbub_shared::Op;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::{ItemBuf, alert};
 use hubbub_shared::names::{quote, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
-use hubbub_shared::protocol::command::Value;
-use hubbub_shared::{Op, clock};
+use hubbub_shared::protocol::command::{Command, Value};
 use hyper::{StatusCode, header};
 
 /// The maximum length of a run ID. Healthchecks requires a UUID, which takes 36 bytes.
@@ -104,11 +104,15 @@ impl HttpSession {
             PingCredential::Key(key) => {
                 let owner = self.wait_for(server.ping_key_owner(channel, key, tenant));
                 let owner = owner.await?.ok_or_else(not_found)?;
-                let _ = server.admit_public(&self.client, clock::now());
+                let _ = self.admit_public();
                 owner
             }
             PingCredential::Token(_) => {
-                self.authorize_ping(channel)?;
+                match self.authorize(Permission::Write, channel) {
+                    // The token is invalid, which gets the same error as a wrong key.
+                    Err(_) if !self.is_authenticated() => return Err(not_found()),
+                    result => result?,
+                }
                 let creator = if query.should_create {
                     self.client.login()
                 } else {
@@ -135,14 +139,10 @@ impl HttpSession {
         let has_key = matches!(credential, PingCredential::Key(_));
         let text = signal.text(&end_of_text(&request.to_utf8(output.into()), max_bytes));
         let message = ItemBuf::text(text, headers);
-        let published = self.execute(|server, caller, turn| {
-            let published = server.publish_ping(caller, channel, owner, has_key, &message, turn)?;
-            let call = Call {
-                server,
-                caller,
-                command: &build_command(Op::Publish, &[]),
-                turn,
-            };
+        let command = Command::new(Op::Publish);
+        let published = self.execute(&command, |call| {
+            let published =
+                server.publish_ping(call.caller, channel, owner, has_key, &message, call.turn)?;
             call.spawn(|_| async { published.await.map(|_| text_reply("")) })
         });
         published.await??;
@@ -153,15 +153,6 @@ impl HttpSession {
             .with_header(header::CACHE_CONTROL, "no-store"))
     }
 
-    /// Checks that the caller may write to `channel`. An anonymous caller has sent an invalid
-    /// token, which gets the same error as a wrong key.
-    fn authorize_ping(&self, channel: &str) -> Result<(), HttpError> {
-        match self.authorize(Permission::Write, channel) {
-            Err(_) if !self.is_authenticated() => Err(not_found()),
-            result => Ok(result?),
-        }
-    }
-
     async fn create_monitor(&mut self, channel: &str) -> Result<(), HttpError> {
         let arguments: Vec<_> = [("action", "add"), ("channel", channel)]
             .into_iter()
@@ -169,7 +160,7 @@ impl HttpSession {
             .map(|(name, value)| (name, Some(Value::Text(value))))
             .collect();
         let command = build_command(Op::Monitor, &arguments);
-        self.execute_command(&command).await??;
+        self.execute(&command, hubbub_core::run).await??;
         Ok(())
     }
 }

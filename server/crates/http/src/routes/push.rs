@@ -6,7 +6,6 @@ use crate::ntfy::publication::Publication;
 use crate::request::HttpRequest;
 use crate::response::{self, Response};
 use crate::session::{HttpSession, origin};
-use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::MAX_PUSH_BYTES;
 
 impl HttpSession {
@@ -28,9 +27,7 @@ impl HttpSession {
         if !self.is_authenticated() {
             origin::check(&self.shared.web, request, true)?;
         }
-        self.shared
-            .server
-            .admit_public(&self.client, clock::now())?;
+        self.admit_public()?;
         let bytes = body.peek_all(MAX_PUSH_BYTES).await;
         let bytes = self.after_read(bytes).await?;
         let mut publication = Publication {

@@ -5,6 +5,8 @@ use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use crate::session::HttpSession;
 use crate::web;
+use hubbub_core::finish_sso;
+use hubbub_shared::{Command, Op};
 use hyper::header;
 use serde_json::json;
 
@@ -29,9 +31,9 @@ impl HttpSession {
                 let response = serde_json::from_slice(body).map_err(|_| {
                     HttpError::new(40024, "expected JSON with a code, a state and a verifier")
                 })?;
-                let finished = self.execute(|server, caller, turn| {
-                    hubbub_core::finish_sso(server, caller, turn, response, redirect_uri)
-                });
+                let command = Command::new(Op::Login);
+                let finished =
+                    self.execute(&command, |call| finish_sso(call, response, redirect_uri));
                 response::reply(finished.await?)
             }
             _ => return Err(HttpError::not_found()),

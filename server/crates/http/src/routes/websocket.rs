@@ -6,10 +6,12 @@
 use crate::error::HttpError;
 use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
+use crate::session::HttpSession;
 use hubbub_core::{Caller, Server};
 use hubbub_hub::quota::{QuotaLease, memory};
 use hubbub_hub::{Client, CloseReason, Format, LogLimit, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
+use hubbub_net::listener::ProtocolFactory;
 use hubbub_net::websocket::{Close, WsDecoded, WsDecoder, push_pong, push_text};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{Encoding, Outgoing};
@@ -108,7 +110,7 @@ pub(crate) fn handshake_response(
 }
 
 /// An adapter that runs another [`Protocol`] inside WebSocket frames.
-pub(crate) struct WebSocketTunnel {
+struct WebSocketTunnel {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
@@ -127,41 +129,41 @@ pub(crate) struct WebSocketTunnel {
     is_closing: bool,
 }
 
+impl HttpSession {
+    /// Responds to a WebSocket handshake, and hands the connection to the protocol of `factory`.
+    /// Without a `subprotocol`, that is the native protocol, with one JSON object per message.
+    pub(super) async fn open_tunnel(
+        &mut self,
+        request: &HttpRequest<'_>,
+        subprotocol: Option<&str>,
+        factory: &ProtocolFactory,
+    ) -> Result<Response, HttpError> {
+        let response = handshake_response(request, subprotocol)?;
+        let upgraded = self.upgrade(|Self { shared, client, .. }, turn| {
+            let inner = factory(client, turn);
+            let is_native = subprotocol.is_none();
+            if is_native {
+                client.begin_stream(&JSON);
+            }
+            client.set_trailer(|error, out| error.map_or(Close::NORMAL, Close::from).push(out));
+            Ok(Box::new(WebSocketTunnel {
+                server: shared.server.clone(),
+                client: client.clone(),
+                caller: Caller::new(client.clone()),
+                inner,
+                is_native,
+                has_commands: false,
+                decoder: WsDecoder::default(),
+                pending: Vec::new(),
+                lease: QuotaLease::default(),
+                is_closing: false,
+            }))
+        });
+        upgraded.await.map(|()| response)
+    }
+}
+
 impl WebSocketTunnel {
-    /// Creates a tunnel for the native protocol, with one JSON object per message.
-    pub(crate) fn native(
-        server: Arc<Server>,
-        client: &Arc<Client>,
-        inner: Box<dyn Protocol>,
-    ) -> WebSocketTunnel {
-        client.begin_stream(&JSON);
-        WebSocketTunnel {
-            is_native: true,
-            ..WebSocketTunnel::byte_stream(server, client, inner)
-        }
-    }
-
-    /// Creates a tunnel that passes message payloads to `inner` as a byte stream.
-    pub(crate) fn byte_stream(
-        server: Arc<Server>,
-        client: &Arc<Client>,
-        inner: Box<dyn Protocol>,
-    ) -> WebSocketTunnel {
-        client.set_trailer(|error, out| error.map_or(Close::NORMAL, Close::from).push(out));
-        WebSocketTunnel {
-            server,
-            client: client.clone(),
-            caller: Caller::new(client.clone()),
-            inner,
-            is_native: false,
-            has_commands: false,
-            decoder: WsDecoder::default(),
-            pending: Vec::new(),
-            lease: QuotaLease::default(),
-            is_closing: false,
-        }
-    }
-
     /// Passes the pending input to the inner protocol, which may consume only part of it.
     fn process_pending(&mut self, turn: &mut TurnContext) {
         let consumed = self.inner.on_data(turn, Input::Borrowed(&self.pending));

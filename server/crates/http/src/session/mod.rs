@@ -14,7 +14,7 @@ use super::transport::SharedSocket;
 use hubbub_shared::clock;
 
 use crate::WebConfig;
-use hubbub_core::{Caller, CommandSlot, Outcome, PendingLogin, Server};
+use hubbub_core::{Call, Caller, CommandSlot, Outcome, PendingLogin, Server};
 use hubbub_engine::attachments::Attachments;
 use hubbub_hub::{
     ANONYMOUS_PREFIX, Client, CommandResult, FlowControl, Now, PendingCommand, TurnContext,
@@ -23,6 +23,7 @@ use hubbub_net::connection_handler::{PUBLISHER_PAUSE, Protocol, wait_until};
 use hubbub_net::listener::ProtocolFactory;
 use hubbub_runtime::rt;
 use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::Mutex;
 use std::net::IpAddr;
@@ -173,16 +174,19 @@ impl HttpSession {
     /// without a reason. The inner one is the command's reply.
     pub(super) async fn execute(
         &mut self,
-        start: impl FnOnce(
-            &Arc<Server>,
-            &mut Caller,
-            &mut TurnContext,
-        ) -> Result<Outcome, ProtocolError>,
+        command: &Command<'_>,
+        start: impl FnOnce(Call<'_>) -> Result<Outcome, ProtocolError>,
     ) -> Result<CommandResult, HttpError> {
         let client = self.client.clone();
         self.run_turn(|Self { shared, caller, .. }, turn| {
-            let outcome = start(&shared.server, caller, turn)?;
-            CommandSlot::default().handle_outcome(&client, None, outcome, &shared.server, turn);
+            let server = &shared.server;
+            let outcome = start(Call {
+                server,
+                caller,
+                command,
+                turn,
+            })?;
+            CommandSlot::default().handle_outcome(&client, None, outcome, server, turn);
             Ok(())
         })
         .await?;
@@ -255,7 +259,7 @@ impl HttpSession {
         if let Some((pending_login, credentials)) = login {
             let result = pending_login.finish(server, &self.client).await;
             self.require_open()?;
-            self.finish_login(result, credentials, server)?;
+            self.finish_login(result, credentials)?;
         }
 
         let mut admitted = Ok(());
@@ -273,6 +277,11 @@ impl HttpSession {
             origin::check(web, request, server.access.has_any_permission(None, None))?;
         }
         origin::check_get_publish(request, is_authenticated)
+    }
+
+    /// Calls [`Server::admit_public`] for this connection.
+    pub(super) fn admit_public(&self) -> Result<(), ProtocolError> {
+        self.shared.server.admit_public(&self.client, clock::now())
     }
 
     /// Returns `true` if the current request has logged in.
@@ -320,9 +329,8 @@ impl HttpSession {
 
     /// Renames the client if `name` is valid and available.
     fn try_set_name(&mut self, name: &str, server: &Server, turn: &mut TurnContext) {
-        if let Some(name) = ClientName::parse(name)
-            .ok()
-            .filter(|name| *name != self.client.name())
+        if let Ok(name) = ClientName::parse(name)
+            && name != self.client.name()
         {
             let _ = server.rename(&mut self.caller, name, turn);
         }
@@ -347,10 +355,8 @@ impl HttpSession {
         if !server.access.has_accounts() {
             // Without accounts there is nothing to verify, but the user name still becomes the
             // client name.
-            match credentials
-                .take_if(|credentials| credentials.name.is_some())
-                .and_then(|credentials| credentials.name)
-            {
+            let named = credentials.take_if(|credentials| credentials.name.is_some());
+            match named.and_then(|credentials| credentials.name) {
                 Some(name) => self.try_set_name(&name, server, turn),
                 // The previous request may have come from a different user.
                 None if self.is_named => {
@@ -373,15 +379,11 @@ impl HttpSession {
         let Some(credentials) = credentials else {
             return Ok(None);
         };
-        match server.log_in(
-            &self.client,
-            credentials.name.as_deref(),
-            &credentials.secret,
-            turn,
-        ) {
+        let name = credentials.name.as_deref();
+        match server.log_in(&self.client, name, &credentials.secret, turn) {
             Ok(Some(pending_login)) => Ok(Some((pending_login, credentials))),
             result => self
-                .finish_login(result.map(drop), credentials, server)
+                .finish_login(result.map(drop), credentials)
                 .map(|()| None),
         }
     }
@@ -390,8 +392,8 @@ impl HttpSession {
         &mut self,
         result: Result<(), ProtocolError>,
         credentials: Credentials,
-        server: &Server,
     ) -> Result<(), HttpError> {
+        let server = &self.shared.server;
         self.caller.refresh();
         match result {
             Ok(()) => {

@@ -11,7 +11,6 @@ use crate::request::{HttpRequest, MAX_HEAD};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
 use hubbub_core::AckLink;
-use hubbub_shared::clock;
 use hubbub_shared::encoding::text::pluralize;
 
 impl HttpSession {
@@ -25,7 +24,7 @@ impl HttpSession {
     ) -> Result<Response, HttpError> {
         let link = self.find_link(token).await?;
         let is_drill = self.shared.server.is_drill();
-        let _ = self.shared.server.admit_public(&self.client, clock::now());
+        let _ = self.admit_public();
         body.discard_if_unread(MAX_HEAD).await;
 
         if request.method == "GET" {
@@ -47,8 +46,7 @@ impl HttpSession {
         body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         let link = self.find_link(token).await?;
-        let server = &self.shared.server;
-        let _ = server.admit_public(&self.client, clock::now());
+        let _ = self.admit_public();
         let form = body.peek_all(MAX_HEAD).await?;
 
         let mut fields = form_urlencoded::parse(&form);
