@@ -282,8 +282,11 @@ impl HttpDriver {
         if self.completion.is_none() {
             self.completion = self.next_completion.lock().take();
         }
-        self.completion
-            .take_if(|completion| completion.poll_unpin(context).is_ready());
+        if let Some(completion) = &mut self.completion
+            && completion.poll_unpin(context).is_ready()
+        {
+            self.completion = None;
+        }
     }
 
     /// Resolves when the client has not read any output for `--stall-timeout`, or has not sent a

@@ -84,12 +84,8 @@ fn from_short_form(mut rest: &str) -> Result<Vec<Fields>, String> {
             _ if value.is_empty() => {}
             (None, 0) => insert(&mut fields, "action", None, value)?,
             (None, 1) => insert(&mut fields, "label", None, value)?,
-            (None, 2) => insert(
-                &mut fields,
-                if is_copy { "value" } else { "url" },
-                None,
-                value,
-            )?,
+            (None, 2) if is_copy => insert(&mut fields, "value", None, value)?,
+            (None, 2) => insert(&mut fields, "url", None, value)?,
             (None, _) => {
                 return Err(format!(
                     "invalid action field {value:?}: expected KEY=VALUE with a known key"
@@ -161,14 +157,10 @@ fn take_value(rest: &mut &str) -> Result<String, String> {
 /// instead.
 fn insert(fields: &mut Fields, key: &str, name: Option<&str>, value: String) -> Result<(), String> {
     let slot = fields.entry(key).or_insert(Value::Null);
-    let is_falsy = |text: &str| {
-        ["0", "no", "false"]
-            .iter()
-            .any(|falsy| text.eq_ignore_ascii_case(falsy))
-    };
+    let is_falsy = matches!(value.to_ascii_lowercase().as_str(), "0" | "no" | "false");
     match (key, name) {
         (_, Some(name)) => slot[name] = value.into(),
-        ("clear", _) if is_truthy(&value) || is_falsy(&value) => *slot = is_truthy(&value).into(),
+        ("clear", _) if is_truthy(&value) || is_falsy => *slot = is_truthy(&value).into(),
         ("clear", _) => return Err(format!("clear must be true or false, not {value:?}")),
         _ => *slot = value.into(),
     }

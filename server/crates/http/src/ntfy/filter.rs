@@ -126,23 +126,17 @@ pub(super) fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
     };
 
     let fields = FilterFields::from_message(message);
-    let matches_field = |expected: &Option<String>, actual: Option<&str>| {
-        expected.as_deref().is_none_or(|text| actual == Some(text))
-    };
+
     // One byte of text takes at most six bytes as a JSON escape, and the quotes add two. A payload
     // that is longer than this cannot match, so it is not decoded.
     let matches_payload = |expected: &String| {
         message.payload.len() <= 6 * expected.len() + 2 && message.payload.to_text() == *expected
     };
-    matches_field(&filter.title, fields.title.as_deref())
+    (filter.title.is_none() || filter.title == fields.title)
         && filter.message.as_ref().is_none_or(matches_payload)
         && (filter.priorities.is_empty() || filter.priorities.contains(&fields.priority))
         && filter.tags.iter().all(|tag| fields.tags.contains(tag))
-        && filter.id.as_ref().is_none_or(|id| {
-            message
-                .id
-                .is_some_and(|message_id| message_id.to_string() == *id)
-        })
+        && (filter.id.is_none() || filter.id == message.id.map(|id| id.to_string()))
 }
 
 /// The parsed message headers that filters are matched against.
@@ -171,31 +165,21 @@ impl FilterFields {
 
         let parse = || {
             let headers = Headers::trusted(message.headers);
-            let Notification {
-                title,
-                priority,
-                tags,
-                ..
-            } = Notification::from_headers(&headers);
+            let notification = Notification::from_headers(&headers);
             Rc::new(Self {
-                title: title.map(Cow::into_owned),
-                priority: priority.unwrap_or(DEFAULT_PRIORITY),
-                tags,
+                title: notification.title.map(Cow::into_owned),
+                priority: notification.priority.unwrap_or(DEFAULT_PRIORITY),
+                tags: notification.tags,
             })
         };
-        let Some((id, headers)) = message.id.zip(
-            message
-                .headers
-                .filter(|headers| headers.len() >= MIN_CACHED_BYTES),
-        ) else {
-            return parse();
+        let (id, headers) = match (message.id, message.headers) {
+            (Some(id), Some(headers)) if headers.len() >= MIN_CACHED_BYTES => (id, headers),
+            _ => return parse(),
         };
         CACHE.with_borrow_mut(|cache| {
             // Compare the headers too, because an imported message may reuse another message's id.
-            if let Some((_, fields)) = cache
-                .entries
-                .get(&id)
-                .filter(|(cached, _)| cached == headers)
+            if let Some((cached, fields)) = cache.entries.get(&id)
+                && cached == headers
             {
                 return fields.clone();
             }

@@ -51,7 +51,39 @@ impl<'a> JsonEvent<'a> {
         JsonEvent { id, time, content }
     }
 
-    fn push(&self, out: &mut Vec<u8>) {
+    /// Creates an `open` or `keepalive` event, after whose `cursor` a client can resume the stream.
+    /// `topics` are the stream's channels, separated by commas.
+    pub(super) fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> Self {
+        JsonEvent {
+            id: cursor,
+            time: clock::unix_ms() / 1000,
+            content: Content {
+                event: name,
+                topic: topics,
+                ..Content::default()
+            },
+        }
+    }
+
+    /// Creates a `gap` or `error` event. It has the lowest possible id, so a client that resumes
+    /// from it skips no messages.
+    pub(super) fn warning(name: &'a str, text: &'a str) -> Self {
+        let mut event = JsonEvent::with_cursor(MessageId::default(), name, "");
+        event.content.message = Some(text.into());
+        event
+    }
+
+    /// Returns the type of the event, such as `open`.
+    pub(super) fn name(&self) -> &str {
+        self.content.event
+    }
+
+    /// Returns the id after which a client can resume the stream, or `None` for a warning.
+    pub(super) fn cursor(&self) -> Option<MessageId> {
+        (!matches!(self.name(), "gap" | "error")).then_some(self.id)
+    }
+
+    pub(super) fn push(&self, out: &mut Vec<u8>) {
         serde_json::to_writer(out, self).expect("plain fields serialize to JSON");
     }
 }
@@ -164,55 +196,6 @@ pub(crate) fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
         content: Content::from_message(message.channel, &headers, message.payload),
     };
     event.push(out);
-}
-
-/// A stream event other than a message.
-#[derive(Clone, Copy)]
-pub(crate) struct NtfyEvent<'a> {
-    /// The event type, such as `open`.
-    pub name: &'a str,
-    /// The message id after which a client can resume the stream. It may be older than the event.
-    pub cursor: Option<MessageId>,
-    /// The stream's topics, separated by commas.
-    pub topics: &'a str,
-    /// The explanation for a `gap` or `error` event.
-    pub warning: Option<&'a str>,
-}
-
-impl<'a> NtfyEvent<'a> {
-    /// Creates an event that carries a cursor, from which a client can resume the stream.
-    pub(crate) fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> NtfyEvent<'a> {
-        NtfyEvent {
-            name,
-            cursor: Some(cursor),
-            topics,
-            warning: None,
-        }
-    }
-
-    /// Creates a `gap` or `error` event with an explanation.
-    pub(crate) fn warning(name: &'a str, text: &'a str) -> NtfyEvent<'a> {
-        NtfyEvent {
-            name,
-            cursor: None,
-            topics: "",
-            warning: Some(text),
-        }
-    }
-
-    /// Appends the event as JSON. An event without a cursor gets the lowest possible id, so a
-    /// client that resumes from it skips no messages.
-    pub(crate) fn push(self, out: &mut Vec<u8>) {
-        let content = Content {
-            event: self.name,
-            topic: self.topics,
-            message: self.warning.map(Into::into),
-            ..Content::default()
-        };
-        let id = self.cursor.unwrap_or_default();
-        let time = clock::unix_ms() / 1000;
-        JsonEvent { id, time, content }.push(out);
-    }
 }
 
 /// Returns the id of the message that `reply` confirms, and when it was or will be published, in

@@ -319,21 +319,13 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
         set("click", &url);
     }
 
+    if let Some(url) = get("icon") {
+        check_url("icon", &url, 40021)?;
+        set("icon", &url);
+    }
     let mut linked_file = None;
-    for (name, code) in [("icon", 40021), ("attach", 40013)] {
-        let Some(url) = get(name) else {
-            continue;
-        };
-        if !url.starts_with("http://") && !url.starts_with("https://") {
-            return Err(HttpError::new(
-                code,
-                format!("{name} must be a URL that starts with http:// or https://"),
-            ));
-        }
-        if name == "icon" {
-            set(name, &url);
-            continue;
-        }
+    if let Some(url) = get("attach") {
+        check_url("attach", &url, 40013)?;
         let name = get("filename").map_or_else(|| file_name(&url), Cow::into_owned);
         linked_file = Some(name.clone());
         set("attachment", &linked_attachment(name, &url));
@@ -438,6 +430,15 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
             .map_or("triggered".into(), Cow::Owned),
     };
     Ok(publication)
+}
+
+/// Fails with the error `code` unless the value of `field` is an HTTP or HTTPS URL.
+fn check_url(field: &str, url: &str, code: u32) -> Result<(), HttpError> {
+    if !url.starts_with("http://") && !url.starts_with("https://") {
+        let message = format!("{field} must be a URL that starts with http:// or https://");
+        return Err(HttpError::new(code, message));
+    }
+    Ok(())
 }
 
 /// Parses a priority's number or name. Fails with 400 if it is neither.

@@ -7,7 +7,7 @@
 //! the stored messages.
 
 use super::filter::{FilterHandle, matches_filter};
-use super::message::{NtfyEvent, control_event, push_message};
+use super::message::{JsonEvent, control_event, push_message};
 use crate::error::HttpError;
 use crate::request::HttpRequest;
 use hubbub_core::{
@@ -41,7 +41,7 @@ pub(crate) struct StreamKind {
     pub media_type: &'static str,
     format: Format,
     /// Appends an event that is not a message.
-    push_event: fn(NtfyEvent<'_>, &mut Vec<u8>),
+    push_event: fn(JsonEvent<'_>, &mut Vec<u8>),
 }
 
 macro_rules! stream_format {
@@ -92,7 +92,7 @@ pub(crate) static STREAM_KINDS: [StreamKind; 4] = [
 fn push_output(
     output: &Outgoing<'_>,
     push_message: fn(&MessageRef<'_>, &mut Vec<u8>),
-    push_event: fn(NtfyEvent<'_>, &mut Vec<u8>),
+    push_event: fn(JsonEvent<'_>, &mut Vec<u8>),
     out: &mut Vec<u8>,
 ) {
     match output {
@@ -100,14 +100,14 @@ fn push_output(
         Outgoing::Ok(Some(_), Reply::Subscribed(reply)) => {
             let cursor = reply.id.unwrap_or_default();
             let topics = reply.channels.join(",");
-            push_event(NtfyEvent::with_cursor(cursor, "open", &topics), out);
+            push_event(JsonEvent::with_cursor(cursor, "open", &topics), out);
         }
         // ntfy has an event for a deleted message, but an edit would ring again.
         Outgoing::Amended(message) if message.deleted_by().is_some() => {
             push_message(&message.to_ref(), out);
         }
-        Outgoing::Notice("gap", text) => push_event(NtfyEvent::warning("gap", text), out),
-        Outgoing::Error(_, error) => push_event(NtfyEvent::warning("error", &error.message), out),
+        Outgoing::Notice("gap", text) => push_event(JsonEvent::warning("gap", text), out),
+        Outgoing::Error(_, error) => push_event(JsonEvent::warning("error", &error.message), out),
         _ => {}
     }
 }
@@ -117,7 +117,7 @@ fn push_line(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-fn push_line_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
+fn push_line_event(event: JsonEvent<'_>, out: &mut Vec<u8>) {
     event.push(out);
     out.push(b'\n');
 }
@@ -134,11 +134,11 @@ fn push_sse(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 /// Appends a server-sent event that is not a message. If the event has no cursor, the `id` field is
 /// omitted and the browser keeps its previous cursor.
-fn push_sse_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
-    if let Some(cursor) = event.cursor {
+fn push_sse_event(event: JsonEvent<'_>, out: &mut Vec<u8>) {
+    if let Some(cursor) = event.cursor() {
         out.extend_from_slice(format!("id: {cursor}\n").as_bytes());
     }
-    out.extend_from_slice(format!("event: {}\ndata: ", event.name).as_bytes());
+    out.extend_from_slice(format!("event: {}\ndata: ", event.name()).as_bytes());
     event.push(out);
     out.extend_from_slice(b"\n\n");
 }
@@ -156,8 +156,8 @@ fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 /// Appends an empty line for an event. Warnings are omitted, because any text would be mistaken for
 /// a message.
-fn push_raw_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
-    if event.warning.is_none() {
+fn push_raw_event(event: JsonEvent<'_>, out: &mut Vec<u8>) {
+    if event.cursor().is_some() {
         out.push(b'\n');
     }
 }
@@ -166,8 +166,8 @@ fn push_frame(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     websocket::push_text(out, |out| push_message(message, out));
 }
 
-fn push_frame_event(event: NtfyEvent<'_>, out: &mut Vec<u8>) {
-    match event.name {
+fn push_frame_event(event: JsonEvent<'_>, out: &mut Vec<u8>) {
+    match event.name() {
         "keepalive" => websocket::push_ping(out),
         _ => websocket::push_text(out, |out| event.push(out)),
     }
@@ -298,7 +298,7 @@ impl StreamRequest {
             && !self.is_poll
         {
             // A browser that disconnects before the first message resumes from this cursor.
-            let event = NtfyEvent::with_cursor(start.id(), "open", &self.topics);
+            let event = JsonEvent::with_cursor(start.id(), "open", &self.topics);
             turn.write(client, 0, |out| (self.kind.push_event)(event, out));
         }
 
@@ -490,7 +490,7 @@ impl Protocol for NtfyStream {
             .history
             .next_id(turn.now.unix_ms, 1);
         let StreamRequest { kind, topics, .. } = &self.request;
-        let event = NtfyEvent::with_cursor(id, "keepalive", topics);
+        let event = JsonEvent::with_cursor(id, "keepalive", topics);
         turn.write(&self.client, 0, |out| (kind.push_event)(event, out));
         self.last_activity = turn.now.instant;
     }

@@ -76,12 +76,7 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<(Attachment, Upload), HttpError> {
-        let NewFile {
-            name,
-            kind,
-            subject,
-            message_bytes,
-        } = file;
+        let NewFile { kind, subject, .. } = file;
         let shared = self.shared.clone();
         let tenant = self.client.tenant();
         self.authorize_file(kind, subject)?;
@@ -104,7 +99,7 @@ impl HttpSession {
         }
         self.caller.charge_rate_limit(
             1,
-            || name.len() + charged_bytes + message_bytes,
+            || file.name.len() + charged_bytes + file.message_bytes,
             Now::read(),
         )?;
         self.wait_for(files.check_quota(tenant, charged_bytes))
@@ -117,7 +112,7 @@ impl HttpSession {
             base_url: &self.base_url(request),
         };
         let mut upload = self
-            .wait_for(files.begin(name, first_chunk, target))
+            .wait_for(files.begin(file.name, first_chunk, target))
             .await?;
 
         let mut size = 0;
@@ -280,25 +275,20 @@ fn content_disposition(filename: &str, media_type: &str) -> String {
     )
 }
 
+/// Returns the media type for a file's extension, if browsers may display it inline. All other files
+/// are served as downloads.
 fn media_type(name: &str) -> &'static str {
-    let extension = name.rsplit('.').next().unwrap_or_default();
-    INLINE_MEDIA_TYPES
-        .iter()
-        .find(|(candidate, _)| *candidate == extension)
-        .map_or(UNKNOWN_TYPE, |(_, media_type)| media_type)
+    match name.rsplit('.').next().unwrap_or_default() {
+        "txt" => "text/plain; charset=utf-8",
+        "png" => "image/png",
+        "jpg" => "image/jpeg",
+        "gif" => "image/gif",
+        "webp" => "image/webp",
+        "avif" => "image/avif",
+        "mp4" => "video/mp4",
+        "webm" => "video/webm",
+        "mp3" => "audio/mpeg",
+        "pdf" => "application/pdf",
+        _ => UNKNOWN_TYPE,
+    }
 }
-
-/// Media types that browsers display inline, by file extension. All other files are served as
-/// downloads.
-const INLINE_MEDIA_TYPES: [(&str, &str); 10] = [
-    ("txt", "text/plain; charset=utf-8"),
-    ("png", "image/png"),
-    ("jpg", "image/jpeg"),
-    ("gif", "image/gif"),
-    ("webp", "image/webp"),
-    ("avif", "image/avif"),
-    ("mp4", "video/mp4"),
-    ("webm", "video/webm"),
-    ("mp3", "audio/mpeg"),
-    ("pdf", "application/pdf"),
-];

@@ -42,13 +42,9 @@ pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("unixEpoch", |args| {
         exact_args(args).and_then(|[time]| Ok(require_time(time)?.timestamp().to_string().into()))
     }),
-    ("dateModify", |args| {
-        modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)
-    }),
+    ("dateModify", modify_or_keep),
     // An alias, because an example in ntfy's documentation uses this spelling.
-    ("date_modify", |args| {
-        modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)
-    }),
+    ("date_modify", modify_or_keep),
     ("mustDateModify", must_modify),
     ("toDate", |args| {
         to_date(args)?.map_or_else(|| Ok(ZERO_TIME.into()), time_to_value)
@@ -308,14 +304,9 @@ fn to_date(args: &[Value]) -> Result<Option<Time>> {
 
 /// Parses a duration such as `-1.5h`.
 fn parse_signed_duration(text: &str) -> Option<TimeDelta> {
-    let magnitude =
-        TimeDelta::from_std(duration::parse(text.strip_prefix(['-', '+']).unwrap_or(text)).ok()?)
-            .ok()?;
-    Some(if text.starts_with('-') {
-        -magnitude
-    } else {
-        magnitude
-    })
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let magnitude = duration::parse(text.strip_prefix(['-', '+']).unwrap_or(text)).ok()?;
+    TimeDelta::from_std(magnitude).ok()?.checked_mul(sign)
 }
 
 /// Adds a duration to a time. Returns `None` if the duration is invalid.
@@ -323,6 +314,11 @@ fn modify(args: &[Value]) -> Result<Option<Time>> {
     let [change, time] = exact_args(args)?;
     let time = require_time(time)?;
     Ok(parse_signed_duration(&text(change)).and_then(|change| time.checked_add_signed(change)))
+}
+
+/// Like [`must_modify`], but returns the time unchanged if the duration is invalid.
+fn modify_or_keep(args: &[Value]) -> Result {
+    modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)
 }
 
 fn must_modify(args: &[Value]) -> Result {

@@ -75,16 +75,7 @@ pub(super) const FUNCTIONS: &[(&str, Func)] = &[
             Ok(args.iter().map(text).collect::<Vec<_>>().join(" ").into())
         })
     }),
-    ("plural", |args| {
-        exact_args(args).map(|[singular, plural, count]| {
-            if integer(count) == 1 {
-                singular
-            } else {
-                plural
-            }
-            .clone()
-        })
-    }),
+    ("plural", plural),
     ("indent", |args| indent(args, "")),
     ("nindent", |args| indent(args, "\n")),
     ("substr", substring),
@@ -126,30 +117,11 @@ pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     }),
     ("coalesce", funcs::or),
     ("empty", funcs::not),
-    ("ternary", |args| {
-        exact_args(args).map(|[if_true, if_false, condition]| {
-            if *condition == Value::Bool(true) {
-                if_true
-            } else {
-                if_false
-            }
-            .clone()
-        })
-    }),
+    ("ternary", ternary),
     // Lists and maps.
     ("list", |args| Ok(Value::Array(args.to_vec()))),
-    ("first", |args| {
-        Ok(items(&exact_args::<1>(args)?[0])?
-            .first()
-            .cloned()
-            .unwrap_or(Value::Nil))
-    }),
-    ("last", |args| {
-        Ok(items(&exact_args::<1>(args)?[0])?
-            .last()
-            .cloned()
-            .unwrap_or(Value::Nil))
-    }),
+    ("first", |args| pick_item(args, <[Value]>::first)),
+    ("last", |args| pick_item(args, <[Value]>::last)),
     ("has", |args| {
         exact_args(args).and_then(|[item, list]| Ok(items(list)?.contains(item).into()))
     }),
@@ -168,14 +140,7 @@ pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("uniq", |args| transform_list(args, deduplicate)),
     ("until", until),
     ("dict", dictionary),
-    ("get", |args| {
-        exact_args(args).and_then(|[map, key]| {
-            Ok(entries(map)?
-                .get(&text(key))
-                .cloned()
-                .unwrap_or_else(|| "".into()))
-        })
-    }),
+    ("get", get),
     ("keys", |args| {
         exact_args(args).and_then(|[map]| Ok(sorted_keys(entries(map)?).into()))
     }),
@@ -300,12 +265,15 @@ fn float(value: &Value) -> f64 {
 }
 
 pub(super) fn integer(value: &Value) -> i64 {
-    let exact = if let Value::Number(number) = value {
-        number.as_i64()
-    } else {
-        None
-    };
-    exact.unwrap_or_else(|| float(value) as i64)
+    match value {
+        Value::Number(number) => number.as_i64().unwrap_or(float(value) as i64),
+        _ => float(value) as i64,
+    }
+}
+
+/// Converts a value to an integer, and a negative one to 0.
+fn non_negative(value: &Value) -> usize {
+    usize::try_from(integer(value)).unwrap_or(0)
 }
 
 fn items(value: &Value) -> Result<&[Value]> {
@@ -376,18 +344,13 @@ fn decode_base64(text: &str) -> String {
 }
 
 fn title(text: &str) -> String {
-    let capitalize = |word: &str| {
+    let mut out = String::new();
+    for word in text.split_inclusive(|c: char| c.is_whitespace() || c == '-') {
         let mut chars = word.chars();
-        chars
-            .next()
-            .into_iter()
-            .flat_map(char::to_uppercase)
-            .chain(chars)
-            .collect::<String>()
-    };
-    text.split_inclusive(|c: char| c.is_whitespace() || c == '-')
-        .map(capitalize)
-        .collect()
+        out.extend(chars.next().into_iter().flat_map(char::to_uppercase));
+        out.extend(chars);
+    }
+    out
 }
 
 /// Keeps the first `count` characters, or the last ones if `count` is negative.
@@ -412,7 +375,7 @@ fn trunc(args: &[Value]) -> Result {
 /// Returns the characters from `start` up to `end`. A negative `end` means the end of the string.
 fn substring(args: &[Value]) -> Result {
     let [start, end, value] = exact_args(args)?;
-    let start = usize::try_from(integer(start)).unwrap_or(0);
+    let start = non_negative(start);
     let end = usize::try_from(integer(end)).unwrap_or(usize::MAX);
     Ok(text(value)
         .chars()
@@ -429,7 +392,7 @@ fn trim_all(cutset: &str, text: &str) -> String {
 
 fn indent(args: &[Value], prefix: &str) -> Result {
     let [count, value] = exact_args(args)?;
-    let count = usize::try_from(integer(count)).unwrap_or(0);
+    let count = non_negative(count);
     let text = text(value);
     charge(count.saturating_mul(text.split('\n').count()))?;
     let padding = " ".repeat(count);
@@ -460,6 +423,28 @@ fn pretty_json(args: &[Value]) -> Result {
     Ok(String::from_utf8_lossy(&out.0).into_owned().into())
 }
 
+fn plural(args: &[Value]) -> Result {
+    let [one, many, count] = exact_args(args)?;
+    Ok(if integer(count) == 1 { one } else { many }.clone())
+}
+
+fn ternary(args: &[Value]) -> Result {
+    let [if_true, if_false, condition] = exact_args(args)?;
+    let is_true = *condition == Value::Bool(true);
+    Ok(if is_true { if_true } else { if_false }.clone())
+}
+
+fn get(args: &[Value]) -> Result {
+    let [map, key] = exact_args(args)?;
+    Ok(entries(map)?.get(&text(key)).cloned().unwrap_or("".into()))
+}
+
+/// Returns the item of the list argument that `pick` selects, or nil.
+fn pick_item(args: &[Value], pick: fn(&[Value]) -> Option<&Value>) -> Result {
+    let [list] = exact_args(args)?;
+    Ok(pick(items(list)?).cloned().unwrap_or(Value::Nil))
+}
+
 /// Applies `transform` to a copy of the list argument.
 fn transform_list(args: &[Value], transform: fn(&mut Vec<Value>)) -> Result {
     let [list] = exact_args(args)?;
@@ -474,13 +459,9 @@ fn deduplicate(items: &mut Vec<Value>) {
 }
 
 fn until(args: &[Value]) -> Result {
-    let [count] = exact_args(args)?.each_ref().map(integer);
-    charge(
-        usize::try_from(count)
-            .unwrap_or(0)
-            .saturating_mul(size_of::<Value>()),
-    )?;
-    Ok(Value::Array((0..count).map(Into::into).collect()))
+    let [count] = exact_args(args)?;
+    charge(non_negative(count).saturating_mul(size_of::<Value>()))?;
+    Ok(Value::Array((0..integer(count)).map(Into::into).collect()))
 }
 
 fn dictionary(args: &[Value]) -> Result {
@@ -510,7 +491,7 @@ fn sorted_keys(map: &HashMap<String, Value>) -> Vec<String> {
 
 fn repeat(args: &[Value]) -> Result {
     let [count, value] = exact_args(args)?;
-    let count = usize::try_from(integer(count)).unwrap_or(0);
+    let count = non_negative(count);
     let text = text(value);
     charge(count.saturating_mul(text.len()))?;
     Ok(text.repeat(count).into())

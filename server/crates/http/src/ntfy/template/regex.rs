@@ -46,20 +46,18 @@ fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
     if pattern.len() > MAX_PATTERN {
         return Err(error("the regular expression is too long"));
     }
-    let build = |size| RegexBuilder::new(pattern).size_limit(size).build();
-    let [smaller @ .., largest] = PROGRAM_SIZES;
-    let fitting = smaller
-        .into_iter()
-        .find_map(|size| Some((build(size).ok()?, size)));
-    let (regex, size) =
-        match fitting.map_or_else(|| build(largest).map(|regex| (regex, largest)), Ok) {
-            Ok(compiled) => compiled,
-            Err(cause) => return Ok(Err(error(&format!("invalid regular expression: {cause}")))),
-        };
-    if regex.captures_len() > MAX_GROUPS + 1 || haystack.len().saturating_mul(size) > MAX_SEARCH {
-        return Err(error("the regular expression is too complex for this text"));
+    let mut problem = String::new();
+    for size in PROGRAM_SIZES {
+        let is_too_slow = haystack.len().saturating_mul(size) > MAX_SEARCH;
+        match RegexBuilder::new(pattern).size_limit(size).build() {
+            Ok(regex) if is_too_slow || regex.captures_len() > MAX_GROUPS + 1 => {
+                return Err(error("the regular expression is too complex for this text"));
+            }
+            Ok(regex) => return Ok(Ok(regex)),
+            Err(cause) => problem = format!("invalid regular expression: {cause}"),
+        }
     }
-    Ok(Ok(regex))
+    Ok(Err(error(&problem)))
 }
 
 /// Implements `regexMatch`, for which an invalid pattern matches nothing.
@@ -175,13 +173,12 @@ fn replace_all(args: &[Value], expand_groups: bool) -> Result {
 }
 
 fn quote_meta(text: &str) -> String {
-    text.chars()
-        .flat_map(|c| {
-            r"\.+*?()|[]{}^$"
-                .contains(c)
-                .then_some('\\')
-                .into_iter()
-                .chain([c])
-        })
-        .collect()
+    let mut quoted = String::new();
+    for c in text.chars() {
+        if r"\.+*?()|[]{}^$".contains(c) {
+            quoted.push('\\');
+        }
+        quoted.push(c);
+    }
+    quoted
 }

@@ -7,7 +7,8 @@
 //! [`check_size`] therefore bounds the recursion, and [`instrument`] wraps every data reference in a
 //! function that charges the copy to a memory budget.
 
-use super::{dates, functions, regex};
+use super::functions::{self, error};
+use super::{dates, regex};
 use crate::body::MAX_TEXT;
 use crate::error::HttpError;
 use gtmpl_ng::{Context, FuncError, Limits, Template, Value};
@@ -96,17 +97,14 @@ impl Sandbox {
 /// Deducts `bytes` from the memory budget, or fails if the budget is insufficient.
 pub(super) fn charge(bytes: usize) -> Result<(), FuncError> {
     let remaining = BUDGET.get().checked_sub(bytes);
-    BUDGET.set(
-        remaining
-            .ok_or_else(|| FuncError::Generic("the template uses too much memory".to_owned()))?,
-    );
+    BUDGET.set(remaining.ok_or_else(|| error("the template uses too much memory"))?);
     Ok(())
 }
 
 /// Fails if the deadline has passed. gtmpl does not check it while a function is running.
 pub(super) fn check_deadline() -> Result<(), FuncError> {
     if clock::now() > DEADLINE.get() {
-        return Err(FuncError::Generic("the template takes too long".to_owned()));
+        return Err(error("the template takes too long"));
     }
     Ok(())
 }
@@ -218,12 +216,10 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                 let literal = requote(token)
                     .ok_or_else(|| HttpError::new(40043, "malformed quoted literal"))?;
                 out.push_str(&literal);
+            } else if token.starts_with("/*") {
+                out.push_str("/**/");
             } else {
-                out.push_str(if token.starts_with("/*") {
-                    "/**/"
-                } else {
-                    token
-                });
+                out.push_str(token);
             }
         }
     }

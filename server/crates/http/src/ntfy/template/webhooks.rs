@@ -312,8 +312,7 @@ fn summarize(alerts: &[&Value], omitted: usize) -> String {
     let mut shared = first.cloned().unwrap_or_default();
     shared.retain(|key, value| alerts.iter().all(|alert| alert["labels"][key] == *value));
     for alert in alerts {
-        let labels = alert["labels"].as_object().into_iter().flatten();
-        let own = labels.filter(|(key, _)| !shared.contains_key(*key));
+        let own = members(&alert["labels"]).filter(|(key, _)| !shared.contains_key(*key));
         let value = measured_value(alert).map(|value| format!("({value})"));
         let words: Vec<_> = own
             .map(|(_, label)| text(label))
@@ -339,8 +338,7 @@ fn summarize(alerts: &[&Value], omitted: usize) -> String {
 
 /// Returns the values that Grafana has measured for an alert, such as `B=97.5, C=1`.
 fn measured_value(alert: &Value) -> Option<String> {
-    let values = alert["values"].as_object().into_iter().flatten();
-    let values: Vec<_> = values
+    let values: Vec<_> = members(&alert["values"])
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
     let value = if values.is_empty() {
@@ -361,16 +359,15 @@ fn build_fields(title: &str, message: &str, click: &str) -> FieldValues {
 
 /// Returns each key of an object together with its `key: value` line.
 fn pairs(object: &Value) -> impl Iterator<Item = (&str, String)> {
-    object
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| {
-            let value = value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned);
-            (key.as_str(), format!("{key}: {value}"))
-        })
+    members(object).map(|(key, value)| match value {
+        Value::String(text) => (key.as_str(), format!("{key}: {text}")),
+        _ => (key.as_str(), format!("{key}: {value}")),
+    })
+}
+
+/// Returns the members of a JSON object, or none for any other value.
+fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
 }
 
 /// Returns the number of alerts that the sender omitted because of its `max_alerts` setting.

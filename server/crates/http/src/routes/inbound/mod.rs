@@ -78,25 +78,21 @@ impl HttpSession {
         }
         let channel = &self.authorize_webhook(format, channel)?;
         // Gotify has a priority parameter of its own.
-        let priority = if format == WebhookFormat::Gotify {
-            None
-        } else {
-            request.priority()
+        let priority = match request.priority() {
+            Some(text) if format != WebhookFormat::Gotify => {
+                Some(publication::parse_priority(&text)?)
+            }
+            _ => None,
         };
-        let priority = priority.map(|text| publication::parse_priority(&text));
-        let priority = priority.transpose()?;
 
-        let converted = self
-            .convert(format, request, body)
-            .await
-            .inspect_err(|error| {
-                let format = format.name();
-                REJECTED_WEBHOOKS
-                    .get_or_create(&[("format", format.clone())])
-                    .inc();
-                let reason = format!("{format} webhook rejected for {channel}: {}", error.message);
-                self.shared.server.hub.log_failure(&self.client, &reason);
-            })?;
+        let converted = self.convert(format, request, body).await;
+        if let Err(error) = &converted {
+            let format = format.name();
+            let reason = format!("{format} webhook rejected for {channel}: {}", error.message);
+            self.shared.server.hub.log_failure(&self.client, &reason);
+            REJECTED_WEBHOOKS.get_or_create(&[("format", format)]).inc();
+        }
+        let converted = converted?;
 
         let Some(mut message) = converted.message else {
             return Ok(response::json(&serde_json::json!({})));
@@ -154,24 +150,23 @@ impl HttpSession {
                 .token_channel(self.caller.login.as_deref())
                 .unwrap_or_else(|| format.clone()),
         };
-        let result = self.authorize(Permission::Write, &channel);
-        result.map_err(|mut denial| {
-            if denial.reason == Some(DenialReason::LoginRequired) {
-                // The usual advice is to log in, which a webhook cannot do.
-                denial.message = format!("anonymous clients may not publish to {channel}").into();
-            }
-            let mut error = HttpError::from(denial);
-            if !self.is_authenticated() {
-                *error.message.to_mut() += &format!("; send a token {token_place}");
-            } else if in_path.is_none() {
-                let hint = format!(
-                    "; to choose the channel, add /v1/{format}/CHANNEL to the server's URL"
-                );
-                error.message.to_mut().push_str(&hint);
-            }
-            error
-        })?;
-        Ok(channel)
+        let Err(mut denial) = self.authorize(Permission::Write, &channel) else {
+            return Ok(channel);
+        };
+
+        if denial.reason == Some(DenialReason::LoginRequired) {
+            // The usual advice is to log in, which a webhook cannot do.
+            denial.message = format!("anonymous clients may not publish to {channel}").into();
+        }
+        let mut error = HttpError::from(denial);
+        let message = error.message.to_mut();
+        if !self.is_authenticated() {
+            *message += &format!("; send a token {token_place}");
+        } else if in_path.is_none() {
+            *message +=
+                &format!("; to choose the channel, add /v1/{format}/CHANNEL to the server's URL");
+        }
+        Err(error)
     }
 
     async fn convert(
