@@ -134,20 +134,18 @@ impl HttpClient {
     pub(crate) fn post(&self, request: &PostRequest<'_>) -> Result<PostResponse, SendOutcome> {
         let agent = self.agent(request.network);
         let build = || {
-            let authorization = request
-                .endpoint
-                .authorization()
-                .map(|value| ("authorization", value));
             let url = request.endpoint.url().as_str();
             let builder = match request.body {
                 Some(_) => agent.post(url),
                 None => agent.get(url).force_send_body(),
             };
-            let builder = builder.header(HOPS_HTTP_HEADER, u16::from(request.hops));
-            let headers = request.headers.iter().copied().chain(authorization);
-            let builder = headers.fold(builder, |builder, (name, value)| {
-                builder.header(name, value)
-            });
+            let mut builder = builder.header(HOPS_HTTP_HEADER, u16::from(request.hops));
+            for &(name, value) in request.headers {
+                builder = builder.header(name, value);
+            }
+            if let Some(value) = request.endpoint.authorization() {
+                builder = builder.header("authorization", value);
+            }
             let time_left = request.deadline.saturating_duration_since(clock::now());
             builder.config().timeout_global(Some(time_left))
         };

@@ -1,6 +1,5 @@
 //! The content of a delivery, and its rendering as plain text.
 
-use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::terminal::strip_sequences;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
@@ -219,23 +218,19 @@ impl OutboundMessage {
 
     pub(crate) fn body(&self) -> BodyText {
         let mut footer = String::new();
-        if let Some(alert) = self.alert().filter(|alert| alert.count > 1) {
-            footer += &format!("\nReported {} times", alert.count);
-        }
-        if self.alert().is_some_and(|alert| alert.is_early) {
-            footer += "\nEscalated early, because those before you cannot be reached";
-        }
-        if self.more > 0 && self.alert().is_none() {
-            footer += &format!("\nand {}", pluralize(self.more, "more message"));
-        }
-
         let mut text = self.text();
-        if self
-            .alert()
-            .is_some_and(|alert| alert.reason == DeliveryReason::Resolved)
-            && !text.is_empty()
-        {
-            text.insert_str(0, "The alert was: ");
+        if let Some(alert) = self.alert() {
+            if alert.count > 1 {
+                footer += &format!("\nReported {} times", alert.count);
+            }
+            if alert.is_early {
+                footer += "\nEscalated early, because those before you cannot be reached";
+            }
+            if alert.reason == DeliveryReason::Resolved && !text.is_empty() {
+                text.insert_str(0, "The alert was: ");
+            }
+        } else if self.more > 0 {
+            footer += &format!("\nand {}", pluralize(self.more, "more message"));
         }
         BodyText {
             text,
@@ -301,13 +296,8 @@ impl OutboundMessage {
             }
         });
         headers.remove(BASE64.0);
-        let message = ItemBuf {
-            payload: Payload::Text(&shorten(&self.text(), max_bytes)).to_buf(),
-            headers,
-            reply: None,
-        };
         OutboundMessage {
-            message,
+            message: ItemBuf::text(shorten(&self.text(), max_bytes).into_owned(), headers),
             ..self.clone()
         }
     }

@@ -61,13 +61,11 @@ impl Sender {
     /// Creates a sender. This performs no I/O: the system's root certificates are loaded on first
     /// use.
     pub fn new(settings: SenderConfig) -> Sender {
-        Sender::with_options(
-            settings,
-            TransportOptions {
-                timeout: SEND_TIMEOUT,
-                extra_roots: Vec::new(),
-            },
-        )
+        let options = TransportOptions {
+            timeout: SEND_TIMEOUT,
+            extra_roots: Vec::new(),
+        };
+        Sender::with_options(settings, options)
     }
 
     pub(crate) fn with_options(settings: SenderConfig, options: TransportOptions) -> Sender {
@@ -92,17 +90,19 @@ impl Sender {
     pub(crate) fn relay(&self, providers: &Providers) -> Result<Arc<Relay>, Invalid> {
         self.check_may_send()?;
         let (url, from) = providers.mail()?;
-        let create = || Relay::new(url.clone(), from.clone(), self.options.clone()).into();
-        let mut relay = self.relay.lock();
-        relay.take_if(|it| it.url != *url || it.from != *from);
-        Ok(relay.get_or_insert_with(create).clone())
+        let mut cached = self.relay.lock();
+        let relay = match cached.take() {
+            Some(relay) if relay.url == *url && relay.from == *from => relay,
+            _ => Relay::new(url.clone(), from.clone(), self.options.clone()).into(),
+        };
+        Ok(cached.insert(relay).clone())
     }
 
     /// Returns `true` if the mail relay accepts the hub's login and its address as a sender. This sends
     /// no mail, and blocks for up to [`SEND_TIMEOUT`].
     pub fn probe_mail(&self, providers: &Providers) -> bool {
         let relay = self.relay(providers);
-        relay.is_ok_and(|relay| relay.probe().verdict == crate::Verdict::Accepted)
+        relay.is_ok_and(|relay| relay.send(None).verdict == crate::Verdict::Accepted)
     }
 
     /// Returns the URL under which links to the hub are built.

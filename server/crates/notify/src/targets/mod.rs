@@ -155,8 +155,7 @@ struct TargetType {
 /// A destination outside the hub. Cheap to clone.
 #[derive(Clone)]
 pub struct Target {
-    kind: &'static str,
-    noun: &'static str,
+    row: &'static TargetType,
     notifier: Arc<dyn Notifier>,
 }
 
@@ -195,36 +194,32 @@ impl Target {
         } else {
             (row.parse)(&scheme, rest)
         };
-        match parsed {
-            Ok(notifier) => Ok(Target {
-                kind: row.kind,
-                noun: row.noun,
-                notifier,
-            }),
-            Err(problem) => Err(Invalid(format!(
+        let notifier = parsed.map_err(|problem| {
+            Invalid(format!(
                 "{problem}; expected a target such as {}",
                 row.example
-            ))),
-        }
+            ))
+        })?;
+        Ok(Target { row, notifier })
     }
 
     /// Returns the name of the target's type, such as `webhook`.
     pub fn kind(&self) -> &'static str {
-        self.kind
+        self.row.kind
     }
 
     /// Returns what people call the target's type, such as `e-mail address`.
     pub fn noun(&self) -> &'static str {
-        self.noun
+        self.row.noun
     }
 
     /// Describes the target for people, without its secrets, as in `e-mail address ann@example.org`.
     pub fn describe(&self) -> String {
         let masked = self.masked();
         match masked.split_once(':') {
-            Some(("http" | "https", _)) => format!("{} {masked}", self.noun),
-            Some((_, address)) => format!("{} {address}", self.noun),
-            None => self.noun.to_owned(),
+            Some(("http" | "https", _)) => format!("{} {masked}", self.row.noun),
+            Some((_, address)) => format!("{} {address}", self.row.noun),
+            None => self.row.noun.to_owned(),
         }
     }
 
@@ -235,7 +230,7 @@ impl Target {
 
     /// Returns a hash, in hexadecimal, that is equal for targets with the same final destination.
     pub fn fingerprint(&self) -> String {
-        sha256_hex(&format!("{} {}", self.kind, self.notifier.identity()))
+        sha256_hex(&format!("{} {}", self.row.kind, self.notifier.identity()))
     }
 
     /// Returns the kind of [provider](crate::Provider) that the target needs, if any.
@@ -244,13 +239,15 @@ impl Target {
         if self.notifier.endpoint().is_some() {
             return None;
         }
-        let (_, provider) = SELF_SERVICE.iter().find(|(kind, _)| *kind == self.kind)?;
+        let (_, provider) = SELF_SERVICE
+            .iter()
+            .find(|(kind, _)| *kind == self.row.kind)?;
         *provider
     }
 
     /// Returns `true` if the target is a browser's push subscription.
     pub fn is_device(&self) -> bool {
-        self.kind == "webpush"
+        self.row.kind == "webpush"
     }
 
     /// Returns `true` if anybody may add the target as their own contact method: it is a device, or
@@ -261,27 +258,30 @@ impl Target {
 
     /// Returns `true` if each notification costs the operator money.
     pub fn is_paid(&self) -> bool {
-        PHONES.contains(&self.kind)
+        PHONES.contains(&self.row.kind)
     }
 
     /// Returns `true` if the target can repeat a page by itself; see [`Emergency`](crate::Emergency).
     pub fn has_emergencies(&self) -> bool {
-        self.kind == "pushover"
+        self.row.kind == "pushover"
     }
 
     /// Returns `true` if only the recipient sees what is sent, so that it may contain a credential.
     pub fn is_private(&self) -> bool {
-        matches!(self.kind, "webpush" | "mail" | "pushover" | "sms" | "call")
+        matches!(
+            self.row.kind,
+            "webpush" | "mail" | "pushover" | "sms" | "call"
+        )
     }
 
     /// Returns `true` if the target needs a [`signing_secret`](crate::Context::signing_secret).
     pub fn is_signed(&self) -> bool {
-        self.kind == "webhook"
+        self.row.kind == "webhook"
     }
 
     /// Returns `true` if the target can only announce a message that is stored in a channel.
     pub fn needs_channel(&self) -> bool {
-        self.kind == "ntfy-ios"
+        self.row.kind == "ntfy-ios"
     }
 
     /// Returns a name for the recipient that others may see, if the target has one.
@@ -291,7 +291,7 @@ impl Target {
 
     /// Returns the number of deliveries that may be in progress at once.
     pub fn max_concurrency(&self) -> usize {
-        match self.kind {
+        match self.row.kind {
             "webhook" => WEBHOOK_CONCURRENCY,
             _ => 1,
         }
@@ -331,7 +331,7 @@ impl Sender {
         network: Network,
     ) -> Result<(), Invalid> {
         providers.check(target)?;
-        self.check_settings(target.kind)?;
+        self.check_settings(target.row.kind)?;
         check_address(target, network)
     }
 

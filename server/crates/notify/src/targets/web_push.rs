@@ -86,12 +86,9 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
 
 impl Notifier for Device {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
-        let SendAttempt {
-            sender,
-            notification,
-            context,
-            ..
-        } = attempt;
+        let sender = attempt.sender;
+        let notification = attempt.notification;
+        let context = attempt.context;
         let Some(vapid) = context.vapid else {
             return Err(SendOutcome::retry("the hub's VAPID key is not available"));
         };
@@ -273,18 +270,12 @@ fn slot(notification: &OutboundMessage) -> Option<String> {
 
 /// Returns the tag by which a browser replaces an earlier notification.
 fn tag(notification: &OutboundMessage) -> String {
-    let tag = match (
-        slot(notification),
-        &notification.channel,
-        notification.header("sequence"),
-    ) {
+    let id = notification.message_id.as_ref().unwrap_or(&notification.id);
+    let sequence = notification.header("sequence");
+    let tag = match (slot(notification), &notification.channel, sequence) {
         (Some(slot), ..) => slot,
         (None, Some(channel), Some(sequence)) => format!("{channel}/{sequence}"),
-        _ => notification
-            .message_id
-            .as_ref()
-            .unwrap_or(&notification.id)
-            .clone(),
+        _ => id.clone(),
     };
     if tag.len() > MAX_TAG_BYTES {
         sha256_hex(&tag)
@@ -307,25 +298,14 @@ fn urgency(notification: &OutboundMessage) -> &'static str {
 
 /// Returns the contact for the JWT's `sub` claim. Apple answers 403 if its domain is not public.
 fn subject(settings: &SenderConfig, providers: &Providers, origin: Option<&str>) -> String {
-    let is_public = |domain: &str| {
-        let reserved = [
-            "example",
-            "internal",
-            "invalid",
-            "local",
-            "localdomain",
-            "localhost",
-            "test",
-        ];
-        domain.contains('.') && !reserved.contains(&top_level_domain(&domain.to_ascii_lowercase()))
-    };
     let https = |text: &str| {
         let url = Url::parse(text).ok()?;
-        (url.scheme() == "https" && url.domain().is_some_and(is_public)).then(|| text.to_owned())
+        (url.scheme() == "https" && url.domain().is_some_and(is_public_domain))
+            .then(|| text.to_owned())
     };
     let mailto = || {
         let address = &providers.mail().ok()?.1.email;
-        is_public(address.domain()).then(|| format!("mailto:{address}"))
+        is_public_domain(address.domain()).then(|| format!("mailto:{address}"))
     };
 
     settings
@@ -335,6 +315,14 @@ fn subject(settings: &SenderConfig, providers: &Providers, origin: Option<&str>)
         .or_else(mailto)
         .or_else(|| origin.and_then(https))
         .unwrap_or_else(|| FALLBACK_SUBJECT.to_owned())
+}
+
+fn is_public_domain(domain: &str) -> bool {
+    let is_reserved = matches!(
+        top_level_domain(&domain.to_ascii_lowercase()),
+        "example" | "internal" | "invalid" | "local" | "localdomain" | "localhost" | "test"
+    );
+    domain.contains('.') && !is_reserved
 }
 
 fn parse_origin(text: &str) -> Result<String, Invalid> {
