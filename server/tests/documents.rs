@@ -60,7 +60,7 @@ fn option_table(is_legacy: bool) -> String {
     let mut heading = "";
     for option in OPTIONS
         .iter()
-        .filter(|option| option.is_legacy() == is_legacy)
+        .filter(|option| (option.heading == "Legacy protocols") == is_legacy)
     {
         if heading != option.heading {
             heading = option.heading;

@@ -45,23 +45,6 @@ pub struct Resources {
     pub http_override: Option<HttpOverride>,
 }
 
-impl Resources {
-    /// Returns the resources of a server without files or TLS, which admits anonymous clients.
-    pub fn new(name: &str, id: Uuid, client_addr: SocketAddr, database: Box<dyn Database>) -> Self {
-        Resources {
-            name: name.to_owned(),
-            id,
-            access: AccessControl::allow_all(),
-            database,
-            marker: None,
-            client_addr,
-            nats_addr: None,
-            tls: None,
-            http_override: None,
-        }
-    }
-}
-
 /// A running server. Its owner connects it to clients and to other servers.
 pub struct Instance {
     pub server: Arc<Server>,
@@ -183,20 +166,16 @@ async fn drain_clients(server: &Server, deadline: Instant) {
         .checked_sub(DRAIN_CLOSE_MARGIN.min(timeout / 2))
         .unwrap_or(deadline);
 
+    let mut skip_busy = true;
     loop {
         let progress = select(server.services.reply_sent.listen(), sockets.closed.listen());
         let mut turn = writer.turn();
-        server.drain_clients(/* skip_busy */ true, &mut turn);
+        server.drain_clients(skip_busy, &mut turn);
         turn.finish().await;
-        if clients.count() == 0 {
+        if clients.count() == 0 || !skip_busy {
             break;
         }
-        if rt::timeout_at(force_close_at, progress).await.is_none() {
-            let mut turn = writer.turn();
-            server.drain_clients(/* skip_busy */ false, &mut turn);
-            turn.finish().await;
-            break;
-        }
+        skip_busy = rt::timeout_at(force_close_at, progress).await.is_some();
     }
 
     loop {

@@ -193,12 +193,9 @@ async fn accept(instance: &Instance, main: Listener, extra: Vec<(&'static str, L
         |listener: Listener, port| listener.run(Arc::new(port), instance.server.writer.clone());
     let mut listeners = vec![run(main, instance.protocols.client_port())];
     for (name, listener) in extra {
-        listeners.extend(
-            instance
-                .protocols
-                .port(name)
-                .map(|port| run(listener, port)),
-        );
+        if let Some(port) = instance.protocols.port(name) {
+            listeners.push(run(listener, port));
+        }
     }
     join_all(listeners).await;
 }

@@ -59,6 +59,13 @@ pub struct MaybeDefault<T> {
     pub is_default: bool,
 }
 
+impl<T> MaybeDefault<T> {
+    /// Returns the value, unless it is the default.
+    fn configured(self) -> Option<T> {
+        (!self.is_default).then_some(self.value)
+    }
+}
+
 /// The validated configuration. See [`OPTIONS`] for a description of each option.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -359,12 +366,8 @@ impl Resolver {
 
 /// Returns the number of clients that a file descriptor limit allows.
 fn max_clients_for_fd_limit(fd_limit: Option<u64>) -> usize {
-    let capacity = fd_limit.map_or(MAX_CLIENTS as u64, |limit| {
-        limit.saturating_sub(RESERVED_FDS)
-    });
-    usize::try_from(capacity)
-        .unwrap_or(MAX_CLIENTS)
-        .clamp(1, MAX_CLIENTS)
+    let capacity = fd_limit.unwrap_or(u64::MAX).saturating_sub(RESERVED_FDS);
+    capacity.clamp(1, MAX_CLIENTS as u64) as usize
 }
 
 /// Returns `true` if `addr` is not a loopback address.

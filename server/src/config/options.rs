@@ -49,11 +49,6 @@ impl OptionSpec {
     pub fn env_var(&self) -> String {
         env_var(self.name)
     }
-
-    /// Returns `true` if the option exists for the legacy protocols.
-    pub fn is_legacy(&self) -> bool {
-        self.heading == LEGACY_PROTOCOLS
-    }
 }
 
 /// The key with which the [`Resolver`](super::Resolver) looks up an option's value of type `T`.
@@ -83,7 +78,6 @@ pub(super) const CONFIG: &str = "config";
 
 /// The heading of the only options that `-h` shows.
 const COMMON: &str = "Common options";
-const LEGACY_PROTOCOLS: &str = "Legacy protocols";
 /// The heading of the options that tests and other programs need. Only the reference lists them.
 const INTERNAL: &str = "Internal options";
 
@@ -327,7 +321,7 @@ options! {
         "Number of additional low-priority threads for CPU-intensive requests. Using more threads \
          than cores has no benefit";
 
-    # LEGACY_PROTOCOLS;
+    # "Legacy protocols";
     "legacy" "NAME[=ADDR]" ["none"] (many)
         LEGACY: Listeners = Syntax::new(parse_listeners, format_listeners),
         "Listen for a legacy protocol (blob, fleet, points or all), at its default address or at \

@@ -44,22 +44,18 @@ pub fn load_selector(
     host: &HostInfo,
 ) -> Result<ServerSelector, ConfigErrors> {
     let mut resolver = Resolver::new(matches, host)?;
-    let Paths {
-        name,
-        data_dir,
-        pid_file,
-        run_dir,
-    } = resolver.paths(host);
+    let paths = resolver.paths(host);
+    let data_dir = paths.data_dir;
     let cluster = resolver.get_maybe_default(options::CLUSTER, DEFAULT_CLUSTER.to_owned());
     resolver.finish()?;
     Ok(ServerSelector {
         database_dir: database_dir(&data_dir, &cluster.value, host),
-        has_explicit_path: pid_file.is_some() || !data_dir.is_default,
-        pid_file: pid_file.unwrap_or_else(|| data_dir.value.join(PID_FILE)),
+        has_explicit_path: paths.pid_file.is_some() || !data_dir.is_default,
+        pid_file: paths.pid_file.unwrap_or(data_dir.value.join(PID_FILE)),
         data_dir: data_dir.value,
-        name: (!name.is_default).then_some(name.value),
-        cluster: (!cluster.is_default).then_some(cluster.value),
-        run_dir,
+        name: paths.name.configured(),
+        cluster: cluster.configured(),
+        run_dir: paths.run_dir,
     })
 }
 
@@ -89,7 +85,7 @@ impl Resolver {
         Paths {
             name,
             data_dir,
-            pid_file: (!pid_file.is_default).then_some(pid_file.value),
+            pid_file: pid_file.configured(),
             run_dir: self.get_maybe_default(options::RUN_DIR, default_run_dir),
         }
     }
@@ -127,16 +123,7 @@ fn server_name(host_name: &str) -> String {
     } else {
         host_name
     };
-    let sanitized: String = short
-        .chars()
-        .map(|ch| {
-            if ClientName::parse(&format!("x{ch}")).is_ok() {
-                ch
-            } else {
-                '-'
-            }
-        })
-        .collect();
+    let sanitized = short.replace(|ch| ClientName::parse(&format!("x{ch}")).is_err(), "-");
     let trimmed = sanitized.trim_start_matches(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_');
     let name: String = trimmed.chars().take(32).collect();
     let name = name.trim_end_matches(['-', '.']);

@@ -76,23 +76,22 @@ pub(super) fn collect(
 ) -> Result<RawConfig, Vec<String>> {
     let mut raw = RawConfig::default();
     let mut errors = Vec::new();
-    let mut config = None;
     for name in OPTIONS.iter().map(|option| option.name).chain([CONFIG]) {
-        let value = match from_flags(matches, name) {
-            Some(text) => Some(RawValue {
-                text,
-                source: OptionSource::Flag,
-            }),
-            None => from_environment(environment, name).unwrap_or_else(|error| {
-                errors.push(error);
-                None
-            }),
+        let variable = env_var(name);
+        let is_variable =
+            |(key, value): &&(OsString, OsString)| *key == *variable && !value.is_empty();
+        let (text, source) = if let Some(text) = from_flags(matches, name) {
+            (text, OptionSource::Flag)
+        } else if let Some((_, value)) = environment.iter().find(is_variable) {
+            let Some(text) = value.to_str() else {
+                errors.push(format!("{variable}: the value is not UTF-8"));
+                continue;
+            };
+            (text.to_owned(), OptionSource::Environment)
+        } else {
+            continue;
         };
-        match value {
-            Some(value) if name == CONFIG => config = Some(value),
-            Some(value) => drop(raw.values.insert(name, value)),
-            None => {}
-        }
+        raw.values.insert(name, RawValue { text, source });
     }
 
     raw.warnings.extend(
@@ -100,7 +99,7 @@ pub(super) fn collect(
             .iter()
             .filter_map(|(key, _)| typo_warning(key.to_str()?)),
     );
-    if let Some(config) = config {
+    if let Some(config) = raw.values.remove(CONFIG) {
         let path = Path::new(&config.text);
         match read(path) {
             Err(error) => errors.push(format!("{}: {error}", config.location(CONFIG))),
@@ -131,26 +130,6 @@ fn from_flags(matches: &ArgMatches, name: &str) -> Option<String> {
         .subcommand()
         .and_then(|(_, submatches)| value_in(submatches));
     after_subcommand.or_else(|| value_in(matches))
-}
-
-fn from_environment(
-    environment: &[(OsString, OsString)],
-    name: &str,
-) -> Result<Option<RawValue>, String> {
-    let variable = env_var(name);
-    let found = environment
-        .iter()
-        .find(|(key, value)| *key == *variable && !value.is_empty());
-    let Some((_, value)) = found else {
-        return Ok(None);
-    };
-    match value.to_str() {
-        Some(text) => Ok(Some(RawValue {
-            text: text.into(),
-            source: OptionSource::Environment,
-        })),
-        None => Err(format!("{variable}: the value is not UTF-8")),
-    }
 }
 
 /// Returns a warning if the environment variable `key` looks like a misspelled option. Other

@@ -8,7 +8,7 @@ use crate::config::{ServerSelector, StoreConfig};
 use anyhow::{Context, bail};
 use hubbub_cluster::discovery::runtime_dir::RuntimeDir;
 use hubbub_runtime::files::data_dir::Marker;
-use hubbub_shared::run_file::{PID_FILE, ReadyInfo, RunFile, SERVICE_DATA_DIR};
+use hubbub_shared::run_file::{PID_FILE, RunFile, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
 
 /// The error for a database subcommand on a hub that has no database file.
@@ -130,29 +130,24 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
         FoundServer::PidFile(pid_file) => std::path::absolute(pid_file)?,
     };
     let running = running_servers(selector)?;
-    Ok(
-        match (
-            running.iter().find(|server| server.pid_file == pid_file),
-            &selector.database_dir,
-        ) {
-            (Some(server), _) if server.ready.database == Some(StoreConfig::Memory.to_string()) => {
-                bail!(IN_MEMORY_ERROR)
-            }
-            (Some(server), _) => db_dir_of(server),
-            _ if !selector.has_explicit_path && pid_file.starts_with(SERVICE_DATA_DIR) => {
-                SERVICE_DATA_DIR.into()
-            }
-            // Use the cluster's shared directory, unless a named server's data directory has its
-            // own marker file. Such a marker exists only if the server has used PostgreSQL.
-            (None, Some(shared))
-                if selector.name.is_none()
-                    || Marker::new(&selector.data_dir).location()?.is_none() =>
-            {
-                shared.clone()
-            }
-            _ => selector.data_dir.clone(),
-        },
-    )
+    let server = running.iter().find(|server| server.pid_file == pid_file);
+    Ok(match (server, &selector.database_dir) {
+        (Some(server), _) if server.ready.database == Some(StoreConfig::Memory.to_string()) => {
+            bail!(IN_MEMORY_ERROR)
+        }
+        (Some(server), _) => db_dir_of(server),
+        _ if !selector.has_explicit_path && pid_file.starts_with(SERVICE_DATA_DIR) => {
+            SERVICE_DATA_DIR.into()
+        }
+        // Use the cluster's shared directory, unless a named server's data directory has its
+        // own marker file. Such a marker exists only if the server has used PostgreSQL.
+        (None, Some(shared))
+            if selector.name.is_none() || Marker::new(&selector.data_dir).location()?.is_none() =>
+        {
+            shared.clone()
+        }
+        _ => selector.data_dir.clone(),
+    })
 }
 
 /// Returns all servers registered in the runtime directory. If `--pid-file` or `--data-dir` is set,
@@ -167,21 +162,13 @@ pub(super) fn running_servers(selector: &ServerSelector) -> anyhow::Result<Vec<R
 
 /// Returns the error message for a command that needs one server when several match.
 pub(super) fn ambiguity_message(running: &[RunFile], selector: &ServerSelector) -> String {
-    let names: Vec<String> = running
-        .iter()
-        .map(|server| {
-            let ReadyInfo {
-                name,
-                pid,
-                client_addr,
-                ..
-            } = &server.ready;
-            format!(
-                "{name} in cluster {} (pid {pid}, {client_addr})",
-                server.cluster
-            )
-        })
-        .collect();
+    let mut names = Vec::new();
+    for RunFile { ready, cluster, .. } in running {
+        names.push(format!(
+            "{} in cluster {cluster} (pid {}, {})",
+            ready.name, ready.pid, ready.client_addr
+        ));
+    }
     let option = if selector.name.is_some() {
         "--cluster"
     } else {

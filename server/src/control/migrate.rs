@@ -12,7 +12,7 @@ use hubbub_runtime::files;
 use hubbub_runtime::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use hubbub_shared::clock;
 use hubbub_store::repository::{has_acl, peers};
-use hubbub_store::{CopyStats, Database, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
+use hubbub_store::{Database, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -206,8 +206,13 @@ fn target_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
 
 /// Opens the SQLite database in `directory`. Fails if a server is using it.
 fn open_sqlite(directory: &Path) -> anyhow::Result<Sqlite> {
-    Sqlite::check_unused(directory).map_err(add_shutdown_hint)?;
-    Ok(Sqlite::open(directory)?)
+    match Sqlite::check_unused(directory) {
+        Ok(()) => Ok(Sqlite::open(directory)?),
+        Err(error) if error.kind == ErrorKind::InUse => {
+            bail!("{error}; stop it first with `hubbubd shutdown --all`")
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn open_postgres(selector: &ServerSelector, store: &PostgresUrl) -> anyhow::Result<Postgres> {
@@ -221,13 +226,6 @@ fn open_postgres(selector: &ServerSelector, store: &PostgresUrl) -> anyhow::Resu
         );
     }
     Ok(database)
-}
-
-fn add_shutdown_hint(error: hubbub_store::Error) -> anyhow::Error {
-    match error.kind {
-        ErrorKind::InUse => anyhow::anyhow!("{error}; stop it first with `hubbubd shutdown --all`"),
-        _ => error.into(),
-    }
 }
 
 /// Copies a database and returns a summary. Reports progress on standard error: a progress bar on a
@@ -253,11 +251,7 @@ fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
         let _ = writeln!(io::stderr());
     }
 
-    let CopyStats {
-        channels,
-        messages,
-        tables,
-    } = match copied {
+    let stats = match copied {
         // Nothing was copied, for example because the target is not empty.
         Err(error) if last_step.is_none() && error.kind == ErrorKind::Other => {
             return Err(error.into());
@@ -265,14 +259,14 @@ fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
         copied => copied.context("the copy is incomplete and can be retried")?,
     };
     let rows = |name| {
-        tables
-            .iter()
-            .find(|(table, _)| *table == name)
-            .map_or(0, |(_, rows)| *rows)
+        let entry = stats.tables.iter().find(|(table, _)| *table == name);
+        entry.map_or(0, |(_, rows)| *rows)
     };
     Ok(format!(
-        "copied messages ({messages}), channels ({channels}), schedules ({}), other jobs ({}), \
+        "copied messages ({}), channels ({}), schedules ({}), other jobs ({}), \
          accounts ({}) and attachments ({})",
+        stats.messages,
+        stats.channels,
         rows("schedule"),
         rows("job") - rows("schedule"),
         rows("account"),

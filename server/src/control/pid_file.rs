@@ -73,14 +73,12 @@ impl PidFile {
         let started = clock::now();
         loop {
             let file = open_to_lock(path).with_context(context)?;
-            match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
+            if try_lock(&file, FlockOperation::NonBlockingLockExclusive).with_context(context)? {
                 // The previous server may have removed the file between our `open` and `flock`.
-                Ok(()) if !is_same_file(&file, path) => continue,
-                Ok(()) => return Self::initialize(path, file).with_context(context),
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                    return Err(error).with_context(context);
+                if !is_same_file(&file, path) {
+                    continue;
                 }
-                Err(_) => {}
+                return Self::initialize(path, file).with_context(context);
             }
 
             // A server locks the file exclusively, whereas `probe` takes a shared lock. So if a
@@ -158,14 +156,9 @@ pub(super) fn probe(path: &Path) -> io::Result<PidFileState> {
             }
             opened => opened?,
         };
-        match flock(&file, FlockOperation::NonBlockingLockShared).map_err(io::Error::from) {
-            Ok(()) => {
-                return Ok(PidFileState::NotRunning {
-                    stale: is_same_file(&file, path),
-                });
-            }
-            Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-            Err(_) => {}
+        if try_lock(&file, FlockOperation::NonBlockingLockShared)? {
+            let stale = is_same_file(&file, path);
+            return Ok(PidFileState::NotRunning { stale });
         }
         // A server that has just acquired the lock may not have written its pid yet.
         if let Some(pid) = read_pid(&mut file) {
@@ -230,6 +223,15 @@ fn open_to_lock(path: &Path) -> io::Result<File> {
         .truncate(false)
         .mode(0o600)
         .open(path)
+}
+
+/// Applies a non-blocking `flock`. Returns `false` if another lock conflicts with it.
+fn try_lock(file: &File, operation: FlockOperation) -> io::Result<bool> {
+    match flock(file, operation) {
+        Ok(()) => Ok(true),
+        Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn ready_info_path(path: &Path) -> PathBuf {

@@ -11,9 +11,10 @@ use hubbub_net::tls::certificates;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::event::Incoming;
 use hubbub_shared::protocol::reply::StatsReply;
 use hubbub_shared::run_file::TOKEN_FILE;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -230,20 +231,6 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
 /// Sends a `stats` command to the client port, after logging in with `token` if there is one.
 /// Returns `None` if the server responds but denies permission.
 fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option<StatsReply>> {
-    /// The fields of a reply line that are needed here.
-    #[derive(Deserialize)]
-    struct Reply {
-        /// The id of the command that this line replies to.
-        re: Option<u64>,
-        ok: Option<StatsReply>,
-        error: Option<ReplyError>,
-    }
-    #[derive(Deserialize)]
-    struct ReplyError {
-        code: String,
-        message: String,
-    }
-
     let deadline = clock::now() + RESPONSE_TIMEOUT;
     let no_response = |error: io::Error| match error.kind() {
         // The error kind of a socket timeout depends on the platform.
@@ -276,35 +263,27 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
         if lines.read_line(&mut line).map_err(no_response)? == 0 {
             bail!("{addr} closed the connection without responding");
         }
-        match serde_json::from_str::<Reply>(&line) {
-            Ok(Reply {
-                re: Some(1),
-                ok: Some(stats),
-                ..
-            }) => return Ok(Some(stats)),
-            Ok(Reply {
-                re: Some(1),
-                error: Some(error),
-                ..
-            }) => {
-                if error.code == Code::NotAllowed.as_str() {
-                    return Ok(None);
-                }
-                bail!("request rejected: {}", escape_text(&error.message))
+        if let Ok(Incoming::Reply {
+            re: Some(id),
+            result,
+        }) = Incoming::parse(line.as_bytes())
+            && id.get() == "1"
+        {
+            match result.map(|stats| serde_json::from_str(stats.get())) {
+                Ok(Ok(stats)) => return Ok(Some(stats)),
+                Ok(Err(_)) => continue,
+                Err(error) if error.code == Code::NotAllowed => return Ok(None),
+                Err(error) => bail!("request rejected: {}", escape_text(&error.message)),
             }
-            // Skip greetings and notices, unless the line is an error that the server sends before
-            // it closes the connection, for example because it is full.
-            _ => {
-                if let Some(error) = ProtocolError::from_closing_line(line.as_bytes()) {
-                    if error.code == Code::NotAllowed {
-                        return Ok(None);
-                    }
-                    bail!(
-                        "{addr} rejected the connection: {}",
-                        escape_text(&error.message)
-                    );
-                }
+        }
+        // Skip greetings and notices, unless the line is an error that the server sends before it
+        // closes the connection, for example because it is full.
+        if let Some(error) = ProtocolError::from_closing_line(line.as_bytes()) {
+            if error.code == Code::NotAllowed {
+                return Ok(None);
             }
+            let reason = escape_text(&error.message);
+            bail!("{addr} rejected the connection: {reason}");
         }
     }
 }

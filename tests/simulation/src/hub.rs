@@ -95,7 +95,11 @@ impl Builder<'_> {
             access: AccessControl::new(token, AnonymousPolicy::Open),
             marker: Some(marker),
             http_override: Some(receiver::serve),
-            ..Resources::new(name, id, ADDR, database)
+            name: name.to_owned(),
+            id,
+            database,
+            client_addr: ADDR,
+            nats_addr: None,
         };
         let instance = process
             .block_on(async move {

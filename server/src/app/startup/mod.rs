@@ -343,18 +343,9 @@ fn choose_name(
     cluster: &str,
     running: &[RunFile],
 ) -> anyhow::Result<String> {
-    let servers_named = |name: &str| {
-        running
-            .iter()
-            .filter(|server| server.ready.name.eq_ignore_ascii_case(name))
-            .collect()
-    };
-    let conflicts: Vec<&RunFile> = servers_named(&preferred.value);
+    let mut conflicts = servers_named(&preferred.value, running);
     if !preferred.is_default {
-        if let Some(other) = conflicts
-            .iter()
-            .find(|server| server.cluster.eq_ignore_ascii_case(cluster))
-        {
+        if let Some(other) = conflicts.find(|server| server.cluster.eq_ignore_ascii_case(cluster)) {
             bail!(
                 "the name {} is already in use in cluster {} by pid {} at {}; choose a different \
                  --name, or stop that server with `hubbubd shutdown --name {}`",
@@ -367,18 +358,23 @@ fn choose_name(
         }
         return Ok(preferred.value.clone());
     }
-    let Some(other) = conflicts.first() else {
+    let Some(other) = conflicts.next() else {
         return Ok(preferred.value.clone());
     };
     let name = (2_usize..)
         .map(|number| with_number(&preferred.value, number))
-        .find(|name| Vec::is_empty(&servers_named(name)))
+        .find(|name| servers_named(name, running).next().is_none())
         .expect("the range is unbounded");
     log::info!(
         name = name.as_str(), preferred = preferred.value.as_str(), used_by_pid = other.ready.pid;
         "default name is in use by another server; appended a number"
     );
     Ok(name)
+}
+
+fn servers_named<'a>(name: &str, running: &'a [RunFile]) -> impl Iterator<Item = &'a RunFile> {
+    let servers = running.iter();
+    servers.filter(move |server| server.ready.name.eq_ignore_ascii_case(name))
 }
 
 /// Appends `-{number}` to `name`, truncating `name` if the result would be too long.
@@ -393,11 +389,8 @@ fn with_number(name: &str, number: usize) -> String {
 /// the final path. Otherwise the first server on this machine uses the default directory, and each
 /// later server uses a subdirectory named after itself.
 fn choose_data_dir(config: &Config, name: &str, running: &[RunFile]) -> anyhow::Result<PathBuf> {
-    let MaybeDefault {
-        value: base,
-        is_default,
-    } = &config.data_dir;
-    if !is_default || !config.name.is_default {
+    let base = &config.data_dir.value;
+    if !config.data_dir.is_default || !config.name.is_default {
         return Ok(base.clone());
     }
     let absolute = absolute_utf8(base)?;
