@@ -171,7 +171,8 @@ fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port
         _ => return None,
     };
 
-    // These protocols have no login, and their clients may wait in silence. Connecting is the request.
+    // These protocols have no login, and their clients may wait in silence. The connection itself
+    // therefore counts as a request.
     let factory: ProtocolFactory = Box::new(move |client, turn| {
         client.has_request.store(true, Ordering::Relaxed);
         factory(client, turn)

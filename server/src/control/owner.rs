@@ -1,8 +1,8 @@
 //! Lets root act as the owner of a data directory.
 //!
-//! What a subcommand then creates belongs to the service, and a link that the service has planted
-//! leads only where the service could go itself. The change applies to the calling thread, and to
-//! those that it starts.
+//! The files that a subcommand creates then belong to the service's user, and a symbolic link in
+//! the directory cannot give that user root's access. The change applies to the calling thread, and
+//! to those that it starts.
 
 use rustix::process::{Gid, Uid, geteuid, getgid, getuid};
 use rustix::thread;
@@ -11,8 +11,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Takes on the user and the group that own `path`, or its closest ancestor if it does not exist
-/// yet. Does nothing unless root runs this process. Keeps the user of an earlier call if somebody
-/// else can decide where `path` leads.
+/// yet. Does nothing unless root runs this process. Keeps the user of an earlier call if another
+/// user owns a directory or link in `path`.
 ///
 /// Fails if the owner cannot reach `path`, as with a container's volume on the host.
 pub(super) fn act_as_owner(path: &Path) -> io::Result<()> {

@@ -199,7 +199,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
                 stats.messages_in,
                 stats.messages_out
             );
-            // That deliveries are sent says nothing about coverage.
+            // `ok` only means that deliveries are being sent, and not that they reach anybody.
             let paging = match stats.paging.as_str() {
                 "ok" => "running; hubbub oncall shows whom it reaches",
                 problem => problem,

@@ -1,4 +1,4 @@
-//! Removal of what a program's output meant for a terminal.
+//! Removal of terminal escape sequences from a program's output.
 
 use std::borrow::Cow;
 

@@ -1,8 +1,8 @@
 //! Parsing of untrusted JSON into a [`Value`].
 //!
-//! With its feature `raw_value`, `serde_json` takes an object that starts with a certain key for a
-//! string of JSON, and parses that with a new nesting limit. A few kilobytes can then overflow the
-//! stack, so such objects are rejected.
+//! With its feature `raw_value`, `serde_json` treats an object whose first key is `RESERVED_KEY`
+//! as a string of embedded JSON, and parses that with a new nesting limit. A few kilobytes can then
+//! overflow the stack, so such objects are rejected.
 
 use serde::Deserialize;
 use serde::de::Error;

@@ -42,10 +42,10 @@ pub const HEARTBEAT_KEY: &str = "heartbeat";
 
 /// The header that counts how many routes a message has passed through. It ends routing loops.
 pub const HOPS: &str = "hops";
-/// The HTTP or mail header that carries [`HOPS`] in what a route sends.
+/// The HTTP or mail header that carries [`HOPS`] in the requests and mails of a route.
 pub const HOPS_HTTP_HEADER: &str = "hubbub-hops";
-/// What precedes the domain in the `Message-ID` of a hub's mail. It identifies replies to that mail,
-/// which have lost its [`HOPS`].
+/// The text before the domain in the `Message-ID` of a hub's mail. It identifies replies to that
+/// mail, which have lost its [`HOPS`].
 pub const MAIL_ID_MARK: &str = ".hubbub@";
 
 /// The priority of an alert whose message has no `priority` header.

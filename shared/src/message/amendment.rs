@@ -6,7 +6,7 @@
 /// The header of an edited message. Its value is the time of the last edit (RFC 3339).
 pub const EDITED: &str = "edited";
 
-/// The header of a tombstone. Its value is the name of whoever deleted the message.
+/// The header of a tombstone. Its value is the name of the user who deleted the message.
 pub const DELETED_BY: &str = "deleted-by";
 
 /// The header of a dead letter that holds the id of the message that failed. Deleting that message

@@ -17,8 +17,8 @@ pub const DEFAULT_PRIORITY: u8 = 3;
 /// The lowest priority at which a message notifies those who follow its channel at the default level.
 pub const URGENT_PRIORITY: u8 = 4;
 
-/// The header that a chat client sets to `true` on what its user has typed. Only such a message
-/// does not notify its sender.
+/// The header that a chat client sets to `true` on messages that its user has typed. Only such a
+/// message does not notify its sender.
 pub const TYPED: &str = "typed";
 
 /// The size in bytes to which the hub shortens a title from another format. The value is ntfy's.

@@ -28,15 +28,16 @@ pub const HUB_SENDER: &str = "$hub";
 /// name. It is not a valid name for a client or an account.
 pub const RELAY_SENDER: &str = "$relay";
 
-/// What people see in place of [`HUB_SENDER`].
+/// The display name of [`HUB_SENDER`].
 pub const HUB_DISPLAY_NAME: &str = "Hubbub";
 
-/// Returns what people see for the name of a sender or a channel. That is the name itself, except
-/// for the hub's own senders and [`HUB_ALERTS`].
+/// Returns the display name of a sender or a channel. That is the name itself, except for the hub's
+/// own senders and [`HUB_ALERTS`].
 pub fn display_name(name: &str) -> &str {
     match name {
         HUB_SENDER => HUB_DISPLAY_NAME,
-        // Whoever has a ping URL chooses this text, and must not speak for the hub.
+        // The holder of a ping URL chooses the message's text, so it must not appear to come from
+        // the hub.
         RELAY_SENDER => "a monitored job",
         HUB_ALERTS => "Hub health",
         _ => name,

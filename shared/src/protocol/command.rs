@@ -101,8 +101,8 @@ pub struct CommandSpec {
     pub about: &'static str,
     /// The access that the caller needs.
     pub required_access: RequiredAccess,
-    /// Whether a restricted token or a program's token may use the command, given that access. Such a
-    /// token handles messages, and not its account.
+    /// Whether a restricted token or a program's token may use the command, given that access. Such
+    /// a token may work with messages, but may not manage its account.
     pub allows_scripts: bool,
     /// The encodings that support the command.
     pub encodings: Encodings,

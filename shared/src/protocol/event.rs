@@ -172,7 +172,7 @@ impl Message {
         self.headers.get(amendment::EDITED).is_some()
     }
 
-    /// Returns the name of whoever deleted the message, or `None` if it is not a tombstone.
+    /// Returns the name of the user who deleted the message, or `None` if it is not a tombstone.
     pub fn deleted_by(&self) -> Option<Cow<'_, str>> {
         let name = self.headers.get(amendment::DELETED_BY)?;
         (self.data.get() == r#""""#).then_some(name)

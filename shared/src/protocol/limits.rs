@@ -127,7 +127,7 @@ pub const MAX_INACTIVE_TOKENS: usize = 1_000;
 /// exempt.
 pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
 /// The longest lifetime of a token that can read, if its account uses single sign-on. It bounds how
-/// long a person outlives their removal at the identity provider.
+/// long a person keeps access after their removal at the identity provider.
 pub const MAX_SSO_TOKEN_TTL: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum number of open invitations per hub (`too-many`).
 pub const MAX_INVITATIONS: usize = 500;
@@ -202,7 +202,7 @@ pub const MAX_MAIL_BYTES: usize = 24 << 20;
 pub const MAX_MAIL_HEADER_BYTES: usize = 256 << 10;
 /// Maximum number of MIME parts in an inbound mail (reply 552).
 pub const MAX_MAIL_PARTS: usize = 100;
-/// Maximum nesting depth of those parts (reply 552).
+/// Maximum nesting depth of the MIME parts of an inbound mail (reply 552).
 pub const MAX_MAIL_DEPTH: usize = 16;
 /// Maximum number of recipients of an inbound mail (reply 452), each of which stores its files.
 pub const MAX_MAIL_RECIPIENTS: usize = 20;
@@ -240,8 +240,9 @@ pub const MAX_SMS_PER_WINDOW: usize = 5;
 /// The maximum number of calls and text messages per day that a non-admin account causes with tests
 /// and verification codes, on each server (`rate-limited`).
 pub const MAX_PAID_TESTS_PER_DAY: u64 = 10;
-/// The maximum number of those per day (UTC) on the whole hub, including those of admins
-/// (`rate-limited`). Pages do not count, and are never held back by it.
+/// The maximum number of test and verification calls and text messages per day (UTC) on the whole
+/// hub, including those of admins (`rate-limited`). Pages do not count, and are never held back by
+/// it.
 pub const MAX_HUB_PAID_TESTS_PER_DAY: u64 = 100;
 /// The longest delay of a contact method, and of the first step of an escalation policy.
 pub const MAX_FIRST_PAGE_DELAY: Duration = Duration::from_secs(3_600);

@@ -26,7 +26,7 @@ pub const DEFAULT_DIRECTORY: &str = instant_acme::LetsEncrypt::Production.url();
 /// How often a server reads the certificate and its timer from the database while an order is
 /// due, in progress or failing.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it does so otherwise.
+/// How often a server reads the certificate and its timer while no order is due.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Which certificate to obtain, and from which certificate authority.
@@ -121,7 +121,7 @@ struct Installer {
     file: PathBuf,
     store: Arc<Store>,
     tls: Arc<TlsAcceptor>,
-    /// What the files contain, once this run has written them.
+    /// The state that this process has last written to the files.
     installed: Option<CertificateState>,
     is_failing: bool,
 }
@@ -135,7 +135,7 @@ impl Installer {
     async fn poll(&mut self) -> Option<Duration> {
         let name = self.name.clone();
         let read = self.store.query(Tenant::default().id, move |sql| {
-            // In this order, a long idle time never comes with an outdated state.
+            // Read the idle time first. If it is long, the state that follows is then up to date.
             let idle_time = certificates::idle_time(sql, &name)?;
             Ok((idle_time, certificates::state(sql, &name)?))
         });

@@ -95,8 +95,8 @@ async fn create(
 }
 
 /// Refreshes the order, stores the response to its first pending challenge for all servers, and
-/// asks the authority to fetch it, unless its token is `offered` already. The database holds one
-/// response, so the names take turns.
+/// asks the authority to fetch it, unless its token is `offered` already. The database holds only
+/// one response, so the names are validated one after another.
 async fn validate(
     order: &mut Order,
     offered: &mut String,
@@ -161,8 +161,8 @@ async fn pause(
     Ok(())
 }
 
-/// Returns `false` for failures that may pass: of the network, of the authority's servers, and of
-/// a replica that does not know the latest changes yet.
+/// Returns `true` if the authority has permanently refused a request. Network errors, server errors
+/// and those of a lagging replica are temporary.
 fn is_refusal(error: &anyhow::Error) -> bool {
     let may_pass = ["malformed", "badNonce", "orderNotReady"];
     matches!(error.downcast_ref(), Some(Error::Api(problem))

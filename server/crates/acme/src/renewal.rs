@@ -17,7 +17,8 @@ use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-/// Outlasts an order until it is finalized. From then on, its hold keeps other servers away.
+/// The lease on the renewal timer. It lasts until an order is finalized, after which
+/// [`certificates::hold`] stops other servers from ordering.
 const LEASE: Duration = Duration::from_secs(120);
 /// The delays after consecutive failures, in seconds. The last one repeats. They leave some of
 /// the rate limit for restarts.
@@ -62,7 +63,8 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
 
     let mut ordered = obtain(&config.domains[..]).await;
     let name = config.name();
-    // The hub's name must not expire because another has failed. All are ordered again at once.
+    // If a secondary name has failed, get a certificate for the main name alone, so that it does
+    // not expire. The delay of zero then retries all names.
     if let Err(error) = &ordered
         && matches!(error.downcast_ref::<String>(), Some(it) if *it != config.domains[0])
         && is_running_out(name.clone(), store).await

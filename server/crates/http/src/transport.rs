@@ -21,7 +21,7 @@ const MAX_COALESCED: usize = 16 << 10;
 /// The estimated memory of an HTTP connection without its input, in bytes. Measurements show 13 kB
 /// while it is idle, and about 30 kB in all during a small request.
 const IDLE_BYTES: usize = 20 << 10;
-/// What hyper and rustls buffer for a client that does not read, in bytes.
+/// The memory that hyper and rustls use for a client that does not read, in bytes.
 const BLOCKED_BYTES: usize = 128 << 10;
 
 /// Connection state shared by the transport, the request handler and the timeouts.

@@ -25,7 +25,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
     connect-src 'self'; img-src 'self' http: https: data: blob:; manifest-src 'self'; \
     worker-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// What every page starts with in a restore drill.
+/// The banner at the top of every page during a restore drill.
 pub(super) const DRILL_BANNER: &str = "<p id=\"drill\" role=\"status\"><strong>This is a drill.</strong> \
     This copy of the hub sends nothing and pages nobody.</p>\n";
 

@@ -1,4 +1,4 @@
-//! Escapes what a chat service would take for markup.
+//! Escapes text that a chat service would interpret as markup.
 
 /// Separates two characters without being visible.
 pub(crate) const ZERO_WIDTH_SPACE: char = '\u{200b}';

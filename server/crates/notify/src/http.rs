@@ -28,7 +28,7 @@ const USER_AGENT: &str = concat!("Hubbub/", env!("CARGO_PKG_VERSION"));
 
 pub(crate) const FORM_HEADER: (&str, &str) = ("content-type", "application/x-www-form-urlencoded");
 
-/// How much of a response body is read. A longer body costs the connection.
+/// How much of a response body is read. After a longer body, the connection is not reused.
 const MAX_BODY_BYTES: u64 = 16 << 10;
 /// How long to wait for a response body. The status alone determines the verdict.
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -85,7 +85,7 @@ pub struct AlertDetails {
     pub count: u64,
     /// Who acknowledged or resolved the alert, if that is the reason.
     pub by: Option<String>,
-    /// Whether the page precedes its time, because the step before reaches nobody.
+    /// Whether the page is sent early, because the previous step reaches nobody.
     pub is_early: bool,
     /// The credential in the link `/v1/ack/TOKEN`, which acknowledges the alert without a login.
     /// Only [private](crate::Target::is_private) targets may reveal it.
@@ -337,7 +337,7 @@ impl AlertDetails {
             DeliveryReason::Resolved => "Resolved",
         };
         match self.by.as_deref() {
-            // The hub resolves an alert when its cause has ended, which is nobody's doing.
+            // If the hub has resolved the alert itself, there is no person to name.
             None | Some(HUB_SENDER) => state.to_owned(),
             Some(by) => format!("{state} by {}", display_name(by)),
         }

@@ -26,7 +26,8 @@ pub struct SendOutcome {
     pub moved_to: Option<String>,
     /// The receipt of an [`Emergency`](crate::Emergency) message.
     pub receipt: Option<String>,
-    /// Whether the service itself has failed for now, whatever the recipient and the content.
+    /// Whether the failure is a temporary outage of the service, and not specific to this recipient
+    /// or message.
     pub is_outage: bool,
 }
 

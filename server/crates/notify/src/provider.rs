@@ -33,7 +33,7 @@ enum Service {
 #[derive(Clone)]
 pub(crate) struct Api {
     pub(crate) endpoint: PostUrl,
-    /// What a form names as its sender: a phone number for Twilio, and the application's token for
+    /// The sender in a request's form: a phone number for Twilio, and the application's token for
     /// Pushover.
     pub(crate) sender: String,
 }

@@ -78,7 +78,7 @@ impl Sender {
         }
     }
 
-    /// Fails in a drill. Whatever connects to the outside calls this first.
+    /// Fails during a restore drill. Every outgoing connection must call this first.
     pub(crate) fn check_may_send(&self) -> Result<(), Invalid> {
         if self.settings.is_drill {
             return Err(Invalid::new("not sent, because this is a drill"));

@@ -48,8 +48,8 @@ pub(crate) struct Recipient {
 }
 
 impl Address {
-    /// Fails with `bad-argument` or `bad-channel`. What is not understood is never ignored, because
-    /// it could be a mistyped `+fail`.
+    /// Parses an address. Fails with `bad-argument` or `bad-channel`. An unknown suffix is an
+    /// error, because it could be a mistyped `+fail`.
     pub(crate) fn parse(text: &str) -> Result<Address> {
         let (local_part, domain) = text.rsplit_once('@').unwrap_or((text, ""));
         let (channel, suffix) = local_part.split_once('+').unwrap_or((local_part, ""));
@@ -105,11 +105,12 @@ impl Address {
 
 impl Smtp {
     /// Returns the address that a login has `selected`, with the `+alert` or the signal of
-    /// `recipient` if that names the same channel. Nothing replaces a login's `+alert`.
+    /// `recipient` if that names the same channel. If the login has `+alert`, the recipient's
+    /// suffix is ignored.
     ///
     /// # Errors
-    /// `bad-argument`, if what follows a `+` may be meant for the hub but cannot be applied.
-    /// Otherwise, a mistyped `+fail` would count as a success.
+    /// `bad-argument`, if the recipient has a `+` suffix that may be meant for the hub but cannot
+    /// be applied. Otherwise, a mistyped `+fail` would count as a success.
     pub(crate) fn apply_suffix(&self, selected: &Address, recipient: &str) -> Result<Address> {
         let mut address = selected.clone();
         let (local_part, domain) = recipient.rsplit_once('@').unwrap_or((recipient, ""));
@@ -179,7 +180,8 @@ impl Smtp {
                     return Err(wrong_secret());
                 }
                 None if self.is_own_domain(&address.domain) => {}
-                // Even after a login, because the sender expects the mail to reach that mailbox.
+                // A foreign domain is refused even after a login, because the hub cannot relay to
+                // it.
                 None => {
                     let message = "this hub does not relay; send to CHANNEL+TOKEN@HOST, or to \
                                    CHANNEL@localhost or CHANNEL@hub.lan";
@@ -240,7 +242,7 @@ fn is_secret(text: &str) -> bool {
     text.starts_with(TOKEN_PREFIX) || text.starts_with(PING_KEY_PREFIX)
 }
 
-/// Finds the first thing that looks like a token or a ping key, in upper or lower case.
+/// Returns the range of the first token or ping key in `bytes`, ignoring case.
 pub(crate) fn find_secret(bytes: &[u8]) -> Option<Range<usize>> {
     memchr::memchr_iter(b'_', bytes).find_map(|underscore| {
         let start = (underscore + 1).checked_sub(TOKEN_PREFIX.len())?;
@@ -248,7 +250,7 @@ pub(crate) fn find_secret(bytes: &[u8]) -> Option<Range<usize>> {
         let (prefix, random) = bytes.get(range.clone())?.split_at(TOKEN_PREFIX.len());
         let is_prefix = |known: &str| prefix.eq_ignore_ascii_case(known.as_bytes());
         let has_prefix = is_prefix(TOKEN_PREFIX) || is_prefix(PING_KEY_PREFIX);
-        // Secrets have no look-alike characters, which tells them from `gtk_` and a hash.
+        // Secrets have no look-alike characters, unlike a name such as `gtk_` followed by a hash.
         let is_random = |byte: &u8| SECRET_ALPHABET.contains(&byte.to_ascii_lowercase());
         (has_prefix && random.iter().all(is_random)).then_some(range)
     })

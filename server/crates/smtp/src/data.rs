@@ -16,7 +16,7 @@ pub(crate) struct RawMail {
     pub memory: QuotaLease,
 }
 
-/// What precedes the next byte.
+/// The line ending, if any, that precedes the next byte.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Preceding {
     CrLf,
@@ -27,11 +27,13 @@ enum Preceding {
 /// Finds the end of a mail, and removes its dot-stuffing (RFC 5321 §4.5.2).
 pub(crate) struct DataReader {
     /// Whether a bare LF may surround the final dot. A relay could pass that on as content, which
-    /// would let its sender append commands (SMTP smuggling). But no relay ends its commands so.
+    /// would let its sender append commands (SMTP smuggling). It is therefore set only if `DATA`
+    /// itself ended with a bare LF, which no relay sends.
     allows_bare_lf: bool,
     preceding: Preceding,
-    /// The length of the mail before a dot with a bare LF around it, unless more than `QUIT` follows.
-    /// Scripts end a mail so, as with `cat log; printf '.\r\n'`.
+    /// The length of the mail before a final dot that has a bare LF instead of CRLF. It is `None`
+    /// once anything but `QUIT` follows the dot. Scripts end mails this way, as with `cat log;
+    /// printf '.\r\n'`.
     pub loose_end: Option<usize>,
     /// After an error, the rest of the mail is discarded.
     mail: Result<RawMail>,
@@ -54,7 +56,7 @@ impl DataReader {
         loop {
             let piece = match memchr::memchr(b'\n', input) {
                 Some(end) => &input[..=end],
-                // Leave what may become the terminator, or the start of a line ending.
+                // These bytes may be the start of the terminator or of a CRLF, so wait for more.
                 None if input.len() < TERMINATOR.len() => return None,
                 None => input.strip_suffix(b"\r").unwrap_or(input),
             };

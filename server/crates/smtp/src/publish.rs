@@ -22,7 +22,7 @@ pub(crate) struct Transaction {
     pub recipients: Vec<Recipient>,
 }
 
-/// Passes on the outcome of a publish's commits.
+/// Sends the result of a publish's commits to the task that awaits it.
 struct CommitSender(oneshot::Sender<Result<()>>);
 
 impl CommitCallback for CommitSender {
@@ -50,7 +50,7 @@ impl Smtp {
             is_to_hub || mail.resembles_response
         };
         if mail.is_response {
-            // A response has lost the hop count of what it responds to, so assume the worst.
+            // A response lacks the hop count of the original mail, so assume the maximum.
             mail.hops = Some(MAX_HOPS);
         }
 
@@ -60,7 +60,7 @@ impl Smtp {
         let mut stored_bytes = 0;
         for mut recipient in recipients {
             recipient.caller.hops = mail.hops;
-            // A bounce or a vacation notice is no sign of life.
+            // A bounce or a vacation notice must not reset a monitor's deadline.
             recipient.caller.skips_monitor |= mail.hops == Some(MAX_HOPS);
             let published = match recipient.ping.take() {
                 Some(ping) => self.publish_ping(client, recipient, ping, &mail).await,
@@ -84,7 +84,7 @@ impl Smtp {
         Err(error)
     }
 
-    /// Returns `true` if a mail is addressed as a response to the hub's own mail would be.
+    /// Returns `true` if a mail is addressed to the sender address of the hub's outgoing mail.
     fn is_to_own_sender(&self, mail: &InboundMail, recipients: &[Recipient]) -> bool {
         let table = self.server.delivery.table();
         table.providers.mail_sender().is_some_and(|sender| {
@@ -195,8 +195,8 @@ impl Smtp {
                 if index >= MAX_STORED_FILES {
                     return Err(ProtocolError::bad_argument("the mail has too many files"));
                 }
-                // No file may evict an earlier one. Those count twice, because a tenant's files
-                // also reduce the free space that limits its quota.
+                // A file must not evict an earlier file of this mail. The earlier files count
+                // twice, because a tenant's files also reduce the free space that limits its quota.
                 let needed = 2 * *stored_bytes + file.stored_len();
                 files.check_quota(target.tenant, needed).await?;
                 files.store(&file.name, file.content.clone(), target).await
@@ -264,7 +264,8 @@ impl Smtp {
 
 /// Reduces the recipients of a mail to at most one message and one ping for each channel.
 ///
-/// Bad news wins. In particular, a monitor records no success beside an alert or another ping.
+/// Failures take precedence: a success ping is dropped if its channel also gets an alert or another
+/// ping.
 fn merge_recipients(mut recipients: Vec<Recipient>) -> Vec<Recipient> {
     recipients.sort_by_key(|recipient| match recipient.ping {
         Some((PingSignal::Fail | PingSignal::Exit(_), _)) => 0,

@@ -4,7 +4,8 @@ use hubbub_hub::Format;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 
-/// The SMTP wire format. The hub itself only says why it closes a connection.
+/// The SMTP wire format. It encodes only the reason for closing, because the session writes all
+/// other replies itself.
 pub static FORMAT: Format = Format::replies_only("smtp", |output, out| {
     if let Outgoing::Closing(error, ..) = output {
         out.extend_from_slice(line("421 4.3.2", error).as_bytes());

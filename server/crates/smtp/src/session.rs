@@ -63,7 +63,7 @@ enum State {
     },
 }
 
-/// What an `AUTH` exchange asks for next.
+/// The message that an `AUTH` exchange expects next.
 enum Challenge {
     /// The only message of PLAIN (RFC 4616).
     Plain,
@@ -281,7 +281,7 @@ impl SmtpSession {
         self.reply("250 ENHANCEDSTATUSCODES", turn);
     }
 
-    /// Forgets whatever was said in plaintext (RFC 3207 §4.2), and expects a handshake.
+    /// Discards the state from before TLS (RFC 3207 §4.2), and expects a handshake.
     fn start_tls(&mut self, turn: &mut TurnContext) {
         self.reset();
         self.is_greeted = false;
@@ -385,7 +385,8 @@ impl SmtpSession {
                 self.reply(OK, turn);
             }
             Err(error) => {
-                // The other recipients would stand for the login's address, and could report a success.
+                // Abort the transaction. Its other recipients also map to the login's address, and
+                // could record a success.
                 if self.login_address.is_some() {
                     self.reset();
                 }
@@ -449,7 +450,7 @@ impl Protocol for SmtpSession {
         {
             turn.record_command();
             if matches!(self.state, State::Handshake) {
-                // Anybody on the path could have appended this plaintext.
+                // Discard plaintext after `STARTTLS`, which an attacker could have injected.
                 rest = &[];
             }
         }
@@ -506,7 +507,7 @@ impl Protocol for SmtpSession {
         }
     }
 
-    /// Replies to such a mail once it is published, although the input has ended.
+    /// Sends the reply to the last mail once it is published, although the input has ended.
     fn send_keepalive(&mut self, turn: &mut TurnContext) {
         self.advance(&mut &[][..], turn);
     }

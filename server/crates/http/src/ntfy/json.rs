@@ -5,7 +5,7 @@ use serde::de::{Deserialize, Error, IgnoredAny};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 
-/// The fields that senders use for settings, or that have a place of their own.
+/// The fields that [`describe`] omits, because they are settings or are shown elsewhere.
 const SETTINGS: &str = "appid as_user channel firebase icon_emoji icon_url link_names mrkdwn parse \
     priority template thread_ts title unfurl_links unfurl_media unifiedpush username";
 /// How the names of credentials end, in lower case and without separators.
@@ -64,7 +64,8 @@ fn is_credential(name: &str) -> bool {
     CREDENTIALS.split(' ').any(|suffix| name.ends_with(suffix))
 }
 
-/// The JSON parser's nesting limit bounds the recursion.
+/// Returns a copy without the members that hold credentials. The JSON parser's nesting limit bounds
+/// the recursion.
 fn without_credentials(value: &Value) -> Value {
     match value {
         Value::Array(items) => items.iter().map(without_credentials).collect(),

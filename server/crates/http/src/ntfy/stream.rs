@@ -102,7 +102,7 @@ fn push_output(
             let topics = reply.channels.join(",");
             push_event(JsonEvent::with_cursor(cursor, "open", &topics), out);
         }
-        // ntfy has an event for a deleted message, but an edit would ring again.
+        // ntfy has an event for a deleted message, but none for an edit, which would notify again.
         Outgoing::Amended(message) if message.deleted_by().is_some() => {
             push_message(&message.to_ref(), out);
         }

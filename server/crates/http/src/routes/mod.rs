@@ -135,8 +135,9 @@ impl HttpSession {
             .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
     }
 
-    /// Turns a client away at once if it should use another server. If it waited for the database, the
-    /// load balancer might end its connection, after which curl does not retry.
+    /// Fails with `storage` if this server has lost the database, so that the client tries another.
+    /// If the request waited for the database, the load balancer might end its connection, after
+    /// which curl does not retry.
     fn require_ready(&self) -> Result<(), ProtocolError> {
         self.readiness()
             .map_err(|reason| ProtocolError::new(Code::Storage, reason))
@@ -340,7 +341,7 @@ impl HttpSession {
                     .await?
             }
             ("POST", ["_matrix", "push", "v1", "notify"]) => {
-                // A phone's push key has the name under which it has registered.
+                // A push key contains the host name with which the phone has registered.
                 let url = request
                     .header("host")
                     .and_then(|it| self.shared.web.other_url(it));

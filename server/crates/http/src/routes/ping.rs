@@ -38,9 +38,9 @@ struct PingQuery {
 }
 
 impl PingQuery {
-    /// Fails with 400 unless the whole URL is understood. What is not could be a failure that a
-    /// script has appended, as in `?create=1/3`, or an exit status that it has left empty. For a
-    /// ping that `is_failure` anyway, it is ignored.
+    /// Fails with 400 unless the whole URL is understood. An unknown part could be an exit status
+    /// that a script has appended, as in `?create=1/3`, or left empty. If `is_failure` is set, such
+    /// parts are ignored.
     fn parse(request: &HttpRequest<'_>, is_failure: bool) -> Result<PingQuery, HttpError> {
         if request.has_trailing_slash && !is_failure {
             let message = "a ping URL must not end with a slash; is the exit status missing?";

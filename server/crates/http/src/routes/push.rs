@@ -1,4 +1,4 @@
-//! UnifiedPush messages from senders that a rule for `up*` allows to push, and nothing else.
+//! Publishes UnifiedPush messages from senders whose only permission is a rule for `up*`.
 
 use crate::body::RequestBody;
 use crate::error::HttpError;

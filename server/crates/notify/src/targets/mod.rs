@@ -142,7 +142,7 @@ struct TargetType {
     kind: &'static str,
     /// See [`Target::noun`].
     noun: &'static str,
-    /// What precedes the first colon in the target's text, in lowercase.
+    /// The URI schemes of this type, in lowercase.
     schemes: &'static [&'static str],
     /// Parses a target, given its scheme and what follows the colon.
     parse: fn(&str, &str) -> Parsed,
@@ -208,7 +208,7 @@ impl Target {
         self.row.kind
     }
 
-    /// Returns what people call the target's type, such as `e-mail address`.
+    /// Returns the display name of the target's type, such as `e-mail address`.
     pub fn noun(&self) -> &'static str {
         self.row.noun
     }

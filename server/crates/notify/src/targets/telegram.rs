@@ -23,12 +23,12 @@ const GENERAL_TOPIC: u32 = 1;
 struct Telegram {
     /// `None` for the hub's bot.
     endpoint: Option<PostUrl>,
-    /// What precedes the chat id in the target's text.
+    /// `BOT_TOKEN/`, or an empty string for the hub's bot.
     prefix: String,
     /// A number, or `@` and the name of a public chat.
     chat: String,
     topic: Option<NonZeroU32>,
-    /// What follows the chat id and the topic in the target's text.
+    /// `?api=URL`, or an empty string.
     options: String,
 }
 

@@ -81,7 +81,7 @@ impl Notifier for Phone {
     }
 
     fn recipient(&self) -> Option<String> {
-        // Whoever reads the alert sees this name.
+        // All readers of the alert see this name, so it has only the last digits.
         let last_digits = &self.number[self.number.len() - 4..];
         Some(format!("phone …{last_digits}"))
     }

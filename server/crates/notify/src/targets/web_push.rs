@@ -23,8 +23,8 @@ use url::{Url, form_urlencoded};
 
 /// The size of the body that every push service accepts (RFC 8030, section 7.2).
 const RECORD_SIZE: u32 = 4096;
-/// What remains of [`RECORD_SIZE`] after the header, the padding delimiter and the authentication
-/// tag (RFC 8291, section 4).
+/// [`RECORD_SIZE`] minus the header, the padding delimiter and the authentication tag (RFC 8291,
+/// section 4).
 const MAX_PAYLOAD_BYTES: usize = 3993;
 /// The size of an uncompressed P-256 point.
 const PUBLIC_KEY_BYTES: u8 = 65;

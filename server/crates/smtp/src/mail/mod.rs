@@ -1,7 +1,7 @@
 //! Turns a mail (RFC 5322 and MIME) into a title, a text and files.
 //!
-//! A malformed mail is read as far as possible, because its sender cannot be fixed. Only the limits
-//! refuse one.
+//! A malformed mail is read as far as possible, because the devices that send them cannot be fixed.
+//! A mail is refused only if it exceeds a limit.
 
 mod html;
 mod part;
@@ -42,7 +42,8 @@ pub struct InboundMail {
     pub(crate) hops: Option<u8>,
     /// Whether this is a bounce, an automatic reply, or any reply to a hub's mail.
     pub(crate) is_response: bool,
-    /// Whether this is a response if its reverse path is empty. Devices leave that empty too.
+    /// Whether the sender or the body suggests a bounce. It counts only if the reverse path is
+    /// empty, which alone proves nothing, because devices leave it empty too.
     pub(crate) resembles_response: bool,
 }
 
@@ -73,7 +74,8 @@ impl InboundMail {
             text.insert_str(0, &lines.replace("\r\n", "\n"));
             text.truncate(text.trim_end().len());
         }
-        // Firmware may send the terminator of a C string, with which targets take the text for binary.
+        // Firmware may send the NUL that ends a C string. Targets would then treat the text as
+        // binary.
         text.retain(|c| c != '\0');
         text = mask(text);
         reader.files.sort_by_key(|file| file.is_embedded);
@@ -166,7 +168,7 @@ impl PartReader {
                 texts.push(self.read(&Part::parse(child)?, depth + 1)?);
             }
             texts.retain(|text| !text.is_empty());
-            // The plainest version comes first.
+            // The first alternative is the plainest (RFC 2046 §5.1.4).
             if media_type == "multipart/alternative"
                 && let [plain, .., rich] = &texts[..]
                 && !is_stub(plain, rich)
@@ -177,7 +179,8 @@ impl PartReader {
         }
 
         match part.content() {
-            // An encoded one stays a file, so that each level cannot hold another copy.
+            // An encoded message is kept as a file, because decoding would copy it at every level
+            // of nesting.
             Cow::Borrowed(content) if media_type == "message/rfc822" => {
                 let forwarded = Part::parse(content)?;
                 let subject = forwarded.header("subject").unwrap_or_default();
@@ -199,7 +202,7 @@ impl PartReader {
         let is_attached = disposition.disposition == DispositionType::Attachment;
         let media_type = part.content_type.mimetype.as_str();
         let is_html = media_type == "text/html";
-        // That includes an invalid type, and a multipart whose boundary is missing.
+        // An invalid type, and a multipart whose boundary is missing, also count as plain text.
         let is_plain = matches!(media_type, "text/plain" | "message/delivery-status")
             || media_type.starts_with("multipart/")
             || !media_type.contains('/');
@@ -271,7 +274,8 @@ fn priority(mail: &Part<'_>) -> Option<u8> {
     }
 }
 
-/// See [`InboundMail::is_response`]. `auto-generated` (RFC 3834) is no response: cron sends it.
+/// Returns `true` for a bounce, an automatic reply, or a reply to a hub's mail. `auto-generated`
+/// (RFC 3834) does not count, because cron sends it.
 fn is_response(mail: &Part<'_>) -> bool {
     let refers_to_hub = |name| {
         mail.header(name)

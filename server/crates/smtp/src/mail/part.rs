@@ -37,8 +37,8 @@ pub(super) struct Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    /// Splits `raw` at the first line that is no header, even if it is not empty. Fails with
-    /// `too-large` if the headers are.
+    /// Splits `raw` into headers and a body, which starts at the first line that is not a header.
+    /// Fails with `too-large` if the headers exceed [`MAX_MAIL_HEADER_BYTES`].
     pub(super) fn parse(raw: &'a [u8]) -> Result<Part<'a>> {
         let mut headers = Vec::new();
         let mut unknown_headers = Vec::new();
@@ -128,7 +128,7 @@ impl<'a> Part<'a> {
         children
     }
 
-    /// Returns the body without its transfer encoding. What is invalid stays as it is.
+    /// Returns the body without its transfer encoding. Invalid parts are left encoded.
     pub(super) fn content(&self) -> Cow<'a, [u8]> {
         let encoding = self.keyword("content-transfer-encoding");
         let mut encoded = Cow::from(self.body);

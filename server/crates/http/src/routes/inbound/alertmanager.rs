@@ -92,7 +92,8 @@ pub(super) fn convert_group(
 
 /// Describes the alerts of the Alertmanager at `url`.
 pub(super) fn report(url: &Value, firing: &[&Value], resolved: &[&Value]) -> GroupReport {
-    // One Alertmanager can serve several clusters, so labels count only if its URL says nothing.
+    // One Alertmanager can serve several clusters, so labels identify the sender only if its URL
+    // has a local host.
     let labels = match firing.iter().chain(resolved).next() {
         Some(alert) if !names_installation(text(url)) => &alert["labels"],
         _ => &Value::Null,

@@ -1,5 +1,5 @@
-//! Gotify's `POST /message`, and what senders ask before it. The application token is a Hubbub
-//! token.
+//! Gotify's `POST /message`, and the version and health checks that senders make first. The
+//! application token is a Hubbub token.
 
 use super::lenient::{self, to_text};
 use super::{Converted, InboundMessage};

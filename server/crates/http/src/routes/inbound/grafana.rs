@@ -54,7 +54,7 @@ fn convert_legacy(json: &Value) -> Result<Converted, HttpError> {
         return invalid("a legacy notification requires a ruleId");
     }
 
-    // Installations number their rules alike, so the members are those of one host.
+    // Different installations use the same rule IDs, so each member includes the host.
     let mut members = String::new();
     if let Some(host) = text(&json["ruleUrl"]).split('/').nth(2) {
         let mut metrics: Vec<_> = list(&json["evalMatches"])

@@ -102,8 +102,8 @@ async fn multipart_fields(body: Bytes, boundary: String, names: &[&str]) -> mult
     Ok((object.into(), files))
 }
 
-/// Gotify and Mattermost use Go's decoder, which ignores the case of keys. The parser's nesting limit
-/// bounds the recursion.
+/// Converts all keys to lower case, because Gotify and Mattermost ignore their case. The parser's
+/// nesting limit bounds the recursion.
 fn lowercase_keys(value: Value) -> Value {
     match value {
         Value::Array(items) => items.into_iter().map(lowercase_keys).collect(),
@@ -111,7 +111,7 @@ fn lowercase_keys(value: Value) -> Value {
             .into_iter()
             .map(|(key, value)| (key.to_ascii_lowercase(), value))
             .map(|(key, value)| match key.as_str() {
-                // An object in one of these is the sender's content.
+                // These members hold the sender's content, whose keys keep their case.
                 "message" | "text" | "title" | "value" => (key, value),
                 _ => (key, lowercase_keys(value)),
             })
@@ -120,8 +120,8 @@ fn lowercase_keys(value: Value) -> Value {
     }
 }
 
-/// Converts to JSON what Slack has tolerated: control characters and stray backslashes in strings,
-/// single quotes, keys without quotes, and trailing commas.
+/// Repairs the invalid JSON that Slack accepts: control characters and stray backslashes in
+/// strings, single quotes, keys without quotes, and trailing commas.
 fn repair(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();

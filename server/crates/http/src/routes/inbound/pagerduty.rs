@@ -160,7 +160,8 @@ fn details(payload: &Value) -> String {
     };
     let mut lines: Vec<String> = fields.into_iter().filter_map(line).collect();
 
-    // The longest fields share the room that the others leave, so that a log displaces nothing.
+    // The longest fields share the bytes that the others leave, so that a long log cannot push out
+    // other fields.
     let mut by_length: Vec<&mut String> = lines.iter_mut().collect();
     by_length.sort_by_key(|line| line.len());
     let mut room = MAX_TEXT_BYTES;
