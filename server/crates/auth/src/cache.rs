@@ -91,11 +91,7 @@ impl AclCache {
 
     fn set_token(&mut self, id: String, token: Option<Token>) {
         if let Some(old) = self.tokens.remove(&id) {
-            let account = fold_case(&old.account).into();
-            self.tokens_by_account
-                .entry(account)
-                .or_default()
-                .remove(&id);
+            self.token_ids_mut(&old.account).remove(&id);
             if let Some(at_ms) = old.expires_ms {
                 self.tokens_by_expiry.remove(&(at_ms, id.clone()));
             }
@@ -104,13 +100,16 @@ impl AclCache {
         let Some(token) = token else {
             return;
         };
-        self.tokens_by_account
-            .entry(fold_case(&token.account).into())
-            .or_default()
-            .insert(id.clone());
-        self.tokens_by_expiry
-            .extend(token.expires_ms.map(|at_ms| (at_ms, id.clone())));
+        self.token_ids_mut(&token.account).insert(id.clone());
+        if let Some(at_ms) = token.expires_ms {
+            self.tokens_by_expiry.insert((at_ms, id.clone()));
+        }
         self.tokens.insert(id, token);
+    }
+
+    fn token_ids_mut(&mut self, account: &str) -> &mut BTreeSet<String> {
+        let key = fold_case(account).into();
+        self.tokens_by_account.entry(key).or_default()
     }
 
     /// Returns the etag of the change feed at which the cache was read. Etags have no order.
@@ -180,7 +179,7 @@ impl AclCache {
             && let Some(mut account) = self.account(key).cloned()
         {
             account.display_name = None;
-            changes.accounts.insert(key.to_owned(), Some(account));
+            changes.put_account(account);
         }
     }
 
@@ -211,11 +210,8 @@ impl AclCache {
 
     /// Iterates over the tokens of an account, sorted by id.
     pub fn tokens_of(&self, account: &str) -> impl Iterator<Item = (&str, &Token)> {
-        let ids = self
-            .tokens_by_account
-            .get(&*fold_case(account))
-            .into_iter()
-            .flatten();
+        let ids = self.tokens_by_account.get(&*fold_case(account));
+        let ids = ids.into_iter().flatten();
         ids.map(|id| (id.as_str(), &self.tokens[id]))
     }
 
@@ -299,14 +295,12 @@ impl AclCache {
     /// Call [`AclCache::cascade`] to delete the account's tokens as well.
     pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut AclChanges) {
         let key: String = fold_case(name).into();
-        changes.rules.extend(
-            self.rules_of(name)
-                .iter()
-                .map(|rule| ((key.clone(), rule.subject.clone()), None)),
-        );
-        changes
-            .bans
-            .extend(self.ban(name).map(|_| (key.clone(), None)));
+        for rule in self.rules_of(name) {
+            changes.set_rule(name, &rule.subject, None);
+        }
+        if self.ban(name).is_some() {
+            changes.bans.insert(key.clone(), None);
+        }
         for (channel, private) in &self.private_channels {
             if private.members.contains(&key) || private.owner.as_ref() == Some(&key) {
                 let pending = changes.private_channels.entry(channel.clone());

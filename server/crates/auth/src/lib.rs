@@ -178,21 +178,12 @@ impl AccessControl {
     pub fn replace(&self, mut cache: AclCache, has_acl: bool) {
         // Keep the account names from the old cache. Otherwise, restoring a backup from before the
         // first account would give anonymous clients full access to a running hub.
-        let is_missing = |(name, _): &(&String, &Option<i64>)| !cache.has_or_had_account(name);
-        let names = self
-            .cache()
-            .account_names
-            .iter()
-            .filter(is_missing)
-            .map(|(name, deleted_ms)| (name.clone(), *deleted_ms))
-            .collect();
-        cache.apply(
-            cache.version,
-            AclChanges {
-                names,
-                ..AclChanges::default()
-            },
-        );
+        let mut missing = AclChanges::default();
+        missing.names.extend(self.cache().account_names.clone());
+        missing
+            .names
+            .retain(|key, _| !cache.has_or_had_account(key));
+        cache.apply(cache.version, missing);
 
         let mut current = self.cache.write();
         if has_acl || cache.has_accounts() || cache.row_count() > 0 {
@@ -218,12 +209,8 @@ impl AccessControl {
 
     /// Returns `true` if more records can be added. Half of the capacity is reserved for admins.
     pub fn has_capacity(&self, for_admin: bool) -> bool {
-        self.cache().row_count()
-            < if for_admin {
-                MAX_RECORDS
-            } else {
-                MAX_RECORDS / 2
-            }
+        let reserved = if for_admin { 0 } else { MAX_RECORDS / 2 };
+        self.cache().row_count() < MAX_RECORDS - reserved
     }
 
     /// Returns the welcome message for new clients, or an empty string if none is set.
@@ -279,12 +266,8 @@ impl AccessControl {
     /// requests.
     pub fn can_see(&self, login: Option<&Login>, kind: SubjectKind, name: &str) -> bool {
         // An account is always visible to itself.
-        let is_self = || {
-            login
-                .and_then(Login::account)
-                .is_some_and(|account| account.eq_ignore_ascii_case(name))
-        };
-        self.allows(login, Permission::Read, kind, name) || kind == SubjectKind::Person && is_self()
+        self.allows(login, Permission::Read, kind, name)
+            || kind == SubjectKind::Person && is_own_account(login, name)
     }
 
     /// Like [`AccessControl::authorize`] for a caller without a connection, but avoids the cost of
@@ -305,6 +288,11 @@ impl AccessControl {
         })
     }
 
+    /// Like [`AccessControl::allows`], for a channel or a pattern.
+    pub fn may(&self, login: Option<&Login>, permission: Permission, channel: &str) -> bool {
+        self.allows(login, permission, SubjectKind::Channel, channel)
+    }
+
     /// Returns `true` if the rules let the caller read some of the channels that `pattern` matches.
     /// False positives are possible, so each channel must still be authorized.
     pub fn may_read_some_channels(&self, login: Option<&Login>, pattern: &str) -> bool {
@@ -315,14 +303,22 @@ impl AccessControl {
         if cache.is_outsider(login, &subject) || cache.spans_foreign_inboxes(login, &subject) {
             return false;
         }
-        cache.token_restrictions(login).is_none_or(|token_rules| {
-            rules::grants_any_part(token_rules.iter(), Permission::Read, &subject)
-        }) && (cache.has_admin_role(login)
-            || rules::grants_any_part(
-                self.effective_rules(&cache, login),
-                Permission::Read,
-                &subject,
-            ))
+        self.test_rules(&cache, login, |rules| {
+            rules::grants_any_part(rules, Permission::Read, &subject)
+        })
+    }
+
+    /// Returns `true` if `test` accepts the restrictions of the caller's token, if it has any, and
+    /// the caller's rules, unless it has the admin role.
+    fn test_rules<'a>(
+        &self,
+        cache: &'a AclCache,
+        login: Option<&Login>,
+        test: impl Fn(&mut dyn Iterator<Item = &'a Rule>) -> bool,
+    ) -> bool {
+        let restrictions = cache.token_restrictions(login);
+        restrictions.is_none_or(|rules| test(&mut rules.iter()))
+            && (cache.has_admin_role(login) || test(&mut self.effective_rules(cache, login)))
     }
 
     /// Returns `true` if the caller has no write access to `channel`, but a rule for `up*` lets it
@@ -383,19 +379,15 @@ impl AccessControl {
         cache: &'a AclCache,
         login: Option<&Login>,
     ) -> impl Iterator<Item = &'a Rule> + Clone {
-        let account_rules = login
-            .and_then(Login::account)
-            .map(|name| cache.rules_of(name));
-        let shared_rules = if cache.is_member(login.and_then(Login::account)) {
+        let account = login.and_then(Login::account);
+        let own_rules = account.map_or(&[][..], |name| cache.rules_of(name));
+        let shared_rules = if cache.is_member(account) {
             cache.member_rules.as_slice()
         } else {
             cache.rules_by_key(EVERYONE)
         };
-        account_rules
-            .unwrap_or_default()
-            .iter()
-            .chain(shared_rules)
-            .chain(self.default_rules(cache))
+        let defaults = self.default_rules(cache);
+        own_rules.iter().chain(shared_rules).chain(defaults)
     }
 
     /// Returns the rules that apply to all callers when no configured rule matches.
@@ -484,24 +476,20 @@ impl AccessControl {
             // A client may publish to inboxes if it has at least one read permission, so that it
             // can reply to the messages it receives.
             let is_inbox = prefix == Some("inbox") && segments.next().is_some();
-            return if is_inbox && self.has_any_permission(login, Some(Permission::Read)) {
-                Ok(())
-            } else if is_inbox {
-                Err(ProtocolError::denied(
-                    DenialReason::LoginRequired,
-                    "permission denied: cannot publish to inboxes; log in first",
-                ))
-            } else {
-                not_allowed(
+            if !is_inbox {
+                return not_allowed(
                     "channels that start with $ are reserved; only $inbox channels accept \
                      publishes",
-                )
-            };
+                );
+            }
+            if !self.has_any_permission(login, Some(Permission::Read)) {
+                let message = "permission denied: cannot publish to inboxes; log in first";
+                return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
+            }
+            return Ok(());
         }
 
-        let client_id = client
-            .map(|client| client.id.to_string())
-            .unwrap_or_default();
+        let client_id = client.map_or(String::new(), |client| client.id.to_string());
         match prefix {
             Some("sys" | "dead") => {
                 let cache = self.cache();
@@ -509,16 +497,11 @@ impl AccessControl {
                     return Ok(());
                 }
                 if prefix == Some("sys") {
-                    return Err(ProtocolError::denied(
-                        DenialReason::AdminRequired,
-                        "reading channels below $sys requires admin privileges",
-                    ));
+                    let message = "reading channels below $sys requires admin privileges";
+                    return Err(ProtocolError::denied(DenialReason::AdminRequired, message));
                 }
-                if self.can_read_dead_letters(
-                    &cache,
-                    login,
-                    &Subject::new(SubjectKind::Channel, pattern)?,
-                ) {
+                if self.can_read_dead_letters(login, &Subject::new(SubjectKind::Channel, pattern)?)
+                {
                     return Ok(());
                 }
                 let message = format!(
@@ -543,27 +526,11 @@ impl AccessControl {
 
     /// Returns `true` if the caller may read the dead letters in `subject`. Only rules whose
     /// pattern starts with `$dead` count, so a rule for `>` does not grant this access.
-    fn can_read_dead_letters(
-        &self,
-        cache: &AclCache,
-        login: Option<&Login>,
-        subject: &Subject,
-    ) -> bool {
-        let is_explicit = |rule: &&Rule| is_dead_letter_channel(&rule.subject.pattern);
-        cache.token_restrictions(login).is_none_or(|token_rules| {
-            rules::evaluate(
-                token_rules.iter().filter(is_explicit),
-                Permission::Read,
-                subject,
-            )
-            .is_ok()
-        }) && (cache.has_admin_role(login)
-            || rules::evaluate(
-                self.effective_rules(cache, login).filter(is_explicit),
-                Permission::Read,
-                subject,
-            )
-            .is_ok())
+    fn can_read_dead_letters(&self, login: Option<&Login>, subject: &Subject) -> bool {
+        self.test_rules(&self.cache(), login, |rules| {
+            let explicit = rules.filter(|rule| is_dead_letter_channel(&rule.subject.pattern));
+            rules::evaluate(explicit, Permission::Read, subject).is_ok()
+        })
     }
 
     /// Returns `true` if some rule grants the caller `permission`, or any permission at all if it
@@ -623,6 +590,11 @@ impl AccessControl {
         login.is_some() && self.cache().is_admin(login)
     }
 
+    /// Like [`AccessControl::is_admin`], for a principal that is not the caller.
+    pub fn is_admin_principal(&self, principal: &Principal) -> bool {
+        self.is_admin(Some(&self.login(principal.clone())))
+    }
+
     /// Returns `true` if the caller's token has fewer permissions than its account.
     pub fn is_restricted(&self, login: Option<&Login>) -> bool {
         self.cache().token_restrictions(login).is_some()
@@ -641,12 +613,10 @@ impl AccessControl {
     /// Returns a string that identifies the restrictions of the caller's token. Tokens with the
     /// same restrictions yield the same string.
     pub fn token_scope(&self, login: Option<&Login>) -> String {
-        let cache = self.cache();
-        cache
-            .token_restrictions(login)
-            .map_or("*".into(), |token_rules| {
-                token_rules.iter().map(|rule| format!("{rule}\n")).collect()
-            })
+        match self.cache().token_restrictions(login) {
+            Some(rules) => rules.iter().map(|rule| format!("{rule}\n")).collect(),
+            None => "*".to_owned(),
+        }
     }
 
     /// Returns `true` if an account has ever been created, or single sign-on is enabled. This
@@ -673,40 +643,34 @@ impl AccessControl {
         now_ms: i64,
     ) -> (bool, String) {
         let cache = self.cache();
-        let login = cache
-            .account(grantee)
-            .map(|account| self.login(account.password_principal()));
+        let login = cache.password_principal(grantee).map(|it| self.login(it));
+        let login = login.as_ref();
         if let Err(error) = cache.check_not_banned(grantee, now_ms) {
             return (false, error.message.into_owned());
         }
         if subject.kind == SubjectKind::Channel && is_system_channel(&subject.pattern) {
-            return match self.authorize_system_channel(
-                login.as_ref(),
-                None,
-                permission,
-                &subject.pattern,
-            ) {
+            return match self.authorize_system_channel(login, None, permission, &subject.pattern) {
                 Ok(()) => (true, format!("{grantee} has {permission} on {subject}")),
                 Err(error) => (false, error.message.into_owned()),
             };
         }
-        if cache.is_admin(login.as_ref()) {
+        if cache.is_admin(login) {
             return (true, format!("{grantee} is an admin"));
         }
 
-        if cache.is_outsider(login.as_ref(), subject) {
+        if cache.is_outsider(login, subject) {
             return (false, format!("{subject} is private to its members"));
         }
-        if permission == Permission::Read && cache.spans_foreign_inboxes(login.as_ref(), subject) {
+        if permission == Permission::Read && cache.spans_foreign_inboxes(login, subject) {
             return (false, "only admins can read all inboxes".to_owned());
         }
         if permission == Permission::Write
             && subject.kind == SubjectKind::Channel
-            && self.may_only_push(login.as_ref(), &subject.pattern)
+            && self.may_only_push(login, &subject.pattern)
         {
             return (true, "a rule for up* allows only pushes".to_owned());
         }
-        let decision = self.evaluate(&cache, login.as_ref(), permission, subject);
+        let decision = self.evaluate(&cache, login, permission, subject);
         let is_allowed = decision.is_ok();
         let Some(rule) = decision.map_or_else(|rule| rule, Some) else {
             return (false, "no rule matches".to_owned());
@@ -719,26 +683,19 @@ impl AccessControl {
         } else {
             EVERYONE
         };
-        (
-            is_allowed,
-            format!("{rule_owner} has {} on {}", rule.access, rule.subject),
-        )
+        let reason = format!("{rule_owner} has {} on {}", rule.access, rule.subject);
+        (is_allowed, reason)
     }
 
     /// Returns the rules that apply to `grantee` in order of precedence, or all rules if it is
     /// `None`.
     pub fn list_rules(&self, grantee: Option<&str>) -> Vec<(String, Rule)> {
         let cache = self.cache();
-        let mut names: Vec<&str> = match grantee {
-            Some(grantee) if !grantee.eq_ignore_ascii_case(EVERYONE) => vec![grantee],
-            Some(_) => Vec::new(),
-            None => cache
-                .rules
-                .keys()
-                .map(|name| &**name)
-                .filter(|name| *name != EVERYONE)
-                .collect(),
+        let mut names = match grantee {
+            Some(grantee) => vec![grantee],
+            None => cache.rules.keys().map(String::as_str).collect(),
         };
+        names.retain(|name| !name.eq_ignore_ascii_case(EVERYONE));
         names.sort_unstable();
         let is_member = cache.is_member(grantee);
         if !is_member {
@@ -760,11 +717,9 @@ impl AccessControl {
                 (grantee.to_owned(), rule.clone())
             }));
         }
-        rules.extend(
-            self.default_rules(&cache)
-                .iter()
-                .map(|rule| (EVERYONE.to_owned(), rule.clone())),
-        );
+        for rule in self.default_rules(&cache) {
+            rules.push((EVERYONE.to_owned(), rule.clone()));
+        }
         rules
     }
 
@@ -808,10 +763,7 @@ impl AccessControl {
             }
             return Ok(is_reserved);
         };
-        if login
-            .and_then(Login::account)
-            .is_some_and(|account| account.eq_ignore_ascii_case(account_name))
-        {
+        if is_own_account(login, account_name) {
             return Ok(true);
         }
         let message = format!(
@@ -875,12 +827,8 @@ impl AclCache {
     pub fn check_not_banned(&self, target: &str, now_ms: i64) -> Result<(), ProtocolError> {
         match self.ban(target) {
             Some(Ban { until_ms, reason }) if until_ms.is_none_or(|until| until > now_ms) => {
-                let reason = if reason.is_empty() {
-                    String::new()
-                } else {
-                    format!(": {reason}")
-                };
-                not_allowed(format!("{target} is banned{reason}"))
+                let separator = if reason.is_empty() { "" } else { ": " };
+                not_allowed(format!("{target} is banned{separator}{reason}"))
             }
             _ => Ok(()),
         }
@@ -890,11 +838,14 @@ impl AclCache {
 /// Returns `true` for `127.0.0.1` and `::1`, which cannot be banned because the operator connects
 /// from them.
 pub fn is_localhost(addr: IpAddr) -> bool {
-    [
-        IpAddr::from(Ipv4Addr::LOCALHOST),
-        Ipv6Addr::LOCALHOST.into(),
-    ]
-    .contains(&addr.to_canonical())
+    let addr = addr.to_canonical();
+    addr == Ipv4Addr::LOCALHOST || addr == Ipv6Addr::LOCALHOST
+}
+
+/// Returns `true` if `name` is the name of the caller's account, ignoring case.
+fn is_own_account(login: Option<&Login>, name: &str) -> bool {
+    let own = login.and_then(Login::account);
+    own.is_some_and(|own| own.eq_ignore_ascii_case(name))
 }
 
 /// Returns `true` if a channel maps to an MQTT topic that starts with `$SYS/broker/`, where brokers

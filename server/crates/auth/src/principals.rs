@@ -7,7 +7,7 @@ use super::records::{AclChanges, Invitation, Role};
 use super::{AccessControl, AclCache, not_allowed, secrets};
 use hubbub_hub::{Credential, Login, Principal};
 use hubbub_shared::names::fold_case;
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -18,10 +18,8 @@ impl AclCache {
         let Principal::Account(id, credential) = principal else {
             return Ok(());
         };
-        let Some(account) = self
-            .account(&id.name)
-            .filter(|account| account.serial == id.serial)
-        else {
+        let account = self.account(&id.name);
+        let Some(account) = account.filter(|account| account.serial == id.serial) else {
             return not_allowed(format!("the account {} was deleted", id.name));
         };
 
@@ -162,9 +160,9 @@ impl AccessControl {
     ) -> bool {
         let login = self.login(principal.clone());
         self.check_not_revoked(principal, now_ms).is_ok()
-            && permissions.iter().all(|permission| {
-                self.allows(Some(&login), *permission, SubjectKind::Channel, channel)
-            })
+            && permissions
+                .iter()
+                .all(|permission| self.may(Some(&login), *permission, channel))
     }
 
     /// Checks that a connection from `addr` may use a login.

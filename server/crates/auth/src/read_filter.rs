@@ -6,7 +6,7 @@
 use super::AccessControl;
 use hubbub_hub::{ChannelFilter, Client, Login, TurnContext};
 use hubbub_shared::names::{Pattern, is_system_channel};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -48,12 +48,8 @@ impl ReadFilter {
 
     fn can_read(&self, name: &str, turn: &mut TurnContext) -> bool {
         turn.consume_budget(AUTHORIZATION_COST);
-        self.access.allows(
-            self.login.as_deref(),
-            Permission::Read,
-            SubjectKind::Channel,
-            name,
-        )
+        let login = self.login.as_deref();
+        self.access.may(login, Permission::Read, name)
     }
 }
 

@@ -125,11 +125,8 @@ impl Token {
 
     /// Estimates the token's size in memory, in bytes.
     pub fn memory_size(&self) -> usize {
-        let rules = self
-            .restrictions
-            .iter()
-            .flatten()
-            .map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
+        let rules = self.restrictions.iter().flatten();
+        let rules = rules.map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
         size_of::<Token>() + self.hash.len() + self.label.len() + rules.sum::<usize>()
     }
 
@@ -238,6 +235,23 @@ pub struct AclChanges {
 }
 
 impl AclChanges {
+    /// Inserts or replaces an account.
+    pub fn put_account(&mut self, account: Account) {
+        let key = fold_case(&account.name).into();
+        self.accounts.insert(key, Some(account));
+    }
+
+    /// Inserts or replaces a private channel.
+    pub fn put_private_channel(&mut self, name: &str, channel: PrivateChannel) {
+        self.private_channels.insert(name.to_owned(), Some(channel));
+    }
+
+    /// Sets the rule of an account or of [`EVERYONE`] for `subject`. `None` deletes it.
+    pub fn set_rule(&mut self, grantee: &str, subject: &Subject, access: Option<Access>) {
+        let key = (fold_case(grantee).into(), subject.clone());
+        self.rules.insert(key, access);
+    }
+
     /// Returns whether an account, a rule, a ban or a private channel changes.
     pub fn affects_acl(&self) -> bool {
         !(self.names.is_empty()

@@ -46,15 +46,12 @@ pub(super) fn hash_token(token: &str) -> String {
 
 /// Derives an identifier of 32 hexadecimal digits from several strings, by truncated SHA-256.
 pub fn digest(parts: &[&str]) -> String {
-    let hash = parts.iter().fold(Sha256::new(), |hash, part| {
-        hash.chain_update(part).chain_update([0xff])
-    });
-    format!(
-        "{:032x}",
-        hash.finalize()
-            .iter()
-            .fold(0, |id: u128, byte| id << 8 | u128::from(*byte))
-    )
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update(part);
+        hash.update([0xff]);
+    }
+    hex(&hash.finalize()[16..])
 }
 
 /// Returns the id of the token with this hash.
@@ -70,12 +67,10 @@ pub fn token_id_and_hash(token: &str) -> (String, String) {
 
 /// Compares secrets or hashes in constant time.
 pub fn constant_time_eq(left: &str, right: &str) -> bool {
-    let difference = left
-        .bytes()
-        .zip(right.bytes())
-        .fold(left.len() ^ right.len(), |sum, (a, b)| {
-            sum | usize::from(a ^ b)
-        });
+    let mut difference = left.len() ^ right.len();
+    for (a, b) in left.bytes().zip(right.bytes()) {
+        difference |= usize::from(a ^ b);
+    }
     std::hint::black_box(difference) == 0
 }
 

@@ -128,19 +128,17 @@ impl Throttle {
         now: Instant,
     ) -> Result<Option<bool>, ProtocolError> {
         self.check_backoff(attempt, now)?;
-        let is_current = |cached: &&Verified| {
-            cached.stored_hash_digest == attempt.stored_hash_digest && now - cached.at < CACHE_TTL
+        let Some(cached) = self.verified.get(&self.key(Scope::AddressAndName, attempt)) else {
+            return Ok(None);
         };
-        let cached = self
-            .verified
-            .get(&self.key(Scope::AddressAndName, attempt))
-            .filter(is_current);
-        let is_correct = cached
-            .map(|cached| constant_time_eq(&cached.password_digest, &attempt.password_digest));
-        if is_correct == Some(false) {
+        if cached.stored_hash_digest != attempt.stored_hash_digest || now - cached.at >= CACHE_TTL {
+            return Ok(None);
+        }
+        let is_correct = constant_time_eq(&cached.password_digest, &attempt.password_digest);
+        if !is_correct {
             self.record_failure(attempt, now);
         }
-        Ok(is_correct)
+        Ok(Some(is_correct))
     }
 
     /// Records the result of hashing.
@@ -183,23 +181,16 @@ impl Throttle {
     }
 
     fn check_backoff(&self, attempt: &LoginAttempt, now: Instant) -> Result<(), ProtocolError> {
-        let scopes: &[Scope] = if self.is_known_address(attempt) {
-            &[Scope::Password, Scope::AddressAndName]
-        } else {
-            &[
-                Scope::Password,
-                Scope::AddressAndName,
-                Scope::Address,
-                Scope::Site,
-            ]
-        };
-        let buckets = scopes
-            .iter()
-            .filter_map(|scope| self.failures.get(&self.key(*scope, attempt)));
-        let wait = buckets
-            .map(|bucket| bucket.blocked_until - now)
-            .max()
-            .unwrap_or_default();
+        let mut scopes = vec![Scope::Password, Scope::AddressAndName];
+        if !self.is_known_address(attempt) {
+            scopes.extend([Scope::Address, Scope::Site]);
+        }
+        let mut wait = Duration::ZERO;
+        for scope in scopes {
+            if let Some(bucket) = self.failures.get(&self.key(scope, attempt)) {
+                wait = wait.max(bucket.blocked_until - now);
+            }
+        }
         if wait.is_zero() {
             return Ok(());
         }
@@ -250,12 +241,8 @@ impl Throttle {
     }
 
     fn key(&self, scope: Scope, attempt: &LoginAttempt) -> u64 {
-        let LoginAttempt {
-            network,
-            name,
-            password_digest: password,
-            ..
-        } = attempt;
+        let LoginAttempt { network, name, .. } = attempt;
+        let password = &attempt.password_digest;
         match (scope, network) {
             (Scope::Password, _) => self.hasher.hash_one((scope, network, name, password)),
             (Scope::AddressAndName, _) => self.hasher.hash_one((scope, network, name)),

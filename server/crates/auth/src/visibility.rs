@@ -40,11 +40,10 @@ impl Visibility {
     /// filter.
     pub fn viewer(&self) -> Option<Principal> {
         let login = self.login.as_deref();
-        (!self.access.as_ref()?.is_admin(login)).then(|| {
-            login
-                .map(|login| login.principal.clone())
-                .unwrap_or_default()
-        })
+        if self.access.as_ref()?.is_admin(login) {
+            return None;
+        }
+        Some(login.map_or(Principal::Anonymous, |login| login.principal.clone()))
     }
 
     /// Returns `true` if the caller may see a channel, a service or a user.
