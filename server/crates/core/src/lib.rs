@@ -253,13 +253,8 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
     if !has_content {
         return Ok(());
     }
-    let bytes = || {
-        command
-            .values
-            .iter()
-            .flatten()
-            .map(|(Value::Text(raw) | Value::Json(raw))| raw.len())
-            .sum()
-    };
-    call.caller.charge_rate_limit(1, bytes, call.turn.now)
+    let values = command.values.iter().flatten();
+    let sizes = values.map(|(Value::Text(raw) | Value::Json(raw))| raw.len());
+    call.caller
+        .charge_rate_limit(1, || sizes.sum(), call.turn.now)
 }

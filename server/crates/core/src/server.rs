@@ -32,12 +32,8 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
         description: spec.about.to_owned(),
         arguments: spec.args.iter().map(|a| a.name.to_owned()).collect(),
     };
-    let commands = match command
-        .text("command")?
-        .unwrap_or_default()
-        .trim()
-        .trim_start_matches('/')
-    {
+    let word = command.text("command")?.unwrap_or_default();
+    let commands = match word.trim().trim_start_matches('/') {
         "" => COMMANDS.iter().filter(is_available).map(row).collect(),
         word if two_word_aliases(word).next().is_some() => {
             two_word_aliases(word).map(|(_, spec)| row(spec)).collect()
@@ -52,10 +48,8 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
     let servers = call.server.cluster.list(&call.server.hub, call.turn.now);
     let store = call.server.store.health();
-    Ok(Outcome::Reply(Reply::Servers(ServersReply {
-        servers,
-        store,
-    })))
+    let reply = ServersReply { servers, store };
+    Ok(Outcome::Reply(Reply::Servers(reply)))
 }
 
 /// Replies once all earlier commands of the connection have completed, including publishes that are
@@ -69,15 +63,10 @@ pub(super) async fn ping(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
-    let Server {
-        hub,
-        services,
-        cluster,
-        ..
-    } = &**call.server;
+    let Server { hub, cluster, .. } = &**call.server;
     let counters = &hub.counters;
     let (gossip_bytes_in, gossip_bytes_out) = cluster.gossip_bytes();
-    let (services, requests_open, requests_total) = services.counts();
+    let (services, requests_open, requests_total) = call.server.services.counts();
     let is_operator = *call.caller.principal() == Principal::Operator;
     Ok(Outcome::Reply(Reply::Stats(Box::new(StatsReply {
         server: hub.name.clone(),
@@ -113,15 +102,11 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn drain(call: Call<'_>) -> Result<Outcome> {
-    let timeout = call
-        .command
-        .number("deadline_ms")?
-        .map_or(DEFAULT_DRAIN_TIMEOUT, Duration::from_millis);
+    let timeout_ms = call.command.number("deadline_ms")?;
+    let timeout = timeout_ms.map_or(DEFAULT_DRAIN_TIMEOUT, Duration::from_millis);
     if timeout > MAX_DRAIN_TIMEOUT {
-        let message = format!(
-            "deadline_ms must be at most {}",
-            MAX_DRAIN_TIMEOUT.as_millis()
-        );
+        let max_ms = MAX_DRAIN_TIMEOUT.as_millis();
+        let message = format!("deadline_ms must be at most {max_ms}");
         return Err(ProtocolError::bad_argument(message));
     }
     let actor = call.caller.actor();

@@ -25,8 +25,8 @@ use hubbub_engine::{AclSync, Engine, Inboxes, run_store_callbacks};
 use hubbub_hub::outbox::format;
 use hubbub_hub::quota::{Quotas, RateLimiter, Tenant, WindowQuota};
 use hubbub_hub::{
-    ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, TurnContext,
-    random_name,
+    ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, Timestamp,
+    TurnContext, random_name,
 };
 use hubbub_net::writer::Writer;
 use hubbub_paging::delivery::DeliveryService;
@@ -65,6 +65,9 @@ const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
 
 /// Maximum number of concurrent requests to the identity provider.
 const SSO_THREADS: usize = 4;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+const DAY: Duration = Duration::from_secs(86_400);
 
 /// An index of the channels that have a retained message.
 pub trait RetainedChannels: Send + Sync {
@@ -270,33 +273,21 @@ impl Server {
             delivery,
             paging_health: Mutex::new(Err("the server is starting")),
             test_threads: Mutex::default(),
-            contact_test_quota: WindowQuota::new(
-                MAX_CONTACT_TESTS_PER_HOUR,
-                Duration::from_secs(3_600),
-            ),
-            paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, Duration::from_secs(86_400)),
-            verification_quota: WindowQuota::new(
-                MAX_VERIFICATION_CODES_PER_HOUR,
-                Duration::from_secs(3_600),
-            ),
-            address_verification_quota: WindowQuota::new(
-                MAX_ADDRESS_CODES_PER_HOUR,
-                Duration::from_secs(3_600),
-            ),
+            contact_test_quota: WindowQuota::new(MAX_CONTACT_TESTS_PER_HOUR, HOUR),
+            paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, DAY),
+            verification_quota: WindowQuota::new(MAX_VERIFICATION_CODES_PER_HOUR, HOUR),
+            address_verification_quota: WindowQuota::new(MAX_ADDRESS_CODES_PER_HOUR, HOUR),
             channel_sync,
             quotas,
             read_queue: ReadQueue::new(hub.limits.max_memory).into(),
             running: RunningCommands::default(),
             is_history_failing: Arc::default(),
-            token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
-            people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
+            token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, DAY),
+            people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, DAY),
             invitation_defaults: config.invitation_defaults,
             setup_key,
-            direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, Duration::from_secs(86_400)),
-            snooze_quota: WindowQuota::new(
-                MAX_READER_SNOOZE_BYTES_PER_DAY,
-                Duration::from_secs(86_400),
-            ),
+            direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, DAY),
+            snooze_quota: WindowQuota::new(MAX_READER_SNOOZE_BYTES_PER_DAY, DAY),
             acl: AclSync::new(cluster.clone(), engine.clone(), &writer).into(),
             conversations,
             inboxes: Arc::default(),
@@ -358,6 +349,12 @@ impl Server {
         Err(ProtocolError::new(Code::Storage, message))
     }
 
+    /// Fails with `not-allowed` unless `caller` has `permission` on a channel or pattern.
+    #[inline]
+    pub fn authorize(&self, caller: &Caller, permission: Permission, channel: &str) -> Result<()> {
+        caller.authorize(permission, SubjectKind::Channel, channel, &self.access)
+    }
+
     /// Returns `true` if `login` has a restricted token, or is a [program](Server::is_program).
     pub(crate) fn is_script(&self, login: Option<&Login>) -> bool {
         let account = login.and_then(Login::account);
@@ -410,12 +407,7 @@ impl Server {
     /// If `skip_busy` is not set, pending requests and reads fail with `draining`.
     /// Any other command gets no reply, because it may yet commit.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
-        let Server {
-            hub,
-            services,
-            cluster,
-            ..
-        } = self;
+        let Server { hub, services, .. } = self;
         hub.begin_drain(turn);
         if !skip_busy {
             services.fail_all(&hub.draining_error(), hub, turn);
@@ -429,7 +421,7 @@ impl Server {
                 continue;
             }
 
-            let mut alternatives = cluster.drain_targets();
+            let mut alternatives = self.cluster.drain_targets();
             // Clients can reconnect sooner if another server is available.
             let (advice, retry_ms) = match alternatives.first() {
                 Some(_) if client.is_proxied() => {
@@ -441,11 +433,8 @@ impl Server {
             };
             let notice = format!("{} is shutting down; {advice}", hub.name);
             hub.send(&client, &Outgoing::Notice("drain", &notice), 0, turn);
-            hub.close(
-                &client,
-                CloseReason::Reconnect(hub.draining_error(), retry_ms, alternatives),
-                turn,
-            );
+            let reason = CloseReason::Reconnect(hub.draining_error(), retry_ms, alternatives);
+            hub.close(&client, reason, turn);
         }
     }
 }
@@ -593,13 +582,8 @@ impl Caller {
         name: &str,
         access: &AccessControl,
     ) -> Result<()> {
-        access.authorize(
-            self.login.as_deref(),
-            self.client.as_deref(),
-            permission,
-            kind,
-            name,
-        )
+        let login = self.login.as_deref();
+        access.authorize(login, self.client.as_deref(), permission, kind, name)
     }
 
     /// Returns the caller's connection. Fails with `not-allowed` if it has none.
@@ -683,6 +667,17 @@ pub fn validate_short_text(text: &str, field: &str) -> Result<String> {
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
     Ok(text.to_owned())
+}
+
+/// Returns an optional argument that has passed [`validate_short_text`].
+pub(crate) fn short_text(command: &Command<'_>, name: &str, field: &str) -> Result<Option<String>> {
+    let text = command.text(name)?;
+    text.map(|it| validate_short_text(&it, field)).transpose()
+}
+
+/// Formats milliseconds since the Unix epoch as an RFC 3339 time.
+pub(crate) fn format_time(unix_ms: i64) -> String {
+    Timestamp::from_unix_ms(unix_ms).to_string()
 }
 
 /// Returns an argument that may be text or any JSON value.

@@ -24,7 +24,8 @@ use hubbub_runtime::rt;
 use hubbub_runtime::supervisor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::names::validate_channel_name;
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
@@ -38,6 +39,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
+use std::time::Duration;
 
 /// The result of work on the database. Its error is a failure of the database, or a refusal: a
 /// [`ProtocolError`] for the caller.
@@ -294,6 +296,11 @@ impl OwnedCall {
         }
     }
 
+    /// Returns the argument `channel`. Fails if it is missing, or is not the name of a channel.
+    pub(crate) fn channel(&self) -> Result<String> {
+        Ok(validate_channel_name(&self.command().required("channel")?)?.to_owned())
+    }
+
     pub(crate) fn login(&self) -> Option<&Login> {
         self.caller.login.as_deref()
     }
@@ -319,14 +326,12 @@ impl OwnedCall {
 
     /// Returns `true` if the caller's login has `permission` on a channel or pattern.
     pub(crate) fn may(&self, permission: Permission, channel: &str) -> bool {
-        let access = &self.server.access;
-        access.allows(self.login(), permission, SubjectKind::Channel, channel)
+        self.server.access.may(self.login(), permission, channel)
     }
 
     /// Fails with `not-allowed` unless the caller has `permission` on a channel or pattern.
     pub(crate) fn authorize(&self, permission: Permission, channel: &str) -> Result<()> {
-        let OwnedCall { server, caller, .. } = self;
-        caller.authorize(permission, SubjectKind::Channel, channel, &server.access)
+        self.server.authorize(&self.caller, permission, channel)
     }
 
     /// Fails with `not-allowed` if the caller could no longer start this command.
@@ -348,6 +353,12 @@ impl OwnedCall {
         work(&mut self.server.writer.turn())
     }
 
+    /// Sends the caller a notice, such as a `gap`.
+    pub(crate) fn send_notice(&self, kind: &'static str, text: &str) {
+        let notice = Outgoing::Notice(kind, text);
+        self.turn(|turn| self.server.hub.send(&self.client, &notice, 0, turn));
+    }
+
     /// Fails with `not-allowed` unless the caller is an admin. The error names the `action`.
     pub(crate) fn require_admin(&self, action: &str) -> Result<()> {
         self.server.access.require_admin(self.login(), action)
@@ -358,6 +369,18 @@ impl OwnedCall {
         let output = future.await;
         self.server.writer.input_gate.wait().await;
         self.reauthorize().map(|()| output)
+    }
+
+    /// Calls a procedure on all peers, and [waits](OwnedCall::wait) for at most `timeout`.
+    pub(crate) async fn wait_for_peers<A: Serialize, R: DeserializeOwned>(
+        &self,
+        procedure: &Procedure<A, R>,
+        argument: &A,
+        timeout: Duration,
+    ) -> Result<Responses<R>> {
+        let Server { rpc, cluster, .. } = &*self.server;
+        let responses = rpc.gather(procedure, argument, cluster.all_targets(), timeout);
+        self.wait(responses).await
     }
 
     /// Awaits the commit of the command's change.

@@ -40,22 +40,19 @@ impl<T: Send + 'static> BlockingTask<T> {
         let (sender, result) = oneshot::channel();
         let pending = PendingCommand::new(client);
 
-        let ticket = pool.submit(
-            flow,
-            NEXT_ID.fetch_add(1, Ordering::Relaxed),
-            move |canceled| {
-                // This closure stores the result itself. Mark the job as canceled, so that the pool
-                // does not treat the closure's return value as a service response.
-                canceled.set();
-                match supervisor::isolate(work) {
-                    Some(value) => drop(sender.send(value)),
-                    // The work panicked, so close the connection that is waiting for its result.
-                    None => pending.client().outbox.fail(),
-                }
-                drop(pending);
-                Ok(String::new())
-            },
-        )?;
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let ticket = pool.submit(flow, id, move |canceled| {
+            // This closure stores the result itself. Mark the job as canceled, so that the pool
+            // does not treat the closure's return value as a service response.
+            canceled.set();
+            match supervisor::isolate(work) {
+                Some(value) => drop(sender.send(value)),
+                // The work panicked, so close the connection that is waiting for its result.
+                None => pending.client().outbox.fail(),
+            }
+            drop(pending);
+            Ok(String::new())
+        })?;
         Ok(BlockingTask {
             client: client.clone(),
             result,
