@@ -147,12 +147,10 @@ impl Server {
                 Duration::from_secs(timeout_s)
             };
             let admission = client.admission.lock();
+            let entry = admission.provisional.as_ref();
             !admission.is_parked
                 && admission.socket.is_none()
-                && admission
-                    .provisional
-                    .as_ref()
-                    .is_some_and(|entry| now - entry.since >= timeout)
+                && entry.is_some_and(|entry| now - entry.since >= timeout)
         };
         // A password check in progress may still succeed.
         if !is_expired() || client.is_waiting() || client.is_closed() {
@@ -190,34 +188,22 @@ impl Server {
     /// Returns the tenant of `login`, or that of `addr` if the login is anonymous.
     pub fn tenant(&self, login: Option<&Login>, addr: IpAddr) -> Tenant {
         let access = &self.access;
-        let (key, tier) = match login.map(|login| &login.principal) {
+        let (key, tier, is_trusted) = match login.map(|login| &login.principal) {
             Some(Principal::Operator) => return Tenant::default(),
             Some(account @ Principal::Account(..)) => {
-                let tier = if access.is_admin(login) {
-                    Tier::Unlimited
-                } else {
-                    Tier::Account
-                };
-                (format!("account/{}", account.namespace()), tier)
+                let key = format!("account/{}", account.namespace());
+                (key, Tier::Account, access.is_admin(login))
             }
             Some(Principal::Anonymous) | None => {
                 let is_trusted =
                     access.is_open() || addr.to_canonical().is_loopback() && !access.has_accounts();
-                (
-                    network(addr).to_string(),
-                    if is_trusted {
-                        Tier::Unlimited
-                    } else {
-                        Tier::Anonymous
-                    },
-                )
+                (network(addr).to_string(), Tier::Anonymous, is_trusted)
             }
         };
+        let hash = Sha256::digest(key);
         Tenant {
-            id: Sha256::digest(key)
-                .iter()
-                .fold(0, |id, byte| id << 8 | u64::from(*byte)),
-            tier,
+            id: hash.iter().fold(0, |id, byte| id << 8 | u64::from(*byte)),
+            tier: if is_trusted { Tier::Unlimited } else { tier },
         }
     }
 }

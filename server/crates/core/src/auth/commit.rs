@@ -1,11 +1,11 @@
 //! Commits changes to accounts, tokens, rules and bans, and writes them to the audit log.
 
 use super::revocation::{self, Consequences};
-use crate::context::{OwnedCall, Result};
+use crate::context::{OwnedCall, Result, format_time};
 use crate::paging::silences;
-use hubbub_auth::records::{Account, AclChanges, Token};
+use hubbub_auth::records::{Account, AclChanges};
 use hubbub_auth::{AccessControl, AclCache};
-use hubbub_hub::{Client, Credential, Principal, Timestamp};
+use hubbub_hub::{Client, Credential, Principal};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -35,7 +35,6 @@ impl OwnedCall {
     ) -> Result<Option<String>> {
         let server = &self.server;
         server.require_shared_database()?;
-        let client = self.caller.client()?;
 
         let call = self.clone();
         let validate = move |access: &AccessControl| {
@@ -57,7 +56,7 @@ impl OwnedCall {
             for (object, change) in &consequences.audit_entries {
                 actor.log(object, change);
             }
-            renew_login(client, &server.access, changes);
+            renew_login(&self.client, &server.access, changes);
         };
 
         let commit = server.acl.commit(validate, write, on_commit);
@@ -90,12 +89,8 @@ impl OwnedCall {
             let mut changes = AclChanges::default();
             plan(call, &access.cache(), &mut changes)?;
             access.cache().cascade(&mut changes);
-            revocation::preview(
-                sql,
-                &call.server.delivery,
-                &changes,
-                call.caller.principal(),
-            )
+            let author = call.caller.principal();
+            revocation::preview(sql, &call.server.delivery, &changes, author)
         });
         done(format!("preview, not saved: {summary}"), preview.await?)
     }
@@ -106,28 +101,16 @@ pub(crate) fn done(summary: String, warning: Option<String>) -> Result<Reply> {
     Ok(Reply::Done(Done::new(summary).with_warning(warning)))
 }
 
-fn adds_rows(
-    cache: &AclCache,
-    AclChanges {
-        accounts,
-        tokens,
-        rules,
-        bans,
-        ..
-    }: &AclChanges,
-) -> bool {
-    accounts
-        .iter()
-        .any(|(name, new)| new.is_some() && cache.account(name).is_none())
-        || tokens
-            .iter()
-            .any(|(id, new)| new.is_some() && cache.token(id).is_none())
-        || rules.iter().any(|((grantee, subject), new)| {
-            new.is_some() && cache.rule(grantee, subject).is_none()
-        })
-        || bans
-            .iter()
-            .any(|(target, new)| new.is_some() && cache.ban(target).is_none())
+/// Returns `true` if `changes` create an account, a token, a rule or a ban.
+fn adds_rows(cache: &AclCache, changes: &AclChanges) -> bool {
+    let mut accounts = changes.accounts.iter();
+    let mut tokens = changes.tokens.iter();
+    let mut rules = changes.rules.iter();
+    let mut bans = changes.bans.iter();
+    accounts.any(|(name, new)| new.is_some() && cache.account(name).is_none())
+        || tokens.any(|(id, new)| new.is_some() && cache.token(id).is_none())
+        || rules.any(|((to, subject), new)| new.is_some() && cache.rule(to, subject).is_none())
+        || bans.any(|(target, new)| new.is_some() && cache.ban(target).is_none())
 }
 
 /// Updates the login of a connection that has changed its own password. Otherwise the change would
@@ -151,98 +134,71 @@ fn renew_login(client: &Client, access: &AccessControl, changes: &AclChanges) {
 
 /// Writes `changes` to the audit log, omitting secrets. `cache` must still hold the previous state.
 fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
-    let log = |object: String, change: &str| actor.log(&object, change);
-    let expiry_suffix = |at_ms: Option<i64>| {
-        at_ms
-            .map(|at_ms| format!(" until {}", Timestamp::from_unix_ms(at_ms)))
-            .unwrap_or_default()
-    };
-
     for (name, new) in &changes.accounts {
         let change = match (cache.account(name), new) {
             (Some(old), Some(new)) if old.display_name != new.display_name => {
-                format!(
-                    "display name {}",
-                    quote(new.display_name.as_deref().unwrap_or(""))
-                )
+                let display_name = new.display_name.as_deref().unwrap_or_default();
+                format!("display name {}", quote(display_name))
             }
-            (Some(old), Some(Account { role, password, .. })) => {
-                let password = if old.password == *password {
-                    ""
-                } else {
-                    ", new password"
-                };
-                format!("changed, role {}{password}", role.as_str())
+            (Some(old), Some(new)) if old.password != new.password => {
+                format!("changed, role {}, new password", new.role.as_str())
             }
+            (Some(_), Some(new)) => format!("changed, role {}", new.role.as_str()),
             (None, Some(Account { role, oidc_id, .. })) => match oidc_id {
                 Some(id) => format!("created for {id}, role {}", role.as_str()),
                 None => format!("created, role {}", role.as_str()),
             },
             (_, None) => "deleted".to_owned(),
         };
-        log(format!("account/{name}"), &change);
+        actor.log(&format!("account/{name}"), &change);
     }
     for (id, new) in &changes.tokens {
         let change = match (cache.token(id), new) {
-            (
-                _,
-                Some(Token {
-                    account,
-                    logged_out: true,
-                    ..
-                }),
-            ) => format!("{account} logged out"),
-            (None, Some(token)) => {
-                format!(
-                    "created for {}{}",
-                    token.account,
-                    expiry_suffix(token.expires_ms)
-                )
-            }
-            (Some(token), None) => format!("revoked for {}", token.account),
+            (_, Some(new)) if new.logged_out => format!("{} logged out", new.account),
+            (None, Some(new)) => format!("created for {}{}", new.account, until(new.expires_ms)),
+            (Some(old), None) => format!("revoked for {}", old.account),
             _ => continue,
         };
-        log(format!("token/{id}"), &change);
+        actor.log(&format!("token/{id}"), &change);
     }
     for ((grantee, subject), new) in &changes.rules {
         let change = new.map_or_else(|| "deleted".to_owned(), |access| format!("set to {access}"));
-        log(format!("rule/{grantee}/{subject}"), &change);
+        actor.log(&format!("rule/{grantee}/{subject}"), &change);
     }
     for (target, new) in &changes.bans {
-        let change = new.as_ref().map_or_else(
-            || "deleted".to_owned(),
-            |ban| format!("banned{}", expiry_suffix(ban.until_ms)),
-        );
-        log(format!("ban/{target}"), &change);
+        let change = match new {
+            Some(ban) => format!("banned{}", until(ban.until_ms)),
+            None => "deleted".to_owned(),
+        };
+        actor.log(&format!("ban/{target}"), &change);
     }
     for (id, new) in &changes.invitations {
         let mut accounts = changes.accounts.keys();
         let new_account = accounts.find(|key| cache.account(key).is_none());
         let change = match (cache.invitation(id), new, new_account) {
-            (None, Some(new), _) => format!(
-                "created, limit {}{}",
-                new.max_uses,
-                expiry_suffix(Some(new.expires_ms))
-            ),
+            (None, Some(new), _) => {
+                let expiry = format_time(new.expires_ms);
+                format!("created, limit {} until {expiry}", new.max_uses)
+            }
             (Some(_), _, Some(account)) => format!("used by {account}"),
             (Some(_), None, None) => "deleted".to_owned(),
             _ => continue,
         };
-        log(format!("invitation/{id}"), &change);
+        actor.log(&format!("invitation/{id}"), &change);
     }
     for (channel, new) in &changes.private_channels {
-        let change = new.as_ref().map_or_else(
-            || "made public".to_owned(),
-            |private| {
-                format!(
-                    "members {}",
-                    Vec::from_iter(private.members.iter().cloned()).join(" ")
-                )
-            },
-        );
-        log(format!("private/{channel}"), &change);
+        let change = match new {
+            Some(new) => format!("members {}", Vec::from_iter(new.members.clone()).join(" ")),
+            None => "made public".to_owned(),
+        };
+        actor.log(&format!("private/{channel}"), &change);
     }
     if changes.welcome.is_some() {
         actor.log("welcome", "changed");
     }
+}
+
+/// Returns ` until TIME`, or an empty string if there is no expiry.
+fn until(expiry_ms: Option<i64>) -> String {
+    expiry_ms.map_or(String::new(), |ms| format!(" until {}", format_time(ms)))
 }

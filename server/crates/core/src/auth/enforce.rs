@@ -3,6 +3,7 @@
 
 use crate::context::{Caller, Server, default_name};
 use hubbub_auth::AUTHORIZATION_COST;
+use hubbub_hub::groups::GroupKey;
 use hubbub_hub::{ANONYMOUS_PREFIX, Client, CloseReason, TurnContext};
 use hubbub_shared::encoding::{Outgoing, Revocation};
 use hubbub_shared::names::{ClientName, Pattern};
@@ -10,21 +11,6 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use std::sync::Arc;
 
 impl Server {
-    /// Re-authorizes a client's subscriptions, and revokes those that are now denied.
-    pub fn enforce_subscriptions(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        for subscription in client.subscriptions() {
-            turn.consume_budget(AUTHORIZATION_COST);
-            if self
-                .authorize_subscribe(client, std::slice::from_ref(&subscription))
-                .is_ok()
-            {
-                self.update_queue_group(client, &subscription, turn);
-            } else {
-                self.revoke_subscription(client, &subscription.pattern, turn);
-            }
-        }
-    }
-
     /// Removes a subscription and notifies its client.
     pub(crate) fn revoke_subscription(
         &self,
@@ -33,12 +19,8 @@ impl Server {
         turn: &mut TurnContext,
     ) {
         self.hub.channels.unsubscribe(client, pattern);
-        self.hub.send(
-            client,
-            &Outgoing::Revoked(Revocation::Subscription(pattern.as_str())),
-            0,
-            turn,
-        );
+        let event = Outgoing::Revoked(Revocation::Subscription(pattern.as_str()));
+        self.hub.send(client, &event, 0, turn);
     }
 
     /// Applies an ACL change to a client. Closes it if it is banned or its login is no longer
@@ -63,40 +45,35 @@ impl Server {
     /// Revokes the subscriptions, jobs, services and display name that a client's current principal
     /// is not entitled to.
     pub fn reauthorize(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        let Server {
-            hub,
-            services,
-            access,
-            ..
-        } = self;
+        let Server { hub, access, .. } = self;
         let login = client.login();
-        let has_access =
-            client.account().is_some() || access.has_any_permission(login.as_deref(), None);
-        client.set_direct_allowed(has_access && !access.is_restricted(login.as_deref()));
+        let login = login.as_deref();
+        let has_access = client.account().is_some() || access.has_any_permission(login, None);
+        client.set_direct_allowed(has_access && !access.is_restricted(login));
 
-        self.enforce_subscriptions(client, turn);
-        let is_denied = |key: &hubbub_hub::groups::GroupKey| {
-            !access.can_see(login.as_deref(), SubjectKind::Channel, key.0.as_str())
-                || self.authorize_join(login.as_deref(), key).is_err()
+        for subscription in client.subscriptions() {
+            turn.consume_budget(AUTHORIZATION_COST);
+            match self.authorize_subscribe(client, std::slice::from_ref(&subscription)) {
+                Ok(()) => self.update_queue_group(client, &subscription, turn),
+                Err(_) => self.revoke_subscription(client, &subscription.pattern, turn),
+            }
+        }
+        let is_denied = |key: &GroupKey| {
+            !access.may(login, Permission::Read, key.0.as_str())
+                || self.authorize_join(login, key).is_err()
         };
         hub.groups.deliveries.requeue(client, is_denied, turn);
 
-        for name in services.offered_by(client) {
-            let result = access.authorize(
-                login.as_deref(),
-                Some(client),
-                Permission::Read,
-                SubjectKind::Service,
-                &name,
-            );
-            if result.is_err() && services.withdraw(client, &name).is_ok() {
+        for name in self.services.offered_by(client) {
+            let may_offer = access.allows(login, Permission::Read, SubjectKind::Service, &name);
+            if !may_offer && self.services.withdraw(client, &name).is_ok() {
                 let notice = Outgoing::Revoked(Revocation::Service(&name));
                 hub.send(client, &notice, 0, turn);
             }
         }
 
         let name = client.name();
-        if access.check_name(&name, login.as_deref()).is_err()
+        if access.check_name(&name, login).is_err()
             || !has_access && !name.as_str().starts_with(ANONYMOUS_PREFIX)
         {
             self.assign_name(client, default_name(&client.principal()), turn);

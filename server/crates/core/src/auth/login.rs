@@ -2,7 +2,6 @@
 
 use super::passwords::Verification;
 use crate::context::{Call, Caller, Outcome, Result, Server, default_name, text_reply};
-use hubbub_auth::records::Account;
 use hubbub_hub::{
     ANONYMOUS_PREFIX, Client, Credential, Login, Now, Principal, Stream, TurnContext, random_name,
 };
@@ -77,9 +76,8 @@ impl Server {
 
         // Tokens cannot be guessed, so failed attempts are not throttled.
         if let Some(login) = self.authenticate_token(secret, turn.now) {
-            return self
-                .accept_and_audit(client, login, "token", turn)
-                .map(|()| None);
+            self.accept_and_audit(client, login, "token", turn)?;
+            return Ok(None);
         }
         let message = "the token is unknown or was revoked; log in again with NAME PASSWORD, or \
              use a new token from `hubbub token create`, or the server's operator.token";
@@ -106,30 +104,31 @@ impl Server {
     /// Looks up the login of a token, which may have expired or be banned, and records the token's use
     /// or its rejection.
     fn authenticate_token(&self, secret: &str, now: Now) -> Option<Login> {
-        let access = &self.access;
-        let login = access.authenticate_token(secret);
-        let is_valid = |login: &&Login| access.validate_login(login, None, now.unix_ms).is_ok();
-        match login
-            .as_ref()
-            .filter(is_valid)
-            .map(|it| it.principal.token())
-        {
-            None => self.acl.record_rejection(secret),
-            Some(None) => {}
-            Some(Some(id)) => self.acl.record_use(id, now.unix_ms, || {
-                let cache = access.cache();
-                let token = cache.token(id)?;
-                // With single sign-on, an unrestricted token is the login of the command line.
-                let is_login = token.is_session()
-                    || token.restrictions.is_none()
-                        && cache.account(&token.account)?.oidc_id.is_some();
-                (!is_login).then(|| SecretName {
-                    owner: token.account.clone(),
-                    text: format!("{} of {}", token.describe(id), token.account),
-                })
-            }),
+        let login = self.access.authenticate_token(secret);
+        match &login {
+            Some(login) if self.access.validate_login(login, None, now.unix_ms).is_ok() => {
+                if let Some(id) = login.principal.token() {
+                    self.acl
+                        .record_use(id, now.unix_ms, || self.secret_name(id));
+                }
+            }
+            _ => self.acl.record_rejection(secret),
         }
         login
+    }
+
+    /// Returns the name under which a token's later rejection is reported, or `None` if it is a
+    /// person's login.
+    fn secret_name(&self, id: &str) -> Option<SecretName> {
+        let cache = self.access.cache();
+        let token = cache.token(id)?;
+        // With single sign-on, an unrestricted token is the login of the command line.
+        let is_login = token.is_session()
+            || token.restrictions.is_none() && cache.account(&token.account)?.oidc_id.is_some();
+        (!is_login).then(|| SecretName {
+            owner: token.account.clone(),
+            text: format!("{} of {}", token.describe(id), token.account),
+        })
     }
 
     /// Accepts a login whose credential has been verified, and records the outcome in the audit
@@ -142,14 +141,14 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<()> {
         let account = login.account().map(str::to_owned);
-        self.accept_login(client, login, turn)
-            .inspect(|()| audit::login_succeeded(method))
-            .inspect_err(|error| {
-                // An exceeded quota does not indicate an attack.
-                if error.code != Code::TooMany {
-                    audit::login_failed(client, method, account.as_deref(), error);
-                }
-            })
+        let result = self.accept_login(client, login, turn);
+        match &result {
+            Ok(()) => audit::login_succeeded(method),
+            // An exceeded quota does not indicate an attack.
+            Err(error) if error.code == Code::TooMany => {}
+            Err(error) => audit::login_failed(client, method, account.as_deref(), error),
+        }
+        result
     }
 
     /// Handles `hello`: applies the requested name and builds the reply.
@@ -209,17 +208,9 @@ impl Server {
         };
         // If the account's name was reused, reject certificates that were issued to the earlier
         // account.
-        let is_certificate_holder = |account: &&Account| {
-            account
-                .name_reused_ms
-                .is_none_or(|ms| ms < 1000 * not_before_s as i64)
-        };
-        let account = self
-            .access
-            .cache()
-            .account(&name)
-            .filter(is_certificate_holder)
-            .map(Account::id);
+        let issued_ms = 1000 * not_before_s as i64;
+        let account = self.access.cache().account(&name).cloned();
+        let account = account.filter(|it| it.name_reused_ms.is_none_or(|ms| ms < issued_ms));
         let Some(account) = account else {
             let message = "the certificate names no account, or predates the deletion of an \
                            account of this name";
@@ -228,10 +219,8 @@ impl Server {
             return false;
         };
 
-        let login = self
-            .access
-            .login(Principal::Account(account, Credential::External));
-        self.accept_and_audit(client, login, "certificate", turn)
+        let principal = Principal::Account(account.id(), Credential::External);
+        self.accept_and_audit(client, self.access.login(principal), "certificate", turn)
             .is_ok()
     }
 
@@ -285,10 +274,9 @@ impl Server {
 }
 
 pub(crate) fn login(call: Call<'_>) -> Result<Outcome> {
-    let [token, password, name] = ["token", "password", "name"].map(|arg| call.command.text(arg));
-    let token = token?;
-    let password = password?;
-    let name = name?;
+    let token = call.command.text("token")?;
+    let password = call.command.text("password")?;
+    let name = call.command.text("name")?;
     // The text protocol's arguments are positional. With two of them, the one parsed as `token` is
     // really the account name.
     let (name, secret) = match (name, token, password) {

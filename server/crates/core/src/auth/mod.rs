@@ -18,24 +18,24 @@ pub(crate) use report::by_other;
 
 use self::commit::done;
 use super::context::task::BlockingTask;
-use super::context::{OwnedCall, Result, Server, parse_time, validate_short_text};
+use super::context::{OwnedCall, Result, Server, format_time, parse_time, short_text};
 use futures::future::OptionFuture;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
 use hubbub_auth::rules::sort;
 use hubbub_auth::{
-    AclCache, OPERATOR_NAME, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
+    AclCache, OPERATOR_NAME, hash_password, is_localhost, new_token, token_id_and_hash,
 };
 use hubbub_hub::quota::memory;
-use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Login, Principal, Timestamp};
+use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Principal};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
 };
 use hubbub_shared::protocol::access::{
-    Access, Permission, Rule, Subject, SubjectKind, TOKEN_PREFIX,
+    Access, Permission, Rule, Subject, SubjectKind, TOKEN_PREFIX, describe_change,
 };
-use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_PEOPLE_CHANGES_PER_DAY, MAX_SSO_TOKEN_TTL,
@@ -44,7 +44,6 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::reply::{
     AccessReply, AccountInfo, BanInfo, DecisionReply, Reply, RuleInfo, TokenInfo, TokenReply,
 };
-use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -58,16 +57,13 @@ pub(super) fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Re
     let Some(text) = command.text(name)? else {
         return Ok(None);
     };
-    let invalid = || {
-        ProtocolError::bad_argument(format!(
+    match parse_time(&text, now_ms, 1) {
+        Some(at_ms) if at_ms > now_ms => Ok(Some(at_ms)),
+        _ => Err(ProtocolError::bad_argument(format!(
             "{name} must be a future time or a duration such as 90d, not {}",
             quote(&text)
-        ))
-    };
-    parse_time(&text, now_ms, 1)
-        .filter(|at_ms| *at_ms > now_ms)
-        .map(Some)
-        .ok_or_else(invalid)
+        ))),
+    }
 }
 
 /// Parses a list of rules from the argument named `can`, which is either comma-separated text or an
@@ -75,13 +71,11 @@ pub(super) fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Re
 fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
     let words = match command.value("can") {
         // Do not split the text into words, because a channel name may contain spaces.
-        Some(hubbub_shared::protocol::command::Value::Text(text)) => vec![text.into()],
+        Some(Value::Text(text)) => vec![text.into()],
         _ => command.words("can")?,
     };
-    let texts = words
-        .iter()
-        .flat_map(|word| word.split(','))
-        .filter(|text| !text.is_empty());
+    let texts = words.iter().flat_map(|word| word.split(','));
+    let texts = texts.filter(|text| !text.is_empty());
     if texts.clone().nth(max).is_some() {
         return Err(too_many_rules(max));
     }
@@ -99,10 +93,8 @@ fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
 }
 
 fn too_many_rules(max: usize) -> ProtocolError {
-    ProtocolError::new(
-        Code::TooMany,
-        format!("at most {max} rules are allowed; combine some with * or >"),
-    )
+    let message = format!("at most {max} rules are allowed; combine some with * or >");
+    ProtocolError::new(Code::TooMany, message)
 }
 
 /// Checks that `grantee` has at most [`MAX_ACCOUNT_RULES`] rules once `changes` is applied. All
@@ -130,16 +122,24 @@ fn hash_if_uncommon(password: &str) -> Result<String> {
 }
 
 pub(super) fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
-    let not_found = || {
-        ProtocolError::new(
-            Code::NoSuchClient,
-            format!(
-                "account {} does not exist; the access command lists accounts",
-                quote(name)
-            ),
-        )
-    };
-    cache.account(name).ok_or_else(not_found)
+    cache
+        .account(name)
+        .ok_or_else(|| no_such_account(name, "access"))
+}
+
+/// Returns the error for an unknown account. It suggests `command` for listing the accounts.
+pub(super) fn no_such_account(name: &str, command: &str) -> ProtocolError {
+    let name = quote(name);
+    let message = format!("account {name} does not exist; the {command} command lists accounts");
+    ProtocolError::new(Code::NoSuchClient, message)
+}
+
+/// Fails with `no-such-client` unless `grantee` is an account or [`EVERYONE`].
+fn check_grantee(cache: &AclCache, grantee: &str) -> Result<()> {
+    if !grantee.eq_ignore_ascii_case(EVERYONE) {
+        find_account(cache, grantee)?;
+    }
+    Ok(())
 }
 
 /// Parses the name of an account. Fails with `bad-name` if it is invalid or reserved.
@@ -189,11 +189,11 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let summary = format!("{} {name}", if is_new { "added" } else { "changed" });
     let commit = call.change_or_preview_acl(summary, move |call, cache, changes| {
-        let key = String::from(fold_case(&name));
         let mut account = if is_new {
             // Remove any rules or ban that a corrupt database has left under this name.
             cache.delete_account(&name, now_ms, changes);
-            changes.names.insert(key.clone(), cache.deleted_ms(&name));
+            let key = fold_case(&name).into();
+            changes.names.insert(key, cache.deleted_ms(&name));
             cache.release_display_name(&name, changes);
             new_account(cache, &name, now_ms)?
         } else {
@@ -208,11 +208,9 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
             };
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
-        changes.rules.extend(
-            rules
-                .iter()
-                .map(|rule| ((key.clone(), rule.subject.clone()), Some(rule.access))),
-        );
+        for rule in &rules {
+            changes.set_rule(&name, &rule.subject, Some(rule.access));
+        }
         check_rule_count(cache, &name, changes)?;
         if let Some(hash) = &hash {
             // The password would outlive the caller's removal at the provider.
@@ -227,7 +225,7 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
                 account.password_version = fastrand::u64(1..);
             }
         }
-        changes.accounts.insert(key, Some(account));
+        changes.put_account(account);
         Ok(())
     });
     commit.await
@@ -239,10 +237,8 @@ pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<A
             .to_ascii_lowercase()
     };
     let normalized = normalize(name);
-    if let Some(other) = cache
-        .accounts()
-        .find(|other| normalize(&other.name) == normalized)
-    {
+    let mut accounts = cache.accounts();
+    if let Some(other) = accounts.find(|other| normalize(&other.name) == normalized) {
         let message = format!(
             "the account {} has this name or a similar one; choose another, or use account change",
             other.name
@@ -294,12 +290,11 @@ pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
     let hash = hash_new_password(&call, &call.command().required("password")?).await?;
 
     let commit = call.change_acl(move |_, cache, changes| {
-        let account = Account {
+        changes.put_account(Account {
             password: Some(hash.clone()),
             password_version: fastrand::u64(1..),
             ..find_account(cache, &name)?.clone()
-        };
-        changes.accounts.insert(name.to_string(), Some(account));
+        });
         Ok(())
     });
     done("changed your password".to_owned(), commit.await?)
@@ -332,11 +327,8 @@ async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
     let command = &call.command();
     let now_ms = clock::unix_ms();
     let account = find_account(&server.access.cache(), &name)?.clone();
-    let own_token = server
-        .access
-        .cache()
-        .token_of(call.caller.principal())
-        .cloned();
+    let principal = call.caller.principal();
+    let own_token = server.access.cache().token_of(principal).cloned();
     // Otherwise, deleting a leaked token would not suffice.
     if call.is_own_account(&name) && own_token.is_some_and(|token| !token.is_session()) {
         let message = "a token cannot create tokens for its own account; log in with your password \
@@ -354,11 +346,11 @@ async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
     let mut token = Token {
         account: account.name.clone(),
         hash,
-        label: validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?,
+        label: short_text(command, "label", "a label")?.unwrap_or_default(),
         expires_ms: parse_expiry(command, "expires", now_ms)?,
         restrictions,
         serial: account.serial,
-        issued_by: call.caller.principal().clone(),
+        issued_by: principal.clone(),
         logged_out: false,
         created_ms: now_ms,
     };
@@ -370,12 +362,10 @@ async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
         token: secret,
         id: id.clone(),
         account: account.name,
-        expires_at: token
-            .expires_ms
-            .map(|at_ms| Timestamp::from_unix_ms(at_ms).to_string()),
+        expires_at: token.expires_ms.map(format_time),
     });
 
-    let limited_namespace = (!call.is_admin()).then(|| call.caller.principal().namespace());
+    let limited_namespace = (!call.is_admin()).then(|| principal.namespace());
     let commit = call.change_acl(move |call, cache, changes| {
         authorize_token_management(call, &name)?;
         find_account(cache, &name)?;
@@ -418,21 +408,17 @@ pub(super) fn add_token(
     changes: &mut AclChanges,
 ) -> Result<()> {
     let name = &token.account;
-    let TokenUsage {
-        usable,
-        bytes,
-        inactive,
-    } = cache.token_usage(name, token.created_ms);
-    if usable >= MAX_TOKENS {
+    let usage = cache.token_usage(name, token.created_ms);
+    if usage.usable >= MAX_TOKENS {
         let message = format!("{name} already has {MAX_TOKENS} tokens; delete unused ones");
         return Err(ProtocolError::new(Code::TooMany, message));
     }
-    if !memory::may_hold(bytes + token.memory_size()) {
+    if !memory::may_hold(usage.bytes + token.memory_size()) {
         return Err(memory::exhausted_error());
     }
 
-    let excess = inactive.len().saturating_sub(MAX_INACTIVE_TOKENS);
-    let pruned = &inactive[..excess];
+    let excess = usage.inactive.len().saturating_sub(MAX_INACTIVE_TOKENS);
+    let pruned = &usage.inactive[..excess];
     let deletions = pruned.iter().map(|id| (id.clone(), None));
     changes.tokens = deletions.chain([(id.to_owned(), Some(token))]).collect();
     changes.pruned_tokens = pruned.iter().cloned().collect();
@@ -440,7 +426,7 @@ pub(super) fn add_token(
 }
 
 async fn delete_token(call: Arc<OwnedCall>, id: String) -> Result<Reply> {
-    if *call.caller.principal() == Principal::Anonymous {
+    if !call.caller.is_authenticated() {
         return Err(ProtocolError::denied(
             DenialReason::LoginRequired,
             "log in to delete a token",
@@ -448,13 +434,11 @@ async fn delete_token(call: Arc<OwnedCall>, id: String) -> Result<Reply> {
     }
     let summary = format!("deleted the token {id}");
     let commit = call.change_acl(move |call, cache, changes| {
-        let not_found = || {
-            ProtocolError::bad_argument(format!(
-                "token {} does not exist; the access command lists tokens",
-                quote(&id)
-            ))
+        let Some(token) = cache.token(&id).cloned() else {
+            let id = quote(&id);
+            let message = format!("token {id} does not exist; the access command lists tokens");
+            return Err(ProtocolError::bad_argument(message));
         };
-        let token = cache.token(&id).cloned().ok_or_else(not_found)?;
         authorize_token_management(call, &token.account)?;
         let is_logout = call.caller.principal().token() == Some(&id);
 
@@ -504,17 +488,14 @@ async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>) -> Result<Reply>
         ));
     }
 
-    let summary = hubbub_shared::protocol::access::describe_change(&grantee, &subject, access);
+    let summary = describe_change(&grantee, &subject, access);
     let is_first_push_rule =
         subject.is_push_topics() && !call.server.access.cache().has_push_rule();
     let rule = (grantee.clone(), subject.clone());
     let commit = call.change_acl(move |_, cache, changes| {
         let (grantee, subject) = &rule;
-        if !grantee.eq_ignore_ascii_case(EVERYONE) {
-            find_account(cache, grantee)?;
-        }
-        let key = (fold_case(grantee).into(), subject.clone());
-        changes.rules.insert(key, access);
+        check_grantee(cache, grantee)?;
+        changes.set_rule(grantee, subject, access);
         check_rule_count(cache, grantee, changes)
     });
     let consequences = commit.await?;
@@ -548,31 +529,21 @@ pub(super) async fn set_server_welcome(call: Arc<OwnedCall>, text: String) -> Re
 pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
     let server = &call.server;
     let command = &call.command();
-    let login = call.login();
-    let own_account = login.and_then(Login::account);
-    let grantee = command.text("who")?.or_else(|| match &own_account {
+    let grantee = match (command.text("who")?, call.caller.principal().account()) {
+        (Some(grantee), _) => Some(grantee.into_owned()),
         // For non-admins, default to the caller's own account.
-        Some(account) if !server.access.is_admin(login) => Some(Cow::Owned(account.to_string())),
-        _ => None,
-    });
-
-    let is_own = grantee
-        .as_deref()
-        .is_some_and(|grantee| call.is_own_account(grantee));
-    if !is_own {
-        server
-            .access
-            .require_admin(login, "viewing the permissions of other accounts")?;
+        (None, Some(own)) if !call.is_admin() => Some(own.name.to_string()),
+        (None, _) => None,
+    };
+    if !grantee.as_ref().is_some_and(|it| call.is_own_account(it)) {
+        call.require_admin("viewing the permissions of other accounts")?;
     }
-    if let Some(grantee) = grantee
-        .as_deref()
-        .filter(|grantee| !grantee.eq_ignore_ascii_case(EVERYONE))
-    {
-        find_account(&server.access.cache(), grantee)?;
+    if let Some(grantee) = &grantee {
+        check_grantee(&server.access.cache(), grantee)?;
     }
 
     let Some(permission) = command.text("permission")? else {
-        return list_access(&call, grantee.map(Cow::into_owned)).await;
+        return list_access(&call, grantee).await;
     };
     let permission = match permission.parse::<Access>()? {
         Access::Read => Permission::Read,
@@ -584,12 +555,9 @@ pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
         }
     };
     let subject: Subject = command.required("subject")?.parse()?;
-    let (allowed, reason) = server.access.explain(
-        grantee.as_deref().unwrap_or(EVERYONE),
-        permission,
-        &subject,
-        clock::unix_ms(),
-    );
+    let grantee = grantee.as_deref().unwrap_or(EVERYONE);
+    let now_ms = clock::unix_ms();
+    let (allowed, reason) = server.access.explain(grantee, permission, &subject, now_ms);
     Ok(Reply::Decision(DecisionReply { allowed, reason }))
 }
 
@@ -621,25 +589,16 @@ fn build_list(
 ) -> AccessReply {
     let is_included =
         |grantee: &str| account.is_none_or(|account| account.eq_ignore_ascii_case(grantee));
-    let format_time = |at_ms: i64| Timestamp::from_unix_ms(at_ms).to_string();
     let cache = access.cache();
     let author = |object: String| authors?.get(&object).cloned();
     let mut reply = AccessReply::default();
 
-    for Account {
-        name,
-        role,
-        password,
-        oidc_id,
-        ..
-    } in cache.accounts().filter(|entry| is_included(&entry.name))
-    {
-        let role = role.as_str().to_owned();
+    for account in cache.accounts().filter(|it| is_included(&it.name)) {
         reply.accounts.push(AccountInfo {
-            name: name.clone(),
-            role,
-            password: password.is_some(),
-            sso: oidc_id.is_some(),
+            name: account.name.clone(),
+            role: account.role.as_str().to_owned(),
+            password: account.password.is_some(),
+            sso: account.oidc_id.is_some(),
         });
     }
     for (id, token) in cache
@@ -671,37 +630,29 @@ fn build_list(
         });
     }
 
-    let to_info = |(grantee, rule): (String, Rule)| RuleInfo {
-        by: author(format!("rule/{}/{}", fold_case(&grantee), rule.subject)),
-        who: grantee,
-        access: rule.access,
-        subject: rule.subject.to_string(),
-    };
-    reply.rules = access
-        .list_rules(account)
-        .into_iter()
-        .map(to_info)
-        .collect();
+    for (grantee, rule) in access.list_rules(account) {
+        reply.rules.push(RuleInfo {
+            by: author(format!("rule/{}/{}", fold_case(&grantee), rule.subject)),
+            who: grantee,
+            access: rule.access,
+            subject: rule.subject.to_string(),
+        });
+    }
     reply
 }
 
 /// Parses the target of a ban, which is an IP address or an account name.
 fn parse_ban_target(command: &Command<'_>) -> Result<String> {
     let target = command.required("target")?;
-    match target.parse::<IpAddr>() {
-        Ok(addr) => Ok(addr.to_canonical().to_string()),
-        Err(_) => validate_client_name(&target)
-            .map(str::to_owned)
-            .map_err(|_| {
-                ProtocolError::new(
-                    Code::BadName,
-                    format!(
-                        "{} is neither an account nor a single IP address",
-                        quote(&target)
-                    ),
-                )
-            }),
+    if let Ok(addr) = target.parse::<IpAddr>() {
+        return Ok(addr.to_canonical().to_string());
     }
+    if validate_client_name(&target).is_err() {
+        let target = quote(&target);
+        let message = format!("{target} is neither an account nor a single IP address");
+        return Err(ProtocolError::new(Code::BadName, message));
+    }
+    Ok(target.into_owned())
 }
 
 pub(super) async fn ban(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -709,7 +660,7 @@ pub(super) async fn ban(call: Arc<OwnedCall>) -> Result<Reply> {
     if call.is_own_account(&target) {
         return Err(ProtocolError::bad_argument("you cannot ban yourself"));
     }
-    let own_addr = call.caller.client()?.ip().to_canonical();
+    let own_addr = call.client.ip().to_canonical();
     let is_protected = |addr: IpAddr| is_localhost(addr) || addr == own_addr;
     if target.parse().is_ok_and(is_protected) {
         let message = format!(
@@ -719,29 +670,20 @@ pub(super) async fn ban(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(ProtocolError::bad_argument(message));
     }
 
-    let reason = validate_short_text(
-        &call.command().text("reason")?.unwrap_or_default(),
-        "a reason",
-    )?;
+    let reason = short_text(&call.command(), "reason", "a reason")?.unwrap_or_default();
     let until_ms = parse_expiry(&call.command(), "for", clock::unix_ms())?;
-    let until = until_ms.map_or_else(
-        || "indefinitely".to_owned(),
-        |at_ms| format!("until {}", Timestamp::from_unix_ms(at_ms)),
-    );
-    let summary = format!("banned {target} {until}");
+    let summary = match until_ms {
+        Some(at_ms) => format!("banned {target} until {}", format_time(at_ms)),
+        None => format!("banned {target} indefinitely"),
+    };
+    let ban = Some(Ban { until_ms, reason });
     let commit = call.change_or_preview_acl(summary, move |_, cache, changes| {
         // Only addresses and accounts can be banned, because an anonymous client could
         // reconnect under another name.
         if target.parse::<IpAddr>().is_err() {
             find_account(cache, &target)?;
         }
-        changes.bans.insert(
-            fold_case(&target).into(),
-            Some(Ban {
-                until_ms,
-                reason: reason.clone(),
-            }),
-        );
+        changes.bans.insert(fold_case(&target).into(), ban.clone());
         Ok(())
     });
     commit.await

@@ -14,7 +14,7 @@ use hubbub_hub::{Client, ClientSubscription, Login, Principal, ReadStart, TurnCo
 use hubbub_persistence::READ_TIMEOUT;
 use hubbub_persistence::acl::channel_owner;
 use hubbub_shared::names::{Pattern, is_system_channel};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_store::Sql;
@@ -54,11 +54,7 @@ impl ChannelPrivileges {
         let identity = if is_anonymous {
             // Include the tenant, because a reverse proxy sends the requests of several clients
             // over one connection.
-            let connection = caller
-                .client
-                .as_ref()
-                .map(|client| client.id)
-                .unwrap_or_default();
+            let connection = caller.client.as_ref().map(|it| it.id).unwrap_or_default();
             format!("connection/{connection}/{:x}", server.tenant_of(caller).id)
         } else {
             channel_owner(caller.principal())
@@ -67,14 +63,7 @@ impl ChannelPrivileges {
             identity: Some(identity),
             is_anonymous,
             is_trusted: server.access.is_open(),
-            can_read: caller
-                .authorize(
-                    Permission::Read,
-                    SubjectKind::Channel,
-                    channel,
-                    &server.access,
-                )
-                .is_ok(),
+            can_read: server.authorize(caller, Permission::Read, channel).is_ok(),
         }
     }
 
@@ -87,10 +76,8 @@ impl ChannelPrivileges {
         if self.is_admin() || self.can_read && channel.owner == self.identity {
             return Ok(());
         }
-        Err(ProtocolError::new(
-            Code::NotAllowed,
-            format!("only the channel's owner or an admin can {action}"),
-        ))
+        let message = format!("only the channel's owner or an admin can {action}");
+        Err(ProtocolError::new(Code::NotAllowed, message))
     }
 }
 
@@ -109,12 +96,7 @@ pub(crate) async fn is_unused(call: &OwnedCall, channel: &str) -> Result<bool> {
         limit: 1,
         since: ReadStart::Start,
     };
-    let targets = call.server.cluster.all_targets();
-    let remote = call
-        .server
-        .rpc
-        .gather(&LATEST, &request, targets, READ_TIMEOUT);
-    let remote = call.wait(remote).await?;
+    let remote = call.wait_for_peers(&LATEST, &request, READ_TIMEOUT).await?;
     let (local, _) = call.turn(|turn| latest_cached(hub, channel, 1, ReadStart::Start, turn));
     let mut pages = remote.results.iter().chain([&local]);
     Ok(remote.missing.is_empty() && pages.all(|page| page.messages.is_empty()))
@@ -133,7 +115,7 @@ pub(crate) fn already_owned(what: &str, owner: &str, remedy: &str) -> ProtocolEr
 pub(crate) fn outranks(access: &AccessControl, login: Option<&Login>, owner: &Principal) -> bool {
     !access.is_open()
         && access.is_admin(login)
-        && !access.is_admin(Some(&access.login(owner.without_credential())))
+        && !access.is_admin_principal(&owner.without_credential())
 }
 
 /// Fails with `not-allowed` if an admin is about to take over a non-admin's channel, and a non-admin
@@ -156,15 +138,10 @@ pub(crate) fn check_takeover(
     silences.retain(|silence| Pattern::parse(&silence.pattern).is_ok_and(covers));
     for silence in &silences {
         if outranks(access, login, &silence.principal) {
-            return Err(already_owned(
-                &format!("a silence of {name}"),
-                &silence.author,
-                &format!(
-                    "to take the channel over, use {} first",
-                    lift_command(silence)
-                ),
-            )
-            .into());
+            let what = format!("a silence of {name}");
+            let command = lift_command(silence);
+            let remedy = format!("to take the channel over, use {command} first");
+            return Err(already_owned(&what, &silence.author, &remedy).into());
         }
     }
     if let Some(monitor) = monitors::get(sql, name)? {
@@ -240,11 +217,8 @@ impl Server {
 
     /// Returns the owner of a group, unless it has none or the account was deleted.
     pub(crate) fn group_owner(&self, key: &GroupKey) -> Option<Principal> {
-        self.hub
-            .groups
-            .find(key)?
-            .owner()
-            .filter(|owner| self.access.cache().check_credential_exists(owner).is_ok())
+        let owner = self.hub.groups.find(key)?.owner();
+        owner.filter(|owner| self.access.cache().check_credential_exists(owner).is_ok())
     }
 
     /// Returns the internal name of a group without acknowledgments: a NATS queue group or an MQTT
@@ -265,17 +239,9 @@ impl Server {
     ) -> Arc<str> {
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
         let is_filtered = pattern.has_wildcards() && !is_system_channel(pattern.as_str());
-        if is_filtered
-            && !self
-                .access
-                .can_see(login, SubjectKind::Channel, pattern.as_str())
-        {
-            return digest(&[
-                &principal.namespace(),
-                group,
-                &self.access.token_scope(login),
-            ])
-            .into();
+        if is_filtered && !self.access.may(login, Permission::Read, pattern.as_str()) {
+            let scope = self.access.token_scope(login);
+            return digest(&[&principal.namespace(), group, &scope]).into();
         }
         if !self.can_share_groups(principal, pattern) {
             return digest(&[&principal.namespace(), group]).into();
@@ -323,11 +289,7 @@ impl Server {
 
     pub(crate) fn can_write(&self, principal: &Principal, pattern: &Pattern) -> bool {
         let login = self.access.login(principal.clone());
-        self.access.allows(
-            Some(&login),
-            Permission::Write,
-            SubjectKind::Channel,
-            pattern.as_str(),
-        )
+        self.access
+            .may(Some(&login), Permission::Write, pattern.as_str())
     }
 }

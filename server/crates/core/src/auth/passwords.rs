@@ -54,18 +54,18 @@ impl PasswordVerifier {
 
     /// Throttles the use of invitations like password logins, and logs any failure. `checked` is the
     /// result of looking up `secret`, and is returned unless the client's address is in a backoff.
-    pub(crate) fn throttle_invitation(
+    pub(crate) fn throttle_invitation<T>(
         &self,
         client: &Client,
         secret: &str,
-        checked: Result<(), ProtocolError>,
-    ) -> Result<(), ProtocolError> {
+        checked: Result<T, ProtocolError>,
+    ) -> Result<T, ProtocolError> {
         // No account can have this name.
         let attempt = LoginAttempt::new(client.ip(), "$invitation", secret, None);
         let mut throttle = self.throttle.lock();
         let now = clock::now();
         let admitted = match checked {
-            Ok(()) => throttle.begin(&attempt, now).map(drop),
+            Ok(_) => throttle.begin(&attempt, now).map(drop),
             Err(_) => throttle.finish(&attempt, false, now),
         };
         drop(throttle);
@@ -78,10 +78,8 @@ impl PasswordVerifier {
     /// the client's address is in a backoff.
     pub fn throttle_wrong_url(&self, client: &Client, path: &str) -> Result<(), ProtocolError> {
         let attempt = LoginAttempt::new(client.ip(), path, path, None);
-        let result = self
-            .url_throttle
-            .lock()
-            .finish(&attempt, false, clock::now());
+        let now = clock::now();
+        let result = self.url_throttle.lock().finish(&attempt, false, now);
         let wrong = ProtocolError::new(Code::NotAllowed, "wrong secret in the URL");
         audit::login_failed(client, "url", None, result.as_ref().err().unwrap_or(&wrong));
         result

@@ -4,7 +4,6 @@
 //! person knows, and an admin decides whether to replace them.
 
 use super::revocation::Comparison;
-use hubbub_auth::AclCache;
 use hubbub_auth::records::{Account, Role, Token};
 use hubbub_hub::{AccountId, Principal};
 use hubbub_paging::delivery::{DeliveryTable, Destination};
@@ -48,9 +47,7 @@ impl Report {
                 (None, Some(token)) => report.notices.extend(announce_token(change, id, token)),
                 (Some(token), None) if changes.tokens.len() == 1 && changes.accounts.is_empty() => {
                     let added = added_by(sql, change, &token.account, Some(id))?;
-                    report
-                        .warnings
-                        .extend(clause("what it added keeps working", added));
+                    add_clause(&mut report.warnings, "what it added keeps working", added);
                 }
                 _ => {}
             }
@@ -67,9 +64,7 @@ impl Report {
                 }
             }
             let introduction = "somebody who has lost access to a channel still knows";
-            report
-                .for_admins
-                .extend(clause(introduction, abbreviate(urls)));
+            add_clause(&mut report.for_admins, introduction, abbreviate(urls));
         }
         if change.is_by_admin() {
             report.warnings.extend(report.for_admins.clone());
@@ -107,30 +102,49 @@ impl Report {
             _ => return Ok(()),
         };
         let added = added_by(sql, change, name, None)?;
-        let mut clauses =
-            Vec::from_iter(clause(&format!("what {name} added keeps working"), added));
+        let kept = format!("what {name} added keeps working");
         let Some(event) = event else {
-            self.warnings.extend(clauses);
+            add_clause(&mut self.warnings, &kept, added);
             return Ok(());
         };
 
-        if event == "deleted" {
-            let owned =
-                channels::owned_by(sql, &acl::channel_owner(&account.password_principal()))?;
-            clauses.extend(clause("the admins now own the channels", abbreviate(owned)));
-            let named = named_in(table, &account.id());
-            clauses.extend(clause(
-                &format!("these skip {name} until you change them"),
-                named,
-            ));
-        }
         self.headline = Some(format!("The account {name} is {event}."));
-        self.for_admins.extend(clauses);
+        let clauses = &mut self.for_admins;
+        add_clause(clauses, &kept, added);
+        if event == "deleted" {
+            let owner = acl::channel_owner(&account.password_principal());
+            let owned = abbreviate(channels::owned_by(sql, &owner)?);
+            add_clause(clauses, "the admins now own the channels", owned);
+            let skipping = format!("these skip {name} until you change them");
+            add_clause(clauses, &skipping, named_in(table, &account.id()));
+        }
         if matches!(event, "deleted" | "banned") {
-            self.warnings
-                .extend(describe_ways_back(change, cache, account));
+            self.add_ways_back(change, account);
         }
         Ok(())
+    }
+
+    /// Warns of the ways in which a deleted or banned person can get a new account.
+    fn add_ways_back(&mut self, change: &Comparison<'_>, account: &Account) {
+        let changes = change.changes;
+        let name = &account.name;
+        if account.oidc_id.is_some() && !changes.accounts.is_empty() {
+            self.warnings.push(format!(
+                "{name} can get a new account through single sign-on; only a ban of an existing \
+                 account, or removal at the provider, keeps a person out"
+            ));
+        }
+        if !account.can_log_in() {
+            return;
+        }
+        let mut open = Vec::new();
+        for (id, invitation) in change.before.cache().invitations() {
+            if invitation.expires_ms > change.now_ms && !changes.invitations.contains_key(id) {
+                open.push(id.to_owned());
+            }
+        }
+        let introduction = format!("{name} can sign up again with the link of an open invitation");
+        add_clause(&mut self.warnings, &introduction, abbreviate(open));
     }
 }
 
@@ -179,53 +193,39 @@ fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(A
 
 /// Describes which of a person's own things a new password ends, and which it does not.
 fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
+    let Comparison { table, now_ms, .. } = change;
     let cache = change.before.cache();
     let mut ended = Vec::new();
-    let mut remaining = Vec::new();
-    for contact in change
-        .table
-        .destinations()
-        .filter(|it| it.person() == Some(key))
-    {
+    let mut kept = Vec::new();
+    for contact in table.destinations().filter(|it| it.person() == Some(key)) {
+        let name = contact.describe();
         if contact.definition.is_device {
-            let device = contact.describe();
             ended.push(format!(
-                "the {device}, which is not paged until you log in there again"
+                "the {name}, which is not paged until you log in there again"
             ));
         } else {
-            let id = contact.id;
-            remaining.push(format!(
-                "the {} (hubbub contact delete {id})",
-                contact.describe()
-            ));
+            kept.push(format!("the {name} (hubbub contact delete {})", contact.id));
         }
     }
     let mut sessions = 0;
-    for (id, token) in cache
-        .tokens_of(key)
-        .filter(|(_, it)| it.is_active(change.now_ms))
-    {
+    for (id, token) in cache.tokens_of(key).filter(|(_, it)| it.is_active(*now_ms)) {
+        let name = token.describe(id);
         if token.is_session() {
             sessions += 1;
         } else if token.is_write_only() {
-            remaining.push(format!(
-                "the write-only {} (hubbub token delete {id})",
-                token.describe(id)
-            ));
+            kept.push(format!("the write-only {name} (hubbub token delete {id})"));
         } else {
-            ended.push(format!("the {}", token.describe(id)));
+            ended.push(format!("the {name}"));
         }
     }
     ended.extend((sessions > 0).then(|| pluralize(sessions, "login")));
     let invitations = change.changes.invitations.len();
     ended.extend((invitations > 0).then(|| pluralize(invitations, "invitation")));
 
-    let ended = clause("the new password ends", abbreviate(ended));
-    Vec::from_iter(
-        ended
-            .into_iter()
-            .chain(clause("these keep working", abbreviate(remaining))),
-    )
+    let mut clauses = Vec::new();
+    add_clause(&mut clauses, "the new password ends", abbreviate(ended));
+    add_clause(&mut clauses, "these keep working", abbreviate(kept));
+    clauses
 }
 
 /// Lists what the account with this name has added, and what outlasts the change. With `token`, lists
@@ -265,16 +265,9 @@ fn added_by(
         }
     }
     let mut targets = Vec::new();
-    for it in change
-        .table
-        .destinations()
-        .filter(|it| !it.definition.is_device)
-    {
-        if is_listed(
-            &it.definition.author,
-            it.definition.token.as_deref(),
-            it.person(),
-        ) {
+    for it in change.table.destinations() {
+        let row = &it.definition;
+        if !row.is_device && is_listed(&row.author, row.token.as_deref(), it.person()) {
             targets.push(describe_destination(it));
         }
     }
@@ -300,40 +293,12 @@ fn describe_ping_url(channel: &str) -> String {
 
 fn describe_destination(destination: &Destination) -> String {
     let id = destination.id;
+    let name = destination.describe();
     match (destination.person(), destination.source()) {
-        (Some(person), _) => {
-            format!(
-                "the {} of {person} (hubbub contact delete {id})",
-                destination.describe()
-            )
-        }
-        (_, Some(_)) => format!("the {} (hubbub route delete {id})", destination.describe()),
-        _ => format!("the {} in an escalation policy", destination.describe()),
+        (Some(person), _) => format!("the {name} of {person} (hubbub contact delete {id})"),
+        (_, Some(_)) => format!("the {name} (hubbub route delete {id})"),
+        _ => format!("the {name} in an escalation policy"),
     }
-}
-
-/// Describes how a person who is deleted or banned can get a new account.
-fn describe_ways_back(change: &Comparison<'_>, cache: &AclCache, account: &Account) -> Vec<String> {
-    let Comparison {
-        changes, now_ms, ..
-    } = change;
-    let name = &account.name;
-    let mut warnings = Vec::new();
-    if account.oidc_id.is_some() && !changes.accounts.is_empty() {
-        warnings.push(format!(
-            "{name} can get a new account through single sign-on; only a ban of an existing \
-             account, or removal at the provider, keeps a person out"
-        ));
-    }
-    if account.can_log_in() {
-        let open = cache
-            .invitations()
-            .filter(|(id, it)| it.expires_ms > *now_ms && !changes.invitations.contains_key(*id));
-        let ids = abbreviate(open.map(|(id, _)| id.to_owned()).collect());
-        let introduction = format!("{name} can sign up again with the link of an open invitation");
-        warnings.extend(clause(&introduction, ids));
-    }
-    warnings
 }
 
 /// Returns the policies and rotations that name an account, such as `the rotation ops`.
@@ -352,9 +317,11 @@ fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
         .collect()
 }
 
-/// Returns `introduction` followed by a line for each of the `entries`, unless there are none.
-fn clause(introduction: &str, entries: Vec<String>) -> Option<String> {
-    (!entries.is_empty()).then(|| format!("{introduction}:\n- {}", entries.join("\n- ")))
+/// Appends `introduction` followed by a line for each of the `entries`, unless there are none.
+fn add_clause(clauses: &mut Vec<String>, introduction: &str, entries: Vec<String>) {
+    if !entries.is_empty() {
+        clauses.push(format!("{introduction}:\n- {}", entries.join("\n- ")));
+    }
 }
 
 /// Replaces the entries beyond [`MAX_LISTED`] with their number.

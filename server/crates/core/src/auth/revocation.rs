@@ -92,9 +92,8 @@ pub(super) fn write(
 
     let mut warnings = report.warnings;
     if changes.affects_acl() || changes.revokes_token() {
-        warnings.extend(abbreviate(
-            comparison.resume_paging(sql, &mut consequences)?,
-        ));
+        let resumed = comparison.resume_paging(sql, &mut consequences)?;
+        warnings.extend(abbreviate(resumed));
     }
     consequences.warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
     Ok((version, consequences))
@@ -151,8 +150,7 @@ impl<'a> Comparison<'a> {
     }
 
     pub(super) fn is_by_admin(&self) -> bool {
-        let login = self.before.login(self.author.clone());
-        self.before.is_admin(Some(&login))
+        self.before.is_admin_principal(self.author)
     }
 
     /// Returns the table after the change, and the report on it. Writes nothing.
@@ -172,9 +170,9 @@ impl<'a> Comparison<'a> {
             for it in rotation.overrides(self.now_ms) {
                 if self.removes_at(&fold_case(&it.person.name), it.period.start) {
                     let rotations = &mut Arc::make_mut(&mut table).rotations;
-                    rotations
-                        .entry(key.clone())
-                        .and_modify(|new| _ = new.cancel_override(it.id));
+                    if let Some(new) = rotations.get_mut(key) {
+                        let _ = new.cancel_override(it.id);
+                    }
                     let change = format!("loses override {} of {}", it.id, it.person.name);
                     report.warnings.push(format!("rotation {key} {change}"));
                     audit_entries.push((format!("rotation/{key}"), change));
