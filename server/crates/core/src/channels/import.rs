@@ -35,23 +35,17 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
     })?;
 
     let max_hlc = Hlc::at(server.hub.channels.history.clock_ms(clock::unix_ms()) + 1);
-    messages
-        .iter()
-        .try_for_each(|message| validate_imported(message, max_hlc))?;
     for message in &messages {
-        check_size(
-            message.to_ref().payload,
-            message.headers.as_json(),
-            &server.hub.limits,
-        )?;
+        validate_imported(message, max_hlc)?;
+    }
+    for message in &messages {
+        let payload = message.to_ref().payload;
+        check_size(payload, message.headers.as_json(), &server.hub.limits)?;
     }
 
     // Make the channels permanent first. Otherwise they could be evicted together with the imported
     // messages. Like `create`, this fails for a channel that a non-admin owns.
-    let channels: BTreeSet<String> = messages
-        .iter()
-        .map(|message| message.channel.clone())
-        .collect();
+    let channels = BTreeSet::from_iter(messages.iter().map(|message| message.channel.clone()));
     let create = |name: &String| {
         server.check_private_owner(caller, name)?;
         server.update_channel(Some(caller), name, ChannelUpdate::default(), Now::read())

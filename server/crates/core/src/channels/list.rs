@@ -1,13 +1,13 @@
 //! The `channels` command, which merges the in-memory channels of all servers with those in the
 //! database.
 
-use crate::context::{OwnedCall, Result, Server, optional_pattern};
+use crate::context::{OwnedCall, Result, Server, format_time, optional_pattern};
 use crate::history::reader::DATABASE_SOURCE;
 use crate::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
 use futures::future::try_join;
 use hubbub_auth::Visibility;
 use hubbub_cluster::rpc::Procedure;
-use hubbub_hub::{Channel, ENTRY_COST, Hub, SubscriberSet, Timestamp, TurnContext, retention};
+use hubbub_hub::{Channel, ENTRY_COST, Hub, Retention, SubscriberSet, TurnContext, retention};
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -156,12 +156,8 @@ impl ChannelQuery {
             let page = store.query(tenant, move |sql| {
                 let page = channels::with_messages(sql, query.prefix(), &after)?;
                 let last = page.last().map(|channel| channel.name.clone());
-                Ok((
-                    page.into_iter()
-                        .filter_map(|channel| query.stored_row(channel))
-                        .collect::<Vec<_>>(),
-                    last,
-                ))
+                let rows = page.into_iter().filter_map(|it| query.stored_row(it));
+                Ok((Vec::from_iter(rows), last))
             });
             let (rows, last) = page.await?;
             for row in rows {
@@ -195,48 +191,38 @@ impl ChannelQuery {
 
     fn live_row(&self, hub: &Hub, channel: &Channel, turn: &mut TurnContext) -> ChannelInfo {
         let name = &channel.name;
-        let durable_retention = if channel.is_durable() {
+        let retention = if channel.is_durable() {
             hub.channels.retention(name)
         } else {
             None
         };
         let topic = hub.channels.metadata.topic(name);
         ChannelInfo {
-            name: name.to_string(),
             topic: topic.map(|topic| topic.text).unwrap_or_default(),
             subscribers: subscriber_count(hub, name, turn),
             messages: channel.message_count(),
-            created_at: Timestamp::from_unix_ms(channel.created_ms).to_string(),
-            durable: durable_retention.is_some(),
-            retention: durable_retention
-                .map_or_else(|| self.default_retention.clone(), retention::format),
-            ..ChannelInfo::default()
+            ..self.new_row(name, channel.created_ms, retention)
         }
     }
 
     /// Converts a stored channel to a row, or returns `None` if it is filtered out.
     fn stored_row(&self, channel: ChannelSummary) -> Option<ChannelInfo> {
-        let ChannelSummary {
-            name,
-            topic,
-            retention,
-            messages,
-            created_ms,
-        } = channel;
-        if !self.accepts(&name) {
-            return None;
-        }
+        self.accepts(&channel.name).then(|| ChannelInfo {
+            topic: channel.topic,
+            messages: channel.messages,
+            ..self.new_row(&channel.name, channel.created_ms, channel.retention)
+        })
+    }
 
-        Some(ChannelInfo {
-            name,
-            topic,
-            subscribers: 0,
-            messages,
-            created_at: Timestamp::from_unix_ms(created_ms).to_string(),
+    /// Returns a row without a topic or counts. Only a durable channel has a `retention`.
+    fn new_row(&self, name: &str, created_ms: i64, retention: Option<Retention>) -> ChannelInfo {
+        ChannelInfo {
+            name: name.to_owned(),
+            created_at: format_time(created_ms),
             durable: retention.is_some(),
             retention: retention.map_or_else(|| self.default_retention.clone(), retention::format),
             ..ChannelInfo::default()
-        })
+        }
     }
 }
 
@@ -252,13 +238,11 @@ fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
         return total as u64;
     }
     turn.consume_budget(ENTRY_COST * total);
-    let clients = subscriber_sets
-        .iter()
-        .flat_map(|set| set.clients(MAX_DEDUPLICATED));
-    clients
-        .map(|client| client.key)
-        .collect::<HashSet<u64>>()
-        .len() as u64
+    let mut keys = HashSet::new();
+    for set in subscriber_sets {
+        keys.extend(set.clients(MAX_DEDUPLICATED).iter().map(|it| it.key));
+    }
+    keys.len() as u64
 }
 
 /// Returns the approximate encoded size of a channel's row.

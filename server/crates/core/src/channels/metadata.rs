@@ -4,25 +4,26 @@
 //! the cache may be stale.
 
 use super::team::{TEAM_RETENTION, UpdateCause};
+use crate::auth::commit::done;
 use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
 use crate::context::{
-    Caller, OwnedCall, Result, Server, SqlResult, no_such_channel, validate_short_text,
+    Caller, OwnedCall, Result, Server, SqlResult, format_time, no_such_channel, short_text,
 };
-use crate::conversations::derived::{AmendedContent, Cascade};
+use crate::conversations::derived::{AmendedContent, cascade};
 use crate::paging::alerts::resolve_all;
 use futures::TryFutureExt;
 use hubbub_engine::channel_sync::ChannelChange;
 use hubbub_hub::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
-use hubbub_hub::{Now, Retention, Timestamp, retention};
+use hubbub_hub::{Now, Retention, retention};
 use hubbub_persistence::acl::channel_owner_name;
 use hubbub_shared::Topic;
-use hubbub_shared::names::{HUB_SENDER, is_system_channel, validate_channel_name};
+use hubbub_shared::names::{HUB_SENDER, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
-use hubbub_shared::protocol::reply::{CreateReply, Done, Reply, TopicReply};
+use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
 use hubbub_store::Sql;
 use hubbub_store::repository::channels::{
     self, StoredChannel, StoredMetadata, TEAM_DISK_SHARE, parent_share,
@@ -53,14 +54,10 @@ pub struct ChannelUpdate {
 }
 
 pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
-    let name = call.command().required("channel")?;
-    let name = validate_channel_name(&name)?.to_owned();
+    let OwnedCall { server, caller, .. } = &*call;
+    let name = call.channel()?;
     reject_system_channel(&name, "create")?;
-    let topic = call
-        .command()
-        .text("topic")?
-        .map(|t| validate_short_text(&t, "a topic"))
-        .transpose()?;
+    let topic = short_text(&call.command(), "topic", "a topic")?;
     // `keep` is the protocol's name for the retention.
     let retention = match call.command().text("keep")?.as_deref() {
         None => None,
@@ -69,23 +66,21 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
             retention::parse(time).map_err(ProtocolError::bad_argument)?,
         )),
     };
-    call.server.check_private_owner(&call.caller, &name)?;
+    server.check_private_owner(caller, &name)?;
 
     let update = ChannelUpdate {
         topic,
         retention,
         is_unused: is_unused(&call, &name).await?,
         must_exist: false,
-        cause: call.server.update_cause(&call.caller),
+        cause: server.update_cause(caller),
     };
-    let is_in_memory = call.server.hub.channels.find(&name).is_some();
+    let is_in_memory = server.hub.channels.find(&name).is_some();
     let is_admin = call.is_admin();
     let requested = retention.flatten();
-    let is_change = requested != call.server.hub.channels.retention(&name);
-    let previous = call
-        .server
-        .update_channel(Some(&call.caller), &name, update, Now::read())?
-        .await?;
+    let is_change = requested != server.hub.channels.retention(&name);
+    let commit = server.update_channel(Some(caller), &name, update, Now::read())?;
+    let previous = commit.await?;
 
     let is_limited = requested.is_some()
         && call.tenant().is_limited()
@@ -110,12 +105,11 @@ fn non_admin_owner(metadata: &StoredMetadata) -> Option<&str> {
 
 pub(crate) async fn topic(call: Arc<OwnedCall>) -> Result<Reply> {
     let server = &call.server;
-    let name = call.command().required("channel")?;
-    let name = validate_channel_name(&name)?.to_owned();
-    let Some(text) = call.command().text("topic")? else {
+    let name = call.channel()?;
+    let topic = short_text(&call.command(), "topic", "a topic")?;
+    if topic.is_none() {
         return read_topic(&call, name).await;
-    };
-    let topic = Some(validate_short_text(&text, "a topic")?);
+    }
     reject_system_channel(&name, "set the topic of")?;
     call.authorize(Permission::Write, &name)?;
 
@@ -149,16 +143,13 @@ async fn read_topic(call: &Arc<OwnedCall>, channel: String) -> Result<Reply> {
     Ok(Reply::Topic(TopicReply {
         channel,
         set_by: topic.as_ref().map(|topic| topic.by.clone()),
-        set_at: topic
-            .as_ref()
-            .map(|topic| Timestamp::from_unix_ms(topic.at_ms).to_string()),
+        set_at: topic.as_ref().map(|topic| format_time(topic.at_ms)),
         topic: topic.map(|topic| topic.text).unwrap_or_default(),
     }))
 }
 
 pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
-    let name = call.command().required("channel")?;
-    let name = validate_channel_name(&name)?.to_owned();
+    let name = call.channel()?;
     reject_system_channel(&name, "delete")?;
     let OwnedCall { server, caller, .. } = &*call;
     let privileges = ChannelPrivileges::of(server, caller, &name);
@@ -186,12 +177,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
         }
         Ok(ChannelChange::Delete)
     };
-    let engine = &server.engine;
-    let cascade = Cascade {
-        channel: name.clone(),
-        source: AmendedContent::Channel,
-        by: caller.name.clone(),
-    };
+
     let dry_run = plan.clone();
     let channel = name.clone();
     let check = call.query(move |sql, _| {
@@ -203,26 +189,23 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let (losses, paged) = check.await?;
 
     // The dead letters go first, so that the command can be repeated after a crash.
-    call.wait(cascade.clone().run(engine, tenant.id)).await??;
+    call.wait(cascade(&call, &name, AmendedContent::Channel))
+        .await??;
     // Whoever was paged must learn that it is over. A full disk must not prevent the deletion.
     if let Err(error) = resolve_all(&call, &paged).await {
         log::warn!(channel = name.as_str(); "cannot resolve the alerts: {}", error.message);
     }
     let sync = server.channel_sync.clone();
     sync.commit(tenant.id, name.clone(), plan).await?;
-    let change = losses
-        .as_ref()
-        .map(|losses| format!("deleted with {losses}"));
-    call.audit(
-        &format!("channel/{name}"),
-        change.as_deref().unwrap_or("deleted"),
-    );
+    let change = match &losses {
+        Some(losses) => format!("deleted with {losses}"),
+        None => "deleted".to_owned(),
+    };
+    call.audit(&format!("channel/{name}"), &change);
     // More of the channel's jobs may have failed meanwhile.
-    cascade.run(engine, tenant.id).await?;
+    cascade(&call, &name, AmendedContent::Channel).await?;
     let warning = losses.map(|losses| format!("this also deleted {losses}"));
-    Ok(Reply::Done(
-        Done::new(format!("deleted {name}")).with_warning(warning),
-    ))
+    done(format!("deleted {name}"), warning)
 }
 
 /// Names a channel's monitor and unresolved alerts, if it has any.
@@ -263,9 +246,7 @@ impl Server {
     ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + use<>> {
         self.require_shared_database()?;
         let channels = &self.hub.channels;
-        let tenant = caller
-            .map(|caller| self.tenant_of(caller))
-            .unwrap_or_default();
+        let tenant = caller.map_or(Tenant::default(), |caller| self.tenant_of(caller));
         if !update.must_exist {
             // Fail early if this server has no capacity for the channel.
             channels.open_for_publish(name, 0, || tenant, now)?;
@@ -325,11 +306,9 @@ impl Server {
             let is_private = access.cache().private_channel(&stored.name).is_some();
             plan.run(sql, stored, is_private)
         };
-        Ok(self
-            .channel_sync
-            .clone()
-            .commit(tenant.id, name.to_owned(), plan)
-            .inspect_ok(audit))
+        let sync = self.channel_sync.clone();
+        let commit = sync.commit(tenant.id, name.to_owned(), plan);
+        Ok(commit.inspect_ok(audit))
     }
 
     /// Reserves memory and quota for one more permanent channel. Dropping the returned guard
@@ -397,22 +376,9 @@ impl UpdatePlan {
             );
             return Err(ProtocolError::new(Code::NotAllowed, message).into());
         }
-        if stored.metadata.is_permanent {
-            return Ok(ChannelChange::Put(metadata));
+        if !stored.metadata.is_permanent {
+            self.check_quota(sql)?;
         }
-        let usage = match &self.privileges.identity {
-            Some(identity) if !self.is_default => {
-                let charged = usage::get(sql, usage::StoredResource::Channels(self.tenant))?.own;
-                let owned = if self.privileges.is_anonymous {
-                    channels::count_owned(sql, self.tenant, identity)?
-                } else {
-                    0
-                };
-                Some((charged, owned))
-            }
-            _ => None,
-        };
-        self.check_quota(usage)?;
         Ok(ChannelChange::Put(metadata))
     }
 
@@ -447,9 +413,8 @@ impl UpdatePlan {
         is_started: bool,
         is_private: bool,
     ) -> Result<StoredMetadata> {
-        let UpdatePlan {
-            update, privileges, ..
-        } = self;
+        let update = &self.update;
+        let privileges = &self.privileges;
         if update.must_exist && self.cached_messages.is_none() && !stored.is_used() {
             return Err(no_such_channel(&stored.name));
         }
@@ -537,27 +502,26 @@ impl UpdatePlan {
         Ok(())
     }
 
-    /// Checks that the caller may create another channel.
-    ///
-    /// `usage` holds the number of channels that are charged to the caller's tenant and, if the
-    /// caller is anonymous, the number that it owns. It is `None` for an admin, and for a default
-    /// channel.
-    fn check_quota(&self, usage: Option<(usize, usize)>) -> Result<()> {
+    /// Checks that the caller may create another channel. Admins and default channels have no quota
+    /// but the hub's.
+    fn check_quota(&self, sql: &mut dyn Sql) -> SqlResult<()> {
         self.reservation.as_ref().map_err(ProtocolError::clone)?;
-        let Some((charged, owned)) = usage else {
+        let (Some(identity), false) = (&self.privileges.identity, self.is_default) else {
             return Ok(());
         };
-        if self.privileges.is_anonymous && owned >= MAX_ANONYMOUS_CHANNELS {
+        let tenant = self.tenant;
+        if self.privileges.is_anonymous
+            && channels::count_owned(sql, tenant, identity)? >= MAX_ANONYMOUS_CHANNELS
+        {
             let message =
                 format!("you have created {MAX_ANONYMOUS_CHANNELS} channels; delete some first");
-            return Err(ProtocolError::new(Code::TooMany, message));
+            return Err(ProtocolError::new(Code::TooMany, message).into());
         }
+        let charged = usage::get(sql, usage::StoredResource::Channels(tenant))?.own;
         if charged >= MAX_CHANNELS_PER_TENANT
-            || !self
-                .tenant
-                .may_hold(charged + 1, self.permanent_count, MAX_PERMANENT_CHANNELS)
+            || !tenant.may_hold(charged + 1, self.permanent_count, MAX_PERMANENT_CHANNELS)
         {
-            return Err(exceeded("created channels"));
+            return Err(exceeded("created channels").into());
         }
         Ok(())
     }

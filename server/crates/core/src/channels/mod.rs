@@ -10,6 +10,7 @@ use super::history::parse_since;
 use super::replay::{ReplayMode, ReplayStart, replay};
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, check_channel_count};
 use hubbub_cluster::rpc::Procedure;
+use hubbub_hub::groups::GroupKey;
 use hubbub_hub::{Client, ClientSubscription, ENTRY_COST, Now, ReadStart, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::message::cursor::Cursor;
@@ -56,35 +57,22 @@ impl Server {
         client: &Client,
         subscriptions: &[ClientSubscription],
     ) -> Result<()> {
+        let access = &self.access;
         let login = client.login();
-        subscriptions.iter().try_for_each(|subscription| {
+        let login = login.as_deref();
+        for subscription in subscriptions {
             let pattern = subscription.pattern.as_str();
-            let is_filtered = subscription
-                .handler
-                .as_ref()
-                .is_some_and(|handler| handler.filter().is_some());
-            if is_filtered
-                && self
-                    .access
-                    .may_read_some_channels(login.as_deref(), pattern)
-            {
-                return Ok(());
+            let filter = subscription.handler.as_ref().and_then(|it| it.filter());
+            if filter.is_some() && access.may_read_some_channels(login, pattern) {
+                continue;
             }
-            self.access.authorize(
-                login.as_deref(),
-                Some(client),
-                Permission::Read,
-                SubjectKind::Channel,
-                pattern,
-            )?;
-            match (&subscription.group, subscription.consumer_config) {
-                (Some(group), Some(_)) => self.authorize_join(
-                    login.as_deref(),
-                    &(subscription.pattern.clone(), group.clone()),
-                ),
-                _ => Ok(()),
+            let kind = SubjectKind::Channel;
+            access.authorize(login, Some(client), Permission::Read, kind, pattern)?;
+            if let Some(key) = consumer_group(subscription) {
+                self.authorize_join(login, &key)?;
             }
-        })
+        }
+        Ok(())
     }
 
     /// Authorizes and adds subscriptions atomically: if one is rejected, the others are rolled
@@ -113,11 +101,9 @@ impl Server {
         for (n, subscription) in subscriptions.iter().enumerate() {
             let mut subscription = subscription.clone();
             if let (Some(name), None) = (subscription.group.clone(), subscription.consumer_config) {
-                subscription.group = Some(self.queue_group_name(
-                    client.login().as_deref(),
-                    &subscription.pattern,
-                    &name,
-                ));
+                let login = client.login();
+                let group = self.queue_group_name(login.as_deref(), &subscription.pattern, &name);
+                subscription.group = Some(group);
                 subscription.group_name = Some(name);
             }
             if let Err(error) = channels.subscribe(client, subscription, max, turn.now) {
@@ -151,12 +137,8 @@ impl Server {
             let pattern = old.pattern.clone();
             // A queue group's internal name depends on the client's current permissions.
             old.group = old.group_name.take().or(old.group);
-            let is_group_deleted = match (&old.group, old.consumer_config) {
-                (Some(name), Some(_)) => {
-                    hub.groups.find(&(pattern.clone(), name.clone())).is_none()
-                }
-                _ => false,
-            };
+            let is_group_deleted =
+                consumer_group(&old).is_some_and(|key| hub.groups.find(&key).is_none());
             if is_group_deleted || self.subscribe(client, &[old], turn).is_err() {
                 self.revoke_subscription(client, &pattern, turn);
             }
@@ -164,14 +146,17 @@ impl Server {
     }
 }
 
+/// Returns the key of the consumer group that a subscription joins, if it has `ack=on`.
+fn consumer_group(subscription: &ClientSubscription) -> Option<GroupKey> {
+    subscription.consumer_config?;
+    Some((subscription.pattern.clone(), subscription.group.clone()?))
+}
+
 pub(super) async fn subscribe(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let patterns = parse_patterns(command, call.server.hub.limits.max_subscriptions)?;
-    let group = command
-        .text("group")?
-        .as_deref()
-        .map(parse_group_name)
-        .transpose()?;
+    let group = command.text("group")?;
+    let group = group.as_deref().map(parse_group_name).transpose()?;
     let consumer_config = parse_consumer_config(command, group.is_some())?;
     let since = parse_replay_start(command, clock::unix_ms())?;
     let subscription = |pattern: &Pattern| ClientSubscription {
@@ -236,17 +221,16 @@ pub(crate) fn sync_peers(
     server: &Server,
     client: &Arc<Client>,
 ) -> impl Future<Output = ()> + use<> {
+    let Server { hub, rpc, .. } = server;
     let cluster = server.cluster.clone();
     let client = client.clone();
     let peers = cluster.peers.all();
     if !peers.is_empty() {
         cluster
             .peers
-            .replicate_changes(&server.hub, &mut server.writer.turn());
+            .replicate_changes(hub, &mut server.writer.turn());
     }
-    let responses = server
-        .rpc
-        .gather(&SYNC, &(), peers.into(), cluster.peer_timeout / 4);
+    let responses = rpc.gather(&SYNC, &(), peers.into(), cluster.peer_timeout / 4);
     async move {
         let late = responses.await.missing;
         cluster.peers.mark_unconfirmed(&late, &client, Now::read());
@@ -258,12 +242,10 @@ fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<Repla
     if command.value("since").is_none() {
         return Ok(None);
     }
-    let text = command
-        .text("since")
-        .ok()
-        .flatten()
-        .filter(|text| text.contains('.'));
-    if let Some(cursor) = text.and_then(|text| text.parse::<Cursor>().ok()) {
+    if let Ok(Some(text)) = command.text("since")
+        && text.contains('.')
+        && let Ok(cursor) = text.parse::<Cursor>()
+    {
         return Ok(Some(ReplayStart::AfterClientCursor(cursor)));
     }
     match parse_since(command, "since", now_ms)? {
@@ -299,17 +281,15 @@ pub(super) fn subscribe_reply(call: &OwnedCall, subscriptions: &[ClientSubscript
 }
 
 fn parse_group_name(text: &str) -> Result<Arc<str>> {
-    let invalid_name = |_| {
+    let Ok(name) = ClientName::parse(text) else {
         let message = format!(
             "invalid group name {}: expected up to {MAX_NAME_BYTES} characters from A-Z a-z 0-9 _ \
              - .",
             quote(text)
         );
-        ProtocolError::new(Code::BadName, message)
+        return Err(ProtocolError::new(Code::BadName, message));
     };
-    ClientName::parse(text)
-        .map(|name| name.shared())
-        .map_err(invalid_name)
+    Ok(name.shared())
 }
 
 pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {

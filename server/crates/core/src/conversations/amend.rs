@@ -4,11 +4,11 @@
 //! history cache and notified its subscribers.
 
 use super::copies::Original;
-use super::derived::{AlertContent, AmendedContent, Cascade, tombstone, tombstone_headers};
+use super::derived::{AlertContent, AmendedContent, cascade, tombstone, tombstone_headers};
 use super::parse_id;
 use crate::clients::direct::charge_storage;
 use crate::context::{OwnedCall, Result, SqlResult, payload, text_reply};
-use hubbub_engine::{Engine, Hint};
+use hubbub_engine::Hint;
 use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Now, Principal, Timestamp, check_size};
 use hubbub_shared::encoding::PayloadBuf;
@@ -17,11 +17,11 @@ use hubbub_shared::message::alert::{AlertState, HEARTBEAT};
 use hubbub_shared::message::amendment::{DELETED_BY, EDITED};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{is_direct_channel, other_participant};
-use hubbub_shared::names::{ClientName, RELAY_SENDER, is_inbox, validate_channel_name};
+use hubbub_shared::names::{ClientName, RELAY_SENDER, is_inbox};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::monitors::{self, Monitor};
+use hubbub_store::repository::monitors::{self};
 use hubbub_store::repository::{amendments, channels, lock_hub};
 use hubbub_store::{Record, Transaction};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
     let server = &call.server;
     let caller = &call.caller;
     let command = &call.command();
-    let channel = validate_channel_name(&command.required("channel")?)?.to_owned();
+    let channel = call.channel()?;
     let id = parse_id(command, "message_id")?;
     let id = id.ok_or_else(|| command.missing_argument("message_id"))?;
 
@@ -81,7 +81,6 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
         return Err(exceeded("stored direct messages"));
     }
 
-    let engine = &server.engine;
     let sync = &server.conversations;
     let amendment = Arc::new(AmendRequest {
         channel: channel.clone(),
@@ -90,8 +89,6 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
         call: call.clone(),
         at: Now::read().timestamp(),
     });
-    let tenant = call.tenant().id;
-    let retained = server.retained_channels.get().cloned();
 
     // If the flush fails, a message can exist without being in the database.
     let flushed = sync.flush_channels(vec![channel.clone()]).await;
@@ -104,16 +101,23 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
         return Err(not_found);
     }
 
-    if let Some(retained) = retained {
+    if let Some(retained) = server.retained_channels.get().cloned() {
         retained.flush_all_servers().await;
     }
-    amendment.commit(engine, tenant, not_found).await?;
+    if let Some(content) = amendment.commit(&not_found, false).await? {
+        cascade(&call, &channel, AmendedContent::Alert(id, content)).await?;
+        amendment.commit(&not_found, true).await?;
+    }
+    if is_deletion {
+        // This frees the contents of the attachment.
+        server.store.request_cleanup();
+    }
     if is_moderator {
         call.audit(&format!("message/{channel}/{id}"), "deleted");
     }
-    engine.hints.broadcast(Hint::Retained);
+    server.engine.hints.broadcast(Hint::Retained);
     let source = AmendedContent::Message(id, amendment.payload.clone());
-    let result = amendment.cascade(source).run(engine, tenant).await;
+    let result = cascade(&call, &channel, source).await;
     sync.propagate().await;
     result?;
     let verb = if is_deletion { "deleted" } else { "edited" };
@@ -121,41 +125,20 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
 }
 
 impl AmendRequest {
-    /// Changes the message, its copies and the later messages of its alert.
+    /// Runs [`AmendRequest::write`] in a transaction.
     async fn commit(
         self: &Arc<Self>,
-        engine: &Engine,
-        tenant: u64,
-        not_found: ProtocolError,
-    ) -> Result<()> {
-        let write = |has_cascaded| {
-            let amendment = self.clone();
-            let not_found = not_found.clone();
-            self.call
-                .transact_channels(vec![self.channel.clone()], move |sql, _| {
-                    amendment.write(sql, &not_found, has_cascaded)
-                })
-        };
-
-        if let Some(content) = write(false).await? {
-            self.cascade(AmendedContent::Alert(self.id, content))
-                .run(engine, tenant)
-                .await?;
-            write(true).await?;
-        }
-        if self.payload.is_none() {
-            // This frees the contents of the attachment.
-            engine.store.request_cleanup();
-        }
-        Ok(())
-    }
-
-    fn cascade(&self, source: AmendedContent) -> Cascade {
-        Cascade {
-            channel: self.channel.clone(),
-            source,
-            by: self.call.caller.name.clone(),
-        }
+        not_found: &ProtocolError,
+        has_cascaded: bool,
+    ) -> Result<Option<AlertContent>> {
+        let amendment = self.clone();
+        let not_found = not_found.clone();
+        let write = self
+            .call
+            .transact_channels(vec![self.channel.clone()], move |sql, _| {
+                amendment.write(sql, &not_found, has_cascaded)
+            });
+        write.await
     }
 
     /// Changes the copies of the message, and then the message itself.
@@ -223,11 +206,9 @@ impl AmendRequest {
         {
             return Ok(());
         }
-        Err(ProtocolError::denied(
-            DenialReason::AccessDenied,
-            "only its sender can edit a message, and only its sender or an admin can delete it",
-        )
-        .into())
+        let message =
+            "only its sender can edit a message, and only its sender or an admin can delete it";
+        Err(ProtocolError::denied(DenialReason::AccessDenied, message).into())
     }
 
     /// Returns `true` if the hub has relayed `message` as a ping to a monitor of the caller.
@@ -235,24 +216,20 @@ impl AmendRequest {
         let is_ping = message.from == RELAY_SENDER
             && Headers::trusted(message.headers).get(HEARTBEAT).is_some();
         let own = self.call.caller.principal().without_credential();
-        let is_own = |monitor: Monitor| monitor.owner == Some(own);
-        let is_identified = self.call.caller.principal().account().is_some()
-            || !self.call.server.access.has_accounts();
-        Ok(is_ping && is_identified && monitors::get(sql, &self.channel)?.is_some_and(is_own))
+        let is_identified = own.account().is_some() || !self.call.server.access.has_accounts();
+        Ok(is_ping
+            && is_identified
+            && monitors::get(sql, &self.channel)?.is_some_and(|it| it.owner == Some(own)))
     }
 
     /// Returns `true` if the caller has sent `message`. Once a hub has accounts, a name proves that
     /// only if it is reserved for the caller's account.
     fn is_sender(&self, message: &Record<'_>) -> bool {
         let access = &self.call.server.access;
+        let caller = &self.call.caller;
         let login = self.call.login();
-        let has_same_name = self
-            .call
-            .caller
-            .name
-            .as_str()
-            .eq_ignore_ascii_case(message.from);
-        match self.call.caller.principal() {
+        let has_same_name = caller.name.as_str().eq_ignore_ascii_case(message.from);
+        match caller.principal() {
             Principal::Account(id, _) => {
                 let is_reserved = ClientName::parse(message.from)
                     .is_ok_and(|from| matches!(access.check_name(&from, login), Ok(true)));
@@ -285,18 +262,14 @@ impl AmendRequest {
         headers.set(EDITED, self.at.as_str());
         // The new header must not take the message beyond the limits that its readers enforce.
         Headers::parse_stored(headers.as_json().unwrap_or("{}"))?;
-        check_size(
-            payload.get(),
-            headers.as_json(),
-            &self.call.server.hub.limits,
-        )?;
+        let limits = &self.call.server.hub.limits;
+        check_size(payload.get(), headers.as_json(), limits)?;
         Ok(headers)
     }
 }
 
 fn no_such_message(id: MessageId) -> ProtocolError {
-    ProtocolError::new(
-        Code::BadArgument,
-        format!("the channel has no stored message {id}; search shows the ids of messages"),
-    )
+    ProtocolError::bad_argument(format!(
+        "the channel has no stored message {id}; search shows the ids of messages"
+    ))
 }

@@ -42,39 +42,23 @@ impl Original<'_> {
             let is_shortened = shortened.get().as_bytes() == job.payload
                 || self.item.payload.as_bytes().starts_with(&job.payload);
             if text.starts_with(&*old) || is_shortened {
-                let payload = fit_edit(new, job.payload.len());
-                replace_content(
-                    sql,
-                    &job,
-                    Item {
-                        payload,
-                        ..message.item()
-                    },
-                )?;
+                let mut item = message.item();
+                item.payload = fit_edit(new, job.payload.len());
+                replace_content(sql, &job, item)?;
             }
         }
 
         let queued = Item::new(fit_edit(new, self.item.payload.len())).to_message();
-        session_queue::edit_message(
-            sql,
-            self.channel,
-            &format!("{}/", self.id),
-            &queued.to_bytes(),
-        )?;
+        let prefix = format!("{}/", self.id);
+        session_queue::edit_message(sql, self.channel, &prefix, &queued.to_bytes())?;
 
         if let Some(copy) = self.retained_copy(sql)? {
-            let message = Item {
-                payload: new,
-                ..copy.message.item()
-            }
-            .to_message();
+            let mut item = copy.message.item();
+            item.payload = new;
+            let message = item.to_message();
+            let edited = Retained { message, ..copy };
             let now_ms = repository::now_ms(sql)?;
-            retained::import(
-                sql,
-                self.channel,
-                Some(&Retained { message, ..copy }),
-                now_ms,
-            )?;
+            retained::import(sql, self.channel, Some(&edited), now_ms)?;
         }
         Ok(())
     }
@@ -210,10 +194,6 @@ fn clear_content(sql: &mut dyn Sql, job: &Job) -> Result<(), Error> {
 fn replace_content(sql: &mut dyn Sql, job: &Job, item: Item<'_>) -> Result<(), Error> {
     let (fields, _) = envelope::decode::<Map<String, Value>>(job)?;
     let payload = item.payload.as_bytes();
-    queue::set_content(
-        sql,
-        job.lease.job,
-        &envelope::encode(&fields, item),
-        payload,
-    )
+    let metadata = envelope::encode(&fields, item);
+    queue::set_content(sql, job.lease.job, &metadata, payload)
 }

@@ -4,8 +4,8 @@
 //! Their number is unbounded, so the reader thread finds them and each page is one transaction.
 
 use super::copies::Original;
-use crate::context::Result;
-use hubbub_engine::{Engine, JobFailure};
+use crate::context::{OwnedCall, Result, SqlResult};
+use hubbub_engine::JobFailure;
 use hubbub_paging::alerts::{monitor, transition};
 use hubbub_paging::delivery::job::truncate;
 use hubbub_shared::encoding::{Payload, PayloadBuf};
@@ -17,7 +17,7 @@ use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
 use hubbub_store::repository::amendments;
-use hubbub_store::{Error, Record, Transaction};
+use hubbub_store::{Record, Transaction};
 use std::collections::BTreeSet;
 
 /// How much earlier than its message a dead letter can appear to be, if another server has sent it.
@@ -25,11 +25,11 @@ const MAX_CLOCK_SKEW_MS: i64 = 3_600_000;
 
 /// A change to the messages that are derived from those of one channel.
 #[derive(Clone)]
-pub(crate) struct Cascade {
-    pub channel: String,
-    pub source: AmendedContent,
+struct Cascade {
+    channel: String,
+    source: AmendedContent,
     /// The name that the tombstones record.
-    pub by: ClientName,
+    by: ClientName,
 }
 
 /// The edited or deleted content.
@@ -63,56 +63,59 @@ enum DerivedChange<'a> {
     RemoveTitle,
 }
 
-impl Cascade {
-    /// Changes the derived messages. The source's other copies must have been changed already, so
-    /// that no further ones appear.
-    ///
-    /// # Errors
-    /// `storage` if the database fails. Running the cascade again completes it.
-    pub(crate) async fn run(mut self, engine: &Engine, tenant: u64) -> Result<()> {
-        let mut after = match &self.source {
-            AmendedContent::Channel => Hlc::ZERO,
-            AmendedContent::Message(id, _) => Hlc::at(id.unix_ms() - MAX_CLOCK_SKEW_MS),
-            AmendedContent::Alert(id, _) => id.hlc,
+/// Changes the messages that are derived from `source` in `channel`. The source's other copies must
+/// have been changed already, so that no further derived messages appear.
+///
+/// # Errors
+/// `storage` if the database fails. Running the cascade again completes it.
+pub(crate) async fn cascade(call: &OwnedCall, channel: &str, source: AmendedContent) -> Result<()> {
+    let store = &call.server.store;
+    let mut cascade = Cascade {
+        channel: channel.to_owned(),
+        source,
+        by: call.caller.name.clone(),
+    };
+    let mut after = match &cascade.source {
+        AmendedContent::Channel => Hlc::ZERO,
+        AmendedContent::Message(id, _) => Hlc::at(id.unix_ms() - MAX_CLOCK_SKEW_MS),
+        AmendedContent::Alert(id, _) => id.hlc,
+    };
+    loop {
+        let (channel, name, value) = match &cascade.source {
+            AmendedContent::Channel => (None, "channel", cascade.channel.clone()),
+            AmendedContent::Message(id, _) => (None, SOURCE_ID, id.to_string()),
+            AmendedContent::Alert(_, content) => (
+                Some(cascade.channel.clone()),
+                alert::KEY,
+                content.key.clone(),
+            ),
         };
-        loop {
-            let (channel, name, value) = match &self.source {
-                AmendedContent::Channel => (None, "channel", self.channel.clone()),
-                AmendedContent::Message(id, _) => (None, SOURCE_ID, id.to_string()),
-                AmendedContent::Alert(_, content) => {
-                    (Some(self.channel.clone()), alert::KEY, content.key.clone())
-                }
-            };
-            let find = engine.store.query(tenant, move |sql| {
-                amendments::find_by_header(sql, channel.as_deref(), name, &value, after)
-            });
-            let page = find.await?;
-            let Some((_, last)) = page.last() else {
-                return Ok(());
-            };
-            after = last.hlc;
+        let find = store.query(call.tenant().id, move |sql| {
+            amendments::find_by_header(sql, channel.as_deref(), name, &value, after)
+        });
+        let page = find.await?;
+        let Some((_, last)) = page.last() else {
+            return Ok(());
+        };
+        after = last.hlc;
 
-            let channels: BTreeSet<_> = page.iter().map(|(channel, _)| channel.clone()).collect();
-            let write = move |sql: &mut dyn Transaction| {
-                // The transaction may run again.
-                let mut cascade = self.clone();
-                for (channel, id) in &page {
-                    cascade.apply(sql, channel, *id)?;
-                }
-                Ok(cascade)
-            };
-            let channels = Vec::from_iter(channels);
-            self = engine.store.transact_channels(channels, write).await?;
-        }
+        let channels: BTreeSet<_> = page.iter().map(|(channel, _)| channel.clone()).collect();
+        let write = move |sql: &mut dyn Transaction| {
+            // The transaction may run again.
+            let mut cascade = cascade.clone();
+            for (channel, id) in &page {
+                cascade.apply(sql, channel, *id)?;
+            }
+            Ok(cascade)
+        };
+        let channels = Vec::from_iter(channels);
+        cascade = store.transact_channels(channels, write).await?;
     }
+}
 
+impl Cascade {
     /// Changes a message and its copies, if it is derived from the source.
-    fn apply(
-        &mut self,
-        sql: &mut dyn Transaction,
-        channel: &str,
-        id: MessageId,
-    ) -> std::result::Result<(), Error> {
+    fn apply(&mut self, sql: &mut dyn Transaction, channel: &str, id: MessageId) -> SqlResult<()> {
         sql.flush_channel(channel)?;
         let page = amendments::get(sql, channel, id)?;
         let Some((_, old)) = page.iter().next() else {

@@ -17,10 +17,10 @@ use hubbub_shared::protocol::limits::{
     MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS, MAX_COUNTED_CHANNELS,
 };
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::Sql;
 use hubbub_store::repository::conversations::{self, ConversationRow};
 use hubbub_store::repository::unread::{self, Staged};
 use hubbub_store::repository::{amendments, search};
+use hubbub_store::{Sql, snapshot};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -81,11 +81,10 @@ pub(super) async fn reply(
             format!("{DIRECT_PREFIX}*.{key}"),
         ];
     }
+    let name = account.map_or(caller.name.as_str(), |id| &id.name);
     let counter = Arc::new(UnreadCounter {
         call: call.clone(),
-        name: account
-            .map_or(caller.name.as_str(), |id| &id.name)
-            .to_owned(),
+        name: name.to_owned(),
     });
     let account = account.map(|id| fold_case(&id.name));
 
@@ -110,10 +109,7 @@ pub(super) async fn reply(
 }
 
 /// A conversation with those of its channels that one query counts.
-struct Part {
-    conversation: ConversationRow,
-    channels: Vec<String>,
-}
+type Part = (ConversationRow, Vec<String>);
 
 /// Counts messages on behalf of one caller.
 struct UnreadCounter {
@@ -131,62 +127,50 @@ impl UnreadCounter {
         let (patterns, channels): (Vec<_>, Vec<_>) = list
             .into_iter()
             .partition(|conversation| is_pattern(&conversation.channel));
-        let whole = |conversation: &ConversationRow| Part {
-            channels: vec![conversation.channel.clone()],
-            conversation: conversation.clone(),
-        };
         let mut rows = Vec::new();
         for batch in channels.chunks(CHANNELS_PER_QUERY) {
-            let parts = batch.iter().map(whole).collect();
-            rows.extend(self.clone().query(parts).await?);
+            let parts = batch
+                .iter()
+                .map(|it| (it.clone(), vec![it.channel.clone()]));
+            rows.extend(self.query(parts.collect()).await?);
         }
 
         for conversation in patterns {
             let this = self.clone();
             let pattern = conversation.clone();
-            let (mut names, revision) = self
+            let read = self
                 .call
-                .query(move |sql, _| this.channels_of(sql, &pattern))
-                .await?;
-            let mut total: Option<ConversationInfo> = None;
-            while total.is_none() || !names.is_empty() {
-                let part = Part {
-                    channels: names.split_off(names.len().saturating_sub(CHANNELS_PER_QUERY)),
-                    conversation: conversation.clone(),
-                };
-                for row in self.clone().query(vec![part]).await? {
-                    total = Some(total.map_or(row.clone(), |total| sum(total, &row)));
-                }
+                .query(move |sql, _| this.channels_of(sql, &pattern));
+            let (mut names, revision) = read.await?;
+            // A pattern without channels also needs a row.
+            let mut counts = Vec::new();
+            while counts.is_empty() || !names.is_empty() {
+                let batch = names.split_off(names.len().saturating_sub(CHANNELS_PER_QUERY));
+                counts.extend(self.query(vec![(conversation.clone(), batch)]).await?);
             }
+            let total = counts.into_iter().reduce(sum);
             rows.extend(total.map(|total| ConversationInfo { revision, ..total }));
         }
         rows.sort_by(|a, b| a.channel.cmp(&b.channel));
         Ok(rows)
     }
 
-    async fn query(self: Arc<Self>, parts: Vec<Part>) -> Result<Vec<ConversationInfo>> {
-        let call = self.call.clone();
-        let counted = call
-            .query(move |reader, _| hubbub_store::snapshot(reader, |sql| self.count(sql, &parts)));
-        counted.await
+    async fn query(self: &Arc<Self>, parts: Vec<Part>) -> Result<Vec<ConversationInfo>> {
+        let this = self.clone();
+        self.call
+            .query(move |reader, _| snapshot(reader, |sql| this.count(sql, &parts)))
+            .await
     }
 
     fn count(&self, sql: &mut dyn Sql, parts: &[Part]) -> SqlResult<Vec<ConversationInfo>> {
-        let all: Vec<_> = parts
-            .iter()
-            .flat_map(|part| part.channels.clone())
-            .collect();
+        let all = Vec::from_iter(parts.iter().flat_map(|(_, channels)| channels.clone()));
         let staged = Staged::load(sql, &all)?;
 
         // The channels to search for mentions, each with the index of its conversation.
         let mut rows = Vec::new();
         let mut markers = Vec::new();
         let mut indexes = Vec::new();
-        for Part {
-            conversation,
-            channels,
-        } in parts
-        {
+        for (conversation, channels) in parts {
             let ConversationRow { channel, read, .. } = conversation;
             let mut unread = unread::count(sql, channels, *read)?;
             staged.add_to(&mut unread, channels, *read);
@@ -250,7 +234,7 @@ impl UnreadCounter {
 }
 
 /// Adds up the counts of two parts of a conversation.
-fn sum(a: ConversationInfo, b: &ConversationInfo) -> ConversationInfo {
+fn sum(a: ConversationInfo, b: ConversationInfo) -> ConversationInfo {
     ConversationInfo {
         last: a.last.max(b.last),
         unread: a.unread + b.unread,

@@ -38,7 +38,7 @@ pub(super) async fn conversation(call: Arc<OwnedCall>) -> Result<Reply> {
         .await?;
     let summary = format!("removed {channel} from your conversations");
     let change = ConversationChange::Removed { channel };
-    call.turn(|turn| call.server.announce_conversation(&account, &change, turn));
+    call.announce_conversation(&account, &change);
     Ok(text_reply(summary))
 }
 
@@ -85,7 +85,7 @@ async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Resul
         });
     }
     let change = ConversationChange::Updated { channel };
-    call.turn(|turn| call.server.announce_conversation(&account, &change, turn));
+    call.announce_conversation(&account, &change);
     list::reply(call, Some(pattern), Vec::new()).await
 }
 
@@ -98,17 +98,23 @@ pub(super) async fn read(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let key = account.clone();
     let name = channel.clone();
+    let store = &call.server.store;
     // A power failure can only make a few read messages unread again.
-    let marked = call
-        .server
-        .store
-        .transact_without_fsync(move |sql| conversations::mark_read(sql, &key, &name, read));
+    let marked =
+        store.transact_without_fsync(move |sql| conversations::mark_read(sql, &key, &name, read));
     let summary = format!("marked {channel} as read");
     if marked.await? {
         let change = ConversationChange::Read { channel, read };
-        call.turn(|turn| call.server.announce_conversation(&account, &change, turn));
+        call.announce_conversation(&account, &change);
     }
     Ok(text_reply(summary))
+}
+
+impl OwnedCall {
+    /// Tells the clients of an account, on all servers, that one of its conversations has changed.
+    pub(crate) fn announce_conversation(&self, account: &str, change: &ConversationChange) {
+        self.turn(|turn| self.server.announce_conversation(account, change, turn));
+    }
 }
 
 /// Returns the caller's account. Fails with `not-allowed` if the hub stores no conversations for
