@@ -1,15 +1,14 @@
 //! The `people` and `profile` commands.
 
 use super::{admit_change, display_name};
-use crate::auth::find_account;
-use crate::context::{Caller, OwnedCall, Result, Server};
+use crate::auth::{find_account, no_such_account};
+use crate::context::{OwnedCall, Result};
 use crate::lists::BoundedRows;
 use hubbub_auth::records::{Account, Role};
 use hubbub_auth::{AUTHORIZATION_COST, account_key};
 use hubbub_shared::names::direct::direct_channel;
-use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::people::{PeopleReply, PersonInfo};
 use hubbub_shared::protocol::reply::Reply;
@@ -20,9 +19,9 @@ const ROW_BYTES: usize = 200;
 
 /// Lists the accounts that the caller may look up, or shows one that it may look up or message.
 pub(crate) async fn people(call: Arc<OwnedCall>) -> Result<Reply> {
-    let OwnedCall { server, caller, .. } = &*call;
+    let server = &call.server;
     if let Some(name) = call.command().text("name")? {
-        return show(server, caller, &name);
+        return show(&call, &name);
     }
 
     let access = &server.access;
@@ -36,7 +35,7 @@ pub(crate) async fn people(call: Arc<OwnedCall>) -> Result<Reply> {
         };
         turn.consume_budget(AUTHORIZATION_COST);
         if access.can_see(call.login(), SubjectKind::Person, &account.name)
-            && let Some(row) = describe(server, caller, &account)
+            && let Some(row) = describe(&call, &account)
         {
             let bytes = ROW_BYTES + row.display_name.as_deref().map_or(0, str::len);
             people.push(row, bytes, &server.hub.limits, &mut turn);
@@ -51,10 +50,8 @@ pub(crate) async fn people(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// Shows or sets the display name of an account.
 pub(crate) async fn profile(call: Arc<OwnedCall>) -> Result<Reply> {
-    let name = match (
-        call.command().text("account")?,
-        call.caller.principal().account(),
-    ) {
+    let own = call.caller.principal().account();
+    let name = match (call.command().text("account")?, own) {
         (Some(name), _) => name.into_owned(),
         (None, Some(own)) => own.name.to_string(),
         (None, None) => {
@@ -63,7 +60,7 @@ pub(crate) async fn profile(call: Arc<OwnedCall>) -> Result<Reply> {
         }
     };
     let Some(text) = call.command().text("display_name")? else {
-        return show(&call.server, &call.caller, &name);
+        return show(&call, &name);
     };
     admit_change(&call)?;
     let display_name = display_name::parse(&text)?;
@@ -74,8 +71,7 @@ pub(crate) async fn profile(call: Arc<OwnedCall>) -> Result<Reply> {
     let shown = name.clone();
     let commit = call.change_acl(move |call, cache, changes| {
         if !call.is_own_account(&name) {
-            let action = "changing another account's profile";
-            call.require_admin(action)?;
+            call.require_admin("changing another account's profile")?;
         }
         let account = Account {
             display_name: display_name.clone(),
@@ -84,36 +80,29 @@ pub(crate) async fn profile(call: Arc<OwnedCall>) -> Result<Reply> {
         if let Some(display_name) = &display_name {
             cache.check_not_confusable(display_name, Some(&name))?;
         }
-        changes
-            .accounts
-            .insert(fold_case(&name).into(), Some(account));
+        changes.put_account(account);
         Ok(())
     });
     commit.await?;
-    show(&call.server, &call.caller, &shown)
+    show(&call, &shown)
 }
 
 /// Replies with one account. An account that the caller may not see is reported as missing.
-fn show(server: &Server, caller: &Caller, name: &str) -> Result<Reply> {
-    let account = server.access.cache().account(name).cloned();
-    let Some(person) = account.and_then(|account| describe(server, caller, &account)) else {
-        let message = format!(
-            "account {} does not exist; the people command lists accounts",
-            quote(name)
-        );
-        return Err(ProtocolError::new(Code::NoSuchClient, message));
-    };
+fn show(call: &OwnedCall, name: &str) -> Result<Reply> {
+    let account = call.server.access.cache().account(name).cloned();
+    let person = account.and_then(|account| describe(call, &account));
     Ok(Reply::People(PeopleReply {
-        people: vec![person],
+        people: vec![person.ok_or_else(|| no_such_account(name, "people"))?],
         truncated: false,
     }))
 }
 
 /// Returns an account's row, or `None` if the caller may neither look it up nor message it. The ACL
 /// cache must not be locked.
-fn describe(server: &Server, caller: &Caller, account: &Account) -> Option<PersonInfo> {
+fn describe(call: &OwnedCall, account: &Account) -> Option<PersonInfo> {
+    let server = &call.server;
     let access = &server.access;
-    let login = caller.login.as_deref();
+    let login = call.login();
     let name = &account.name;
     if !access.can_see(login, SubjectKind::Person, name)
         && !access.allows(login, Permission::Write, SubjectKind::Person, name)
@@ -124,13 +113,8 @@ fn describe(server: &Server, caller: &Caller, account: &Account) -> Option<Perso
     let local = server.hub.clients.find(name);
     let online = local.iter().any(|client| !client.is_idle_http())
         || !server.cluster.locate_client(name).is_empty();
-    let channel = match caller.principal().account() {
-        Some(own_id) if !access.is_restricted(login) => Some(direct_channel(
-            &account_key(own_id),
-            &account_key(&account.id()),
-        )),
-        _ => None,
-    };
+    let own = access.personal_account(login);
+    let channel = own.map(|own| direct_channel(&account_key(own), &account_key(&account.id())));
     Some(PersonInfo {
         name: name.clone(),
         display_name: account.display_name.clone(),

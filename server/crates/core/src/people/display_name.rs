@@ -40,11 +40,8 @@ pub(super) fn parse(text: &str) -> Result<Option<String>> {
         );
         return Err(ProtocolError::new(Code::BadName, message));
     }
-    if name
-        .nfkc()
-        .take_while(|c| !c.is_alphanumeric())
-        .any(|c| c == '$')
-    {
+    let mut prefix = name.nfkc().take_while(|c| !c.is_alphanumeric());
+    if prefix.any(|c| c == '$') {
         let message = "a display name cannot start with $, which marks the hub's own messages";
         return Err(ProtocolError::new(Code::BadName, message));
     }

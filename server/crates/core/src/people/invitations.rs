@@ -8,10 +8,11 @@ use super::display_name;
 use super::private::add_member;
 use crate::auth::commit::done;
 use crate::auth::{hash_new_password, new_account, parse_account_name, parse_expiry};
-use crate::context::{Call, Outcome, OwnedCall, Result, Server, text_reply, validate_short_text};
+use crate::context::{
+    Call, Outcome, OwnedCall, Result, Server, format_time, short_text, text_reply,
+};
 use hubbub_auth::records::{Account, AclChanges, Invitation, Role};
 use hubbub_auth::{constant_time_eq, random_secret, resembles_official, token_id_and_hash};
-use hubbub_hub::Timestamp;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, Pattern, fold_case, is_system_channel, quote};
@@ -76,11 +77,8 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let account = call.caller.principal().account();
     for channel in &channels {
         let cache = call.server.access.cache();
-        let is_member = cache
-            .private_channel(channel)
-            .zip(account)
-            .is_some_and(|(private, id)| private.members.contains(&*fold_case(&id.name)));
-        if !is_member {
+        let private = cache.private_channel(channel).zip(account);
+        if !private.is_some_and(|(private, id)| private.has_member(&id.name)) {
             call.server.check_private_owner(&call.caller, channel)?;
         }
     }
@@ -91,7 +89,7 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         token,
         uses: 0,
         max_uses,
-        label: validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?,
+        label: short_text(command, "label", "a label")?.unwrap_or_default(),
         channels,
         issued_by: call.caller.principal().clone(),
         created_ms: now_ms,
@@ -109,11 +107,9 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
             return Err(ProtocolError::new(Code::TooMany, message));
         }
 
-        let deletions = expired.into_iter().map(|(id, _)| (id.to_owned(), None));
-        changes.invitations.extend(deletions);
-        changes
-            .invitations
-            .insert(id.clone(), Some(invitation.clone()));
+        let rows = &mut changes.invitations;
+        rows.extend(expired.into_iter().map(|(id, _)| (id.to_owned(), None)));
+        rows.insert(id.clone(), Some(invitation.clone()));
         Ok(())
     });
     commit.await.map(|_| reply)
@@ -156,14 +152,14 @@ pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let now_ms = clock::unix_ms();
     let token = command.required("token")?.into_owned();
-    let found = find(server, &token, now_ms).map(drop);
-    server
+    let found = find(server, &token, now_ms);
+    let grant = server
         .passwords
-        .throttle_invitation(call.caller.client()?, &token, found)?;
+        .throttle_invitation(&call.client, &token, found)?;
 
     let (name, password) = match (command.text("name")?, command.text("password")?) {
         (Some(name), Some(password)) => (parse_account_name(&name)?, password),
-        (None, None) => return Ok(introduce(server, find(server, &token, now_ms)?)),
+        (None, None) => return Ok(introduce(server, grant)),
         _ => {
             let message = "signup requires both a name and a password: signup TOKEN NAME PASSWORD";
             return Err(ProtocolError::bad_argument(message));
@@ -265,14 +261,12 @@ impl Signup {
         for channel in &channels {
             if let Some(mut private) = cache.private_channel(channel).cloned() {
                 add_member(&mut private, channel, name)?;
-                changes
-                    .private_channels
-                    .insert(channel.clone(), Some(private));
+                changes.put_private_channel(channel, private);
             }
             changes.followed.insert((key.clone(), channel.clone()));
         }
-        changes.names.insert(key.clone(), None);
-        changes.accounts.insert(key, Some(account));
+        changes.names.insert(key, None);
+        changes.put_account(account);
         Ok(())
     }
 }
@@ -329,7 +323,7 @@ fn describe(server: &Server, id: &str, invitation: &Invitation) -> InviteInfo {
         label: invitation.label.clone(),
         channels: invitation.channels.clone(),
         created_by: issuer.map(|issuer| issuer.name.to_string()),
-        expires_at: Timestamp::from_unix_ms(invitation.expires_ms).to_string(),
+        expires_at: format_time(invitation.expires_ms),
     }
 }
 
@@ -343,9 +337,7 @@ pub fn parse_channels(text: &str) -> std::result::Result<Vec<String>, String> {
     let mut channels = Vec::new();
     let items = text.split(',').map(str::trim);
     for item in items.filter(|item| !matches!(*item, "" | "none")) {
-        let channel = Pattern::parse(item)
-            .map_err(|error| error.message)?
-            .to_string();
+        let channel = Pattern::parse(item).map_err(|it| it.message)?.to_string();
         if is_system_channel(&channel) {
             return Err(format!(
                 "{}: expected a channel such as general",

@@ -1,6 +1,7 @@
 //! The `private` and `members` commands.
 
 use super::admit_change;
+use crate::auth::no_such_account;
 use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
 use crate::channels::metadata::ChannelUpdate;
 use crate::channels::team::TEAM_RETENTION;
@@ -8,9 +9,7 @@ use crate::context::{OwnedCall, Result, Server, SqlResult};
 use hubbub_auth::records::{AclChanges, EVERYONE, Invitation, PrivateChannel, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::{Now, SubscriberSet};
-use hubbub_shared::names::{
-    fold_case, is_inbox, is_system_channel, overlap, quote, validate_channel_name,
-};
+use hubbub_shared::names::{fold_case, is_inbox, is_system_channel, overlap, quote};
 use hubbub_shared::protocol::access::{Access, Permission, Rule, SubjectKind, is_push_topic};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -27,6 +26,7 @@ use std::sync::Arc;
 /// A change to a private channel.
 #[derive(Clone)]
 struct PrivacyChange {
+    call: Arc<OwnedCall>,
     channel: String,
     /// The case-folded name of the caller's account, or `None` for the operator.
     caller: Option<String>,
@@ -38,12 +38,9 @@ struct PrivacyChange {
 struct StoredUse {
     /// Whether the caller is the channel's owner or an admin.
     is_owner: bool,
-    /// Whether the channel has a monitor that belongs to somebody other than the caller.
-    has_other_monitor: bool,
-    /// Whether anybody but the caller has reported an unresolved alert.
-    has_other_alerts: bool,
-    /// Whether anybody but the caller has scheduled a message, which privacy could reject.
-    has_other_schedules: bool,
+    /// Whether anybody but the caller has the channel's monitor, an unresolved alert or a scheduled
+    /// message. Privacy would hide the alerts from wildcard routes, and could reject the message.
+    has_other_users: bool,
     /// Whether a non-admin has chosen the channel's retention.
     has_user_retention: bool,
     /// Whether the channel has settings, messages or jobs.
@@ -55,7 +52,7 @@ struct StoredUse {
 pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let action = command.choice("action", &["create", "add", "remove", "off"])?;
-    let channel = validate_channel_name(&command.required("channel")?)?.to_owned();
+    let channel = call.channel()?;
     if is_system_channel(&channel) || is_inbox(&channel) {
         let message = "system channels and inboxes cannot be private; use a name such as leads";
         return Err(ProtocolError::new(Code::BadChannel, message));
@@ -68,6 +65,7 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(too_many_members(&channel));
     }
     let request = PrivacyChange {
+        call: call.clone(),
         channel,
         caller: admit_change(&call)?.map(|name| fold_case(&name).into()),
         names: names.iter().map(|name| fold_case(name).into()).collect(),
@@ -85,16 +83,23 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
         }
     };
     let planned = request.clone();
-    let is_removal = action == Some("remove");
-    let commit = call.change_acl(move |call, _, changes| plan(&planned, call, changes));
+    let commit = call.change_acl(move |_, _, changes| plan(&planned, changes));
     let warning = commit.await?;
-    announce(&call, &request.channel, &request.names, is_removal);
-    let reply = list_members(&call, request.channel, warning).await;
-    reply.map(Reply::Members)
+    let channel = request.channel.clone();
+    let change = match action {
+        Some("remove") => ConversationChange::Removed { channel },
+        _ => ConversationChange::Updated { channel },
+    };
+    for name in &request.names {
+        call.announce_conversation(name, &change);
+    }
+    Ok(Reply::Members(
+        list_members(&call, request.channel, warning).await?,
+    ))
 }
 
 pub(crate) async fn members(call: Arc<OwnedCall>) -> Result<Reply> {
-    let channel = validate_channel_name(&call.command().required("channel")?)?.to_owned();
+    let channel = call.channel()?;
     if is_system_channel(&channel) {
         let message = "system channels have no members; use a name such as general";
         return Err(ProtocolError::new(Code::BadChannel, message));
@@ -106,13 +111,12 @@ pub(crate) async fn members(call: Arc<OwnedCall>) -> Result<Reply> {
     // The members of a private channel are known even while the database is down.
     let is_owner = stored.is_ok_and(|stored| privileges.check_owner(&stored.metadata, "").is_ok());
     let may_write = call.may(Permission::Write, &channel);
-    let needs_takeover = call
-        .server
-        .outranked_private_owner(&call.caller, &channel)
-        .is_some();
+    let other_owner = call.server.outranked_private_owner(&call.caller, &channel);
     Ok(Reply::Members(MembersReply {
         may_write,
-        may_set_retention: may_write && !needs_takeover && (privileges.is_trusted || is_owner),
+        may_set_retention: may_write
+            && other_owner.is_none()
+            && (privileges.is_trusted || is_owner),
         ..list_members(&call, channel, None).await?
     }))
 }
@@ -137,23 +141,19 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
     }
     let server = &call.server;
     let channel = &request.channel;
-    request.authorize(call)?;
+    request.authorize()?;
 
     let is_unused = is_unused(call, channel).await?;
     let queried = request.clone();
-    let read = call.query(move |sql, call| queried.stored_use(sql, call));
-    let stored = read.await?;
+    let stored = call.query(move |sql, _| queried.stored_use(sql)).await?;
     let is_free = is_unused
         && !stored.has_data
         && stored.other_followers.is_empty()
         && !request.has_other_subscribers(server);
     let is_admin = call.is_admin();
-    // Privacy would hide other people's alerts from wildcard routes.
     let may_claim = is_admin
         || (stored.is_owner || is_free)
-            && !stored.has_other_monitor
-            && !stored.has_other_alerts
-            && !stored.has_other_schedules
+            && !stored.has_other_users
             && !request.is_configured(server);
 
     // By setting a retention, even the current one, an admin takes the channel over.
@@ -172,13 +172,16 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
 
     let planned = request.clone();
     let others = stored.other_followers.clone();
-    let commit =
-        call.change_acl(move |call, _, changes| planned.create(call, may_claim, &others, changes));
+    let commit = call.change_acl(move |_, _, changes| planned.create(may_claim, &others, changes));
     let warning = commit.await?;
     let made_durable = make_durable.await;
-    announce(call, channel, &request.names, false);
-    // Admins still follow the channel, so let each client find out whether it does.
-    announce(call, channel, &stored.other_followers, false);
+    // Other followers remain only if they are admins, so let each client reload the conversation.
+    let change = ConversationChange::Updated {
+        channel: channel.clone(),
+    };
+    for name in request.names.iter().chain(&stored.other_followers) {
+        call.announce_conversation(name, &change);
+    }
     if let Err(ProtocolError { code, message, .. }) = made_durable {
         let message = format!("{channel} is now private, but could not be made durable: {message}");
         return Err(ProtocolError::new(code, message));
@@ -192,29 +195,26 @@ impl PrivacyChange {
     /// with exactly the requested owner and members.
     fn create(
         &self,
-        call: &OwnedCall,
         may_claim: bool,
         other_followers: &[String],
         changes: &mut AclChanges,
     ) -> Result<()> {
-        let cache = call.server.access.cache();
+        let cache = self.call.server.access.cache();
         let channel = &self.channel;
-        self.authorize(call)?;
+        self.authorize()?;
         if let Some(private) = cache.private_channel(channel) {
             if private.owner == self.caller && private.members.is_subset(&self.names) {
-                return self.add(call, changes);
+                return self.add(changes);
             }
-            let access = &call.server.access;
+            let access = &self.call.server.access;
             let owner = match private.owner.as_deref() {
-                Some(name) if access.can_see(call.login(), SubjectKind::Person, name) => name,
+                Some(name) if access.can_see(self.call.login(), SubjectKind::Person, name) => name,
                 Some(_) => "another account",
                 None => "the admins",
             };
-            return Err(already_owned(
-                &format!("the private channel {channel}"),
-                owner,
-                "choose another name, or check its members and use private add",
-            ));
+            let what = format!("the private channel {channel}");
+            let remedy = "choose another name, or check its members and use private add";
+            return Err(already_owned(&what, owner, remedy));
         }
         if !may_claim {
             let message = format!(
@@ -223,18 +223,18 @@ impl PrivacyChange {
             );
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
-        self.check_quota(call, &cache)?;
+        self.check_quota(&cache)?;
 
         let private = PrivateChannel {
             owner: self.caller.clone(),
             members: BTreeSet::new(),
         };
-        self.add_to(call, private, changes)?;
-        let is_admin = |name: &str| cache.account(name).is_some_and(|a| a.role == Role::Admin);
-        let outsiders = other_followers.iter().filter(|name| !is_admin(name));
-        changes
-            .unfollowed
-            .extend(outsiders.map(|name| (name.clone(), channel.clone())));
+        self.add_to(private, changes)?;
+        for name in other_followers {
+            if cache.account(name).is_none_or(|it| it.role != Role::Admin) {
+                changes.unfollowed.insert((name.clone(), channel.clone()));
+            }
+        }
         // An invitation to the public channel must not admit anybody to the private one.
         for (id, invitation) in cache.invitations() {
             if invitation.channels.contains(channel) {
@@ -246,19 +246,19 @@ impl PrivacyChange {
         Ok(())
     }
 
-    fn add(&self, call: &OwnedCall, changes: &mut AclChanges) -> Result<()> {
-        self.authorize(call)?;
-        self.add_to(call, self.find(call)?, changes)
+    fn add(&self, changes: &mut AclChanges) -> Result<()> {
+        self.authorize()?;
+        self.add_to(self.find()?, changes)
     }
 
-    fn remove(&self, call: &OwnedCall, changes: &mut AclChanges) -> Result<()> {
+    fn remove(&self, changes: &mut AclChanges) -> Result<()> {
         let is_leaving = self.names.iter().eq(&self.caller);
         if !is_leaving {
-            self.authorize(call)?;
+            self.authorize()?;
         }
-        let mut private = self.find(call)?;
+        let mut private = self.find()?;
         if !is_leaving {
-            self.require_owner(call, &private, "remove other members")?;
+            self.require_owner(&private, "remove other members")?;
         }
 
         for name in &self.names {
@@ -275,41 +275,30 @@ impl PrivacyChange {
                 .unfollowed
                 .insert((name.clone(), self.channel.clone()));
         }
-        changes
-            .private_channels
-            .insert(self.channel.clone(), Some(private));
+        changes.put_private_channel(&self.channel, private);
         Ok(())
     }
 
-    fn make_public(&self, call: &OwnedCall, changes: &mut AclChanges) -> Result<()> {
-        self.authorize(call)?;
-        self.require_owner(call, &self.find(call)?, "make it public")?;
+    fn make_public(&self, changes: &mut AclChanges) -> Result<()> {
+        self.authorize()?;
+        self.require_owner(&self.find()?, "make it public")?;
         changes.private_channels.insert(self.channel.clone(), None);
         Ok(())
     }
 
     /// Records the changes that store `private` with the requested accounts among its members.
-    fn add_to(
-        &self,
-        call: &OwnedCall,
-        mut private: PrivateChannel,
-        changes: &mut AclChanges,
-    ) -> Result<()> {
-        let cache = call.server.access.cache();
+    fn add_to(&self, mut private: PrivateChannel, changes: &mut AclChanges) -> Result<()> {
+        let cache = self.call.server.access.cache();
         let channel = &self.channel;
-        let access = &call.server.access;
-        let login = call.login();
+        let access = &self.call.server.access;
+        let login = self.call.login();
         for name in &self.names {
             // This comes first, so that the error does not reveal whether the account exists.
             if !access.can_see(login, SubjectKind::Person, name) {
                 access.authorize(login, None, Permission::Write, SubjectKind::Person, name)?;
             }
             let Some(account) = cache.account(name) else {
-                let message = format!(
-                    "account {} does not exist; the people command lists accounts",
-                    quote(name)
-                );
-                return Err(ProtocolError::new(Code::NoSuchClient, message));
+                return Err(no_such_account(name, "people"));
             };
             if !access.rules_allow_reading(account, channel) {
                 let message = format!(
@@ -322,80 +311,66 @@ impl PrivacyChange {
                 changes.followed.insert((name.clone(), channel.clone()));
             }
         }
-        changes
-            .private_channels
-            .insert(channel.clone(), Some(private));
+        changes.put_private_channel(channel, private);
         Ok(())
     }
 
     /// Checks that the caller may read and write the channel. If it is private, that implies being
     /// a member or an admin.
-    fn authorize(&self, call: &OwnedCall) -> Result<()> {
-        call.authorize(Permission::Read, &self.channel)?;
-        call.authorize(Permission::Write, &self.channel)
+    fn authorize(&self) -> Result<()> {
+        self.call.authorize(Permission::Read, &self.channel)?;
+        self.call.authorize(Permission::Write, &self.channel)
     }
 
-    fn find(&self, call: &OwnedCall) -> Result<PrivateChannel> {
+    fn find(&self) -> Result<PrivateChannel> {
         let channel = &self.channel;
-        let private = call.server.access.cache().private_channel(channel).cloned();
-        private.ok_or_else(|| {
+        let cache = self.call.server.access.cache();
+        cache.private_channel(channel).cloned().ok_or_else(|| {
             let message = format!("{channel} is not private; see private create {channel} NAME…");
             ProtocolError::new(Code::NoSuchChannel, message)
         })
     }
 
-    fn require_owner(
-        &self,
-        call: &OwnedCall,
-        private: &PrivateChannel,
-        action: &str,
-    ) -> Result<()> {
+    fn require_owner(&self, private: &PrivateChannel, action: &str) -> Result<()> {
         let is_owner = self.caller.is_some() && self.caller == private.owner;
-        if is_owner || call.is_admin() {
+        if is_owner || self.call.is_admin() {
             return Ok(());
         }
-        let message = format!(
-            "only the owner of {} or an admin can {action}",
-            self.channel
-        );
+        let channel = &self.channel;
+        let message = format!("only the owner of {channel} or an admin can {action}");
         Err(ProtocolError::new(Code::NotAllowed, message))
     }
 
-    fn check_quota(&self, call: &OwnedCall, cache: &AclCache) -> Result<()> {
+    fn check_quota(&self, cache: &AclCache) -> Result<()> {
         let is_own = |private: &&PrivateChannel| private.owner == self.caller;
         let message = if cache.private_channels().len() >= MAX_PRIVATE_CHANNELS {
             format!("the hub has reached its limit of {MAX_PRIVATE_CHANNELS} private channels")
-        } else if !call.is_admin()
+        } else if !self.call.is_admin()
             && cache.private_channels().filter(is_own).count() >= MAX_PRIVATE_CHANNELS_PER_ACCOUNT
         {
             format!("you have created {MAX_PRIVATE_CHANNELS_PER_ACCOUNT} private channels")
         } else {
             return Ok(());
         };
-        let hint = "delete one and release its name with private off";
-        Err(ProtocolError::new(
-            Code::TooMany,
-            format!("{message}; {hint}"),
-        ))
+        let message = format!("{message}; delete one and release its name with private off");
+        Err(ProtocolError::new(Code::TooMany, message))
     }
 
-    fn stored_use(&self, sql: &mut dyn Reader, call: &OwnedCall) -> SqlResult<StoredUse> {
-        let channel = &self.channel;
+    fn stored_use(&self, sql: &mut dyn Reader) -> SqlResult<StoredUse> {
+        let PrivacyChange { call, channel, .. } = self;
         let stored = channels::get(sql, channel)?;
         check_takeover(sql, &call.server.access, call.login(), &stored)?;
 
         let privileges = ChannelPrivileges::of(&call.server, &call.caller, channel);
-        let tenant = call.tenant();
-        let own = Some(call.caller.principal().without_credential());
-        let namespace = call.caller.principal().namespace();
+        let own = call.caller.principal().without_credential();
         let mut other_followers = conversations::followers(sql, channel)?;
         other_followers.retain(|name| !self.names.contains(name));
+        let monitor = monitors::get(sql, channel)?;
         Ok(StoredUse {
             is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
-            has_other_monitor: monitors::get(sql, channel)?
-                .is_some_and(|monitor| monitor.owner != own),
-            has_other_alerts: alerts::has_other_reporters(sql, channel, tenant)?,
-            has_other_schedules: schedule::has_other_owners(sql, channel, &namespace)?,
+            has_other_users: monitor.is_some_and(|it| it.owner.as_ref() != Some(&own))
+                || alerts::has_other_reporters(sql, channel, call.tenant())?
+                || schedule::has_other_owners(sql, channel, &call.caller.principal().namespace())?,
             has_user_retention: stored.metadata.disk_share.is_some(),
             // `is_used` overlooks messages that are still in SQLite's staging table.
             has_data: stored.is_used()
@@ -426,13 +401,10 @@ impl PrivacyChange {
         let table = server.delivery.table();
         let sources = table.destinations().filter_map(|route| route.source());
         let policies = table.policies.iter().flat_map(|policy| &policy.channels);
+        let consumed = groups.iter().map(|group| group.pattern());
+        let mut patterns = consumed.chain(sources).chain(policies);
         self.has_other_publisher(&server.access)
-            || groups
-                .iter()
-                .any(|group| self.is_named_by(group.pattern().as_str()))
-            || sources
-                .chain(policies)
-                .any(|pattern| self.is_named_by(pattern.as_str()))
+            || patterns.any(|pattern| self.is_named_by(pattern.as_str()))
             || server.is_default_channel(&self.channel)
     }
 
@@ -469,36 +441,13 @@ impl PrivacyChange {
         has_rule
             || logins.iter().any(|login| {
                 access.validate_login(login, None, now_ms).is_ok()
-                    && access.allows(
-                        Some(login),
-                        Permission::Write,
-                        SubjectKind::Channel,
-                        &self.channel,
-                    )
+                    && access.may(Some(login), Permission::Write, &self.channel)
             })
     }
 
     /// Returns `true` if `pattern` matches the channel, and does not start with a wildcard.
     fn is_named_by(&self, pattern: &str) -> bool {
         !pattern.starts_with(['*', '>']) && overlap(pattern, &self.channel).is_some()
-    }
-}
-
-/// Notifies the clients of some accounts that a channel has changed among their conversations.
-fn announce<'a>(
-    call: &OwnedCall,
-    channel: &str,
-    accounts: impl IntoIterator<Item = &'a String>,
-    is_removal: bool,
-) {
-    let channel = channel.to_owned();
-    let change = if is_removal {
-        ConversationChange::Removed { channel }
-    } else {
-        ConversationChange::Updated { channel }
-    };
-    for account in accounts {
-        call.turn(|turn| call.server.announce_conversation(account, &change, turn));
     }
 }
 
@@ -517,17 +466,12 @@ async fn list_members(
         None => {
             let name = channel.clone();
             let followers = call.query(move |sql, _| conversations::followers(sql, &name));
-            let followers = followers.await?;
+            let mut followers = BTreeSet::from_iter(followers.await?);
             // The caller of `private off` need not be able to read the channel afterward.
-            let is_readable = call.may(Permission::Read, &channel);
-            (
-                None,
-                if is_readable {
-                    BTreeSet::from_iter(followers)
-                } else {
-                    BTreeSet::new()
-                },
-            )
+            if !call.may(Permission::Read, &channel) {
+                followers.clear();
+            }
+            (None, followers)
         }
     };
 

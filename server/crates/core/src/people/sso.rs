@@ -9,10 +9,10 @@ use crate::auth::oidc::{
 };
 use crate::auth::{add_token, new_account, parse_account_name, with_token_quota};
 use crate::context::task::BlockingTask;
-use crate::context::{Call, Outcome, OwnedCall, Result, Server};
+use crate::context::{Call, Outcome, OwnedCall, Result, Server, format_time};
 use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{AclCache, new_token, token_id_and_hash};
-use hubbub_hub::{Client, Timestamp};
+use hubbub_hub::Client;
 use hubbub_runtime::logging::audit::{self, Actor};
 use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, fold_case, quote};
@@ -89,8 +89,7 @@ async fn log_in(
     response: AuthorizationResponse,
     redirect_uri: String,
 ) -> Result<Reply> {
-    let server = &call.server;
-    let client = call.caller.client()?;
+    let OwnedCall { server, client, .. } = &*call;
     let lifetime_ms = if response.stay_logged_in {
         MAX_SSO_TOKEN_TTL.as_millis() as i64
     } else {
@@ -144,17 +143,13 @@ async fn log_in(
     });
     log_warning(with_token_quota(server, limited_namespace, commit).await?);
 
-    let account = server
-        .access
-        .cache()
-        .token(&id)
-        .map(|it| it.account.clone());
+    let token = server.access.cache().token(&id).cloned();
     let revoked = || ProtocolError::new(Code::NotAllowed, "your token was revoked");
     Ok(Reply::Token(TokenReply {
         token: secret,
         id,
-        account: account.ok_or_else(revoked)?,
-        expires_at: Some(Timestamp::from_unix_ms(expires_ms).to_string()),
+        account: token.ok_or_else(revoked)?.account,
+        expires_at: Some(format_time(expires_ms)),
     }))
 }
 
@@ -187,11 +182,8 @@ impl Person {
         let groups_error = groups.clone().err();
         let groups = groups.unwrap_or_default();
         // Keycloak sends paths such as `/staff`.
-        let is_in = |name: &str| {
-            groups
-                .iter()
-                .any(|it| it == name || *it == format!("/{name}"))
-        };
+        let is_in =
+            |name: &str| groups.contains(&name.to_owned()) || groups.contains(&format!("/{name}"));
         let is_admin = config.admin_group.as_deref().map(is_in);
         let member_group = config.member_group.as_deref();
         let is_member = member_group.is_some_and(|group| group == "*" || is_in(group));
@@ -265,12 +257,10 @@ impl Person {
             if let Ok(role) = self.role(server, account)
                 && role != account.role
             {
-                let demoted = Account {
+                changes.put_account(Account {
                     role,
                     ..account.clone()
-                };
-                let key = fold_case(&account.name).into();
-                changes.accounts.insert(key, Some(demoted));
+                });
             }
         }
         match &self.refusal {
@@ -298,8 +288,7 @@ impl Person {
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
         if existing != Some(&account) {
-            let key = fold_case(&account.name).into();
-            changes.accounts.insert(key, Some(account.clone()));
+            changes.put_account(account.clone());
         }
         Ok(account)
     }
