@@ -5,7 +5,6 @@ use crate::auth::ownership::{already_owned, outranks};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_engine::{ALL_CHANNELS, POLL_INTERVAL};
-use hubbub_hub::Principal;
 use hubbub_hub::groups::{GroupDefinition, GroupKey};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -93,7 +92,7 @@ fn groups_to_write(
         // An account needs only read access to create a group. Joining an existing group is
         // checked more strictly, even if it has lost its owner, because it exposes the group's
         // jobs.
-        if group.is_some() || *caller.principal() == Principal::Anonymous {
+        if group.is_some() || !caller.is_authenticated() {
             server.authorize_join(login, key)?;
         }
         let needs_owner = match server.group_owner(key) {
@@ -127,12 +126,8 @@ async fn propagate(call: &OwnedCall, keys: &[GroupKey]) -> Result<()> {
     };
 
     let groups = recent.iter().map(|group| group.definition()).collect();
-    let targets = call.server.cluster.all_targets();
-    let added = call
-        .server
-        .rpc
-        .gather(&ADD_GROUPS, &groups, targets, PROPAGATION_DELAY);
-    if !call.wait(added).await?.missing.is_empty() {
+    let added = call.wait_for_peers(&ADD_GROUPS, &groups, PROPAGATION_DELAY);
+    if !added.await?.missing.is_empty() {
         rt::sleep(PROPAGATION_DELAY.saturating_sub(clock::since(added_at))).await;
     }
     Ok(())
@@ -204,8 +199,8 @@ impl CreateGroups {
         }
         if absent.len() + ownerless.len() > max_owned.saturating_sub(owned) {
             let message = format!(
-                "an account may own at most {} groups with ack=on; reuse or delete one of yours",
-                max_owned
+                "an account may own at most {max_owned} groups with ack=on; reuse or delete one of \
+                 yours"
             );
             return Err(ProtocolError::new(Code::TooMany, message).into());
         }

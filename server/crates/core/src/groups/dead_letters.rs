@@ -4,24 +4,27 @@
 //! moves it to a staging queue. The second, on any server, publishes it to `$dead.GROUP` and
 //! deletes it from that queue. A crash can therefore neither lose nor duplicate a dead letter.
 
-use crate::context::{Result, Server};
+use crate::context::{Result, Server, SqlResult};
 use crate::publish::single::SingleMessage;
 use crate::publish::submission::PublishFuture;
 use hubbub_engine::{Envelope, JobFailure};
-use hubbub_hub::groups::ConsumerGroup;
+use hubbub_hub::groups::{ConsumerGroup, GroupKey};
 use hubbub_hub::{Principal, TurnContext};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_READER_DEAD_LETTER_BYTES;
+use hubbub_store::Sql;
 use hubbub_store::repository::queue::{self, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
-use hubbub_store::{Error, Sql};
 use std::collections::HashSet;
 
-/// The quotas on a group's dead letters. Each entry is the name of a usage counter and its limit,
-/// in bytes per 30 days.
-#[derive(Clone, Default)]
-pub(crate) struct DeadLetterQuotas(Vec<(String, u64)>);
+/// Turns the failed jobs of one group into dead letters, within its quotas.
+#[derive(Clone)]
+pub(crate) struct DeadLetterQuotas {
+    pub group: GroupKey,
+    /// The name of each usage counter, and its limit in bytes per 30 days.
+    quotas: Vec<(String, u64)>,
+}
 
 /// The result of [`DeadLetterQuotas::stage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,19 +44,24 @@ impl DeadLetterQuotas {
         &self,
         sql: &mut dyn Sql,
         lease: Lease,
-        failure: &JobFailure,
-    ) -> std::result::Result<StageOutcome, Error> {
+        reason: &str,
+        attempts: u32,
+    ) -> SqlResult<StageOutcome> {
         let Some((metadata, bytes)) = groups::lock_job(sql, lease)? else {
             return Ok(StageOutcome::LeaseLost);
         };
         let mut fits = true;
-        for (scope, limit) in &self.0 {
+        for (scope, limit) in &self.quotas {
             fits = fits && groups::charge_dead_letter(sql, scope, bytes, *limit)?;
         }
 
-        match envelope::update(&metadata, |envelope: &mut Envelope| {
-            envelope.failure = Some(failure.clone())
-        }) {
+        let failure = JobFailure {
+            group: self.group.1.to_string(),
+            pattern: self.group.0.to_string(),
+            reason: reason.to_owned(),
+            attempts,
+        };
+        match envelope::update(&metadata, |it: &mut Envelope| it.failure = Some(failure)) {
             Some(metadata) if fits => {
                 groups::dead_letter(sql, lease.job, &metadata).map(|()| StageOutcome::Queued)
             }
@@ -66,11 +74,8 @@ impl Server {
     /// Returns the owner that a group's usage is charged to, or `None` if the group has no owner or
     /// belongs to an admin.
     pub(crate) fn charged_owner(&self, group: &ConsumerGroup) -> Option<Principal> {
-        group.owner().filter(|owner| {
-            !self
-                .access
-                .is_admin(Some(&self.access.login(owner.clone())))
-        })
+        let owner = group.owner();
+        owner.filter(|owner| !self.access.is_admin_principal(owner))
     }
 
     /// Returns the quotas on a group's dead letters. Up to three apply:
@@ -82,39 +87,35 @@ impl Server {
     /// - Groups with the same name share a dead-letter channel. Each owner is limited to a share of
     ///   that channel's retention, so that it cannot evict the dead letters of the other owners.
     pub(crate) fn dead_letter_quotas(&self, group: &ConsumerGroup) -> DeadLetterQuotas {
-        let (pattern, name) = &group.key;
-        let Some(owner) = self.charged_owner(group) else {
-            return DeadLetterQuotas::default();
-        };
+        let owner = self.charged_owner(group);
+        DeadLetterQuotas {
+            group: group.key.clone(),
+            quotas: owner.map_or(Vec::new(), |owner| self.owner_quotas(&owner, &group.key)),
+        }
+    }
 
+    fn owner_quotas(&self, owner: &Principal, (pattern, name): &GroupKey) -> Vec<(String, u64)> {
+        let namespace = owner.namespace();
         let mut quotas = Vec::new();
-        if !self.can_write(&owner, pattern) {
-            quotas.push((owner.namespace(), MAX_READER_DEAD_LETTER_BYTES));
+        if !self.can_write(owner, pattern) {
+            quotas.push((namespace.clone(), MAX_READER_DEAD_LETTER_BYTES));
         }
         let disk_bytes = self.hub.limits.history_disk_bytes as u64;
-        quotas.push((format!("{}/", owner.namespace()), disk_bytes));
-        let same_name = self
-            .hub
-            .groups
-            .all()
-            .into_iter()
-            .filter(|other| other.key.1 == *name);
-        let owner_count = same_name
-            .map(|other| other.owner())
-            .collect::<HashSet<_>>()
-            .len() as u64;
+        quotas.push((format!("{namespace}/"), disk_bytes));
+
+        let groups = self.hub.groups.all();
+        let same_name = groups.iter().filter(|other| other.key.1 == *name);
+        let owners: HashSet<_> = same_name.map(|other| other.owner()).collect();
         let retention = self.hub.channels.retention(&format!("$dead.{name}"));
         if let Some(bytes) = retention.and_then(|retention| retention.bytes)
-            && owner_count > 1
+            && owners.len() > 1
         {
             // The share is halved, because the channel can hold dead letters from two consecutive
             // quota periods.
-            quotas.push((
-                format!("{}/{name}", owner.namespace()),
-                bytes / owner_count / 2,
-            ));
+            let share = bytes / owners.len() as u64 / 2;
+            quotas.push((format!("{namespace}/{name}"), share));
         }
-        DeadLetterQuotas(quotas)
+        quotas
     }
 
     /// Publishes a job from the staging queue, and deletes it in the same transaction.
@@ -126,24 +127,10 @@ impl Server {
         job: &Job,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
-        let (
-            Ok((
-                Envelope {
-                    id,
-                    from,
-                    failure: Some(failure),
-                    ..
-                },
-                mut message,
-            )),
-            Some(source),
-        ) = (envelope::decode(job), &job.channel)
-        else {
-            return Err(ProtocolError::new(
-                Code::Internal,
-                "the job's database row is corrupt",
-            ));
-        };
+        let corrupt = || ProtocolError::new(Code::Internal, "the job's database row is corrupt");
+        let (envelope, mut message) = envelope::decode::<Envelope>(job).map_err(|_| corrupt())?;
+        let failure = envelope.failure.ok_or_else(corrupt)?;
+        let source = job.channel.as_ref().ok_or_else(corrupt)?;
         if failure.is_cycle(source, &message.headers) {
             // The message has already passed through this group's dead-letter channel. Publishing
             // it there again would create a loop.
@@ -154,13 +141,11 @@ impl Server {
             log::warn!(channel:% = source; "discarded a dead letter of a private channel");
             return Ok(self.ack_job(None, Some(job.lease)));
         }
-        message.headers = failure.add_headers(source, id, &message.headers);
+        message.headers = failure.add_headers(source, envelope.id, &message.headers);
 
-        let channel = self
-            .hub
-            .channels
-            .open(&format!("$dead.{}", failure.group), turn.now)?;
-        let from = ClientName::parse(&from).unwrap_or_else(|_| ClientName::relay());
+        let name = format!("$dead.{}", failure.group);
+        let channel = self.hub.channels.open(&name, turn.now)?;
+        let from = ClientName::parse(&envelope.from).unwrap_or_else(|_| ClientName::relay());
         turn.consume_budget(job.payload.len());
         turn.record_command();
         let mut dead_letter = SingleMessage::new(channel, &from, message.item());

@@ -6,11 +6,11 @@ pub(crate) mod tasks;
 
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, reply_done, text_reply};
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_cluster::rpc::{Procedure, Responses};
+use hubbub_cluster::rpc::Procedure;
 use hubbub_hub::PendingCommand;
 use hubbub_hub::groups::GroupDefinition;
 use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
-use hubbub_hub::{MemberConfig, Principal, is_server_local};
+use hubbub_hub::{MemberConfig, is_server_local};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::message::id::Hlc;
@@ -70,15 +70,13 @@ pub(super) fn parse_consumer_config(
     };
 
     if command.flag("ack")? != Some(true) {
-        let ack_option = ["in_flight", "wait", "attempts"]
-            .into_iter()
-            .find(|name| command.value(name).is_some());
-        return match ack_option {
-            Some(name) => Err(ProtocolError::bad_argument(format!(
-                "{name} requires ack=on"
-            ))),
-            None => Ok(None),
-        };
+        for name in ["in_flight", "wait", "attempts"] {
+            if command.value(name).is_some() {
+                let message = format!("{name} requires ack=on");
+                return Err(ProtocolError::bad_argument(message));
+            }
+        }
+        return Ok(None);
     }
     if !has_group {
         return Err(ProtocolError::bad_argument("ack=on requires group=NAME"));
@@ -166,12 +164,8 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
             Err(_) => {
                 let message = "the database has not stored this acknowledgment yet; the server \
                                will retry, but the message may be redelivered";
-                hub.send_error(
-                    client,
-                    id,
-                    &ProtocolError::new(Code::Storage, message),
-                    turn,
-                )
+                let error = ProtocolError::new(Code::Storage, message);
+                hub.send_error(client, id, &error, turn)
             }
         };
         hub.counters.deferred_replies.add(1);
@@ -193,11 +187,8 @@ pub(super) fn nack(call: Call<'_>) -> Result<Outcome> {
 /// Restarts the ack timeout of a job that is still being processed.
 pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
     let delivery = call.command.required("delivery")?;
-    call.server.hub.groups.deliveries.extend_deadline(
-        call.caller.client()?,
-        &delivery,
-        call.turn.now.instant,
-    )?;
+    let deliveries = &call.server.hub.groups.deliveries;
+    deliveries.extend_deadline(call.caller.client()?, &delivery, call.turn.now.instant)?;
     reply_done(format!("extended the ack timeout of {delivery}"))
 }
 
@@ -225,27 +216,17 @@ pub(super) async fn groups(call: Arc<OwnedCall>) -> Result<Reply> {
     });
     let mut rows = read.await?;
 
-    let cluster = &server.cluster;
-    let remote = server.rpc.gather(
-        &MEMBER_COUNTS,
-        &(),
-        cluster.all_targets(),
-        cluster.peer_timeout,
-    );
-    let Responses {
-        results, missing, ..
-    } = call.wait(remote).await?;
-    for (id, members) in results
-        .into_iter()
-        .flatten()
-        .chain(server.hub.groups.member_counts())
-    {
+    let timeout = server.cluster.peer_timeout;
+    let remote = call.wait_for_peers(&MEMBER_COUNTS, &(), timeout).await?;
+    let local = server.hub.groups.member_counts();
+    for (id, members) in remote.results.into_iter().flatten().chain(local) {
         if let Some(row) = rows.get_mut(&id) {
             row.members += members as u64;
         }
     }
     let mut groups: Vec<_> = rows.into_values().collect();
     groups.sort_by(|a, b| (&a.group, &a.channel).cmp(&(&b.group, &b.channel)));
+    let missing = remote.missing;
     Ok(Reply::Groups(GroupsReply { groups, missing }))
 }
 
@@ -277,16 +258,12 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
     }
 
     // All anonymous clients share one identity, so none of them counts as the owner.
-    let principal = caller.principal();
-    let is_owner = *principal != Principal::Anonymous
-        && server
-            .group_owner(&key)
-            .is_some_and(|owner| owner.namespace() == principal.namespace());
+    let owner = server.group_owner(&key);
+    let is_owner = caller.is_authenticated()
+        && owner.is_some_and(|owner| owner.namespace() == caller.principal().namespace());
     if server.access.has_accounts() && !is_owner && !server.access.is_admin(login) {
-        return Err(ProtocolError::new(
-            Code::NotAllowed,
-            "only the owner of a group or an admin can delete it",
-        ));
+        let message = "only the owner of a group or an admin can delete it";
+        return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     let id = group.id;
     call.transact(move |sql, _| repository::delete(sql, id))

@@ -12,14 +12,15 @@ use crate::context::Server;
 use crate::groups::dead_letters::{DeadLetterQuotas, StageOutcome};
 use futures::future::{Either, FutureExt, select};
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
-use hubbub_engine::{Envelope, JobFailure};
+use hubbub_engine::Envelope;
 use hubbub_hub::groups::{ConsumerGroup, Disposition, FinishedJob, GroupId, LeasedJob};
 use hubbub_hub::{Timestamp, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::MessageRef;
+use hubbub_store::repository::envelope;
+use hubbub_store::repository::groups::DEAD_LETTER_QUEUE;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
-use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -56,7 +57,6 @@ pub(super) struct GroupDispatcher {
 }
 
 /// The writes of one round.
-#[derive(Default)]
 struct RoundWrites {
     completions: Vec<(Lease, JobUpdate)>,
     renewals: Vec<Lease>,
@@ -70,7 +70,8 @@ enum JobUpdate {
     Retry(Duration),
     /// Returns the job to the queue immediately.
     Release,
-    DeadLetter(JobFailure, DeadLetterQuotas),
+    /// Has the reason for the last failure, and the number of attempts.
+    DeadLetter(String, u32, DeadLetterQuotas),
 }
 
 /// The results of a [`RoundWrites`], in the order of its entries.
@@ -85,13 +86,10 @@ struct RoundResult {
 
 impl GroupDispatcher {
     pub(super) fn new(server: Arc<Server>) -> Self {
-        let hints = server
-            .engine
-            .hints
-            .subscribe(|hint| matches!(hint, Hint::Queue(_)));
+        let is_queue = |hint: &Hint| matches!(hint, Hint::Queue(_));
         Self {
+            hints: server.engine.hints.subscribe(is_queue),
             server,
-            hints,
             due: BTreeMap::new(),
             renew_at: None,
             has_failed: false,
@@ -115,18 +113,16 @@ impl GroupDispatcher {
             for group in hub.groups.take_groups_with_new_members() {
                 self.due.insert(group, now);
             }
-            let mut round = RoundWrites {
-                renewals: self.take_due_renewals(next_ack_deadline.is_some(), now),
-                ..RoundWrites::default()
-            };
+            let renewals = self.take_due_renewals(next_ack_deadline.is_some(), now);
             let completions = hub.groups.deliveries.take_completions(MAX_COMPLETIONS);
-            round.completions = self.job_updates(&completions);
+            let mut round = RoundWrites {
+                completions: self.job_updates(&completions),
+                renewals,
+                claims: Vec::new(),
+            };
             let (groups, next_claim) = self.plan_claims(&mut round, now);
 
-            if !(round.completions.is_empty()
-                && round.renewals.is_empty()
-                && round.claims.is_empty())
-            {
+            if !(completions.is_empty() && round.renewals.is_empty() && groups.is_empty()) {
                 self.commit(round, completions, groups).await;
                 if self.has_failed {
                     if stop.is_closed() {
@@ -137,18 +133,14 @@ impl GroupDispatcher {
             } else if stop.is_closed() {
                 return;
             } else {
-                let wake_at = [next_ack_deadline, self.renew_at, next_claim]
-                    .into_iter()
-                    .flatten()
-                    .min();
+                let deadlines = [next_ack_deadline, self.renew_at, next_claim];
+                let wake_at = deadlines.into_iter().flatten().min();
+                // With nothing scheduled, sleep for an arbitrary long time.
+                let wake_at = wake_at.unwrap_or(now + Duration::from_secs(3_600));
                 let hints = {
                     let hints = pin!(self.hints.next());
                     let stopped = pin!(stop.recv());
-                    let woken = select(hints, select(activity, stopped));
-                    // With nothing scheduled, sleep for an arbitrary long time.
-                    match rt::timeout_at(wake_at.unwrap_or(now + Duration::from_secs(3_600)), woken)
-                        .await
-                    {
+                    match rt::timeout_at(wake_at, select(hints, select(activity, stopped))).await {
                         Some(Either::Left((hints, _))) => hints,
                         _ => BTreeSet::new(),
                     }
@@ -164,10 +156,8 @@ impl GroupDispatcher {
             if let Hint::Queue(group) = hint {
                 // If the group is already due, keep its earlier time, so that it does not lose its
                 // place in the round-robin order.
-                self.due
-                    .entry(group)
-                    .and_modify(|at| *at = now.min(*at))
-                    .or_insert(now);
+                let at = self.due.entry(group).or_insert(now);
+                *at = now.min(*at);
             }
         }
     }
@@ -183,50 +173,33 @@ impl GroupDispatcher {
             return Vec::new();
         }
         self.renew_at = Some(now + RENEWAL_INTERVAL);
-        self.server
-            .hub
-            .groups
-            .deliveries
-            .leases()
-            .into_iter()
-            .map(|(job, fence)| Lease { job, fence })
-            .collect()
+        let leases = self.server.hub.groups.deliveries.leases().into_iter();
+        leases.map(|(job, fence)| Lease { job, fence }).collect()
     }
 
     fn job_updates(&self, completions: &[FinishedJob]) -> Vec<(Lease, JobUpdate)> {
         let mut quotas = BTreeMap::new();
-        let to_update = |completion: &FinishedJob| {
+        let mut updates = Vec::new();
+        for completion in completions {
             let job = &completion.job;
             let update = match &completion.disposition {
                 Disposition::Ack => JobUpdate::Ack,
                 Disposition::Retry(delay) => JobUpdate::Retry(*delay),
                 Disposition::Release => JobUpdate::Release,
                 Disposition::DeadLetter(reason) => {
-                    let group = job.group.key.1.to_string();
-                    let reason = reason.clone();
                     let quotas = quotas
                         .entry(job.group.id)
                         .or_insert_with(|| self.server.dead_letter_quotas(&job.group));
-                    JobUpdate::DeadLetter(
-                        JobFailure {
-                            group,
-                            pattern: job.group.key.0.to_string(),
-                            reason,
-                            attempts: job.attempt,
-                        },
-                        quotas.clone(),
-                    )
+                    JobUpdate::DeadLetter(reason.clone(), job.attempt, quotas.clone())
                 }
             };
-            (
-                Lease {
-                    job: job.id,
-                    fence: job.fence,
-                },
-                update,
-            )
-        };
-        completions.iter().map(to_update).collect()
+            let lease = Lease {
+                job: job.id,
+                fence: job.fence,
+            };
+            updates.push((lease, update));
+        }
+        updates
     }
 
     /// Adds claims to `round` for the groups that have waited longest and whose members have
@@ -265,21 +238,17 @@ impl GroupDispatcher {
 
         ready.sort_by_key(|(at, ..)| *at);
         ready.truncate(MAX_GROUPS);
-        let bytes = MAX_BYTES_PER_GROUP.min(hub.limits.max_queue / 2);
-        for (_, jobs, group) in &ready {
-            round.claims.push((
-                group.id,
-                ClaimLimits {
-                    max_jobs: MAX_JOBS_PER_GROUP.min(*jobs),
-                    max_bytes: bytes,
-                    lease_duration: LEASE_DURATION,
-                },
-            ));
+        let mut groups = Vec::new();
+        for (_, jobs, group) in ready {
+            let limits = ClaimLimits {
+                max_jobs: MAX_JOBS_PER_GROUP.min(jobs),
+                max_bytes: MAX_BYTES_PER_GROUP.min(hub.limits.max_queue / 2),
+                lease_duration: LEASE_DURATION,
+            };
+            round.claims.push((group.id, limits));
+            groups.push(group);
         }
-        (
-            ready.into_iter().map(|(.., group)| group).collect(),
-            wakeups.into_iter().min(),
-        )
+        (groups, wakeups.into_iter().min())
     }
 
     /// Commits a round, replies to the members, and delivers the jobs that were claimed for
@@ -290,62 +259,47 @@ impl GroupDispatcher {
         mut completions: Vec<FinishedJob>,
         groups: Vec<Arc<ConsumerGroup>>,
     ) {
-        let result = self
-            .server
-            .store
-            .transact_without_fsync(move |sql| round.write(sql))
-            .await;
+        let Server { hub, writer, .. } = &*self.server;
+        let store = &self.server.store;
+        let commit = store.transact_without_fsync(move |sql| round.write(sql));
+        let result = commit.await;
         self.has_failed = result.is_err();
-        self.server.writer.input_gate.wait().await;
-        let mut turn = self.server.writer.turn();
+        writer.input_gate.wait().await;
+        let mut turn = writer.turn();
 
         for (index, completion) in completions.iter_mut().enumerate() {
             if let Some(on_commit) = completion.on_commit.take() {
-                on_commit(
-                    result
-                        .as_ref()
-                        .map(|outcome| outcome.lease_valid[index])
-                        .map_err(Clone::clone),
-                    &mut turn,
-                );
+                let is_valid = result.as_ref().map(|round| round.lease_valid[index]);
+                on_commit(is_valid.map_err(Clone::clone), &mut turn);
             }
         }
-
-        let Ok(RoundResult {
-            discarded, claimed, ..
-        }) = result
-        else {
-            self.server
-                .hub
-                .groups
-                .deliveries
-                .restore_completions(completions);
+        let Ok(round) = result else {
+            hub.groups.deliveries.restore_completions(completions);
             return turn.finish().await;
         };
 
-        for names in discarded.chunk_by(|a, b| a == b) {
+        for names in round.discarded.chunk_by(|a, b| a == b) {
             log::warn!(
                 group = names[0].as_str(), discarded = names.len();
                 "discarded failed jobs: the group owner's dead-letter quota is exhausted"
             );
         }
 
-        let hints = completions
-            .iter()
-            .filter_map(|completion| match completion.disposition {
-                Disposition::Ack => None,
+        let mut hints = BTreeSet::new();
+        for completion in &completions {
+            hints.insert(match completion.disposition {
+                Disposition::Ack => continue,
                 Disposition::Retry(_) | Disposition::Release => {
-                    Some(Hint::Queue(completion.job.group.id))
+                    Hint::Queue(completion.job.group.id)
                 }
-                Disposition::DeadLetter(_) => {
-                    Some(Hint::NamedQueue(groups::DEAD_LETTER_QUEUE.to_owned()))
-                }
+                Disposition::DeadLetter(_) => Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()),
             });
-        for hint in hints.collect::<BTreeSet<_>>() {
+        }
+        for hint in hints {
             self.server.engine.hints.broadcast(hint);
         }
 
-        for (group, (jobs, next_due)) in groups.into_iter().zip(claimed) {
+        for (group, (jobs, next_due)) in groups.into_iter().zip(round.claimed) {
             let pause = if jobs.is_empty() {
                 RECHECK_DELAY
             } else {
@@ -420,11 +374,11 @@ impl RoundWrites {
                 JobUpdate::Ack => lease_valid.extend(queue::ack(sql, &leases)?),
                 JobUpdate::Retry(delay) => lease_valid.extend(queue::nack(sql, &leases, *delay)?),
                 JobUpdate::Release => lease_valid.extend(queue::release(sql, &leases)?),
-                JobUpdate::DeadLetter(failure, quotas) => {
-                    let staged = quotas.stage(sql, leases[0], failure)?;
+                JobUpdate::DeadLetter(reason, attempts, quotas) => {
+                    let staged = quotas.stage(sql, leases[0], reason, *attempts)?;
                     lease_valid.push(staged != StageOutcome::LeaseLost);
                     if staged == StageOutcome::Discarded {
-                        discarded.push(failure.group.clone());
+                        discarded.push(quotas.group.1.to_string());
                     }
                 }
             }
@@ -437,15 +391,12 @@ impl RoundWrites {
         let mut claimed = Vec::new();
         for &(group, claim) in &self.claims {
             let jobs = queue::claim(sql, group, claim)?;
-            let is_full = jobs.len() == claim.max_jobs;
-            claimed.push((
-                jobs,
-                if is_full {
-                    Some(Duration::ZERO)
-                } else {
-                    queue::next_due(sql, group)?
-                },
-            ));
+            let next_due = if jobs.len() == claim.max_jobs {
+                Some(Duration::ZERO)
+            } else {
+                queue::next_due(sql, group)?
+            };
+            claimed.push((jobs, next_due));
         }
         Ok(RoundResult {
             lease_valid,

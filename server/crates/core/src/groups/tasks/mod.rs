@@ -41,14 +41,9 @@ const DEAD_LETTER_CLAIM: ClaimLimits = ClaimLimits {
 
 /// A handle to the running tasks.
 pub(crate) struct GroupTasks {
-    context: TaskContext,
+    server: Arc<Server>,
     stop: async_channel::Sender<()>,
     stopped: oneshot::Receiver<()>,
-}
-
-#[derive(Clone)]
-struct TaskContext {
-    server: Arc<Server>,
 }
 
 impl GroupTasks {
@@ -57,10 +52,7 @@ impl GroupTasks {
     /// # Errors
     /// Fails with `storage` if the groups cannot be read.
     pub(crate) async fn start(server: &Arc<Server>) -> Result<GroupTasks> {
-        let context = TaskContext {
-            server: server.clone(),
-        };
-        context.reload().await?;
+        reload(server).await?;
 
         let (stop, stop_signal) = async_channel::bounded(1);
         let (sender, stopped) = oneshot::channel();
@@ -70,12 +62,12 @@ impl GroupTasks {
             let _ = sender.send(());
         });
         let (wake_maintenance, maintenance) = async_channel::bounded(1);
-        rt::spawn(context.clone().poll_database(wake_maintenance));
-        rt::spawn(context.clone().maintain(maintenance));
-        rt::spawn(context.clone().expire_unused_groups());
-        rt::spawn(context.clone().enforce_quota());
+        rt::spawn(poll_database(server.clone(), wake_maintenance));
+        rt::spawn(maintain(server.clone(), maintenance));
+        rt::spawn(expire_unused_groups(server.clone()));
+        rt::spawn(quota::enforce_quota(server.clone()));
         Ok(GroupTasks {
-            context,
+            server: server.clone(),
             stop,
             stopped,
         })
@@ -84,13 +76,13 @@ impl GroupTasks {
     /// Catches up with the cluster. Call this after the server has connected to its peers and
     /// before it accepts clients.
     pub(crate) async fn on_peers_connected(&self) {
-        let server = &self.context.server;
+        let server = &self.server;
         // Notifications of group changes were missed until now, so reload the groups. If this
         // fails, the next poll reloads them.
-        let _ = self.context.reload().await;
+        let _ = reload(server).await;
         // Start this task only now, because dead letters must also reach the subscribers on other
         // servers.
-        rt::spawn(self.context.clone().relay_dead_letters());
+        rt::spawn(relay_dead_letters(server.clone()));
 
         let others = server.cluster.all_targets();
         if others.peers.is_empty()
@@ -101,11 +93,8 @@ impl GroupTasks {
             // crashed server. Shorten them to free those jobs sooner. If that server is in fact
             // running, it still has time to renew them.
             let reduction = LEASE_DURATION - RENEWAL_INTERVAL.mul_f32(1.5);
-            drop(
-                server
-                    .store
-                    .transact_without_fsync(move |sql| groups::shorten_leases(sql, reduction)),
-            );
+            let store = &server.store;
+            drop(store.transact_without_fsync(move |sql| groups::shorten_leases(sql, reduction)));
         }
     }
 
@@ -114,207 +103,178 @@ impl GroupTasks {
     pub(crate) async fn stop(&mut self) {
         self.stop.close();
         let _ = (&mut self.stopped).await;
-        if self.context.server.hub.groups.all().is_empty() {
+        if self.server.hub.groups.all().is_empty() {
             return;
         }
 
-        let consumer = self
-            .context
-            .server
-            .engine
-            .queue(DEAD_LETTER_QUEUE)
-            .consumer();
+        let consumer = self.server.engine.queue(DEAD_LETTER_QUEUE).consumer();
         while let Ok(ClaimOutcome::Jobs(jobs)) = consumer.try_claim(DEAD_LETTER_CLAIM).await {
-            if !self.context.publish_dead_letters(&consumer, jobs).await {
+            if !publish_dead_letters(&self.server, &consumer, jobs).await {
                 break;
             }
         }
     }
 }
 
-impl TaskContext {
-    /// Reloads the group cache and re-authorizes the members of groups whose owner changed.
-    async fn reload(&self) -> Result<()> {
-        let read_at = clock::now();
-        // Read the version first. If the rows are newer, the next poll reloads them.
-        let read = self.server.store.query(Tenant::default().id, |sql| {
-            Ok((
-                groups::version(sql)?,
-                groups::all(sql)?
-                    .into_iter()
-                    .map(group_definition)
-                    .collect(),
-            ))
-        });
-        let (version, snapshot) = read.await?;
+/// Reloads the group cache and re-authorizes the members of groups whose owner changed.
+async fn reload(server: &Server) -> Result<()> {
+    let read_at = clock::now();
+    // Read the version first. If the rows are newer, the next poll reloads them.
+    let read = server.store.query(Tenant::default().id, |sql| {
+        let version = groups::version(sql)?;
+        let rows = groups::all(sql)?.into_iter();
+        Ok((version, rows.map(group_definition).collect()))
+    });
+    let (version, snapshot) = read.await?;
 
-        let hub = &self.server.hub;
-        let mut turn = self.server.writer.turn();
-        let previous_owners: Vec<_> = hub
-            .groups
-            .all()
-            .into_iter()
-            .map(|group| (group.owner(), group))
-            .collect();
-        hub.groups
-            .reload(version, snapshot, read_at, &hub.channels, &mut turn);
-        for (_, group) in previous_owners
-            .iter()
-            .filter(|(owner, group)| *owner != group.owner())
-        {
-            for member in group.members() {
-                self.server.reauthorize(&member, &mut turn);
-                turn.yield_if_needed().await;
-            }
+    let hub = &server.hub;
+    let mut turn = server.writer.turn();
+    let previous = hub.groups.all();
+    let owners: Vec<_> = previous.iter().map(|group| group.owner()).collect();
+    hub.groups
+        .reload(version, snapshot, read_at, &hub.channels, &mut turn);
+    for (group, owner) in previous.iter().zip(owners) {
+        if group.owner() == owner {
+            continue;
         }
-        turn.finish().await;
-        Ok(())
-    }
-
-    /// Polls the database for jobs whose leases have expired, and for changes that this server was
-    /// not notified of. Also stores the time of each group's last use.
-    async fn poll_database(self, wake_maintenance: async_channel::Sender<()>) {
-        let Engine { store, hints } = &self.server.engine;
-        let cache = &self.server.hub.groups;
-        let mut poller = Poller::new(&self.server.engine, Hint::Groups);
-        let mut use_stored_at = HashMap::<GroupId, Instant>::new();
-        loop {
-            let active: Vec<_> = cache
-                .member_counts()
-                .into_iter()
-                .map(|(group, _)| group)
-                .collect();
-            let poll = store.query(Tenant::default().id, move |sql| {
-                let due = if active.is_empty() {
-                    Vec::new()
-                } else {
-                    groups::with_due_jobs(sql, &active)?
-                };
-                Ok((groups::status(sql)?, due))
-            });
-            if let Ok((status, due)) = poll.await {
-                if cache.version() != Some(status.version) {
-                    let _ = self.reload().await;
-                    // Flush buffered messages, because a new group's backfill reads only from the
-                    // database.
-                    if status.needs_maintenance {
-                        store.flush(&[ALL_CHANNELS.into()]).await;
-                    }
-                }
-                for hint in due.into_iter().map(Hint::Queue) {
-                    hints.notify_local(&hint);
-                }
-                if status.needs_maintenance {
-                    let _ = wake_maintenance.try_send(());
-                }
-            }
-
-            use_stored_at.retain(|_, at| clock::since(*at) < EXPIRY_INTERVAL);
-            let not_recently_stored = cache
-                .all()
-                .into_iter()
-                .filter(|group| !use_stored_at.contains_key(&group.id));
-            let used: Vec<_> = not_recently_stored
-                .filter(|group| group.check_and_reset_activity())
-                .map(|group| group.id)
-                .collect();
-            if !used.is_empty() {
-                use_stored_at.extend(used.iter().map(|group| (*group, clock::now())));
-                drop(store.transact_without_fsync(move |sql| groups::touch(sql, &used)));
-            }
-            poller.wait(None, pending::<()>()).await;
-        }
-    }
-
-    /// Resumes backfills, and purges the jobs of deleted groups.
-    async fn maintain(self, wakeups: async_channel::Receiver<()>) {
-        while wakeups.recv().await.is_ok() {
-            while self.maintain_once().await == Ok(true) {}
-        }
-    }
-
-    /// Advances each backfill by one page and purges one batch of jobs. Returns `true` if there was
-    /// any work.
-    async fn maintain_once(&self) -> Result<bool> {
-        let store = &self.server.store;
-        let tenant = Tenant::default().id;
-        let now_hlc = Hlc::at(self.server.hub.channels.history.clock_ms(clock::unix_ms()));
-        let backfills = store
-            .query(tenant, move |sql| groups::backfills(sql, now_hlc))
-            .await?;
-        let has_backfills = !backfills.is_empty();
-        for backfill in backfills {
-            self.server
-                .engine
-                .advance_backfill(backfill, &self.server.access.private, tenant)
-                .await?;
-        }
-        Ok(store
-            .transact_without_fsync(|sql| groups::purge(sql, PURGE_BATCH))
-            .await?
-            || has_backfills)
-    }
-
-    async fn relay_dead_letters(self) {
-        let consumer = self.server.engine.queue(DEAD_LETTER_QUEUE).consumer();
-        loop {
-            self.publish_dead_letters(&consumer, consumer.claim(DEAD_LETTER_CLAIM).await)
-                .await;
-        }
-    }
-
-    /// Publishes dead letters that were claimed from the staging queue. Returns `false` if any must
-    /// be retried.
-    async fn publish_dead_letters(&self, consumer: &Consumer, jobs: Vec<Job>) -> bool {
-        let mut receipts = Vec::new();
-        let mut turn = self.server.writer.turn();
-        for job in &jobs {
+        for member in group.members() {
+            server.reauthorize(&member, &mut turn);
             turn.yield_if_needed().await;
-            let receipt = self.server.publish_dead_letter(job, &mut turn);
-            receipts.push(async move { receipt?.await });
         }
-        turn.finish().await;
+    }
+    turn.finish().await;
+    Ok(())
+}
 
-        let mut corrupt = Vec::new();
-        let mut failed = Vec::new();
-        for (job, result) in jobs.iter().zip(join_all(receipts).await) {
-            match result {
-                Ok(_) => {}
-                Err(error) if error.code == Code::Internal => {
-                    log::error!(job = job.lease.job; "deleting a dead letter: {error}");
-                    corrupt.push(job.lease);
+/// Polls the database for jobs whose leases have expired, and for changes that this server was
+/// not notified of. Also stores the time of each group's last use.
+async fn poll_database(server: Arc<Server>, wake_maintenance: async_channel::Sender<()>) {
+    let Engine { store, hints } = &server.engine;
+    let cache = &server.hub.groups;
+    let mut poller = Poller::new(&server.engine, Hint::Groups);
+    let mut use_stored_at = HashMap::<GroupId, Instant>::new();
+    loop {
+        let (active, _): (Vec<_>, Vec<_>) = cache.member_counts().into_iter().unzip();
+        let poll = store.query(Tenant::default().id, move |sql| {
+            let due = if active.is_empty() {
+                Vec::new()
+            } else {
+                groups::with_due_jobs(sql, &active)?
+            };
+            Ok((groups::status(sql)?, due))
+        });
+        if let Ok((status, due)) = poll.await {
+            if cache.version() != Some(status.version) {
+                let _ = reload(&server).await;
+                // Flush buffered messages, because a new group's backfill reads only from the
+                // database.
+                if status.needs_maintenance {
+                    store.flush(&[ALL_CHANNELS.into()]).await;
                 }
-                Err(_) => failed.push(job.lease),
+            }
+            for hint in due.into_iter().map(Hint::Queue) {
+                hints.notify_local(&hint);
+            }
+            if status.needs_maintenance {
+                let _ = wake_maintenance.try_send(());
             }
         }
 
-        // If the ack or nack fails, the jobs become due again when their leases expire.
-        let is_complete = failed.is_empty();
-        let _ = consumer.ack(corrupt).await;
-        let _ = consumer.nack(failed, POLL_INTERVAL).await;
-        is_complete
+        use_stored_at.retain(|_, at| clock::since(*at) < EXPIRY_INTERVAL);
+        let mut used = Vec::new();
+        for group in cache.all() {
+            if !use_stored_at.contains_key(&group.id) && group.check_and_reset_activity() {
+                use_stored_at.insert(group.id, clock::now());
+                used.push(group.id);
+            }
+        }
+        if !used.is_empty() {
+            drop(store.transact_without_fsync(move |sql| groups::touch(sql, &used)));
+        }
+        poller.wait(None, pending::<()>()).await;
+    }
+}
+
+/// Resumes backfills, and purges the jobs of deleted groups.
+async fn maintain(server: Arc<Server>, wakeups: async_channel::Receiver<()>) {
+    while wakeups.recv().await.is_ok() {
+        while maintain_once(&server).await == Ok(true) {}
+    }
+}
+
+/// Advances each backfill by one page and purges one batch of jobs. Returns `true` if there was
+/// any work.
+async fn maintain_once(server: &Server) -> Result<bool> {
+    let Server { store, engine, .. } = server;
+    let private = &server.access.private;
+    let tenant = Tenant::default().id;
+    let now_hlc = Hlc::at(server.hub.channels.history.clock_ms(clock::unix_ms()));
+    let read = store.query(tenant, move |sql| groups::backfills(sql, now_hlc));
+    let backfills = read.await?;
+    let has_backfills = !backfills.is_empty();
+    for backfill in backfills {
+        engine.advance_backfill(backfill, private, tenant).await?;
+    }
+    let purged = store.transact_without_fsync(|sql| groups::purge(sql, PURGE_BATCH));
+    Ok(purged.await? || has_backfills)
+}
+
+async fn relay_dead_letters(server: Arc<Server>) {
+    let consumer = server.engine.queue(DEAD_LETTER_QUEUE).consumer();
+    loop {
+        publish_dead_letters(&server, &consumer, consumer.claim(DEAD_LETTER_CLAIM).await).await;
+    }
+}
+
+/// Publishes dead letters that were claimed from the staging queue. Returns `false` if any must
+/// be retried.
+async fn publish_dead_letters(server: &Server, consumer: &Consumer, jobs: Vec<Job>) -> bool {
+    let mut receipts = Vec::new();
+    let mut turn = server.writer.turn();
+    for job in &jobs {
+        turn.yield_if_needed().await;
+        let receipt = server.publish_dead_letter(job, &mut turn);
+        receipts.push(async move { receipt?.await });
+    }
+    turn.finish().await;
+
+    let mut corrupt = Vec::new();
+    let mut failed = Vec::new();
+    for (job, result) in jobs.iter().zip(join_all(receipts).await) {
+        match result {
+            Ok(_) => {}
+            Err(error) if error.code == Code::Internal => {
+                log::error!(job = job.lease.job; "deleting a dead letter: {error}");
+                corrupt.push(job.lease);
+            }
+            Err(_) => failed.push(job.lease),
+        }
     }
 
-    /// Periodically deletes unused groups. The first pass is delayed by one interval, so that
-    /// workers can reconnect after a long downtime.
-    async fn expire_unused_groups(self) {
-        loop {
-            rt::sleep(EXPIRY_INTERVAL).await;
-            if !self.server.store.may_expire() || self.server.hub.groups.all().is_empty() {
-                continue;
-            }
+    // If the ack or nack fails, the jobs become due again when their leases expire.
+    let is_complete = failed.is_empty();
+    let _ = consumer.ack(corrupt).await;
+    let _ = consumer.nack(failed, POLL_INTERVAL).await;
+    is_complete
+}
 
-            let expired = self
-                .server
-                .store
-                .transact_without_fsync(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
-            for group in expired.await.unwrap_or_default() {
-                log::info!(
-                    group = group.name.as_str(), channel = group.pattern.as_str();
-                    "deleted an unused group"
-                );
-                self.server.engine.hints.broadcast(Hint::Groups);
-            }
+/// Periodically deletes unused groups. The first pass is delayed by one interval, so that
+/// workers can reconnect after a long downtime.
+async fn expire_unused_groups(server: Arc<Server>) {
+    loop {
+        rt::sleep(EXPIRY_INTERVAL).await;
+        if !server.store.may_expire() || server.hub.groups.all().is_empty() {
+            continue;
+        }
+
+        let store = &server.store;
+        let expired = store.transact_without_fsync(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
+        for group in expired.await.unwrap_or_default() {
+            log::info!(
+                group = group.name.as_str(), channel = group.pattern.as_str();
+                "deleted an unused group"
+            );
+            server.engine.hints.broadcast(Hint::Groups);
         }
     }
 }

@@ -7,14 +7,14 @@
 //! Every server runs this task. All servers select the same jobs to keep, so concurrent passes do
 //! not evict too many.
 
-use super::TaskContext;
-use crate::context::Result;
+use crate::context::{Result, Server};
 use crate::groups::dead_letters::StageOutcome;
-use hubbub_engine::{JobFailure, POLL_INTERVAL};
+use hubbub_engine::POLL_INTERVAL;
 use hubbub_hub::groups::{ConsumerGroup, GroupId};
 use hubbub_hub::quota::Tenant;
 use hubbub_runtime::rt;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE, JobOrder};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of job sizes that one query reads. A query takes roughly 5 ms, which is a tenth
@@ -24,90 +24,80 @@ const QUERY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of jobs that one transaction evicts, which takes roughly 10 ms.
 const EVICTION_BATCH: usize = 256;
 
-impl TaskContext {
-    /// Checks each group in sequence. Never returns.
-    pub(super) async fn enforce_quota(self) {
-        loop {
-            rt::sleep(POLL_INTERVAL).await;
-            let cached_groups = self.server.hub.groups.all();
-            let charged: Vec<_> = cached_groups
-                .iter()
-                .filter_map(|group| Some((self.server.charged_owner(group)?, group)))
-                .collect();
-            for (owner, group) in &charged {
-                let share = self.server.hub.limits.max_job_bytes
-                    / charged.iter().filter(|(other, _)| other == owner).count();
-                // Errors are retried on the next pass.
-                if let Ok(Some(last)) = self.last_excess_job(group.id, share).await {
-                    let _ = self.evict(group, last).await;
-                }
+/// Checks each group in sequence. Never returns.
+pub(super) async fn enforce_quota(server: Arc<Server>) {
+    loop {
+        rt::sleep(POLL_INTERVAL).await;
+        let cached_groups = server.hub.groups.all();
+        let charged: Vec<_> = cached_groups
+            .iter()
+            .filter_map(|group| Some((server.charged_owner(group)?, group)))
+            .collect();
+        for (owner, group) in &charged {
+            let share = server.hub.limits.max_job_bytes
+                / charged.iter().filter(|(other, _)| other == owner).count();
+            // Errors are retried on the next pass.
+            if let Ok(Some(last)) = last_excess_job(&server, group.id, share).await {
+                let _ = evict(&server, group, last).await;
             }
         }
     }
+}
 
-    /// Returns the newest job that must be evicted for the group to fit into `share` bytes.
-    async fn last_excess_job(&self, group_id: GroupId, share: usize) -> Result<Option<JobOrder>> {
-        let mut before = (i64::MAX, i64::MAX);
-        let mut total = 0;
-        loop {
-            rt::sleep(QUERY_PAUSE).await;
-            let page = self
-                .server
-                .store
-                .query(Tenant::default().id, move |sql| {
-                    groups::job_sizes(sql, group_id, before, PAGE_SIZE)
-                })
-                .await?;
-            for &(job, bytes) in &page {
-                before = job;
-                total += bytes;
-                if total > share {
-                    return Ok(Some(job));
-                }
+/// Returns the newest job that must be evicted for the group to fit into `share` bytes.
+async fn last_excess_job(
+    server: &Server,
+    group_id: GroupId,
+    share: usize,
+) -> Result<Option<JobOrder>> {
+    let mut before = (i64::MAX, i64::MAX);
+    let mut total = 0;
+    loop {
+        rt::sleep(QUERY_PAUSE).await;
+        let read = server.store.query(Tenant::default().id, move |sql| {
+            groups::job_sizes(sql, group_id, before, PAGE_SIZE)
+        });
+        let page = read.await?;
+        for &(job, bytes) in &page {
+            before = job;
+            total += bytes;
+            if total > share {
+                return Ok(Some(job));
             }
-            if page.len() < PAGE_SIZE {
-                return Ok(None);
-            }
+        }
+        if page.len() < PAGE_SIZE {
+            return Ok(None);
         }
     }
+}
 
-    /// Dead-letters the group's waiting jobs, up to and including `last`.
-    async fn evict(&self, group: &ConsumerGroup, last: JobOrder) -> Result<()> {
-        loop {
-            let id = group.id;
-            let (pattern, name) = group.key.clone();
-            let quotas = self.server.dead_letter_quotas(group);
-            let evict = self.server.store.transact_without_fsync(move |sql| {
-                let mut staged = Vec::new();
-                for (lease, attempts) in groups::lock_waiting(sql, id, last, EVICTION_BATCH)? {
-                    let reason = "the group has exceeded its quota of waiting jobs".to_owned();
-                    staged.push(quotas.stage(
-                        sql,
-                        lease,
-                        &JobFailure {
-                            group: name.to_string(),
-                            pattern: pattern.to_string(),
-                            reason,
-                            attempts,
-                        },
-                    )?);
-                }
-                Ok(staged)
-            });
-            let staged = evict.await?;
-            if staged.is_empty() {
-                return Ok(());
+/// Dead-letters the group's waiting jobs, up to and including `last`.
+async fn evict(server: &Server, group: &ConsumerGroup, last: JobOrder) -> Result<()> {
+    loop {
+        let id = group.id;
+
+        let quotas = server.dead_letter_quotas(group);
+        let evict = server.store.transact_without_fsync(move |sql| {
+            let mut staged = Vec::new();
+            for (lease, attempts) in groups::lock_waiting(sql, id, last, EVICTION_BATCH)? {
+                let reason = "the group has exceeded its quota of waiting jobs";
+                staged.push(quotas.stage(sql, lease, reason, attempts)?);
             }
-
-            let discarded = staged
-                .iter()
-                .filter(|job| **job == StageOutcome::Discarded)
-                .count();
-            log::warn!(
-                group = &*group.key.1, evicted = staged.len(), discarded;
-                "a group has exceeded --max-job-bytes"
-            );
-            self.server.engine.queue(DEAD_LETTER_QUEUE).wake_consumers();
+            Ok(staged)
+        });
+        let staged = evict.await?;
+        if staged.is_empty() {
+            return Ok(());
         }
+
+        let discarded = staged
+            .iter()
+            .filter(|job| **job == StageOutcome::Discarded)
+            .count();
+        log::warn!(
+            group = &*group.key.1, evicted = staged.len(), discarded;
+            "a group has exceeded --max-job-bytes"
+        );
+        server.engine.queue(DEAD_LETTER_QUEUE).wake_consumers();
     }
 }
