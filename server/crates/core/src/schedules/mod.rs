@@ -5,12 +5,14 @@
 
 pub(crate) mod scheduler;
 
-use super::context::{Call, Caller, Outcome, OwnedCall, Result, Server, text_reply};
+use super::context::{
+    Call, Caller, Outcome, OwnedCall, Result, Server, format_time, optional_pattern, parse_time,
+    text_reply,
+};
 use super::publish::parse_message;
 use super::publish::submission::PublishFuture;
-use chrono::DateTime;
-use hubbub_auth::{AccessControl, Visibility};
-use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, ScheduleSender, Schedules, scoped_key};
+use hubbub_auth::AccessControl;
+use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, ScheduleSender, scoped_key};
 use hubbub_hub::quota::{Tenant, network};
 use hubbub_hub::{ANONYMOUS_PREFIX, Principal, Timestamp, TurnContext, check_size};
 use hubbub_shared::message::id::MessageId;
@@ -21,7 +23,6 @@ use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCH
 use hubbub_shared::protocol::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
 use hubbub_shared::{clock, datetime, duration};
 use hubbub_store::repository::queue::Lease;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,10 +58,8 @@ async fn store_schedule(
 ) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
     let command = &call.command();
-    let client = caller.client()?;
     let now_ms = clock::unix_ms();
-    let name = command.required("channel")?;
-    let channel = validate_channel_name(&name)?;
+    let channel = &call.channel()?;
     if is_inbox(channel) {
         let message =
             "cannot schedule a message for an inbox, which is removed when its client disconnects";
@@ -70,10 +69,10 @@ async fn store_schedule(
     check_token_outlives(caller.principal(), at_ms, &server.access)?;
 
     let id = server.hub.channels.history.next_id(now_ms, 1);
-    let key = command
-        .text("key")?
-        .map(|key| check_key(&key).map(str::to_owned))
-        .transpose()?;
+    let key = command.text("key")?.map(String::from);
+    if let Some(key) = &key {
+        check_key(key)?;
+    }
     let mut message = parse_message(caller, command)?;
     message.reply = message
         .reply
@@ -81,14 +80,11 @@ async fn store_schedule(
     if adds_sequence_header && key.is_none() {
         message.headers.set("sequence", &id.to_string());
     }
-    check_size(
-        message.payload.get(),
-        message.headers.as_json(),
-        &server.hub.limits,
-    )?;
+    let item = message.item();
+    check_size(item.payload, item.headers, &server.hub.limits)?;
 
     let sender = match caller.principal() {
-        Principal::Anonymous => ScheduleSender::Address(client.ip()),
+        Principal::Anonymous => ScheduleSender::Address(call.client.ip()),
         principal => ScheduleSender::Principal(principal.clone()),
     };
     let envelope = ScheduleEnvelope {
@@ -102,14 +98,14 @@ async fn store_schedule(
     let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
     let schedules = &server.schedules;
-    let (id, at_ms) = schedules.put(schedule, delay, client.tenant()).await?;
+    let (id, at_ms) = schedules.put(schedule, delay, call.tenant()).await?;
     // The sender may have been revoked during the commit. The cleanup after that revocation
     // would have missed this schedule, so check again.
     if let Err(error) = check_not_revoked(&sender, &server.access) {
         schedules.delete_by_senders(&[sender]).await?;
         return Err(error);
     }
-    let at = Timestamp::from_unix_ms(at_ms).to_string();
+    let at = format_time(at_ms);
     let in_memory = server.store.is_in_memory;
     Ok(Reply::Schedule(ScheduleReply { id, at, in_memory }))
 }
@@ -120,24 +116,16 @@ async fn store_schedule(
 /// `bad-argument` if the text is not a time, or the time is past or too far ahead.
 pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
     let invalid = |message: String| Err(ProtocolError::bad_argument(message));
-    let delay = duration::parse(text).ok();
-    let relative =
-        delay.map(|delay| now_ms.saturating_add(delay.as_millis().try_into().unwrap_or(i64::MAX)));
-    let rfc3339 = || Some(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis());
-    let unix = || {
-        text.parse::<i64>()
-            .ok()
-            .and_then(|seconds| seconds.checked_mul(1000))
-    };
-    let local = || {
-        Some(
-            datetime::parse(text, &clock::local())
-                .ok()?
-                .timestamp_millis(),
-        )
-    };
-
-    let Some(due_ms) = relative.or_else(rfc3339).or_else(unix).or_else(local) else {
+    let due_ms = parse_time(text, now_ms, 1)
+        .or_else(|| text.parse::<i64>().ok()?.checked_mul(1000))
+        .or_else(|| {
+            Some(
+                datetime::parse(text, &clock::local())
+                    .ok()?
+                    .timestamp_millis(),
+            )
+        });
+    let Some(due_ms) = due_ms else {
         return invalid(format!(
             "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m, not \
              {}",
@@ -145,17 +133,15 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
         ));
     };
     if due_ms < now_ms {
-        return invalid(format!(
-            "{text} is in the past; the current time is {}",
-            Timestamp::from_unix_ms(now_ms)
-        ));
+        let now = format_time(now_ms);
+        return invalid(format!("{text} is in the past; the current time is {now}"));
     }
     if due_ms - now_ms > MAX_SCHEDULE_AHEAD.as_millis() as i64 {
         return invalid("a message can be scheduled at most a year ahead".to_owned());
     }
     Ok(DueTime {
         at_ms: due_ms,
-        delay,
+        delay: duration::parse(text).ok(),
     })
 }
 
@@ -189,27 +175,14 @@ fn check_key(key: &str) -> Result<&str> {
 }
 
 pub(super) async fn schedules(call: Arc<OwnedCall>) -> Result<Reply> {
-    let OwnedCall { server, caller, .. } = &*call;
-    let command = &call.command();
-    let pattern = command
-        .text("match")?
-        .map(|pattern| Pattern::parse(&pattern))
-        .transpose()?;
-    let visibility = Visibility::new(&server.access, caller.login.clone());
+    let pattern = optional_pattern(&call.command(), "match")?;
+    let visibility = call.visibility();
     let filter = move |channel: &str| {
-        pattern
-            .as_ref()
-            .is_none_or(|pattern| pattern.matches(channel))
+        pattern.as_ref().is_none_or(|it| it.matches(channel))
             && visibility.includes(SubjectKind::Channel, channel)
     };
-    let client = caller.client()?;
-    let list = list(
-        server.schedules.clone(),
-        filter,
-        client.outbox.reply_capacity(),
-        client.tenant(),
-        server.hub.name.clone(),
-    );
+    let capacity = call.client.outbox.reply_capacity();
+    let list = list(&call.server, filter, capacity, call.tenant());
     call.wait(list).await?.map(Reply::Schedules)
 }
 
@@ -228,35 +201,19 @@ pub async fn list_scheduled(
     let login = caller.login.clone();
     let filter = move |channel: &str| {
         let is_match = |pattern| access.private.matches(pattern, channel);
-        patterns.iter().any(is_match)
-            && access
-                .authorize(
-                    login.as_deref(),
-                    None,
-                    Permission::Read,
-                    SubjectKind::Channel,
-                    channel,
-                )
-                .is_ok()
+        patterns.iter().any(is_match) && access.may(login.as_deref(), Permission::Read, channel)
     };
-    list(
-        server.schedules.clone(),
-        filter,
-        client.outbox.reply_capacity() / 2,
-        client.tenant(),
-        server.hub.name.clone(),
-    )
-    .await
+    let capacity = client.outbox.reply_capacity() / 2;
+    list(server, filter, capacity, client.tenant()).await
 }
 
 /// Lists the schedules whose channels pass `filter`, up to a total of `capacity` bytes.
 /// Filtered-out schedules do not count toward any limit.
 async fn list(
-    schedules: Schedules,
+    server: &Server,
     filter: impl Fn(&str) -> bool + Clone + Send + 'static,
     mut capacity: usize,
     tenant: Tenant,
-    server: String,
 ) -> Result<SchedulesReply> {
     /// The page size in bytes. Converting a page to rows takes a millisecond or two.
     const PAGE_BYTES: usize = 256 << 10;
@@ -265,14 +222,13 @@ async fn list(
     while let Some(after) = cursor
         && !list.truncated
     {
-        let (page, next) = schedules
-            .page(after, filter.clone(), capacity.min(PAGE_BYTES), tenant)
-            .await?;
+        let max_bytes = capacity.min(PAGE_BYTES);
+        let read = server
+            .schedules
+            .page(after, filter.clone(), max_bytes, tenant);
+        let (page, next) = read.await?;
         cursor = next;
-        for row in page
-            .into_iter()
-            .filter_map(|schedule| to_row(schedule, &server))
-        {
+        for row in page.into_iter().filter_map(|it| to_row(it, server)) {
             // The fixed-size fields of a row take about 300 bytes.
             let bytes = 300 + row.channel.len() + row.data.get().len() + row.headers.byte_len();
             if bytes > capacity || list.schedules.len() == MAX_LIST_ROWS {
@@ -292,30 +248,23 @@ async fn list(
     Ok(list)
 }
 
-fn to_row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
-    let ScheduleEnvelope {
-        id,
-        key,
-        at_ms,
-        created_ms,
-        from,
-        sender,
-    } = schedule.value;
-    let from = match sender {
+fn to_row(schedule: Schedule, server: &Server) -> Option<ScheduleInfo> {
+    let envelope = schedule.value;
+    let from = match envelope.sender {
         ScheduleSender::Principal(principal @ Principal::Account(..)) => principal.to_string(),
-        _ => from,
+        _ => envelope.from,
     };
     Some(ScheduleInfo {
-        id,
-        key,
-        at: Timestamp::from_unix_ms(at_ms).to_string(),
+        id: envelope.id,
+        key: envelope.key,
+        at: format_time(envelope.at_ms),
         channel: schedule.channel,
         from,
         data: schedule.message.payload.get().to_json()?,
         headers: schedule.message.headers,
         reply: schedule.message.reply.map(Into::into),
-        created_at: Timestamp::from_unix_ms(created_ms).to_string(),
-        server: server.to_owned(),
+        created_at: format_time(envelope.created_ms),
+        server: server.hub.name.clone(),
     })
 }
 
@@ -333,8 +282,7 @@ pub(super) async fn cancel(call: Arc<OwnedCall>) -> Result<Reply> {
             (text.into_owned(), Some(id), None)
         }
         (None, Some(key)) => {
-            let channel = command.required("channel")?;
-            let channel = validate_channel_name(&channel)?;
+            let channel = &call.channel()?;
             call.authorize(Permission::Write, channel)?;
             let scoped = scoped_key(&server.key_scope(caller), channel, check_key(&key)?);
             (format!("{key} in {channel}"), None, Some(scoped))
@@ -345,8 +293,7 @@ pub(super) async fn cancel(call: Arc<OwnedCall>) -> Result<Reply> {
             ));
         }
     };
-    let cancellation = CancelRequest::new(server, caller)?.cancel(key, id, None);
-    match cancellation.await? {
+    match cancel_schedule(server, caller, key, id, None).await? {
         Some(schedule) => Ok(text_reply(format!("canceled {}", schedule.id))),
         None => Err(ProtocolError::bad_argument(format!(
             "schedule {description} does not exist; use schedules to list them"
@@ -370,129 +317,75 @@ pub async fn cancel_notification(
     sequence: &str,
 ) -> Result<bool> {
     let channel = validate_channel_name(channel)?;
-    caller.authorize(
-        Permission::Write,
-        SubjectKind::Channel,
-        channel,
-        &server.access,
-    )?;
+    server.authorize(caller, Permission::Write, channel)?;
 
     let key = scoped_key(&server.key_scope(caller), channel, sequence);
     let id = sequence.parse().ok();
-    let cancellation =
-        CancelRequest::new(server, caller)?.cancel(Some(key), id, Some(channel.to_owned()));
-    Ok(cancellation
-        .await?
-        .is_some_and(|schedule| Some(schedule.id) == id))
+    let canceled = cancel_schedule(server, caller, Some(key), id, Some(channel)).await?;
+    Ok(canceled.is_some_and(|schedule| Some(schedule.id) == id))
 }
 
-/// The state that is needed to cancel a schedule on behalf of a client.
-struct CancelRequest {
-    schedules: Schedules,
-    access: Arc<AccessControl>,
-    /// The client's display name, used only to distinguish anonymous clients.
-    name: String,
-    ip: IpAddr,
-    principal: Principal,
-    tenant: Tenant,
+/// Cancels the schedule with the scoped `key` or, failing that, the one with `id`. `channel`
+/// restricts the lookup by id.
+///
+/// Returns `None` if no schedule matches, or if it is already being published.
+async fn cancel_schedule(
+    server: &Server,
+    caller: &Caller,
+    key: Option<String>,
+    id: Option<MessageId>,
+    channel: Option<&str>,
+) -> Result<Option<ScheduleEnvelope>> {
+    let schedules = &server.schedules;
+    let tenant = caller.client()?.tenant();
+    let mut found = match key {
+        Some(key) => schedules.by_key(key, tenant).await?,
+        None => None,
+    };
+    if found.is_none()
+        && let Some(id) = id
+        && let Some(schedule) = schedules.by_id(id, tenant).await?
+        && channel.is_none_or(|name| name == schedule.channel)
+        && may_know_of(&server.access, caller, &schedule.channel)
+    {
+        authorize_cancel(server, caller, &schedule)?;
+        found = Some(schedule);
+    }
+    let Some(schedule) = found else {
+        return Ok(None);
+    };
+    Ok(schedules.cancel(&schedule).await?.then_some(schedule.value))
 }
 
-impl CancelRequest {
-    fn new(server: &Server, caller: &Caller) -> Result<CancelRequest> {
-        let client = caller.client()?;
-        Ok(CancelRequest {
-            schedules: server.schedules.clone(),
-            access: server.access.clone(),
-            name: caller.name.to_string(),
-            ip: client.ip(),
-            principal: caller.principal().clone(),
-            tenant: client.tenant(),
-        })
-    }
+/// Returns `true` if the caller may read or write a channel. To other callers, its schedules do not
+/// exist.
+fn may_know_of(access: &AccessControl, caller: &Caller, channel: &str) -> bool {
+    let login = caller.login.as_deref();
+    access.may(login, Permission::Read, channel) || access.may(login, Permission::Write, channel)
+}
 
-    /// Cancels the schedule with the scoped `key` or, failing that, the one with `id`. `channel`
-    /// restricts the lookup by id.
-    ///
-    /// Returns `None` if no schedule matches, or if it is already being published.
-    async fn cancel(
-        self,
-        key: Option<String>,
-        id: Option<MessageId>,
-        channel: Option<String>,
-    ) -> Result<Option<ScheduleEnvelope>> {
-        let mut found = match key {
-            Some(key) => self.schedules.by_key(key, self.tenant).await?,
-            None => None,
-        };
-        if let (None, Some(id)) = (&found, id) {
-            let by_id = self.schedules.by_id(id, self.tenant).await?;
-            found = by_id
-                .filter(|schedule| {
-                    channel
-                        .as_ref()
-                        .is_none_or(|name| *name == schedule.channel)
-                })
-                .filter(|schedule| self.may_know_of(schedule));
-            if let Some(schedule) = &found {
-                self.authorize(schedule)?;
-            }
+/// Fails with `not-allowed` unless the caller is an admin, or owns the schedule and may write to
+/// its channel.
+fn authorize_cancel(server: &Server, caller: &Caller, schedule: &Schedule) -> Result<()> {
+    server.authorize(caller, Permission::Write, &schedule.channel)?;
+    let ScheduleEnvelope { sender, from, .. } = &schedule.value;
+    let is_owner = match sender.principal() {
+        Principal::Anonymous if server.access.has_accounts() => {
+            let own = network(caller.client()?.ip());
+            matches!(sender, ScheduleSender::Address(ip) if network(*ip) == own)
         }
-        let Some(schedule) = found else {
-            return Ok(None);
-        };
-        Ok(self
-            .schedules
-            .cancel(&schedule)
-            .await?
-            .then_some(schedule.value))
-    }
-
-    /// Returns `true` if the client may read or write the schedule's channel. To other clients, the
-    /// schedule does not exist.
-    fn may_know_of(&self, schedule: &Schedule) -> bool {
-        let login = self.access.login(self.principal.clone());
-        let channel = &schedule.channel;
-        [Permission::Read, Permission::Write]
-            .into_iter()
-            .any(|permission| {
-                self.access
-                    .allows(Some(&login), permission, SubjectKind::Channel, channel)
-            })
-    }
-
-    /// Fails with `not-allowed` unless the client is an admin, or owns the schedule and may write
-    /// to its channel.
-    fn authorize(&self, schedule: &Schedule) -> Result<()> {
-        let access = &self.access;
-        let ScheduleEnvelope { sender, from, .. } = &schedule.value;
-        let login = access.login(self.principal.clone());
-        access.authorize(
-            Some(&login),
-            None,
-            Permission::Write,
-            SubjectKind::Channel,
-            &schedule.channel,
-        )?;
-
-        let is_owner = match sender.principal() {
-            Principal::Anonymous if access.has_accounts() => {
-                matches!(sender, ScheduleSender::Address(ip) if network(*ip) == network(self.ip))
-            }
-            // A generated name is lost when its connection closes. Any client with write access may
-            // therefore cancel schedules that were created under such a name.
-            Principal::Anonymous => {
-                from.eq_ignore_ascii_case(&self.name) || from.starts_with(ANONYMOUS_PREFIX)
-            }
-            owner => owner.namespace() == self.principal.namespace(),
-        };
-        if is_owner || access.is_admin(Some(&login)) {
-            return Ok(());
+        // A generated name is lost when its connection closes. Any client with write access may
+        // therefore cancel schedules that were created under such a name.
+        Principal::Anonymous => {
+            from.eq_ignore_ascii_case(caller.name.as_str()) || from.starts_with(ANONYMOUS_PREFIX)
         }
-        Err(ProtocolError::new(
-            Code::NotAllowed,
-            format!("this schedule belongs to {from}; only {from} or an admin can cancel it"),
-        ))
+        owner => owner.namespace() == caller.principal().namespace(),
+    };
+    if is_owner || server.access.is_admin(caller.login.as_deref()) {
+        return Ok(());
     }
+    let message = format!("this schedule belongs to {from}; only {from} or an admin can cancel it");
+    Err(ProtocolError::new(Code::NotAllowed, message))
 }
 
 impl Server {
@@ -512,12 +405,8 @@ impl Server {
         let ScheduleEnvelope { sender, from, .. } = &schedule.value;
         check_not_revoked(sender, access)?;
         let login = access.login(sender.principal());
-        let caller = Caller::deferred(
-            ClientName::parse(from)?,
-            login.into(),
-            access,
-            turn.now.unix_ms,
-        )?;
+        let from = ClientName::parse(from)?;
+        let caller = Caller::deferred(from, login.into(), access, turn.now.unix_ms)?;
         turn.record_command();
         let mut message =
             self.authorize_message(&caller, &schedule.channel, &schedule.message, turn.now)?;

@@ -54,16 +54,13 @@ pub(crate) struct Rejection {
 
 /// Publishes messages when they are due, until the server drains.
 pub(crate) async fn publish_due(server: Arc<Server>) {
-    let schedules = &server.schedules;
-    let next_due = schedules
-        .timers
-        .query(Tenant::default().id, queue::next_due)
-        .await;
+    let timers = &server.schedules.timers;
+    let next_due = timers.query(Tenant::default().id, queue::next_due).await;
     if next_due.is_ok_and(|next| next.flatten().is_some_and(|next| next < STARTUP_GRACE)) {
         rt::sleep(STARTUP_GRACE).await;
     }
 
-    let consumer = schedules.timers.consumer();
+    let consumer = timers.consumer();
     let mut stop = pin!(server.drain_requested());
     while let Either::Right((due, _)) = select(stop.as_mut(), pin!(consumer.claim(CLAIM))).await {
         // Refresh the ACL cache first, because a sender's credentials may be newer than the cache.
@@ -146,11 +143,7 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
         let mut over_capacity = Vec::new();
         let mut storage_failed = Vec::new();
         for (lease, schedule, receipt) in receipts {
-            let published = match receipt {
-                Ok(receipt) => receipt.await,
-                Err(error) => Err(error),
-            };
-            let Err(error) = published else {
+            let Err(error) = async { receipt?.await }.await else {
                 continue;
             };
             log_failure(&schedule, &error);
