@@ -9,16 +9,15 @@ use crate::context::{Caller, OwnedCall, Result, Server, payload};
 use crate::publish::idempotency::scope_keys;
 use crate::publish::parse_headers;
 use crate::publish::single::SingleMessage;
-use crate::publish::submission::PublishFuture;
 use hubbub_auth::{account_key, digest};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_hub::dedup::IdempotencyKeys;
-use hubbub_hub::{Client, Item, Now, Timestamp, TurnContext, check_size};
+use hubbub_hub::{Client, Item, Now, Timestamp, check_size};
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::scan::Scanner;
-use hubbub_shared::encoding::{DirectRef, Outgoing, Payload, PayloadBuf};
+use hubbub_shared::encoding::{DirectRef, Payload, PayloadBuf};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::notification::Notification;
 use hubbub_shared::names::direct::direct_channel;
@@ -139,11 +138,7 @@ async fn store_in_conversation(
     once: Option<Cow<'_, str>>,
 ) -> Result<Option<StoredDirect>> {
     let OwnedCall { server, caller, .. } = call;
-    let recipient = server
-        .access
-        .cache()
-        .account(direct.account())
-        .map(|to| to.id());
+    let recipient = server.access.cache().account(direct.account()).cloned();
     let (Some(from), Some(to)) = (caller.principal().account(), recipient) else {
         return Ok(None);
     };
@@ -152,13 +147,20 @@ async fn store_in_conversation(
         return Ok(None);
     }
 
-    let channel = direct_channel(&account_key(from), &account_key(&to));
+    let channel = direct_channel(&account_key(from), &account_key(&to.id()));
     let item = Item {
         headers: headers.as_json(),
         ..Item::new(payload)
     };
     let from = ClientName::parse(&from.name)?;
-    let commit = call.turn(|turn| commit(server, caller, &channel, &from, item, once, turn))?;
+    let opened = server.open_channel_for(caller, &channel, 1, Now::read())?;
+    let mut message = SingleMessage::new(opened, &from, item);
+    message.is_durable = true;
+    if let Some(key) = once {
+        let key = IdempotencyKeys::new(key, 0)?;
+        message.key = Some(scope_keys(&server.key_scope(caller), &key));
+    }
+    let commit = call.turn(|turn| server.publish_message(message, turn))?;
     let committed = if is_offline(server, direct) {
         Some(commit.await)
     } else {
@@ -181,27 +183,6 @@ pub(crate) fn charge_storage(server: &Server, caller: &Caller, bytes: usize) -> 
     let size = (ROW_BYTES + bytes) as u64;
     server.access.is_admin(caller.login.as_deref())
         || server.direct_quota.consume(&account, size, clock::now())
-}
-
-/// Commits a direct message to the channel of its conversation. A repeated idempotency `key` yields
-/// the outcome of the original.
-fn commit(
-    server: &Server,
-    caller: &Caller,
-    channel: &str,
-    from: &ClientName,
-    item: Item<'_>,
-    key: Option<Cow<'_, str>>,
-    turn: &mut TurnContext,
-) -> Result<PublishFuture> {
-    let channel = server.open_channel_for(caller, channel, 1, turn.now)?;
-    let mut message = SingleMessage::new(channel, from, item);
-    message.is_durable = true;
-    if let Some(key) = key {
-        let key = IdempotencyKeys::new(key, 0)?;
-        message.key = Some(scope_keys(&server.key_scope(caller), &key));
-    }
-    server.publish_message(message, turn)
 }
 
 /// Returns the payload of a `direct` event, which has no headers to describe an attachment.
@@ -344,8 +325,7 @@ async fn send_to_connections(
         .iter()
         .filter_map(|it| Some((&it.name, it.welcome.as_ref()?)));
     if let Some((name, welcome)) = welcomes.next() {
-        let notice = format!("welcome from {name}: {welcome}");
-        call.turn(|turn| hub.send(client, &Outgoing::Notice("welcome", &notice), 0, turn));
+        call.send_notice("welcome", &format!("welcome from {name}: {welcome}"));
     }
     Ok(Reply::Msg(MsgReply {
         to: deliveries[0].name.clone(),

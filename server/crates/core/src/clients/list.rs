@@ -6,7 +6,6 @@ use hubbub_auth::{AUTHORIZATION_COST, Visibility};
 use hubbub_cluster::rpc::{Procedure, Targets};
 use hubbub_hub::ENTRY_COST;
 use hubbub_net::writer::Turn;
-use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN_BYTES};
 use hubbub_shared::protocol::reply::{ClientInfo, ClientsReply, Reply};
@@ -55,10 +54,7 @@ pub(crate) async fn clients(call: Arc<OwnedCall>) -> Result<Reply> {
         _ => call.server.cluster.all_targets(),
     };
     let pattern = command.text("match")?.map(|pattern| pattern.into_owned());
-    if pattern
-        .as_ref()
-        .is_some_and(|pattern| pattern.len() > MAX_NAME_PATTERN_BYTES)
-    {
+    if pattern.as_ref().map_or(0, String::len) > MAX_NAME_PATTERN_BYTES {
         let message = format!("a name pattern must be at most {MAX_NAME_PATTERN_BYTES} bytes");
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
@@ -82,8 +78,7 @@ pub(crate) async fn clients(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 pub(crate) async fn who(call: Arc<OwnedCall>) -> Result<Reply> {
-    let name = call.command().required("channel")?;
-    let channel = validate_channel_name(&name)?;
+    let channel = &call.channel()?;
     let visibility = call.visibility();
     let local = call
         .until_closed(local_receivers(&call.server, channel, &visibility))
@@ -91,11 +86,8 @@ pub(crate) async fn who(call: Arc<OwnedCall>) -> Result<Reply> {
     let targets = call.server.cluster.all_targets();
     let remote = lists::gather(&call, &WHO, channel.to_owned(), targets).await?;
 
-    let lists: Vec<_> = [local]
-        .into_iter()
-        .chain(remote.results)
-        .flatten()
-        .collect();
+    let mut lists = Vec::from_iter(local);
+    lists.extend(remote.results.into_iter().flatten());
     if lists.is_empty() && remote.missing.is_empty() {
         return Err(no_such_channel(channel));
     }

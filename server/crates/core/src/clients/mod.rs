@@ -7,18 +7,18 @@ mod offline;
 use self::list::client_bytes;
 use super::auth::set_server_welcome;
 use super::context::{
-    Call, Caller, Outcome, OwnedCall, Result, Server, text_reply, validate_short_text,
+    Call, Caller, Outcome, OwnedCall, Result, Server, format_time, short_text, text_reply,
 };
 use futures::TryFutureExt;
 use hubbub_auth::{resembles_label, skeleton};
 use hubbub_cluster::rpc::{Procedure, Responses, Targets};
-use hubbub_hub::{Client, CloseReason, ENTRY_COST, Hub, Timestamp, TurnContext, seconds};
+use hubbub_hub::{Client, CloseReason, ENTRY_COST, Hub, TurnContext, seconds};
 use hubbub_shared::encoding::Outgoing;
-use hubbub_shared::names::{ClientName, is_system_channel, quote};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::names::{ClientName, is_system_channel, quote, validate_client_name};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::{
-    ClientInfo, ConnectedReply, Done, IpReply, NameReply, Reply, TextReply,
+    ClientInfo, ConnectedReply, IpReply, NameReply, Reply, TextReply,
 };
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -52,11 +52,10 @@ pub(crate) fn serve_procedures(server: &Arc<Server>) {
 
 pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
     if let Some(name) = call.command.text("name")? {
-        call.server
-            .access
-            .require_any_permission(call.caller.login.as_deref())?;
-        call.server
-            .rename(call.caller, ClientName::parse(&name)?, call.turn)?;
+        let server = call.server;
+        let login = call.caller.login.as_deref();
+        server.access.require_any_permission(login)?;
+        server.rename(call.caller, ClientName::parse(&name)?, call.turn)?;
     }
     Ok(Outcome::Reply(Reply::Name(NameReply {
         name: call.caller.name.to_string(),
@@ -77,7 +76,8 @@ impl Server {
         if name == caller.name {
             return Ok(());
         }
-        let is_reserved = self.access.check_name(&name, client.login().as_deref())?;
+        let login = client.login();
+        let is_reserved = self.access.check_name(&name, login.as_deref())?;
         if !is_reserved && self.access.has_accounts() {
             self.check_not_impersonating(&client, name.as_str())?;
         }
@@ -87,24 +87,18 @@ impl Server {
         let mut recipients: BTreeMap<u64, Arc<Client>> = BTreeMap::new();
         let mut scan_budget = MAX_SCANNED;
         for subscription in client.subscriptions() {
-            // A notice reaches the channel's subscribers, so it requires write access.
-            let can_notify = |name: &str| {
-                !is_system_channel(name)
-                    && self.access.allows(
-                        client.login().as_deref(),
-                        Permission::Write,
-                        SubjectKind::Channel,
-                        name,
-                    )
-            };
-            let channel = subscription
-                .pattern
-                .to_channel()
-                .filter(|name| can_notify(name.as_str()));
             turn.consume_budget(ENTRY_COST);
-            let subscriber_sets =
-                channel.and_then(|name| hub.channels.subscriber_sets(name.as_str()));
-            for set in subscriber_sets.unwrap_or_default() {
+            let channel = subscription.pattern.as_str();
+            // A notice reaches the channel's subscribers, so it requires write access.
+            if subscription.pattern.has_wildcards()
+                || is_system_channel(channel)
+                || !self
+                    .access
+                    .may(login.as_deref(), Permission::Write, channel)
+            {
+                continue;
+            }
+            for set in hub.channels.subscriber_sets(channel).unwrap_or_default() {
                 let clients = set.clients(scan_budget);
                 scan_budget = scan_budget.saturating_sub(1 + clients.len());
                 recipients.extend(clients.into_iter().map(|client| (client.key, client)));
@@ -155,10 +149,8 @@ impl Server {
 }
 
 pub(super) fn whoami(call: Call<'_>) -> Result<Outcome> {
-    let info = call
-        .caller
-        .client()?
-        .info(&call.server.hub.name, call.turn.now);
+    let client = call.caller.client()?;
+    let info = client.info(&call.server.hub.name, call.turn.now);
     call.turn.consume_budget(client_bytes(&info));
     Ok(Outcome::Reply(Reply::Whoami(Box::new(info))))
 }
@@ -172,7 +164,7 @@ pub(super) fn ip(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn connected(call: Call<'_>) -> Result<Outcome> {
     let since = call.caller.client()?.connected;
     Ok(Outcome::Reply(Reply::Connected(ConnectedReply {
-        connected_at: Timestamp::from_unix_ms(since.unix_ms).to_string(),
+        connected_at: format_time(since.unix_ms),
         duration_s: seconds(call.turn.now.since(since)),
     })))
 }
@@ -204,11 +196,14 @@ fn not_connected(name: &str) -> ProtocolError {
 }
 
 fn not_connected_here(hub: &Hub, name: &str) -> ProtocolError {
-    let server = &hub.name;
-    ProtocolError::new(
-        Code::NoSuchClient,
-        format!("no client named {name} is connected to {server}"),
-    )
+    let message = format!("no client named {name} is connected to {}", hub.name);
+    ProtocolError::new(Code::NoSuchClient, message)
+}
+
+/// Splits `NAME` or `NAME@SERVER` into its parts. Fails with `bad-name` if `NAME` is invalid.
+fn split_server(text: &str) -> Result<(&str, Option<&str>)> {
+    let (name, server) = text.split_once('@').unzip();
+    Ok((validate_client_name(name.unwrap_or(text))?, server))
 }
 
 /// Resolves a client name to all connections of its user.
@@ -217,11 +212,7 @@ fn not_connected_here(hub: &Hub, name: &str) -> ProtocolError {
 /// server if there is one, and must otherwise be unique in the cluster.
 fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
     let Server { hub, cluster, .. } = local_server;
-    let (bare_name, server) = match name.split_once('@') {
-        Some((bare_name, server)) => (bare_name, Some(server)),
-        None => (name, None),
-    };
-    ClientName::parse(bare_name)?;
+    let (bare_name, server) = split_server(name)?;
     let mut local = hub.clients.find(bare_name);
     let mut remote = cluster.locate_client(bare_name);
     let local_owner = local.first().map(|client| cluster.owner(client));
@@ -231,28 +222,20 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
         (Some(_), _) if is_local => return Err(not_connected(bare_name)),
         (Some(server), _) => {
             let targets = peer_by_name(local_server, server)?;
-            match remote
-                .iter()
-                .find(|location| location.server.eq_ignore_ascii_case(server))
-            {
-                Some(location) => location.owner.clone(),
+            let mut locations = remote.iter();
+            let Some(location) = locations.find(|it| it.server.eq_ignore_ascii_case(server)) else {
                 // The peer may not have announced the client yet.
-                None => {
-                    return Ok(UserConnections {
-                        name: bare_name.to_owned(),
-                        local: Vec::new(),
-                        remote: targets,
-                    });
-                }
-            }
+                return Ok(UserConnections {
+                    name: bare_name.to_owned(),
+                    local: Vec::new(),
+                    remote: targets,
+                });
+            };
+            location.owner.clone()
         }
         (None, _) => {
-            let first = remote
-                .first()
-                .ok_or_else(|| not_connected(bare_name))?
-                .owner
-                .clone();
-            if remote.iter().any(|location| location.owner != first) {
+            let first = remote.first().ok_or_else(|| not_connected(bare_name))?;
+            if remote.iter().any(|location| location.owner != first.owner) {
                 let names: Vec<String> = remote
                     .iter()
                     .map(|location| format!("{bare_name}@{}", location.server))
@@ -263,7 +246,7 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
                 );
                 return Err(ProtocolError::new(Code::Ambiguous, message));
             }
-            first
+            first.owner.clone()
         }
     };
 
@@ -271,10 +254,7 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
         local.clear();
     }
     remote.retain(|location| location.owner == owner);
-    let peers: Vec<_> = remote
-        .iter()
-        .filter_map(|location| location.peer.clone())
-        .collect();
+    let peers: Vec<_> = remote.iter().filter_map(|it| it.peer.clone()).collect();
     if local.is_empty()
         && peers.is_empty()
         && let Some(location) = remote.first()
@@ -293,23 +273,18 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
 }
 
 /// Combines the local result with those of peers. Fails unless at least one server has succeeded.
-fn successes<T>(local: Option<Result<T>>, remote: Responses<T>) -> Result<Vec<T>> {
-    let Responses {
-        mut results,
-        mut error,
-        missing,
-    } = remote;
+fn successes<T>(local: Option<Result<T>>, mut remote: Responses<T>) -> Result<Vec<T>> {
     match local {
-        Some(Ok(result)) => results.insert(0, result),
-        Some(Err(local_error)) => error = error.or(Some(local_error)),
+        Some(Ok(result)) => remote.results.insert(0, result),
+        Some(Err(error)) => remote.error = remote.error.or(Some(error)),
         None => {}
     }
-
-    if results.is_empty() {
-        let message = format!("{} did not respond in time", missing.join(", "));
-        return Err(error.unwrap_or_else(|| ProtocolError::new(Code::Timeout, message)));
+    if remote.results.is_empty() {
+        let message = format!("{} did not respond in time", remote.missing.join(", "));
+        let timeout = ProtocolError::new(Code::Timeout, message);
+        return Err(remote.error.unwrap_or(timeout));
     }
-    Ok(results)
+    Ok(remote.results)
 }
 
 pub(super) async fn whois(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -388,17 +363,12 @@ pub(super) async fn kick(call: Arc<OwnedCall>) -> Result<Reply> {
     let server = &call.server;
     let command = call.command();
     let qualified_name = command.required("name")?;
-    let reason = command.text("reason")?.unwrap_or_default();
-    let mut reason = validate_short_text(&reason, "a reason")?;
+    let mut reason = short_text(&command, "reason", "a reason")?.unwrap_or_default();
     if reason.is_empty() {
         reason = "an admin closed your connection".to_owned();
     }
 
-    let (name, server_name) = match qualified_name.split_once('@') {
-        Some((name, server_name)) => (name, Some(server_name)),
-        None => (&*qualified_name, None),
-    };
-    ClientName::parse(name)?;
+    let (name, server_name) = split_server(&qualified_name)?;
     let kick = Kick {
         name: name.to_owned(),
         is_account: server.access.is_account(name),
@@ -435,28 +405,22 @@ pub(super) async fn kick(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server, command, ..
-    } = call;
-    let scope = command.choice("scope", &["me", "server"])?.unwrap_or("me");
-    let text = command
-        .text("text")?
-        .map(|t| validate_short_text(&t, "a welcome message"))
-        .transpose()?;
+    let scope = call.command.choice("scope", &["me", "server"])?;
+    let text = short_text(call.command, "text", "a welcome message")?;
     let uses_text_protocol = call.caller.uses_text_protocol();
     let reply = |text: String| {
         if text.is_empty() && uses_text_protocol {
-            return Reply::Done(Done::new("no welcome message is set".to_owned()));
+            return text_reply("no welcome message is set");
         }
         Reply::Text(TextReply { text })
     };
-    let text = match (scope, text) {
+    let text = match (scope.unwrap_or("me"), text) {
         ("me", None) => call.caller.client()?.welcome().unwrap_or_default(),
         ("me", Some(text)) => {
             call.caller.client()?.set_welcome(&text);
             text
         }
-        (_, None) => server.access.welcome(),
+        (_, None) => call.server.access.welcome(),
         (_, Some(text)) => {
             let reply = reply(text.clone());
             return call.spawn(|call| set_server_welcome(call, text).map_ok(|()| reply));

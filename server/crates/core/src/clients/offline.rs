@@ -2,7 +2,7 @@
 //! next login.
 
 use super::direct::{OutgoingDirect, with_attachment_url};
-use crate::context::{OwnedCall, Result};
+use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Item, Now};
@@ -15,9 +15,9 @@ use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::Sql;
 use hubbub_store::repository::inbox::{self, InboxUsage, OfflineEnvelope};
 use hubbub_store::repository::{amendments, lock_hub, queue};
-use hubbub_store::{Error, Sql};
 
 /// Maximum payload size, in bytes.
 const MAX_BYTES: usize = 16 << 10;
@@ -49,24 +49,17 @@ pub(super) async fn store(
     let now = Now::read();
     let to = direct.account();
     let reply = direct.undelivered_reply();
-    let idempotency_key = direct.idempotency_key.clone();
+    let idempotency_key = direct.idempotency_key.as_deref();
     let is_copy = direct.stored.is_some();
-    if idempotency_key
-        .as_deref()
-        .is_some_and(|key| hub.has_direct_key(key, now.instant))
-    {
+    if idempotency_key.is_some_and(|key| hub.has_direct_key(key, now.instant)) {
         return Ok(reply);
     }
     if direct.payload.get().len() > MAX_BYTES && !is_copy {
         return Err(over_quota(to));
     }
 
-    let serial = server
-        .access
-        .cache()
-        .account(to)
-        .ok_or_else(|| account_deleted(to))?
-        .serial;
+    let serial = server.access.cache().account(to).map(|it| it.serial);
+    let serial = serial.ok_or_else(|| account_deleted(to))?;
     let sender = server.tenant_of(caller);
     let capacity = hub.limits.max_memory / MEMORY_DIVISOR;
     let envelope = OfflineEnvelope {
@@ -76,7 +69,7 @@ pub(super) async fn store(
     };
     let key = match &direct.stored {
         Some(stored) => Some(message_job_key(stored.id)),
-        None => idempotency_key.clone(),
+        None => direct.idempotency_key.clone(),
     };
     let name = to.to_owned();
     let table = server.delivery.table();
@@ -120,13 +113,11 @@ pub(super) async fn store(
         Err(error) => return Err(error),
     }
     if let Some(key) = idempotency_key {
-        hub.record_direct_key(&key, clock::now());
+        hub.record_direct_key(key, clock::now());
     }
     // The recipient may have logged in to any server meanwhile.
-    server
-        .engine
-        .hints
-        .broadcast(Hint::Inbox(fold_case(to).into()));
+    let hint = Hint::Inbox(fold_case(to).into());
+    server.engine.hints.broadcast(hint);
     Ok(reply)
 }
 
@@ -135,7 +126,7 @@ pub(super) async fn store(
 fn current_payload(
     sql: &mut dyn Sql,
     direct: &OutgoingDirect,
-) -> std::result::Result<Option<PayloadBuf<'static>>, Error> {
+) -> SqlResult<Option<PayloadBuf<'static>>> {
     if let Some(stored) = &direct.stored {
         let page = amendments::get(sql, &stored.channel, stored.id)?;
         if let Some((_, record)) = page.iter().next() {
@@ -173,8 +164,6 @@ fn over_quota(to: &str) -> ProtocolError {
 }
 
 fn account_deleted(to: &str) -> ProtocolError {
-    ProtocolError::new(
-        Code::NoSuchClient,
-        format!("the account {} was deleted", quote(to)),
-    )
+    let message = format!("the account {} was deleted", quote(to));
+    ProtocolError::new(Code::NoSuchClient, message)
 }
