@@ -67,10 +67,8 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
     let since = parse_since(command, "since", clock::unix_ms())?;
     let name = command.required("channel")?;
     if is_inbox(&name) {
-        return Err(ProtocolError::new(
-            Code::NotAllowed,
-            "inboxes have no history",
-        ));
+        let message = "inboxes have no history";
+        return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     let channel = validate_channel_name(&name)?.to_owned();
     let has_before = command.has("before");
@@ -139,11 +137,10 @@ async fn page_after(call: &OwnedCall, channel: &str, limit: usize) -> Result<His
     let since = parse_since(&call.command(), "after", clock::unix_ms())?;
     // The time within a message id can be ahead of the wall clock, so also filter by the message's
     // timestamp.
-    let not_before = Timestamp::from_unix_ms(if let ReadStart::Time(at_ms) = since {
-        at_ms
-    } else {
-        0
-    });
+    let not_before = match since {
+        ReadStart::Time(at_ms) => Timestamp::from_unix_ms(at_ms),
+        _ => Timestamp::from_unix_ms(0),
+    };
     let after = match since {
         ReadStart::AfterId(id) => id,
         ReadStart::Time(at_ms) => MessageId::last_before(at_ms),
@@ -200,10 +197,8 @@ async fn page_before(call: &Arc<OwnedCall>, channel: String, limit: usize) -> Re
     let server = &call.server;
     let before = parse_before(&call.command(), clock::unix_ms())?;
     server.require_shared_database()?;
-    let flushed = server
-        .conversations
-        .flush_channels(vec![channel.clone()])
-        .await;
+    let sync = &server.conversations;
+    let flushed = sync.flush_channels(vec![channel.clone()]).await;
     // Older pages remain readable while the database cannot be written.
     if before == END {
         flushed?;

@@ -4,7 +4,7 @@
 //! writes, and nothing could be replayed while the database is down.
 
 use super::{AFTER, AfterQuery};
-use crate::context::{Caller, OwnedCall, Result, Server};
+use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
 use hubbub_cluster::rpc::{Responses, Targets};
 use hubbub_engine::history::ForwardRead;
 use hubbub_engine::history::page::HistoryPage;
@@ -15,8 +15,8 @@ use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::Code;
+use hubbub_store::Reader;
 use hubbub_store::repository::{channels, history};
-use hubbub_store::{Error, Reader};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -56,7 +56,7 @@ pub(super) async fn read<Q>(
     remote: impl Future<Output = Responses<HistoryPage>>,
 ) -> MergedPage
 where
-    Q: FnOnce(&mut dyn Reader, u16) -> std::result::Result<HistoryPage, Error> + Send + 'static,
+    Q: FnOnce(&mut dyn Reader, u16) -> SqlResult<HistoryPage> + Send + 'static,
 {
     let stored = async {
         match stored {
@@ -93,7 +93,7 @@ fn merge(
 /// Runs `query`, and also finds out whether the channel `uncached` exists. Fails with `storage`.
 async fn read_stored<Q>(call: &OwnedCall, query: Q, uncached: Option<String>) -> Result<HistoryPage>
 where
-    Q: FnOnce(&mut dyn Reader, u16) -> std::result::Result<HistoryPage, Error> + Send + 'static,
+    Q: FnOnce(&mut dyn Reader, u16) -> SqlResult<HistoryPage> + Send + 'static,
 {
     let server = &call.server;
     let number = server.store.server;

@@ -4,6 +4,7 @@ use super::{ReplayMode, ReplayStart, catch_up, queue_replayed};
 use crate::context::{OwnedCall, Result};
 use hubbub_engine::history::page::latest_cached;
 use hubbub_hub::{ClientSubscription, ReadStart};
+use hubbub_persistence::to_message;
 use hubbub_shared::clock;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::Hlc;
@@ -31,10 +32,7 @@ pub async fn replay_latest(
     // after it.
     let position = Some(server.hub.channels.tail.lock().position());
     let start_id = server.hub.channels.history.next_id(clock::unix_ms(), 1);
-    let names: Vec<String> = subscriptions
-        .iter()
-        .map(|subscription| subscription.pattern.to_string())
-        .collect();
+    let names = Vec::from_iter(subscriptions.iter().map(|it| it.pattern.to_string()));
 
     // Together, the messages must fit into the client's outbox.
     let max_bytes = server.hub.limits.max_queue / 2;
@@ -47,9 +45,7 @@ pub async fn replay_latest(
             let (mut page, _) = latest_cached(&server.hub, name, 1, ReadStart::Start, turn);
             message = page.messages.pop();
         }
-        bytes += message
-            .as_ref()
-            .map_or(0, |message| message.data.get().len());
+        bytes += message.as_ref().map_or(0, |it| it.data.get().len());
         latest.push(message);
     }
 
@@ -64,18 +60,12 @@ pub async fn replay_latest(
             let page = snapshot(reader, |sql| {
                 history::newest(sql, name, range, 1, max_bytes)
             })?;
-            bytes += page
-                .iter()
-                .map(|(_, record)| record.bytes() as usize)
-                .sum::<usize>();
+            let record = page.iter().next().map(|(_, record)| record);
+            bytes += record.as_ref().map_or(0, |it| it.bytes() as usize);
             if bytes > max_bytes {
                 break;
             }
-            messages.push(
-                page.iter()
-                    .next()
-                    .and_then(|(_, record)| hubbub_persistence::to_message(name, &record)),
-            );
+            messages.push(record.and_then(|record| to_message(name, &record)));
         }
         Ok(messages)
     });
@@ -100,7 +90,7 @@ pub async fn replay_latest(
     latest.sort_by_key(|(message, _)| message.id);
     call.turn(|turn| {
         for (message, number) in latest {
-            queue_replayed(&message, None, number, client, &server.hub, turn);
+            queue_replayed(&message, None, number, &call, turn);
         }
     });
 

@@ -78,14 +78,12 @@ impl MemoryPages {
             ..HistoryPage::default()
         };
         page.truncate(PAGE_MESSAGES, usize::MAX);
-        Some(HistoryPage::merge([
-            page,
-            HistoryPage {
-                until,
-                evicted: std::mem::take(&mut self.collected.evicted),
-                ..HistoryPage::default()
-            },
-        ]))
+        let rest = HistoryPage {
+            until,
+            evicted: std::mem::take(&mut self.collected.evicted),
+            ..HistoryPage::default()
+        };
+        Some(HistoryPage::merge([page, rest]))
     }
 }
 

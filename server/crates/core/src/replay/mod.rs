@@ -60,23 +60,33 @@ pub enum ReplayStart {
 impl ReplayStart {
     /// Returns the id after which the replay starts.
     pub fn id(self) -> MessageId {
+        self.cursor().id
+    }
+
+    fn cursor(self) -> Cursor {
         match self {
             ReplayStart::AfterClientCursor(cursor) | ReplayStart::AfterLocalCursor(cursor) => {
-                cursor.id
+                cursor
             }
-            ReplayStart::At(at_ms) => MessageId::last_before(at_ms),
+            ReplayStart::At(at_ms) => Cursor {
+                id: MessageId::last_before(at_ms),
+                position: None,
+            },
+        }
+    }
+
+    /// Returns the cursor that the client has sent, if it has.
+    fn client_cursor(self) -> Option<Cursor> {
+        match self {
+            ReplayStart::AfterClientCursor(cursor) => Some(cursor),
+            _ => None,
         }
     }
 
     /// Returns the HLC value after which a new consumer group is backfilled with history.
     pub(super) fn backfill_after(self) -> Hlc {
-        match self {
-            ReplayStart::AfterClientCursor(Cursor { id, position })
-            | ReplayStart::AfterLocalCursor(Cursor { id, position }) => {
-                position.map_or(id.hlc, |position| id.hlc.min(position.hlc()))
-            }
-            ReplayStart::At(_) => self.id().hlc,
-        }
+        let Cursor { id, position } = self.cursor();
+        position.map_or(id.hlc, |position| id.hlc.min(position.hlc()))
     }
 }
 
@@ -112,12 +122,8 @@ async fn catch_up(
     start: ReplayStart,
     mode: ReplayMode,
 ) -> Result<Reply> {
-    if subscriptions
-        .iter()
-        .filter(|subscription| subscription.pattern.has_wildcards())
-        .count()
-        > MAX_REPLAYED_PATTERNS
-    {
+    let wildcards = subscriptions.iter().filter(|it| it.pattern.has_wildcards());
+    if wildcards.count() > MAX_REPLAYED_PATTERNS {
         let message = format!(
             "since supports at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; \
              subscribe to the others separately"
@@ -126,28 +132,22 @@ async fn catch_up(
     }
 
     let OwnedCall { server, client, .. } = call;
+    let channels = &server.hub.channels;
     let mut replaced = Vec::new();
     for subscription in &subscriptions {
         if let Some(mut old) = client.replaced_by(subscription) {
             old.leases = Default::default();
             replaced.push(old);
         }
-        server
-            .hub
-            .channels
-            .unsubscribe(client, &subscription.pattern);
+        channels.unsubscribe(client, &subscription.pattern);
     }
 
     let replay = Replay::new(call, &subscriptions, start);
     if let Err(error) = call.until_closed(replay.run(mode)).await? {
-        let turn = &mut server.writer.turn();
         if !replaced.is_empty() {
-            let notice = "live messages were interrupted by the failed replay";
-            server
-                .hub
-                .send(client, &Outgoing::Notice("gap", notice), 0, turn);
+            call.send_notice("gap", "live messages were interrupted by the failed replay");
         }
-        server.roll_back(client, &subscriptions, &replaced, turn);
+        server.roll_back(client, &subscriptions, &replaced, &mut server.writer.turn());
         return Err(error);
     }
     Ok(subscribe_reply(call, &subscriptions))
@@ -201,36 +201,26 @@ impl<'a> Replay<'a> {
     ) -> Self {
         let server = &call.server;
         let hub = &server.hub;
-        let id = start.id();
+        let Cursor { id, position } = start.cursor();
+        let gap_cursor = start.client_cursor();
         let is_peer_id = id.position().is_none() && id.server != hub.channels.history.server();
-        let may_be_from_peer = matches!(start, ReplayStart::AfterClientCursor(_))
-            && (is_peer_id || server.cluster.peers.has_links());
+        let may_be_from_peer =
+            gap_cursor.is_some() && (is_peer_id || server.cluster.peers.has_links());
         let allows_for_skew = may_be_from_peer
             && !subscriptions
                 .iter()
                 .all(|subscription| is_durable(&subscription.pattern, server));
 
-        let position = match start {
-            ReplayStart::AfterClientCursor(Cursor {
-                position: Some(position),
-                ..
-            })
-            | ReplayStart::AfterLocalCursor(Cursor {
-                position: Some(position),
-                ..
-            }) => position,
-            ReplayStart::AfterClientCursor(_) if id.position().is_none() => {
-                let recorded = hub.channels.tail.lock().position_at(id.hlc);
+        let position = match position {
+            Some(position) => position,
+            None if gap_cursor.is_some() && id.position().is_none() => {
                 let estimate = Position::from_hlc(rewind(id).hlc);
-                recorded.map_or(estimate, |recorded| {
-                    if may_be_from_peer {
-                        recorded.min(estimate)
-                    } else {
-                        recorded
-                    }
-                })
+                match hub.channels.tail.lock().position_at(id.hlc) {
+                    Some(recorded) if may_be_from_peer => recorded.min(estimate),
+                    recorded => recorded.unwrap_or(estimate),
+                }
             }
-            _ => Position::from_hlc(id.hlc),
+            None => Position::from_hlc(id.hlc),
         };
         Replay {
             call,
@@ -238,11 +228,7 @@ impl<'a> Replay<'a> {
             client: &call.client,
             subscriptions,
             start,
-            gap_cursor: if let ReplayStart::AfterClientCursor(cursor) = start {
-                Some(cursor)
-            } else {
-                None
-            },
+            gap_cursor,
             allows_for_skew,
             sent_position: position,
             live_position: Position::ZERO,
@@ -307,11 +293,7 @@ impl<'a> Replay<'a> {
 
     /// Reads the page after `page_start`. If the database fails repeatedly, continues without it.
     async fn read_page(&mut self) -> Result<HistoryPage> {
-        let patterns: Vec<_> = self
-            .subscriptions
-            .iter()
-            .map(|it| it.pattern.clone())
-            .collect();
+        let patterns = Vec::from_iter(self.subscriptions.iter().map(|it| it.pattern.clone()));
         let mut attempts = 0;
         loop {
             self.wait_for_outbox().await?;
@@ -347,10 +329,8 @@ impl<'a> Replay<'a> {
     async fn read_cache(&mut self, patterns: &[Pattern], hlc: Hlc) -> HistoryPage {
         let mut turn = self.call.server.writer.command_turn();
         loop {
-            if let Some(page) = self
-                .memory_pages
-                .page_after(patterns, hlc, self.hub, &mut turn)
-            {
+            let pages = &mut self.memory_pages;
+            if let Some(page) = pages.page_after(patterns, hlc, self.hub, &mut turn) {
                 return page;
             }
             turn.yield_if_needed().await;
@@ -394,17 +374,14 @@ impl<'a> Replay<'a> {
             return;
         };
 
-        let suffix = if channels.len() > 1 {
-            format!(" and {} other channels", channels.len() - 1)
-        } else {
-            String::new()
+        let suffix = match channels.len() - 1 {
+            0 => String::new(),
+            others => format!(" and {others} other channels"),
         };
         let notice = format!(
             "messages of {first}{suffix} may be missing: they are outside the retention limits"
         );
-        let gap = Outgoing::Notice("gap", &notice);
-        self.call
-            .turn(|turn| self.hub.send(self.client, &gap, 0, turn));
+        self.call.send_notice("gap", &notice);
         self.gap_cursor = None;
     }
 
@@ -430,13 +407,11 @@ impl<'a> Replay<'a> {
         {
             return Ok(());
         }
-        if !matches!(
-            self.start,
-            ReplayStart::AfterClientCursor(Cursor {
-                position: Some(_),
-                ..
-            })
-        ) {
+        if self
+            .start
+            .client_cursor()
+            .is_none_or(|it| it.position.is_none())
+        {
             return Err(read_error());
         }
         self.database_skipped = true;
@@ -446,11 +421,7 @@ impl<'a> Replay<'a> {
     /// Removes the entries of `sent_ids` that no later page can contain. Does nothing while the
     /// buffer is collecting messages, because it may hold the same ones.
     fn prune_sent(&mut self) {
-        if self
-            .buffer
-            .as_ref()
-            .is_none_or(|buffer| buffer.has_overflowed())
-        {
+        if self.buffer.as_ref().is_none_or(|it| it.has_overflowed()) {
             self.rewind_limit = self.rewind_limit.max(rewind(self.page_start));
             self.sent_ids = self.sent_ids.split_off(&self.rewind_limit);
         }
@@ -477,15 +448,11 @@ impl<'a> Replay<'a> {
             max_bytes: client.outbox.max() / 4,
             state: Mutex::default(),
         });
-        let buffered = |subscription: &ClientSubscription| ClientSubscription {
-            handler: Some(buffer.clone()),
-            ..subscription.clone()
-        };
-        server.subscribe(
-            client,
-            &self.subscriptions.iter().map(buffered).collect::<Vec<_>>(),
-            turn,
-        )?;
+        let mut buffered = self.subscriptions.to_vec();
+        for subscription in &mut buffered {
+            subscription.handler = Some(buffer.clone());
+        }
+        server.subscribe(client, &buffered, turn)?;
         server.cluster.peers.replicate_changes(&server.hub, turn);
         self.buffer = Some(buffer);
         self.gap_cursor = None;
@@ -524,11 +491,8 @@ impl<'a> Replay<'a> {
     /// Sends a `gap` notice if a peer or the database did not respond.
     fn report_missing(&self, turn: &mut TurnContext) {
         if !self.missing.is_empty() {
-            let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
-            let notice = format!(
-                "no response from {}; earlier messages may be missing",
-                missing.join(", ")
-            );
+            let missing = Vec::from_iter(self.missing.clone()).join(", ");
+            let notice = format!("no response from {missing}; earlier messages may be missing");
             self.hub
                 .send(self.client, &Outgoing::Notice("gap", &notice), 0, turn);
         }
@@ -565,23 +529,17 @@ impl<'a> Replay<'a> {
         if self.is_hidden(&message.channel) {
             return false;
         }
-        self.gap_cursor = self
-            .gap_cursor
-            .map(|cursor| Cursor::advance(Some(cursor), id));
-        let matches_channel =
-            |subscription: &&ClientSubscription| subscription.pattern.matches(&message.channel);
-        let subscription = self
-            .subscriptions
-            .iter()
-            .filter(matches_channel)
-            .min_by_key(|subscription| subscription.pattern.has_wildcards());
-        let (pattern, number) = subscription.map_or((None, 0), |subscription| {
-            (Some(&subscription.pattern), subscription.number)
-        });
-        let via = pattern
-            .filter(|pattern| pattern.has_wildcards())
-            .map(Pattern::as_str);
-        queue_replayed(message, via, number, self.client, self.hub, turn);
+        if let Some(cursor) = &mut self.gap_cursor {
+            *cursor = Cursor::advance(Some(*cursor), id);
+        }
+        let subscriptions = self.subscriptions.iter();
+        let matching = subscriptions.filter(|it| it.pattern.matches(&message.channel));
+        let (via, number) = match matching.min_by_key(|it| it.pattern.has_wildcards()) {
+            Some(it) if it.pattern.has_wildcards() => (Some(it.pattern.as_str()), it.number),
+            Some(it) => (None, it.number),
+            None => (None, 0),
+        };
+        queue_replayed(message, via, number, self.call, turn);
         true
     }
 }
@@ -664,19 +622,18 @@ pub(super) fn queue_replayed(
     message: &Message,
     via: Option<&str>,
     number: u64,
-    client: &Arc<Client>,
-    hub: &Hub,
+    call: &OwnedCall,
     turn: &mut TurnContext,
 ) {
-    let format = client.format();
+    let format = call.client.format();
     let message = MessageRef {
         id: if format.has_ids { message.id } else { None },
         via,
         ..message.to_ref()
     };
-    if turn.write(client, 1, |out| {
+    if turn.write(&call.client, 1, |out| {
         (format.encode_message)(&message, number, out)
     }) {
-        hub.counters.messages_out.add(1);
+        call.server.hub.counters.messages_out.add(1);
     }
 }
