@@ -12,6 +12,7 @@ use crate::time::Timestamp;
 pub use hubbub_shared::message::Item;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The sender of a batch, and its delivery options.
@@ -166,7 +167,7 @@ impl Audience<'_> {
 }
 
 /// The result of publishing a batch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PublishOutcome {
     /// The sequence number of the first message.
     pub first_seq: Seq,

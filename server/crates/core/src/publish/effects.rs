@@ -258,37 +258,33 @@ impl BatchEffects {
         let mut pager = Pager::new(transaction, delivery, &table, &mut self.wakeups)?;
         let mut published = Vec::new();
         for (index, record) in records.iter().enumerate() {
-            let state = match alert_state(channel, &record.item) {
-                Some(_) if is_duplicate(index) => None,
-                state => state,
+            let state = alert_state(channel, &record.item);
+            let (Some(state), false) = (state, is_duplicate(index)) else {
+                published.push(None);
+                continue;
             };
-            let message = state.map(|state| AlertMessage {
+            let actor = author.actor.as_ref();
+            let message = AlertMessage {
                 channel,
                 id: first_id.offset_by(index),
                 sender: record.from,
-                author: author
-                    .actor
-                    .as_ref()
-                    .map_or(record.from, |actor| &actor.name),
-                principal: author.actor.as_ref().map(|actor| &actor.principal),
+                author: actor.map_or(record.from, |actor| &actor.name),
+                principal: actor.map(|actor| &actor.principal),
                 tenant: author.tenant,
                 state,
                 item: &record.item,
-            });
-            let changed = message.map(|message| transition::apply(&mut pager, &message));
-            let changed = changed.transpose()?;
-            if let Some(new) = &changed {
-                let old_len = record.item.payload.len() + record.item.headers.map_or(0, str::len);
-                self.added_bytes += new.byte_len().saturating_sub(old_len);
-                if new.headers.get(ACK_FOR).is_some()
-                    && let key = transition::key_of(&record.item)
-                    && let Some(alert) = alerts::latest(pager.sql, channel, &key)?
-                {
-                    self.snoozes += 1;
-                    self.added_bytes += transition::message_bytes(&alert);
-                }
+            };
+            let new = transition::apply(&mut pager, &message)?;
+            let old_len = record.item.payload.len() + record.item.headers.map_or(0, str::len);
+            self.added_bytes += new.byte_len().saturating_sub(old_len);
+            if new.headers.get(ACK_FOR).is_some()
+                && let key = transition::key_of(&record.item)
+                && let Some(alert) = alerts::latest(pager.sql, channel, &key)?
+            {
+                self.snoozes += 1;
+                self.added_bytes += transition::message_bytes(&alert);
             }
-            published.push(changed);
+            published.push(Some(new));
         }
 
         self.audit_entries = published
@@ -300,12 +296,8 @@ impl BatchEffects {
         let items: Vec<_> = std::iter::zip(&records, &published)
             .map(|(record, new)| new.as_ref().map_or(record.item.clone(), ItemBuf::item))
             .collect();
-        Ok(Some(RecordBuffer::pack(
-            first.from,
-            &items,
-            first_id,
-            first.at_ms,
-        )))
+        let packed = RecordBuffer::pack(first.from, &items, first_id, first.at_ms);
+        Ok(Some(packed))
     }
 
     /// Returns `true` if a route may take one of the batch's ordinary messages.

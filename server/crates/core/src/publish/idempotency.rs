@@ -13,7 +13,7 @@ use hubbub_auth::digest;
 use hubbub_hub::dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
 use hubbub_hub::quota::network;
 use hubbub_hub::{Channel, DeliveryScope, Item, Principal, Publisher, TurnContext};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use std::borrow::Cow;
 
 /// The arguments that all segments of a batch with idempotency keys share.
@@ -70,12 +70,7 @@ impl KeyedBatch<'_> {
         for keys in messages.keys {
             self.dedup.renew(&channel.name, keys, self.turn.now.instant);
         }
-        caller.authorize(
-            Permission::Write,
-            SubjectKind::Channel,
-            &channel.name,
-            &server.access,
-        )?;
+        server.authorize(caller, Permission::Write, &channel.name)?;
         let publisher = Publisher {
             client: caller.client.as_ref(),
             receipt: messages.receipt,
@@ -178,11 +173,9 @@ impl Server {
             return Ok(None);
         };
         let IdempotencyKeys { prefix, number, .. } = IdempotencyKeys::new(key, 0)?;
-        Ok(Some(format!(
-            "{}\t{}-{number}",
-            self.key_scope(caller),
-            digest(&[target, &prefix])
-        )))
+        let scope = self.key_scope(caller);
+        let hash = digest(&[target, &prefix]);
+        Ok(Some(format!("{scope}\t{hash}-{number}")))
     }
 }
 

@@ -70,15 +70,10 @@ impl WriteOp for PublishIncoming {
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
-        let PublishIncoming {
-            context,
-            channels,
-            batches,
-            ..
-        } = self;
+        let channels = &self.channels;
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
         let at = Timestamp::from_unix_ms(clock::unix_ms());
-        batches.clear();
+        self.batches.clear();
         let mut add_batch = |name: &str, record: Record<'_>| {
             let channel = channels.iter().find(|channel| *channel.name == *name);
             let (Some(channel), Ok(from)) = (channel, ClientName::parse(record.from)) else {
@@ -96,12 +91,13 @@ impl WriteOp for PublishIncoming {
                 ..to_item(&record)
             }];
             let batch = Submission::new(channel, &publisher, &items, Vec::new(), at);
-            let effects =
-                BatchEffects::new(context, &batch, &items, Source::Program, || author(&from));
-            batches.push(DurableBatch::new(batch, from, effects));
+            let effects = BatchEffects::new(&self.context, &batch, &items, Source::Program, || {
+                author(&from)
+            });
+            self.batches.push(DurableBatch::new(batch, from, effects));
         };
         transaction.take_incoming(&names, Self::MAX_MESSAGES, MAX_BYTES, &mut add_batch)?;
-        batches
+        self.batches
             .iter_mut()
             .try_for_each(|batch| batch.write(transaction, hub))
     }

@@ -33,7 +33,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{strip_hash, validate_channel_name};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -171,12 +171,8 @@ impl Server {
     ) -> Result<PublishGrant, ProtocolError> {
         let bare_name = strip_hash(name);
         let acl_version = self.access.acl_version(caller.login.as_ref());
-        if let Err(error) = caller.authorize(
-            Permission::Write,
-            SubjectKind::Channel,
-            bare_name,
-            &self.access,
-        ) && !(caller.is_pushing && self.access.may_only_push(caller.login.as_deref(), name))
+        if let Err(error) = self.authorize(caller, Permission::Write, bare_name)
+            && !(caller.is_pushing && self.access.may_only_push(caller.login.as_deref(), name))
         {
             // An invalid name takes precedence over the permission error.
             validate_channel_name(name)?;
@@ -198,9 +194,7 @@ impl Server {
     #[inline]
     pub fn authorize_publish_existing(&self, caller: &Caller, name: &str) -> Option<PublishGrant> {
         let acl_version = self.access.acl_version(caller.login.as_ref());
-        caller
-            .authorize(Permission::Write, SubjectKind::Channel, name, &self.access)
-            .ok()?;
+        self.authorize(caller, Permission::Write, name).ok()?;
         Some(PublishGrant {
             channel: self.hub.channels.find(name)?,
             acl_version,
@@ -446,26 +440,21 @@ pub fn publish_command(
         ..Messages::new(&items)
     };
     let published = server.publish(caller, &grant, messages, turn)?;
-    let published = published.into_outcome()?;
+    let Some(published) = published.into_outcome()? else {
+        return Ok(Outcome::Deferred);
+    };
 
-    Ok(published.map_or(Outcome::Deferred, |published| {
-        let PublishOutcome {
-            first_seq: seq,
-            first_id: id,
-            receivers: subscribers,
-        } = published;
-        let is_durable = grant.channel.is_durable() && delivery_scope != DeliveryScope::Transient;
-        let origin = match server.hub.channels.tail.origin() {
-            Some(origin) if is_durable => origin.to_string(),
-            _ => server.hub.origin.clone(),
-        };
-        Outcome::Reply(Reply::Published(PublishedReply {
-            origin,
-            seq,
-            id,
-            subscribers,
-        }))
-    }))
+    let is_durable = grant.channel.is_durable() && delivery_scope != DeliveryScope::Transient;
+    let origin = match server.hub.channels.tail.origin() {
+        Some(origin) if is_durable => origin.to_string(),
+        _ => server.hub.origin.clone(),
+    };
+    Ok(Outcome::Reply(Reply::Published(PublishedReply {
+        origin,
+        seq: published.first_seq,
+        id: published.first_id,
+        subscribers: published.receivers,
+    })))
 }
 
 /// Builds a message from a command's `data`, `headers` and `reply` arguments, and validates it.

@@ -6,8 +6,6 @@ use hubbub_cluster::rpc::Procedure;
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::{Hub, PublishOutcome};
 use hubbub_shared::clock;
-use hubbub_shared::message::Seq;
-use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -35,12 +33,7 @@ struct RemoteReceipt {
     is_own: bool,
     /// Identifies the server process that accepted the messages, as in a message's `origin` field.
     origin: String,
-    /// The `seq` of the first message.
-    seq: Seq,
-    /// The ID of the first message.
-    id: MessageId,
-    /// The number of clients that each message was queued for.
-    subscribers: u64,
+    published: PublishOutcome,
 }
 
 pub(crate) fn serve_procedures(server: &Arc<Server>) {
@@ -96,9 +89,7 @@ async fn local_receipts(server: Arc<Server>, first: FirstKey) -> Result<Vec<Remo
             count: count as usize,
             is_own: receipt.origin.is_none(),
             origin: receipt.origin.as_deref().unwrap_or(&hub.origin).to_owned(),
-            seq: receipt.published.first_seq,
-            id: receipt.published.first_id,
-            subscribers: receipt.published.receivers,
+            published: receipt.published,
         });
     Ok(rows.collect())
 }
@@ -118,11 +109,7 @@ fn record(hub: &Hub, first: &FirstKey, mut rows: Vec<RemoteReceipt>) {
         };
         let receipt = PublishReceipt {
             origin: Some(row.origin.into()),
-            published: PublishOutcome {
-                first_seq: row.seq,
-                first_id: row.id,
-                receivers: row.subscribers,
-            },
+            published: row.published,
         };
         dedup.record_remote(&first.channel, &keys, &receipt, now);
     }
