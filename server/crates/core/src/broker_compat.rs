@@ -150,12 +150,8 @@ impl Server {
         {
             return Ok(None);
         }
-        self.log_in(
-            client,
-            Some(user).filter(|user| !user.is_empty()),
-            secret,
-            turn,
-        )
+        let name = Some(user).filter(|user| !user.is_empty());
+        self.log_in(client, name, secret, turn)
     }
 
     /// Completes a handshake. Does nothing for an authenticated client.
@@ -174,7 +170,7 @@ impl Server {
         }
         self.access.require_any_permission(None)?;
         self.require_admitted(caller.client.as_ref())?;
-        if let Some(Ok(name)) = (!name.is_empty()).then(|| ClientName::parse(name)) {
+        if let Ok(name) = ClientName::parse(name) {
             let _ = self.rename(caller, name, turn);
         }
         Ok(())
@@ -197,12 +193,8 @@ impl Server {
         description: &str,
         alias: &str,
     ) -> Result<()> {
-        caller.authorize(
-            Permission::Read,
-            SubjectKind::Service,
-            service,
-            &self.access,
-        )?;
+        let kind = SubjectKind::Service;
+        caller.authorize(Permission::Read, kind, service, &self.access)?;
         self.services
             .offer(caller.client()?, service, description, Some(alias))
     }

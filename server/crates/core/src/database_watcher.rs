@@ -43,9 +43,8 @@ impl Watcher {
     fn run(mut self) {
         let mut next_check = clock::now() + REPLICATION_CHECK_INTERVAL;
         while !self.server.hub.is_draining() {
-            if let Err(error) =
-                self.poll_incoming(next_check.saturating_duration_since(clock::now()))
-            {
+            let timeout = next_check.saturating_duration_since(clock::now());
+            if let Err(error) = self.poll_incoming(timeout) {
                 log::debug!("cannot watch the database: {error}");
                 self.server.store.set_replication(Replication::Unavailable);
                 thread::sleep(RETRY_DELAY);
@@ -61,11 +60,7 @@ impl Watcher {
     /// Submits the next batch of incoming messages to the database writer. Waits up to `timeout`
     /// for the previous batch to finish or for new messages to arrive.
     fn poll_incoming(&mut self, timeout: Duration) -> Result<(), Error> {
-        match self
-            .in_flight
-            .as_ref()
-            .map(|in_flight| in_flight.recv_timeout(timeout))
-        {
+        match self.in_flight.as_ref().map(|it| it.recv_timeout(timeout)) {
             Some(Err(RecvTimeoutError::Timeout)) => return Ok(()),
             Some(Ok(false)) => thread::sleep(RETRY_DELAY),
             _ => {}
@@ -84,11 +79,8 @@ impl Watcher {
         }
 
         let (done, in_flight) = mpsc::channel();
-        self.server.store.write(Box::new(PublishIncoming::new(
-            self.server.effects.clone(),
-            channels,
-            done,
-        )));
+        let publish = PublishIncoming::new(self.server.effects.clone(), channels, done);
+        self.server.store.write(Box::new(publish));
         self.in_flight = Some(in_flight);
         Ok(())
     }

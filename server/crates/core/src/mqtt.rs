@@ -1,12 +1,10 @@
 //! Commands that list and delete MQTT's retained messages and persistent sessions.
 
-use super::context::{OwnedCall, Result, RetainedChannels, Server, text_reply};
-use hubbub_auth::Visibility;
+use super::context::{OwnedCall, Result, RetainedChannels, Server, format_time, text_reply};
 use hubbub_engine::Hint;
-use hubbub_hub::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
-use hubbub_shared::names::{Pattern, quote, validate_channel_name};
+use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{
@@ -22,8 +20,8 @@ const PAGE_ROWS: usize = 1_000;
 
 pub(super) async fn retained(call: Arc<OwnedCall>) -> Result<Reply> {
     let pattern = Pattern::parse(call.command().text("match")?.as_deref().unwrap_or(">"))?;
-    let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
-    let limit = max_rows(&call)?;
+    let visibility = call.visibility();
+    let limit = max_rows(&call);
     let index = index(&call.server)?;
 
     let is_exact = !pattern.has_wildcards();
@@ -81,7 +79,7 @@ fn retained_info(
 }
 
 pub(super) async fn unretain(call: Arc<OwnedCall>) -> Result<Reply> {
-    let channel = validate_channel_name(&call.command().required("channel")?)?.to_owned();
+    let channel = call.channel()?;
     index(&call.server)?.flush_all_servers().await;
     let name = channel.clone();
     let delete = call.transact(move |sql, _| retained::delete(sql, &name));
@@ -101,32 +99,26 @@ pub(super) async fn unretain(call: Arc<OwnedCall>) -> Result<Reply> {
 
 pub(super) async fn sessions(call: Arc<OwnedCall>) -> Result<Reply> {
     let name = call.command().text("name")?.map(|name| name.into_owned());
-    let limit = max_rows(&call)?;
-    let rows = call.query(move |sql, _| {
-        let info = |row: sessions::SessionRow| SessionInfo {
-            id: row.fence.session.to_string(),
-            // Truncate the client id, which may be up to 65,535 bytes long.
-            client_id: row.identity.client_id.chars().take(ROW_BYTES / 4).collect(),
-            name: row.identity.name,
-            subscriptions: row.subscriptions.len() as u64,
-            queued: row.queued,
-            expires_at: row.disconnected_ms.map(|disconnected_ms| {
-                format_time(disconnected_ms + 1000 * i64::from(row.identity.expiry_s))
-            }),
-        };
-        Ok(sessions::list(sql, name.as_deref(), limit + 1)?
-            .into_iter()
-            .map(info)
-            .collect::<Vec<_>>())
-    });
-
-    let mut sessions = rows.await?;
-    let truncated = sessions.len() > limit;
-    sessions.truncate(limit);
+    let limit = max_rows(&call);
+    let read = call.query(move |sql, _| sessions::list(sql, name.as_deref(), limit + 1));
+    let rows = read.await?;
     Ok(Reply::Sessions(SessionsReply {
-        sessions,
-        truncated,
+        truncated: rows.len() > limit,
+        sessions: rows.into_iter().take(limit).map(session_info).collect(),
     }))
+}
+
+fn session_info(row: sessions::SessionRow) -> SessionInfo {
+    let expiry_ms = 1000 * i64::from(row.identity.expiry_s);
+    SessionInfo {
+        id: row.fence.session.to_string(),
+        // Truncate the client id, which may be up to 65,535 bytes long.
+        client_id: row.identity.client_id.chars().take(ROW_BYTES / 4).collect(),
+        name: row.identity.name,
+        subscriptions: row.subscriptions.len() as u64,
+        queued: row.queued,
+        expires_at: row.disconnected_ms.map(|ms| format_time(ms + expiry_ms)),
+    }
 }
 
 pub(super) async fn discard(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -150,10 +142,6 @@ fn index(server: &Server) -> Result<Arc<dyn RetainedChannels>> {
 }
 
 /// Returns how many rows fit into the caller's outbox.
-fn max_rows(call: &OwnedCall) -> Result<usize> {
-    Ok((call.caller.client()?.outbox.reply_capacity() / ROW_BYTES).min(MAX_LIST_ROWS))
-}
-
-fn format_time(unix_ms: i64) -> String {
-    Timestamp::from_unix_ms(unix_ms).as_str().to_owned()
+fn max_rows(call: &OwnedCall) -> usize {
+    (call.client.outbox.reply_capacity() / ROW_BYTES).min(MAX_LIST_ROWS)
 }

@@ -55,7 +55,7 @@ pub(super) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
             break messages.last().and_then(|oldest| oldest.id);
         }
         match found.next {
-            Some(before) if !call.caller.client()?.is_closed() => request.before = before,
+            Some(before) if !call.client.is_closed() => request.before = before,
             _ => break None,
         }
     };

@@ -34,12 +34,8 @@ pub(crate) fn serve_procedures(server: &Arc<Server>) {
 }
 
 pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        turn,
-    } = call;
+    let command = call.command;
+    let caller = &*call.caller;
     let service = command.required("service")?;
     let empty = if caller.uses_text_protocol() {
         Payload::Text("")
@@ -47,34 +43,29 @@ pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
         Payload::Json("null")
     };
     let payload = payload(command, "data").unwrap_or(empty);
+    let max_ms = MAX_REQUEST_TIMEOUT.as_millis() as u64;
     let timeout = match command.number("timeout_ms")? {
         None => DEFAULT_REQUEST_TIMEOUT,
-        Some(ms) => Some(Duration::from_millis(ms))
-            .filter(|timeout| *timeout <= MAX_REQUEST_TIMEOUT && !timeout.is_zero())
-            .ok_or_else(|| {
-                let max_ms = MAX_REQUEST_TIMEOUT.as_millis();
-                ProtocolError::bad_argument(format!(
-                    "timeout_ms must be from 1 to {max_ms}, not {ms}"
-                ))
-            })?,
+        Some(ms) if (1..=max_ms).contains(&ms) => Duration::from_millis(ms),
+        Some(ms) => {
+            let message = format!("timeout_ms must be from 1 to {max_ms}, not {ms}");
+            return Err(ProtocolError::bad_argument(message));
+        }
     };
 
     // `once` is the protocol's name for the idempotency key.
-    let idempotency_key = server.scoped_idempotency_key(
-        caller,
-        validate_channel_name(&service).unwrap_or(&service),
-        command.text("once")?,
-    )?;
-    let idempotency_key = idempotency_key.as_deref();
+    let once = command.text("once")?;
+    let target = validate_channel_name(&service).unwrap_or(&service);
+    let key = call.server.scoped_idempotency_key(caller, target, once)?;
     let request = NewRequest {
         service: &service,
         payload,
         timeout,
         command_id: command.id,
         fairness_key: None,
-        idempotency_key,
+        idempotency_key: key.as_deref(),
     };
-    server.send_request(caller, &request, turn)?;
+    call.server.send_request(caller, &request, call.turn)?;
     Ok(Outcome::Deferred)
 }
 
@@ -88,12 +79,8 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<()> {
         let caller = Caller::new(client.clone());
-        caller.authorize(
-            Permission::Write,
-            SubjectKind::Service,
-            request.service,
-            &self.access,
-        )?;
+        let kind = SubjectKind::Service;
+        caller.authorize(Permission::Write, kind, request.service, &self.access)?;
         self.send_request(&caller, request, turn)
     }
 
@@ -120,30 +107,21 @@ pub(super) async fn serve(call: Arc<OwnedCall>) -> Result<Reply> {
         .services
         .offer(&call.client, &service, description.trim(), None)?;
     call.pipelined(sync_peers(server, &call.client)).await?;
-    Ok(text_reply(format!(
-        "serving {}",
-        validate_channel_name(&service)?
-    )))
+    let name = validate_channel_name(&service)?;
+    Ok(text_reply(format!("serving {name}")))
 }
 
 pub(super) fn unserve(call: Call<'_>) -> Result<Outcome> {
     let service = call.command.required("service")?;
-    call.server
-        .services
-        .withdraw(call.caller.client()?, &service)?;
-    reply_done(format!(
-        "no longer serving {}",
-        validate_channel_name(&service)?
-    ))
+    let client = call.caller.client()?;
+    call.server.services.withdraw(client, &service)?;
+    let name = validate_channel_name(&service)?;
+    reply_done(format!("no longer serving {name}"))
 }
 
 pub(super) fn respond(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        turn,
-    } = call;
+    let Server { hub, services, .. } = &**call.server;
+    let command = call.command;
     let request_id = command.required("request_id")?;
     let error = command.text("error")?;
     let response = match (&error, payload(command, "data")) {
@@ -157,9 +135,7 @@ pub(super) fn respond(call: Call<'_>) -> Result<Outcome> {
             ));
         }
     };
-    server
-        .services
-        .respond(caller.client()?, &request_id, response, &server.hub, turn)?;
+    services.respond(call.caller.client()?, &request_id, response, hub, call.turn)?;
     reply_done(format!("responded to {request_id}"))
 }
 

@@ -5,6 +5,7 @@ use crate::groups::tasks::GroupTasks;
 use crate::paging::{self_check, timer_tasks};
 use crate::schedules::scheduler;
 use futures::channel::oneshot;
+use hubbub_engine::follow_commits;
 use hubbub_hub::SysEvent;
 use hubbub_paging::delivery;
 use hubbub_paging::delivery::watchdog::WatchdogUrl;
@@ -30,13 +31,7 @@ impl Tasks {
     /// Loads the caches and spawns the tasks. Call this before the first peer or client connects.
     /// Fails with `storage` if the database cannot be read.
     pub async fn start(server: &Arc<Server>) -> Result<Tasks> {
-        let Server {
-            hub,
-            writer,
-            store,
-            engine,
-            ..
-        } = &**server;
+        let Server { hub, writer, .. } = &**server;
         server.channel_sync.start().await?;
         let mut turn = writer.turn();
         let joined = SysEvent::ServerJoined {
@@ -52,12 +47,13 @@ impl Tasks {
         rt::spawn(deliver_results(server.clone()));
         rt::spawn(enforce_acls(server.clone()));
         if server.has_shared_database() {
-            rt::spawn(hubbub_engine::follow_commits(store.clone(), writer.clone()));
+            rt::spawn(follow_commits(server.store.clone(), writer.clone()));
         }
         server.acl.start(writer);
         server.conversations.start().await?;
         server.delivery.start().await?;
-        rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
+        let inboxes = server.inboxes.clone();
+        rt::spawn(inboxes.run(server.engine.clone(), writer.clone()));
 
         let (guard, routes_stopped) = oneshot::channel();
         // In a drill, the deliveries stay in their queues, with all of their attempts left.

@@ -46,11 +46,7 @@ impl<'a> HeadersBuilder<'a> {
             return Err(ProtocolError::new(Code::TooMany, message));
         }
 
-        let occurrences = self
-            .names
-            .iter()
-            .filter(|existing| **existing == name)
-            .count();
+        let occurrences = self.names.iter().filter(|it| **it == name).count();
         self.names.push(name);
         if occurrences > 0
             || name == BASE64.0
