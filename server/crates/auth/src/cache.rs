@@ -157,7 +157,7 @@ impl AclCache {
         self.account_names.contains_key(&*fold_case(name))
     }
 
-    /// Checks that whoever appears as `name` would not pass for any account but `own`.
+    /// Checks that `name` cannot be confused with any account other than `own`.
     ///
     /// # Errors
     /// `name-taken` if it looks like the name or the display name of another account.

@@ -1,4 +1,4 @@
-//! Keeps the replies to NATS requests from other accounts.
+//! Hides the replies to NATS requests from other accounts.
 //!
 //! A NATS client receives replies under `_INBOX.ID`, where `ID` is random. To read them, a caller
 //! must know that ID: a wildcard cannot stand for it, and lists do not show it.

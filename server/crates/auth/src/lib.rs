@@ -125,7 +125,8 @@ impl AccessControl {
         )
     }
 
-    /// Makes the hub count as having accounts, even before anybody has used single sign-on.
+    /// Records that single sign-on is configured. The hub then counts as having accounts, even
+    /// before the first login.
     pub fn enable_sso(&mut self) {
         self.has_sso = true;
         self.anonymous = AnonymousPolicy::Closed;

@@ -6,7 +6,7 @@ use hubbub_hub::{AccountId, Login};
 use hubbub_shared::names::direct::{self, ACCOUNT_PREFIX, participants};
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
 
-/// Returns the token that stands for an account in channel names.
+/// Returns the segment that identifies an account in channel names.
 pub fn account_key(account: &AccountId) -> String {
     direct::account_key(&account.name, account.serial)
 }

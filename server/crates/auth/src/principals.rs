@@ -35,11 +35,12 @@ impl AclCache {
         }
     }
 
-    /// Removes from `changes` what is already so, and adds the deletion of the tokens and invitations
-    /// that end with the rest.
+    /// Removes the entries of `changes` that have no effect. Then adds the deletion of the tokens
+    /// and invitations that the remaining entries revoke.
     ///
-    /// A token ends with its account and, unless it can only write, with the account's password. An
-    /// invitation ends with the credential that created it, and when its author stops being an admin.
+    /// A token is revoked when its account is deleted and, unless it is write-only, when the
+    /// password changes. An invitation is revoked with the credential that created it, and when its
+    /// author stops being an admin.
     pub fn cascade(&self, changes: &mut AclChanges) {
         changes
             .accounts

@@ -99,7 +99,7 @@ pub struct Token {
     pub restrictions: Option<Vec<Rule>>,
     /// The [`AccountId::serial`] of the account.
     pub serial: u64,
-    /// The principal that created the token. The token does not end with it.
+    /// The principal that created the token. Revoking it does not revoke the token.
     pub issued_by: Principal,
     /// Whether this token belongs to a login session that has ended.
     ///
@@ -142,7 +142,7 @@ impl Token {
         matches!(&self.restrictions, Some(rules) if !rules.iter().any(reads))
     }
 
-    /// Names the token for people, as in `token "nightly"`, or by its `id` if it has no label.
+    /// Returns a description such as `token "nightly"`, or `token ID` if it has no label.
     pub fn describe(&self, id: &str) -> String {
         match &*self.label {
             "" => format!("token {id}"),
@@ -228,7 +228,7 @@ pub struct AclChanges {
     pub private_channels: BTreeMap<String, Option<PrivateChannel>>,
     /// The conversations to add, as pairs of account and channel. They are not cached.
     pub followed: BTreeSet<(String, String)>,
-    /// The conversations to remove, likewise.
+    /// The conversations to remove, as pairs of account and channel. They are not cached.
     pub unfollowed: BTreeSet<(String, String)>,
     /// The new welcome message of the hub.
     pub welcome: Option<String>,

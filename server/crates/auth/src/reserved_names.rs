@@ -100,7 +100,8 @@ pub fn resembles_label(name: &str) -> bool {
     labels.map(skeleton).contains(&skeleton(name))
 }
 
-/// Returns `true` if `name` claims to speak for the hub, as `admin`, `Root2` and `hubbub-support` do.
+/// Returns `true` if `name` looks like an official one, such as `admin`, `Root2` or
+/// `hubbub-support`.
 pub fn resembles_official(name: &str) -> bool {
     let first_word = name
         .split(|c: char| !c.is_alphabetic())

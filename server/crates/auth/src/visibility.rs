@@ -12,7 +12,7 @@ use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_shared::protocol::reply::{ClientInfo, Reply, StatsReply};
 use std::sync::Arc;
 
-/// Stands for a person whom the caller may not look up. No client or account can have this name.
+/// The placeholder for a person whom the caller may not look up. It is not a valid name.
 pub(super) const HIDDEN_NAME: &str = "(hidden)";
 
 /// A filter for the list rows that one caller may see. The default hides nothing.
@@ -110,8 +110,8 @@ impl Visibility {
         }
     }
 
-    /// Returns `true` if the caller may see totals across all channels. An admin's token may even
-    /// if it is restricted, so that monitoring needs no access to messages.
+    /// Returns `true` if the caller may see totals across all channels. This includes an admin's
+    /// restricted token, so that monitoring needs no access to messages.
     fn includes_totals(&self) -> bool {
         self.access.as_ref().is_none_or(|access| {
             !access.has_accounts() || access.cache().has_admin_role(self.login.as_deref())

@@ -111,7 +111,7 @@ async fn dispatch_routes(server: Arc<Server>, _guard: oneshot::Sender<()>) {
 async fn expire_provisional(server: Arc<Server>) {
     const INTERVAL: Duration = Duration::from_millis(500);
     loop {
-        // Their share shrinks when others use up the memory.
+        // The memory for provisional connections shrinks as other connections use more.
         server.writer.trim_provisional();
         let added = server.hub.provisional.added.listen();
         let clients = server.hub.provisional.connections();

@@ -72,7 +72,7 @@ impl OwnedCall {
     }
 
     /// Runs [`OwnedCall::change_acl`], and replies with `summary`. If the command has `dry_run=on`,
-    /// this writes nothing, and only warns of what would stop working.
+    /// this writes nothing, and returns the warning that the change would cause.
     pub(super) async fn change_or_preview_acl(
         self: &Arc<Self>,
         summary: String,

@@ -117,8 +117,8 @@ impl Server {
         login
     }
 
-    /// Returns the name under which a token's later rejection is reported, or `None` if it is a
-    /// person's login.
+    /// Returns the description that the admins receive if the token is later rejected, or `None` if
+    /// it is a person's login.
     fn secret_name(&self, id: &str) -> Option<SecretName> {
         let cache = self.access.cache();
         let token = cache.token(id)?;

@@ -213,14 +213,14 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
         }
         check_rule_count(cache, &name, changes)?;
         if let Some(hash) = &hash {
-            // The password would outlive the caller's removal at the provider.
+            // With a password, the caller would keep access after being removed at the provider.
             if account.oidc_id.take().is_some() && call.is_own_account(&name) {
                 let message = "you use single sign-on; only another admin can replace it with a \
                                password";
                 return Err(ProtocolError::new(Code::NotAllowed, message));
             }
             account.password = Some(hash.clone());
-            // A program has had no password that this one could replace.
+            // A program has no old password, so its tokens stay valid.
             if !is_new && !call.server.is_program(&name) {
                 account.password_version = fastrand::u64(1..);
             }
@@ -278,8 +278,8 @@ pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
     };
     let name = fold_case(&id.name);
-    // Each change makes all servers authorize their clients again. The key is not that of other
-    // changes, whose quota a stolen token could use up.
+    // Each change makes all servers authorize their clients again. It has a quota key of its own,
+    // because a stolen token could use up the quota for profile changes.
     let key = format!("password/{}", call.caller.principal().namespace());
     if !call.server.people_quota.consume(&key, 1, clock::now()) {
         let message = format!(
@@ -329,7 +329,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
     let account = find_account(&server.access.cache(), &name)?.clone();
     let principal = call.caller.principal();
     let own_token = server.access.cache().token_of(principal).cloned();
-    // Otherwise, deleting a leaked token would not suffice.
+    // A leaked token must not be able to create others that survive its deletion.
     if call.is_own_account(&name) && own_token.is_some_and(|token| !token.is_session()) {
         let message = "a token cannot create tokens for its own account; log in with your password \
                        or by single sign-on, or ask an admin";

@@ -99,7 +99,7 @@ pub struct AuthorizationResponse {
 pub(crate) struct Identity {
     /// `ISSUER#SUBJECT`. An issuer has no fragment, so this is unambiguous.
     pub id: String,
-    /// The claims of the ID token, the user info and the access token, of which the first counts.
+    /// The claims of the ID token, the user info and the access token, in order of precedence.
     sources: Vec<Claims>,
     /// Why the user info is missing. A login that needs nothing from it still succeeds.
     pub user_info_error: Option<ProtocolError>,
@@ -162,7 +162,8 @@ fn group_names(claim: &Value) -> Vec<String> {
     }
 }
 
-/// Returns the name of a group, or else its ID. With both, a name could pass for another's ID.
+/// Returns the name of a group, or its ID if it has no name. Accepting both would let a group's
+/// name match another group's ID.
 fn group_name(group: &Value) -> Option<String> {
     // `display` and `value` are those of SCIM (RFC 7643, section 4.1.2).
     let fields = ["name", "displayName", "display", "id", "value"].map(|it| &group[it]);
@@ -200,13 +201,14 @@ struct KeySet {
 /// The hub as the client of one provider.
 ///
 /// Methods fail with `no-responders` if the provider is unusable, and with `not-allowed` if it does
-/// not vouch for the person.
+/// not authenticate the person.
 pub(crate) struct RelyingParty {
     pub config: OidcConfig,
     agent: Agent,
     /// The latest metadata or failure, and when it expires.
     metadata: Mutex<Option<(Result<Arc<Metadata>>, Instant)>>,
-    /// Whether the provider wants the secret in another way than its metadata suggests.
+    /// Whether to send the client secret by the other method (HTTP Basic or form) than the metadata
+    /// suggests.
     is_switched: AtomicBool,
 }
 
@@ -363,9 +365,9 @@ impl RelyingParty {
         Ok(metadata)
     }
 
-    /// Calls `redeem` for each way of sending the secret until the provider accepts one, because the
-    /// metadata does not say which applies to this client. The next login starts with that one, so
-    /// it succeeds even if a rejected request uses up the code.
+    /// Calls `redeem` with one method of sending the client secret and, if that fails, with the
+    /// other. The metadata does not say which one applies to this client. The method that works is
+    /// tried first in the next login, because a rejected request may invalidate the code.
     fn try_both_methods<T>(&self, redeem: impl Fn(bool) -> Result<T>) -> Result<T> {
         let is_bad_code =
             |result: &Result<T>| matches!(result, Err(it) if it.message.starts_with(CODE_REFUSED));

@@ -110,8 +110,8 @@ pub(crate) fn already_owned(what: &str, owner: &str, remedy: &str) -> ProtocolEr
 
 /// Returns `true` if `login` is an admin and `owner` is not, on a hub with access control.
 ///
-/// Creating something that `owner` already has must then fail or take it over. Otherwise, `owner`
-/// would control what the admin relies on.
+/// The admin must then not reuse a channel, group or monitor of `owner` without taking it over,
+/// because `owner` could still change it.
 pub(crate) fn outranks(access: &AccessControl, login: Option<&Login>, owner: &Principal) -> bool {
     !access.is_open()
         && access.is_admin(login)

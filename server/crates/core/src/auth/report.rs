@@ -1,7 +1,8 @@
-//! Tells people what a change to access control ends, and what keeps working.
+//! Builds the warnings and notifications about a change to access control: what it revokes, and
+//! what keeps working.
 //!
-//! What belongs to the hub never stops because of a person. The hub lists the secrets that such a
-//! person knows, and an admin decides whether to replace them.
+//! Shared resources, such as routes and monitors, keep working when their author loses access. The
+//! report lists the secrets that the author knows, so that an admin can replace them.
 
 use super::revocation::Comparison;
 use hubbub_auth::records::{Account, Role, Token};
@@ -18,16 +19,16 @@ use hubbub_store::{Error, Sql};
 /// The maximum number of entries of one kind in a list.
 const MAX_LISTED: usize = 50;
 
-/// What people are told about a change.
+/// The warnings and notifications about one change.
 #[derive(Default)]
 pub(super) struct Report {
-    /// The clauses of the reply to its author.
+    /// The clauses of the warning for the change's author.
     pub warnings: Vec<String>,
-    /// What has happened to an account, as the first line of the message to the admins.
+    /// The first line of the message to the admins, such as `The account ann is banned.`
     pub headline: Option<String>,
     /// The clauses of a message to every admin.
     pub for_admins: Vec<String>,
-    /// Messages to the people whose accounts it concerns.
+    /// The messages to the affected accounts.
     pub notices: Vec<(AccountId, String)>,
 }
 
@@ -148,8 +149,8 @@ impl Report {
     }
 }
 
-/// Returns the words that name the `author` of a change to `account`, such as ` by ann`, unless it
-/// was made with the account's own credentials.
+/// Returns a suffix such as ` by ann` for a change to `account`, or an empty string if `author` is
+/// that account.
 pub(crate) fn by_other(author: &Principal, account: &AccountId) -> String {
     if author.account() == Some(account) {
         String::new()
@@ -158,7 +159,7 @@ pub(crate) fn by_other(author: &Principal, account: &AccountId) -> String {
     }
 }
 
-/// Joins the `clauses` of a reply into a message to a person, which suggests no commands.
+/// Formats the `clauses` of a warning as a message to a person. Omits the suggested commands.
 pub(super) fn to_message(headline: Option<String>, clauses: &[String]) -> String {
     let mut lines = Vec::from_iter(headline);
     for line in clauses.iter().flat_map(|clause| clause.lines()) {
@@ -173,8 +174,8 @@ pub(super) fn to_message(headline: Option<String>, clauses: &[String]) -> String
     lines.join("\n")
 }
 
-/// Returns the message that tells a person of a new token, unless that is a session, or the only way
-/// to reach the account.
+/// Returns the notification about a new token. Returns `None` for a session, and if nobody could
+/// read it without that token.
 fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(AccountId, String)> {
     let cache = change.before.cache();
     let account = cache.account(&token.account)?;
@@ -191,7 +192,8 @@ fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(A
     (is_reachable && !token.is_session()).then(|| (account.id(), text))
 }
 
-/// Describes which of a person's own things a new password ends, and which it does not.
+/// Lists the account's devices, tokens and contact methods that a new password revokes, and those
+/// that keep working.
 fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
     let Comparison { table, now_ms, .. } = change;
     let cache = change.before.cache();
@@ -228,8 +230,9 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
     clauses
 }
 
-/// Lists what the account with this name has added, and what outlasts the change. With `token`, lists
-/// only what was added with that token. Without it, omits what belongs to the account.
+/// Lists the tokens, ping URLs, destinations and ACL entries that the account `name` has created.
+/// With `token`, lists only those created with that token. Without it, omits those that belong to
+/// the account itself.
 fn added_by(
     sql: &mut dyn Sql,
     change: &Comparison<'_>,

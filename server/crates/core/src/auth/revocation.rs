@@ -1,8 +1,8 @@
-//! Carries out the consequences of a change to access control, in its transaction.
+//! Applies the consequences of a change to access control, in its transaction.
 //!
-//! What belongs to a person ends with the account, the credential or the permission behind it:
-//! devices, overrides, silences and acknowledgments. What belongs to the hub keeps working, and is
-//! only [reported](super::report).
+//! A person's devices, overrides, silences and acknowledgments are removed when the account,
+//! credential or permission that they require is revoked. Shared resources, such as routes and
+//! monitors, keep working, and are only [reported](super::report).
 
 use super::report::{Report, abbreviate, to_message};
 use crate::paging::change::to_json;
@@ -31,7 +31,8 @@ const MAX_AUDITED_GAPS: usize = 20;
 /// The work that remains after a change to access control has committed.
 #[derive(Default)]
 pub(super) struct Consequences {
-    /// The affected devices, overrides, silences, alerts and policies, as objects and changes for the audit log.
+    /// The audit log entries, as object and change, for the affected devices, overrides, silences,
+    /// alerts and policies.
     pub audit_entries: Vec<(String, String)>,
     /// The warning for the author of the change. Non-admins learn only about their own account.
     pub warning: Option<String>,
@@ -99,7 +100,8 @@ pub(super) fn write(
     Ok((version, consequences))
 }
 
-/// Returns a warning about what an admin's `changes` would end, and what would remain.
+/// Returns the warning that `write` would produce for `changes`, without the lifted silences and
+/// reopened alerts. Writes nothing.
 pub(super) fn preview(
     sql: &mut dyn Sql,
     delivery: &DeliveryService,
@@ -204,8 +206,8 @@ impl<'a> Comparison<'a> {
             || ban.is_some_and(|ban| ban.until_ms.is_none_or(|until_ms| until_ms > at_ms))
     }
 
-    /// Iterates over the contact methods that end. All end with their account. A device also ends with
-    /// the password, and with the token that added it unless that has merely expired.
+    /// Iterates over the contact methods to delete: all those of a deleted account, and each device
+    /// whose account has a new password or whose token is revoked. A token's expiry does not count.
     pub(super) fn ended_contacts(&self) -> impl Iterator<Item = &Arc<Destination>> {
         let changes = self.changes;
         let ends_login = |id: &String| {
@@ -236,8 +238,8 @@ impl<'a> Comparison<'a> {
         allows(self.before) && !allows(self.after())
     }
 
-    /// Returns `true` if only an admin could set what remains of a silence, and its author stops being
-    /// one.
+    /// Returns `true` if the author of a silence loses the admin role, and its pattern or its
+    /// remaining duration requires that role.
     fn needs_lost_role(&self, author: &Principal, silence: &Silence) -> bool {
         let remaining_ms = silence.until_ms - silence.since_ms.max(self.now_ms);
         let is_admin = |access: &AccessControl| {
@@ -251,8 +253,8 @@ impl<'a> Comparison<'a> {
             && !is_admin(self.after())
     }
 
-    /// Returns `true` if the end of a principal's credential would be routine: its holder makes the
-    /// change, as in a logout, or it is an inactive token that is being pruned.
+    /// Returns `true` if a principal gives up its own credential, as in a logout, or if its
+    /// inactive token is being pruned. Neither reopens the alerts that it has acknowledged.
     fn is_retired(&self, principal: &Principal) -> bool {
         let is_pruned = |id: &str| self.changes.pruned_tokens.contains(id);
         principal == self.author || principal.token().is_some_and(is_pruned)

@@ -191,7 +191,8 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     // The dead letters go first, so that the command can be repeated after a crash.
     call.wait(cascade(&call, &name, AmendedContent::Channel))
         .await??;
-    // Whoever was paged must learn that it is over. A full disk must not prevent the deletion.
+    // Notify the people who were paged. Ignore a failure, because a full disk must not prevent the
+    // deletion.
     if let Err(error) = resolve_all(&call, &paged).await {
         log::warn!(channel = name.as_str(); "cannot resolve the alerts: {}", error.message);
     }
@@ -382,7 +383,7 @@ impl UpdatePlan {
         Ok(ChannelChange::Put(metadata))
     }
 
-    /// Returns `true` if the update gives a public channel the retention of a team's.
+    /// Returns `true` if the update makes a public channel a [team channel](super::team).
     fn starts_team_channel(&self, sql: &mut dyn Sql, stored: &StoredChannel) -> SqlResult<bool> {
         if self.update.retention.is_some()
             || self.rule_retention.is_some()
@@ -462,7 +463,8 @@ impl UpdatePlan {
                 _ => TEAM_DISK_SHARE.to_owned(),
             });
         }
-        // Within a share, private channels are emptied last, so one could displace all the others.
+        // Within a share of the disk, private channels are trimmed last. In the team's share, one
+        // of them could therefore evict the history of all public channels.
         let share = metadata.disk_share.as_deref().unwrap_or_default();
         if is_private && parent_share(share) == TEAM_DISK_SHARE {
             metadata.disk_share = self.tenant.disk_share();

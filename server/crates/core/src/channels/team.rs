@@ -1,8 +1,9 @@
-//! Decides which channels are a team's, and therefore keep their history without being told to.
+//! Makes *team channels* durable automatically: the default channels, and those that a person
+//! starts.
 //!
-//! Subscribing does not count, because a person may only be watching a device. Nor can a person
-//! start a channel in which others have written, since their publishes would then wait for the disk.
-//! The default channels are the team's in any case.
+//! A person starts a channel with its first message, its topic or `create`. Subscribing does not
+//! count, because the person may only be watching a device. Nor does using a channel in which
+//! others have written, because their publishes would then wait for the disk.
 
 use super::metadata::ChannelUpdate;
 use crate::context::{Caller, Server};
@@ -13,7 +14,7 @@ use hubbub_shared::names::{is_inbox, is_system_channel};
 use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::TEAM_HISTORY_BYTES;
 
-/// How the user agents of the web client and of the terminal's chat begin.
+/// The prefixes of the user agents of the web client and the terminal's chat.
 pub(crate) const CHAT_AGENTS: [&str; 2] = ["hubbub web", "hubbub chat"];
 
 /// The retention of a private channel, and of one that a person has started.
@@ -22,14 +23,15 @@ pub(crate) const TEAM_RETENTION: Retention = Retention {
     bytes: Some(TEAM_HISTORY_BYTES),
 };
 
-/// What causes a [`ChannelUpdate`].
+/// The source of a [`ChannelUpdate`].
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum UpdateCause {
     #[default]
     Program,
-    /// A person's command. An unused channel gets the retention of a team's, unless the command sets one.
+    /// A person's command. An unused channel gets [`TEAM_RETENTION`], unless the command sets a
+    /// retention.
     Person,
-    /// A person's message. A channel that it does not start stays as it is.
+    /// A person's message. It changes the channel only if that becomes a team channel.
     Chat,
 }
 

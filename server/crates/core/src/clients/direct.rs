@@ -116,7 +116,7 @@ pub(crate) async fn msg(call: Arc<OwnedCall>) -> Result<Reply> {
     direct.stored = store_in_conversation(&call, &direct, payload, &headers, once).await?;
 
     match send(&call, &direct).await {
-        // The message is safe in its conversation, whatever happens to this copy.
+        // The message is stored in its conversation, so the command succeeds even if sending fails.
         Err(_) if direct.stored.is_some() => {
             let _ = offline::store(&call, &direct, None).await;
             Ok(direct.undelivered_reply())

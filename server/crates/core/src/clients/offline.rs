@@ -138,7 +138,7 @@ fn current_payload(
     Ok(Some(direct.payload.clone()))
 }
 
-/// Returns the key and the message that stand in for the copies that an inbox cannot hold.
+/// Returns the key and the message of the note that an inbox gets when it is over quota.
 fn overflow_note(copy: &OfflineEnvelope) -> (String, (OfflineEnvelope, ItemBuf<'static>)) {
     let channel = copy.stored.as_ref().map_or("", |stored| &stored.channel);
     let text = format!("(I have sent more than your inbox holds; see: history {channel})");

@@ -1,4 +1,4 @@
-//! The server, the caller and the call: what a command runs with.
+//! The context of a command: [`Server`], [`Caller`] and [`Call`].
 
 mod owned;
 mod read_queue;
@@ -146,14 +146,14 @@ pub struct Server {
     pub channel_sync: Arc<ChannelSync>,
     /// Flushes unsaved messages on request, and applies edits and deletions.
     pub conversations: Arc<Conversations>,
-    /// Takes messages and pages to targets outside the hub.
+    /// Delivers messages and pages to targets outside the hub.
     pub delivery: Arc<DeliveryService>,
     /// The result of the latest self-check. See [`Server::paging_health`].
     pub(crate) paging_health: Mutex<PagingHealth>,
     /// The components that a durable publish updates in its transaction.
     pub effects: Arc<EffectContext>,
-    /// Each thread that sends a test or a verification code holds a reference to its tenant, which
-    /// counts them.
+    /// The tenant of each command that is sending tests or verification codes. Each of its threads
+    /// holds a strong reference, so the reference count is the number of threads.
     pub(super) test_threads: Mutex<Vec<Weak<Tenant>>>,
     /// Limits the number of `contact test` commands that each non-admin account runs per hour.
     pub(super) contact_test_quota: WindowQuota,
@@ -338,8 +338,8 @@ impl Server {
         self.hub.channels.tail.origin().is_some()
     }
 
-    /// Guards state that must be the same on all servers. Fails with `storage` unless they
-    /// [share a database](Server::has_shared_database).
+    /// Fails with `storage` unless the servers [share a database](Server::has_shared_database).
+    /// Call this before using state that must be the same on all servers.
     pub fn require_shared_database(&self) -> Result<()> {
         if self.has_shared_database() {
             return Ok(());

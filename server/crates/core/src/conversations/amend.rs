@@ -65,7 +65,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
         call.authorize(Permission::Read, &channel)?;
         let own = caller.principal().account().map_or("", |id| &id.name);
         match other_participant(&channel, own) {
-            // One can always take a direct message back.
+            // Deleting a direct message requires no permission to message its recipient.
             Some(_) if is_deletion => {}
             Some(to) => caller.authorize(Permission::Write, SubjectKind::Person, &to, access)?,
             None => call.authorize(Permission::Write, &channel)?,
@@ -143,9 +143,10 @@ impl AmendRequest {
 
     /// Changes the copies of the message, and then the message itself.
     ///
-    /// The messages that repeat the content of an alert are recognized by that content. Until the
-    /// change `has_cascaded` to them, such a message is therefore left as it is, so that the command
-    /// can be repeated after a failure, and its content is returned.
+    /// If later messages of an alert repeat its content and `has_cascaded` is `false`, this changes
+    /// only the copies, and returns that content. The caller then changes those messages and calls
+    /// this again. They are found by the content, so the original must remain until then, or a
+    /// failed command could not be repeated.
     fn write(
         &self,
         sql: &mut dyn Transaction,

@@ -43,7 +43,7 @@ pub(crate) enum AmendedContent {
     Alert(MessageId, AlertContent),
 }
 
-/// The text and the title of an alert, as its later messages repeat them.
+/// The text and the title of an alert, which identify the later messages that repeat them.
 #[derive(Clone)]
 pub(crate) struct AlertContent {
     key: String,

@@ -1,4 +1,5 @@
-//! The commands that let a person's devices share their conversations, and that change messages.
+//! Commands that synchronize an account's conversations across its devices, and that edit and
+//! delete messages.
 
 pub(super) mod amend;
 mod copies;

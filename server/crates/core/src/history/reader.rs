@@ -100,7 +100,8 @@ where
     let is_failing = server.is_history_failing.clone();
     let client = call.client.clone();
     let page = server.store.query(client.tenant().id, move |reader| {
-        // A canceled read stays queued. The socket lease of its client bounds their number.
+        // A canceled read stays queued. Holding its client keeps the connection charged to its
+        // quota, which bounds the number of such reads.
         let _client = client;
         let result = query(reader, number).and_then(|mut page| {
             if let Some(channel) = &uncached {

@@ -203,7 +203,7 @@ pub(crate) async fn qr(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::Qr(QrReply { rows }))
 }
 
-/// What entitles somebody to an account.
+/// The kind of account that a sign-up token grants.
 enum Grant {
     /// The set-up link.
     FirstAdmin,
@@ -271,7 +271,7 @@ impl Signup {
     }
 }
 
-/// Returns what a token grants. Fails with `invalid-token` if that is nothing.
+/// Looks up a sign-up token. Fails with `invalid-token` if it is unknown, used up or expired.
 fn find(server: &Server, token: &str, now_ms: i64) -> Result<Grant> {
     if let Some((id, invitation)) = server.access.find_invitation(token, now_ms) {
         return Ok(Grant::Member(id, invitation));
@@ -286,7 +286,7 @@ fn find(server: &Server, token: &str, now_ms: i64) -> Result<Grant> {
     Err(ProtocolError::denied(DenialReason::InvalidToken, message))
 }
 
-/// Tells the holder of a token who invites them, and to which channels.
+/// Returns the reply to a `signup` without a name: the invitation's author and channels.
 fn introduce(server: &Server, grant: Grant) -> Reply {
     let Grant::Member(_, invitation) = grant else {
         return text_reply("the invitation is valid");

@@ -34,7 +34,7 @@ struct PrivacyChange {
     names: BTreeSet<String>,
 }
 
-/// What the database knows about a channel that is about to become private.
+/// The stored state that determines whether the caller may make a channel private.
 struct StoredUse {
     /// Whether the caller is the channel's owner or an admin.
     is_owner: bool,

@@ -54,7 +54,7 @@ impl Server {
         })
     }
 
-    /// Runs `work` on the threads for the provider, which serve addresses in turn.
+    /// Runs `work` on the pool for requests to the provider, which serves tenants round-robin.
     async fn ask_provider<T: Send + 'static>(
         &self,
         client: &Arc<Client>,
@@ -105,7 +105,8 @@ async fn log_in(
         ..call.caller.actor()
     };
     if let Some(refusal) = person.refusal.clone() {
-        // The person may well be in the group, and a logout would delete their devices.
+        // If the groups are unknown, the person may still be a member. Do not log them out, which
+        // would delete their devices.
         if person.groups_error.is_some() {
             return Err(refusal);
         }
@@ -153,7 +154,7 @@ async fn log_in(
     }))
 }
 
-/// Logs the warning of a commit, which no admin is there to read.
+/// Logs the warning of a commit, because the reply does not go to an admin.
 fn log_warning(warning: Option<String>) {
     if let Some(warning) = warning {
         log::warn!("single sign-on has changed an account: {warning}");
@@ -170,7 +171,8 @@ struct Person {
     refusal: Option<ProtocolError>,
     /// Why the person's groups are unknown.
     groups_error: Option<ProtocolError>,
-    /// The names for a new account, best first, or the failure that has left the person nameless.
+    /// The candidate names for a new account, best first. An error if the claims have no name and
+    /// the user info could not be fetched.
     names: Result<Vec<ClientName>>,
     display_name: Option<String>,
 }

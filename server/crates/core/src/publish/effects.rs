@@ -72,8 +72,9 @@ impl EffectContext {
             && self.access.cache().private_channel(name).is_none()
     }
 
-    /// Returns `true` if `item` acknowledges an alert, and `author` has lost the right to since it
-    /// was authorized. That revocation could not reopen the alert. Requires the hub lock.
+    /// Returns `true` if `item` acknowledges an alert, and `author` has lost the permission for
+    /// that since the publish was authorized. The revocation has already committed, so it would not
+    /// reopen the alert. Requires the hub lock.
     fn is_revoked_ack(
         &self,
         sql: &mut dyn Transaction,

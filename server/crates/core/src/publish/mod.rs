@@ -116,8 +116,8 @@ impl<'a> Messages<'a> {
 /// Returns `true` if a message with these headers, a JSON object, must be the only one in its batch,
 /// because it changes an alert.
 ///
-/// A rejected alert then takes no other message along. And since a connection may have only a few
-/// batches pending, a storm of alerts cannot queue much work ahead of another sender's.
+/// Rejecting the alert then rejects no other message. A connection may have only a few batches
+/// pending, so this also limits how many of its alerts can be queued ahead of another sender's.
 #[inline]
 pub fn needs_own_batch(headers: Option<&str>) -> bool {
     AlertState::from_headers(headers).is_some()

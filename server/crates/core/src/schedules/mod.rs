@@ -301,8 +301,7 @@ pub(super) async fn cancel(call: Arc<OwnedCall>) -> Result<Reply> {
     }
 }
 
-/// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one, and
-/// then calls `finish`.
+/// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one.
 ///
 /// Returns `true` if `sequence` was the id of the canceled schedule itself. In that case,
 /// no notification with this sequence id has been published.
