@@ -160,6 +160,12 @@ pub struct Audience<'a> {
 }
 
 impl Audience<'_> {
+    /// The subscribers that are not in a group.
+    pub const UNGROUPED: Audience<'static> = Audience {
+        ungrouped: true,
+        groups: &[],
+    };
+
     /// Returns `true` if `name` is one of the groups. Takes logarithmic time.
     pub fn has_group(&self, name: &str) -> bool {
         self.groups.binary_search(&name).is_ok()

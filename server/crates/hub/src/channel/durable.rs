@@ -8,10 +8,8 @@ use super::{Channel, ChannelRemoved, PUBLISH_COST};
 use crate::message::{MessageBatch, Publisher};
 use crate::routing::fan_out::FanOut;
 use crate::routing::matcher::{Matcher, PatternNode};
-use crate::routing::remote;
 use crate::turn::TurnContext;
 use hubbub_shared::message::Seq;
-use smallvec::SmallVec;
 use std::sync::Arc;
 
 impl Channel {
@@ -52,18 +50,7 @@ impl Channel {
         let served_groups = fan_out.deliver_local(exact, nodes);
         let receivers = fan_out.receivers;
 
-        let exact_interests = state.remote.iter().flat_map(|interests| interests.iter());
-        let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
-        let interests =
-            exact_interests.chain(wildcard.iter().flat_map(|interests| interests.iter()));
-        let is_served = |group: &str| {
-            served_groups
-                .as_ref()
-                .is_some_and(|served| served.contains(group))
-        };
-        Ok((
-            receivers + remote::forward(batch, interests, is_served, turn),
-            ungrouped as u64,
-        ))
+        let (remote_receivers, _) = state.forward(batch, nodes, &served_groups, turn);
+        Ok((receivers + remote_receivers, ungrouped as u64))
     }
 }

@@ -73,13 +73,7 @@ impl SubscriberSet {
     pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
         match self {
             SubscriberSet::Channel(channel) => channel.clients(limit),
-            SubscriberSet::Pattern(node) => node
-                .subscribers
-                .read()
-                .clients()
-                .take(limit)
-                .cloned()
-                .collect(),
+            SubscriberSet::Pattern(node) => node.subscribers.read().clients(limit),
         }
     }
 
@@ -203,24 +197,16 @@ impl ChannelManager {
         }
         while self.by_name.len() >= self.max_channels {
             if !self.evict_one(true) {
-                return Err(ProtocolError::new(
-                    Code::TooMany,
-                    format!(
-                        "this server has reached its limit of {} channels",
-                        self.max_channels
-                    ),
-                ));
+                let max = self.max_channels;
+                let message = format!("this server has reached its limit of {max} channels");
+                return Err(ProtocolError::new(Code::TooMany, message));
             }
         }
 
         let name: Arc<str> = name.into();
         // The peers' subscriptions may change before the channel is inserted, so they are read
         // again below.
-        let remote = self
-            .remote
-            .get(&name)
-            .map(|interests| interests.clone())
-            .unwrap_or_default();
+        let remote = self.remote.get(&name).map(|interests| interests.clone());
         let mut is_new = false;
         let entry = self.by_name.entry(name.clone()).or_insert_with(|| {
             is_new = true;
@@ -231,7 +217,7 @@ impl ChannelManager {
             channel.clamp_epoch(self.metadata_version.load(Ordering::Acquire));
             let _ = self.configure(&channel);
             channel.eviction_key = eviction_key;
-            channel.set_remote(remote);
+            channel.set_remote(remote.unwrap_or_default());
             Arc::new(channel)
         });
         let channel = entry.clone();
@@ -308,12 +294,8 @@ impl ChannelManager {
         }
 
         let name: Arc<str> = row.name.into();
-        let channel = Arc::new(Channel::new(
-            name.clone(),
-            row.created_ms,
-            row.last_seq,
-            row.messages,
-        ));
+        let channel = Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages);
+        let channel = Arc::new(channel);
         channel.clamp_epoch(self.metadata_version.load(Ordering::Acquire));
         // A new channel cannot have been removed.
         let _ = self.configure(&channel);
@@ -398,20 +380,14 @@ impl ChannelManager {
             ..Publisher::named(batch.from, DeliveryScope::Server)
         };
         let batch = batch.skip(already_delivered);
-        let audience = Audience {
-            ungrouped: true,
-            groups: &[],
-        };
+        let audience = Audience::UNGROUPED;
+        if let Ok(receivers) = self.deliver_as(&batch, &publisher, audience, turn) {
+            return Some(receivers);
+        }
         // Wildcard subscribers must receive the batch even if the channel cannot be created.
-        self.deliver_as(&batch, &publisher, audience, turn)
+        Channel::unregistered(batch.channel.into(), turn.now.unix_ms, Seq::ZERO)
+            .deliver_numbered(&batch, &publisher, audience, &self.matcher, turn)
             .ok()
-            .or_else(|| {
-                let unregistered =
-                    Channel::unregistered(batch.channel.into(), turn.now.unix_ms, Seq::ZERO);
-                unregistered
-                    .deliver_numbered(&batch, &publisher, audience, &self.matcher, turn)
-                    .ok()
-            })
     }
 
     /// Delivers a batch from a peer to local subscribers. Returns the number of receivers.
@@ -425,12 +401,8 @@ impl ChannelManager {
             return Ok(self.deliver_durable(batch, turn).unwrap_or(0));
         }
         self.history.observe(batch.last_id().hlc);
-        self.deliver_as(
-            batch,
-            &Publisher::named(batch.from, DeliveryScope::Server),
-            audience,
-            turn,
-        )
+        let publisher = Publisher::named(batch.from, DeliveryScope::Server);
+        self.deliver_as(batch, &publisher, audience, turn)
     }
 
     /// Redelivers an unacknowledged batch to one member of `group` on any server, without adding it
@@ -509,17 +481,12 @@ impl ChannelManager {
 
     /// Returns the number of members of `group` for a channel or pattern, across all servers.
     pub fn member_count(&self, pattern: &Pattern, group: &str) -> u32 {
-        let remote = self
-            .remote
-            .get(pattern.as_str())
-            .map(|interests| interests.clone());
-        let remote = remote.unwrap_or_else(|| self.matcher.remote(pattern));
-        remote
-            .into_iter()
-            .map(|entry| entry.interest)
-            .chain([self.interest(pattern)])
-            .filter_map(|interest| interest.groups.get(group).copied())
-            .sum()
+        let remote = match self.remote.get(pattern.as_str()) {
+            Some(interests) => interests.clone(),
+            None => self.matcher.remote(pattern),
+        };
+        let on_peers = remote.iter().map(|it| it.interest.member_count(group));
+        self.interest(pattern).member_count(group) + on_peers.sum::<u32>()
     }
 
     /// Returns `true` if the channel has a non-wildcard subscriber on a peer.
@@ -538,15 +505,10 @@ impl ChannelManager {
     /// Returns the subscriber sets that receive a channel's messages, or `None` if the channel does
     /// not exist locally and no wildcard subscriber matches it.
     pub fn subscriber_sets(&self, name: &str) -> Option<Vec<SubscriberSet>> {
-        let channel = self.find(name).map(SubscriberSet::Channel);
-        let patterns = self
-            .matcher
-            .matching(name)
-            .nodes
-            .into_iter()
-            .map(SubscriberSet::Pattern);
-        let sets: Vec<_> = channel.into_iter().chain(patterns).collect();
-        let exists = matches!(sets.first(), Some(SubscriberSet::Channel(_)));
+        let mut sets = Vec::from_iter(self.find(name).map(SubscriberSet::Channel));
+        let exists = !sets.is_empty();
+        let nodes = self.matcher.matching(name).nodes;
+        sets.extend(nodes.into_iter().map(SubscriberSet::Pattern));
         (exists || sets.iter().any(|set| !set.is_empty())).then_some(sets)
     }
 
@@ -740,13 +702,11 @@ impl ChannelManager {
         client: &Client,
         predicate: impl Fn(&ClientSubscription) -> bool,
     ) -> bool {
-        match client.unsubscribe(predicate) {
-            Some(subscription) => {
-                self.remove_subscription(client, &subscription);
-                true
-            }
-            None => false,
-        }
+        let Some(subscription) = client.unsubscribe(predicate) else {
+            return false;
+        };
+        self.remove_subscription(client, &subscription);
+        true
     }
 
     /// Unregisters a subscription that was already removed from the client's own list.
@@ -833,22 +793,19 @@ impl ChannelManager {
             let Some(channel) = idle.pop() else {
                 return false;
             };
-            match channel.try_evict(
-                step >= MAX_SECOND_CHANCES,
-                self.seq_watermark(&channel.name),
-            ) {
-                Some(freed) => {
-                    drop(idle);
-                    self.history.record_spill(&channel, -(freed as isize));
-                    channel
-                        .is_discarded
-                        .store(discard_history, Ordering::Relaxed);
-                    self.history.record_eviction(&channel);
-                    self.remove(&channel);
-                    return true;
-                }
-                None => idle.set(&channel, channel.is_idle()),
-            }
+            let force = step >= MAX_SECOND_CHANCES;
+            let Some(freed) = channel.try_evict(force, self.seq_watermark(&channel.name)) else {
+                idle.set(&channel, channel.is_idle());
+                continue;
+            };
+            drop(idle);
+            self.history.record_spill(&channel, -(freed as isize));
+            channel
+                .is_discarded
+                .store(discard_history, Ordering::Relaxed);
+            self.history.record_eviction(&channel);
+            self.remove(&channel);
+            return true;
         }
         false
     }

@@ -113,16 +113,10 @@ impl MetadataCache {
     /// Returns a channel's effective retention. `rule` is the retention from this server's own
     /// rules.
     pub(crate) fn retention(&self, name: &str, rule: Option<Retention>) -> Option<Retention> {
-        let stored = self
-            .0
-            .read()
-            .by_name
-            .get(name)
-            .map(|metadata| metadata.retention);
-        stored.map_or_else(
-            || rule.or_else(|| self.adopted_rule(name)),
-            |stored| stored.or(rule),
-        )
+        if let Some(metadata) = self.0.read().by_name.get(name) {
+            return metadata.retention.or(rule);
+        }
+        rule.or_else(|| self.adopted_rule(name))
     }
 
     pub(crate) fn adopted_rule(&self, name: &str) -> Option<Retention> {

@@ -19,7 +19,7 @@ use crate::history::{
     ActivityIndex, History, HistoryIndex, QUIET_CHANNEL_MESSAGES, ReadStart, RecordBuffer,
 };
 use crate::message::{Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher};
-use crate::routing::fan_out::FanOut;
+use crate::routing::fan_out::{FanOut, ServedGroups};
 use crate::routing::matcher::{Matcher, PatternMatches, PatternNode};
 use crate::routing::remote::{self, Interest, RemoteInterests};
 use crate::routing::subscribers::Subscribers;
@@ -256,11 +256,9 @@ impl Channel {
             state.unsaved_hlc = last_hlc;
             let mut log = history.log.lock();
             let first = (first_seq, first_id.hlc, turn.timestamp.unix_ms());
-            let first_offset =
-                state
-                    .history_index
-                    .append(&mut log, publisher, items, first, history.limits);
-            if !std::mem::replace(&mut state.history_index.is_registered, true) {
+            let index = &mut state.history_index;
+            let first_offset = index.append(&mut log, publisher, items, first, history.limits);
+            if !std::mem::replace(&mut index.is_registered, true) {
                 log.register(self.clone(), first_offset);
                 history.notify_writer();
             }
@@ -322,14 +320,8 @@ impl Channel {
             ungrouped: false,
             groups: &[group],
         };
-        if self.deliver_numbered(
-            batch,
-            &Publisher::named(batch.from, DeliveryScope::Server),
-            audience,
-            matcher,
-            turn,
-        )? > 0
-        {
+        let publisher = Publisher::named(batch.from, DeliveryScope::Server);
+        if self.deliver_numbered(batch, &publisher, audience, matcher, turn)? > 0 {
             return Ok(true);
         }
 
@@ -344,6 +336,11 @@ impl Channel {
     /// Replaces the peers' subscriber counts for this channel.
     pub fn set_remote(&self, interests: RemoteInterests) {
         self.state.lock().remote = (!interests.is_empty()).then(|| Box::new(interests));
+        self.invalidate_group_count();
+    }
+
+    /// Limits batches to [`INITIAL_BATCH_LEN`] until the next publish has counted the groups.
+    fn invalidate_group_count(&self) {
         self.group_count_version
             .store(UNKNOWN_VERSION, Ordering::Relaxed);
     }
@@ -364,25 +361,17 @@ impl Channel {
         subscription: &ClientSubscription,
     ) -> Result<(), ChannelRemoved> {
         let mut state = self.lock_live()?;
-        state
-            .subscribers
-            .get_or_insert_default()
-            .add(client, subscription);
+        state.subscribers_mut().add(client, subscription);
         if subscription.limits_batch_size() {
-            self.group_count_version
-                .store(UNKNOWN_VERSION, Ordering::Relaxed);
+            self.invalidate_group_count();
         }
         Ok(())
     }
 
     pub fn attach_group(&self, group: &Arc<ConsumerGroup>) -> Result<(), ChannelRemoved> {
         let mut state = self.lock_live()?;
-        state
-            .subscribers
-            .get_or_insert_default()
-            .attach_group(group);
-        self.group_count_version
-            .store(UNKNOWN_VERSION, Ordering::Relaxed);
+        state.subscribers_mut().attach_group(group);
+        self.invalidate_group_count();
         Ok(())
     }
 
@@ -431,9 +420,7 @@ impl Channel {
             && state.durable_seq == Seq::ZERO
             || is_inbox(&self.name);
         if is_disposable && state.is_idle() {
-            seq_watermark.fetch_max(state.seq.get(), Ordering::AcqRel);
-            state.is_removed = true;
-            self.is_removed.store(true, Ordering::Relaxed);
+            self.mark_removed(&mut state, seq_watermark);
         }
         state.is_removed
     }
@@ -471,9 +458,7 @@ impl Channel {
         } else {
             // Leave the epoch unchanged. The history writer then treats the channel's counts as
             // obsolete and does not save them.
-            seq_watermark.fetch_max(state.seq.get(), Ordering::AcqRel);
-            state.is_removed = true;
-            self.is_removed.store(true, Ordering::Relaxed);
+            self.mark_removed(&mut state, seq_watermark);
         }
         state.unsaved_hlc = Hlc::ZERO;
         state.clear_history()
@@ -516,13 +501,8 @@ impl Channel {
     /// Returns up to `limit` subscribers, excluding wildcard subscriptions.
     pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
         let state = self.state.lock();
-        state
-            .subscribers
-            .iter()
-            .flat_map(|subscribers| subscribers.clients())
-            .take(limit)
-            .cloned()
-            .collect()
+        let subscribers = state.subscribers.as_deref();
+        subscribers.map_or_else(Vec::new, |subscribers| subscribers.clients(limit))
     }
 
     /// Returns the number of subscribers, excluding wildcard subscriptions.
@@ -561,18 +541,13 @@ impl Channel {
     /// instead. Returns the change in the spill buffer's size in bytes, or `None` if nothing was
     /// spilled.
     pub fn spill_from_log(self: &Arc<Self>, history: &History, is_saving: bool) -> Option<isize> {
-        let mut state = self.state.lock();
-        let ChannelInner {
-            seq,
-            is_permanent,
-            is_removed,
-            ref mut history_index,
-            ..
-        } = *state;
+        let state = &mut *self.state.lock();
+        let seq = state.seq;
+        let history_index = &mut state.history_index;
         let mut log = history.log.lock();
         let unspilled = history_index.unspilled_count(seq);
         let needed_from = history_index.needed_from();
-        let is_still_needed = !is_saving && unspilled > 0 && !is_removed;
+        let is_still_needed = !is_saving && unspilled > 0 && !state.is_removed;
 
         if is_still_needed && !log.is_in_oldest_segment(needed_from) {
             log.check_in(0);
@@ -581,7 +556,7 @@ impl Channel {
         }
         if is_still_needed
             && log.is_under_pressure()
-            && !is_permanent
+            && !state.is_permanent
             && unspilled > QUIET_CHANNEL_MESSAGES
         {
             // Spill space is scarce, so reserve it for channels with few messages. This channel
@@ -593,7 +568,7 @@ impl Channel {
         }
 
         history_index.is_registered = false;
-        if unspilled == 0 || is_removed {
+        if unspilled == 0 || state.is_removed {
             log.check_in(0);
             return None;
         }
@@ -679,11 +654,16 @@ impl Channel {
             return None;
         }
 
+        self.mark_removed(&mut state, seq_watermark);
+        (state.matched, state.matched_version) = Default::default();
+        Some(state.clear_history())
+    }
+
+    /// Marks the channel as removed, after raising `seq_watermark` to its last sequence number.
+    fn mark_removed(&self, state: &mut ChannelInner, seq_watermark: &AtomicU64) {
         seq_watermark.fetch_max(state.seq.get(), Ordering::AcqRel);
         state.is_removed = true;
         self.is_removed.store(true, Ordering::Relaxed);
-        (state.matched, state.matched_version) = Default::default();
-        Some(state.clear_history())
     }
 
     /// Drops the spill buffer if it exceeds `threshold` bytes and the channel is not permanent. A
@@ -702,6 +682,10 @@ impl Channel {
 }
 
 impl ChannelInner {
+    fn subscribers_mut(&mut self) -> &mut Subscribers {
+        self.subscribers.get_or_insert_default()
+    }
+
     fn is_idle(&self) -> bool {
         self.subscribers.is_none() && !self.is_permanent
     }
@@ -739,21 +723,28 @@ impl ChannelInner {
 
         if publisher.scope != DeliveryScope::Server && (self.remote.is_some() || !nodes.is_empty())
         {
-            let exact = self.remote.iter().flat_map(|interests| interests.iter());
-            let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
-            let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
-            groups += interests
-                .clone()
-                .map(|entry| entry.interest.groups.len())
-                .sum::<usize>();
-            receivers += remote::forward(
-                batch,
-                interests,
-                |group| served.as_ref().is_some_and(|served| served.contains(group)),
-                turn,
-            );
+            let (remote_receivers, remote_groups) = self.forward(batch, nodes, &served, turn);
+            receivers += remote_receivers;
+            groups += remote_groups;
         }
         (receivers, groups)
+    }
+
+    /// Forwards a batch to the peers that subscribe to the channel or to one of the matching
+    /// patterns (`nodes`). Returns the number of receivers and the number of groups on those peers.
+    #[inline]
+    fn forward(
+        &self,
+        batch: &MessageBatch<'_>,
+        nodes: &[Arc<PatternNode>],
+        served: &ServedGroups,
+        turn: &mut TurnContext,
+    ) -> (u64, usize) {
+        let exact = self.remote.iter().flat_map(|interests| interests.iter());
+        let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
+        let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
+        let groups = interests.clone().map(|it| it.interest.groups.len()).sum();
+        (remote::forward(batch, interests, served, turn), groups)
     }
 
     /// Refreshes the cache of matching patterns. If there are too many to cache, returns them

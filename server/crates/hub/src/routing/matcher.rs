@@ -30,16 +30,8 @@ impl AsRef<Pattern> for PatternNode {
     }
 }
 
-impl PatternNode {
-    fn is_unused(&self) -> bool {
-        self.subscribers.read().is_empty() && self.remote.read().is_empty()
-    }
-}
-
 /// Maximum length of a flat list before it is split into branches. Lookups scan each list linearly.
 const MAX_LIST_LEN: usize = 8;
-
-type Tree = PatternTree<PatternNode>;
 
 /// A trie of nodes with distinct patterns, keyed by token.
 pub struct PatternTree<T> {
@@ -53,7 +45,7 @@ pub struct PatternTree<T> {
 /// The wildcard subscriptions of one server.
 #[derive(Default)]
 pub struct Matcher {
-    tree: RwLock<Tree>,
+    tree: RwLock<PatternTree<PatternNode>>,
     version: AtomicU64,
     /// Incremented by changes that may add per-message work, such as a new group or handler.
     group_version: AtomicU64,
@@ -94,32 +86,31 @@ impl Matcher {
     }
 
     pub fn subscribe(&self, client: &Arc<Client>, subscription: &ClientSubscription) {
-        let mut tree = self.tree.write();
-        self.get_or_insert(&mut tree, &subscription.pattern)
-            .subscribers
-            .write()
-            .add(client, subscription);
-        self.group_version.fetch_add(
-            u64::from(subscription.limits_batch_size()),
-            Ordering::Relaxed,
-        );
+        self.update(&subscription.pattern, |node| {
+            node.subscribers.write().add(client, subscription);
+            if subscription.limits_batch_size() {
+                self.group_version.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+    }
+
+    pub fn unsubscribe(&self, client: &Client, subscription: &ClientSubscription) {
+        self.update(&subscription.pattern, |node| {
+            node.subscribers.write().remove(client, subscription);
+        });
     }
 
     pub fn attach_group(&self, group: &Arc<ConsumerGroup>) {
-        let mut tree = self.tree.write();
-        self.get_or_insert(&mut tree, group.pattern())
-            .subscribers
-            .write()
-            .attach_group(group);
-        self.group_version.fetch_add(1, Ordering::Relaxed);
+        self.update(group.pattern(), |node| {
+            node.subscribers.write().attach_group(group);
+            self.group_version.fetch_add(1, Ordering::Relaxed);
+        });
     }
 
     pub fn detach_group(&self, group: &ConsumerGroup) {
-        let mut tree = self.tree.write();
-        if let Some(node) = tree.find(group.pattern()) {
+        self.update(group.pattern(), |node| {
             node.subscribers.write().detach_group(group);
-            self.prune(&mut tree, &node);
-        }
+        });
     }
 
     /// Calls `flush` with delivery to the pattern blocked, and then removes a subscription's
@@ -145,18 +136,10 @@ impl Matcher {
         peer: &Arc<dyn Remote>,
         interest: Option<Interest>,
     ) {
-        let mut tree = self.tree.write();
-        self.group_version.fetch_add(1, Ordering::Relaxed);
-        if interest.is_some() {
-            remote::set_interest(
-                &mut self.get_or_insert(&mut tree, pattern).remote.write(),
-                peer,
-                interest,
-            );
-        } else if let Some(node) = tree.find(pattern) {
-            remote::set_interest(&mut node.remote.write(), peer, None);
-            self.prune(&mut tree, &node);
-        }
+        self.update(pattern, |node| {
+            self.group_version.fetch_add(1, Ordering::Relaxed);
+            remote::set_interest(&mut node.remote.write(), peer, interest);
+        });
     }
 
     /// Returns the local subscriber counts for a pattern.
@@ -179,35 +162,25 @@ impl Matcher {
         patterns
     }
 
-    fn get_or_insert(&self, tree: &mut Tree, pattern: &Pattern) -> Arc<PatternNode> {
-        if let Some(node) = tree.find(pattern) {
-            return node;
-        }
-        let node = tree.insert(PatternNode {
-            pattern: pattern.clone(),
-            subscribers: RwLock::default(),
-            remote: RwLock::default(),
+    /// Calls `change` with the pattern's node, under the tree's write lock. The node is created if it
+    /// does not exist, and removed if it has no subscribers afterwards.
+    fn update(&self, pattern: &Pattern, change: impl FnOnce(&PatternNode)) {
+        let mut tree = self.tree.write();
+        let node = tree.find(pattern).unwrap_or_else(|| {
+            self.pattern_count.fetch_add(1, Ordering::Relaxed);
+            self.version.fetch_add(1, Ordering::Release);
+            tree.insert(PatternNode {
+                pattern: pattern.clone(),
+                subscribers: RwLock::default(),
+                remote: RwLock::default(),
+            })
         });
-        self.pattern_count.fetch_add(1, Ordering::Relaxed);
-        self.version.fetch_add(1, Ordering::Release);
-        node
-    }
-
-    fn prune(&self, tree: &mut Tree, node: &PatternNode) {
-        if node.is_unused() {
-            tree.remove(&node.pattern);
+        change(&node);
+        if node.subscribers.read().is_empty() && node.remote.read().is_empty() {
+            tree.remove(pattern);
             self.pattern_count.fetch_sub(1, Ordering::Relaxed);
             self.version.fetch_add(1, Ordering::Release);
         }
-    }
-
-    pub fn unsubscribe(&self, client: &Client, subscription: &ClientSubscription) {
-        let mut tree = self.tree.write();
-        let Some(node) = tree.find(&subscription.pattern) else {
-            return;
-        };
-        node.subscribers.write().remove(client, subscription);
-        self.prune(&mut tree, &node);
     }
 
     /// Returns the patterns that match a channel. None match a private channel.
@@ -272,7 +245,7 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
     /// Inserts a node and returns it. Its pattern must not already be in the tree.
     pub fn insert(&mut self, node: T) -> Arc<T> {
         let node = Arc::new(node);
-        self.insert_at(&node, 0);
+        self.insert_at(node.clone(), 0);
         node
     }
 
@@ -291,25 +264,18 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
         self.visit(channel, Some(channel), callback)
     }
 
-    fn insert_at(&mut self, node: &Arc<T>, depth: usize) {
-        match branch_token(T::as_ref(node), depth) {
-            Some(token) if !self.branches.is_empty() => self
-                .branches
-                .entry(token.into())
-                .or_default()
-                .insert_at(node, depth + 1),
-            _ => self.list.push(node.clone()),
+    fn insert_at(&mut self, node: Arc<T>, depth: usize) {
+        if self.branches.is_empty() && self.list.len() < MAX_LIST_LEN {
+            return self.list.push(node);
         }
-        if self.list.len() > MAX_LIST_LEN {
-            for node in std::mem::take(&mut self.list) {
-                match branch_token(T::as_ref(&node), depth) {
-                    Some(token) => self
-                        .branches
-                        .entry(token.into())
-                        .or_default()
-                        .insert_at(&node, depth + 1),
-                    None => self.list.push(node),
+        // Once the list is too long, each pattern that has another token moves to a branch.
+        for node in std::mem::take(&mut self.list).into_iter().chain([node]) {
+            match branch_token(T::as_ref(&node), depth) {
+                Some(token) => {
+                    let branch = self.branches.entry(token.into()).or_default();
+                    branch.insert_at(node, depth + 1);
                 }
+                None => self.list.push(node),
             }
         }
     }

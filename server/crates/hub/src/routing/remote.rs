@@ -7,6 +7,7 @@ use crate::message::{Audience, MessageBatch};
 use crate::outbox::Outbox;
 use crate::outbox::block::EncodedBlock;
 use crate::outbox::stream::Stream;
+use crate::routing::fan_out::ServedGroups;
 use crate::turn::TurnContext;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,10 @@ pub struct Interest {
 impl Interest {
     pub fn is_empty(&self) -> bool {
         self.ungrouped == 0 && self.groups.is_empty()
+    }
+
+    pub(crate) fn member_count(&self, group: &str) -> u32 {
+        self.groups.get(group).copied().unwrap_or(0)
     }
 }
 
@@ -89,31 +94,27 @@ struct Targets<'a>(SmallVec<[ForwardTarget<'a>; 4]>);
 
 impl<'a> Targets<'a> {
     fn get_or_insert(&mut self, peer: &'a Arc<dyn Remote>) -> &mut ForwardTarget<'a> {
-        let index = self
-            .0
-            .iter()
-            .position(|target| target.peer.key() == peer.key())
-            .unwrap_or_else(|| {
-                self.0.push(ForwardTarget {
-                    peer,
-                    ungrouped: false,
-                    groups: SmallVec::new(),
-                });
-                self.0.len() - 1
-            });
-        &mut self.0[index]
+        if let Some(index) = self.0.iter().position(|it| it.peer.key() == peer.key()) {
+            return &mut self.0[index];
+        }
+        self.0.push(ForwardTarget {
+            peer,
+            ungrouped: false,
+            groups: SmallVec::new(),
+        });
+        self.0.last_mut().expect("a target was just added")
     }
 }
 
 /// Forwards a batch to every peer that has ungrouped subscribers. For each group, it also selects
-/// one peer that has members. Groups for which `is_served` returns `true` are skipped, because a
-/// local member has received the batch.
+/// one peer that has members. The groups in `served` are skipped, because a local member has
+/// received the batch.
 ///
 /// Returns the expected number of remote receivers.
 pub(crate) fn forward<'a>(
     batch: &MessageBatch<'_>,
     interests: impl Iterator<Item = &'a RemoteInterest>,
-    is_served: impl Fn(&str) -> bool,
+    served: &ServedGroups,
     turn: &mut TurnContext,
 ) -> u64 {
     let mut targets = Targets::default();
@@ -127,8 +128,11 @@ pub(crate) fn forward<'a>(
             }
             receivers += u64::from(interest.ungrouped);
         }
-        let groups = interest.groups.keys().filter(|group| !is_served(group));
-        candidates.extend(groups.map(|group| (group.as_str(), entry)));
+        for group in interest.groups.keys() {
+            if served.as_ref().is_none_or(|it| !it.contains(&**group)) {
+                candidates.push((group, entry));
+            }
+        }
     }
 
     // The patterns that match a channel can have thousands of groups between them.
@@ -163,15 +167,12 @@ pub(crate) fn forward_to_group<'a>(
     let Some(peer) = select_peer(interests, group, batch.first_id.hlc.get()) else {
         return false;
     };
-    enqueue(
-        batch,
-        &[ForwardTarget {
-            peer,
-            ungrouped: false,
-            groups: SmallVec::from_slice(&[group]),
-        }],
-        turn,
-    );
+    let target = ForwardTarget {
+        peer,
+        ungrouped: false,
+        groups: SmallVec::from_slice(&[group]),
+    };
+    enqueue(batch, &[target], turn);
     true
 }
 
@@ -212,27 +213,14 @@ fn select_peer<'a>(
     group: &str,
     rotation: u64,
 ) -> Option<&'a Arc<dyn Remote>> {
-    let candidates = || {
-        let members = |entry: &RemoteInterest| {
-            entry
-                .interest
-                .groups
-                .get(group)
-                .copied()
-                .map_or(0, u64::from)
-        };
-        interests
-            .clone()
-            .filter(|entry| entry.peer.outbox().is_open())
-            .map(move |entry| (entry, members(entry)))
-    };
-    let total: u64 = candidates().map(|(_, members)| members).sum();
-    let mut rotation = rotation.checked_rem(total)?;
-    candidates().find_map(|(interest, members)| match rotation.checked_sub(members) {
-        Some(remaining) => {
-            rotation = remaining;
-            None
+    let candidates = interests.filter(|entry| entry.peer.outbox().is_open());
+    let members = |entry: &RemoteInterest| u64::from(entry.interest.member_count(group));
+    let mut rotation = rotation.checked_rem(candidates.clone().map(members).sum())?;
+    for entry in candidates {
+        match rotation.checked_sub(members(entry)) {
+            Some(remaining) => rotation = remaining,
+            None => return Some(&entry.peer),
         }
-        None => Some(&interest.peer),
-    })
+    }
+    None
 }

@@ -96,69 +96,58 @@ impl Subscribers {
         }
 
         let format = client.format();
-        let is_same = |group: &EncodingGroup| group.number == number && group.format == format;
-        let index = self
-            .encoding_groups
-            .iter()
-            .position(is_same)
-            .unwrap_or_else(|| {
-                self.encoding_groups.push(EncodingGroup {
-                    format,
-                    number,
-                    clients: Clients::default(),
-                });
-                self.encoding_groups.len() - 1
-            });
-        self.encoding_groups[index]
-            .clients
-            .insert(client.key, client.clone());
+        let mut groups = self.encoding_groups.iter_mut();
+        match groups.find(|group| group.number == number && group.format == format) {
+            Some(group) => drop(group.clients.insert(client.key, client.clone())),
+            None => self.encoding_groups.push(EncodingGroup {
+                format,
+                number,
+                clients: Clients::from_iter([(client.key, client.clone())]),
+            }),
+        }
     }
 
     pub fn ungrouped_count(&self) -> usize {
-        self.encoding_groups
-            .iter()
-            .map(|group| group.clients.len())
-            .sum::<usize>()
-            + self.with_handler().len()
+        let sizes = self.encoding_groups.iter().map(|group| group.clients.len());
+        sizes.sum::<usize>() + self.with_handler().len()
     }
 
     /// Removes a subscription that was previously passed to [`Subscribers::add`].
     pub fn remove(&mut self, client: &Client, subscription: &ClientSubscription) {
-        let Some(name) = &subscription.group else {
-            if subscription.handler.is_some() {
-                self.with_handler.take_if(|members| {
-                    members.swap_remove(&(client.key, subscription.number));
-                    members.is_empty()
-                });
-            } else if let Some(index) = self
-                .encoding_groups
-                .iter()
-                .position(|group| group.clients.contains_key(&client.key))
-            {
-                let clients = &mut self.encoding_groups[index].clients;
-                clients.swap_remove(&client.key);
-                if clients.is_empty() {
-                    self.encoding_groups.swap_remove(index);
-                } else if clients.capacity() > 64 && clients.len() < clients.capacity() / 4 {
-                    // Release memory after a mass unsubscribe.
-                    clients.shrink_to(clients.len() * 2);
-                }
-            }
-            return;
-        };
-
-        if let Some(index) = self.find_group(name, subscription.consumer_config.is_some()) {
-            let QueueGroup {
-                members,
-                consumer_group,
-                ..
-            } = &mut self.groups[index];
-            members.swap_remove(&(client.key, subscription.number));
-            if let Some(consumer_group) = consumer_group {
+        let key = (client.key, subscription.number);
+        if let Some(name) = &subscription.group {
+            let Some(index) = self.find_group(name, subscription.consumer_config.is_some()) else {
+                return;
+            };
+            let group = &mut self.groups[index];
+            group.members.swap_remove(&key);
+            if let Some(consumer_group) = &group.consumer_group {
                 consumer_group.leave(client);
-            } else if members.is_empty() {
+            } else if group.members.is_empty() {
                 self.groups.swap_remove(index);
             }
+        } else if subscription.handler.is_none() {
+            self.remove_from_encoding_group(client);
+        } else if let Some(members) = &mut self.with_handler {
+            members.swap_remove(&key);
+            if members.is_empty() {
+                self.with_handler = None;
+            }
+        }
+    }
+
+    fn remove_from_encoding_group(&mut self, client: &Client) {
+        let mut groups = self.encoding_groups.iter();
+        let Some(index) = groups.position(|group| group.clients.contains_key(&client.key)) else {
+            return;
+        };
+        let clients = &mut self.encoding_groups[index].clients;
+        clients.swap_remove(&client.key);
+        if clients.is_empty() {
+            self.encoding_groups.swap_remove(index);
+        } else if clients.capacity() > 64 && clients.len() < clients.capacity() / 4 {
+            // Release memory after a mass unsubscribe.
+            clients.shrink_to(clients.len() * 2);
         }
     }
 
@@ -169,10 +158,8 @@ impl Subscribers {
     }
 
     pub fn attach_group(&mut self, consumer_group: &Arc<ConsumerGroup>) {
-        self.groups.push(QueueGroup::new(
-            consumer_group.name(),
-            Some(consumer_group.clone()),
-        ));
+        let group = QueueGroup::new(consumer_group.name(), Some(consumer_group.clone()));
+        self.groups.push(group);
     }
 
     pub fn detach_group(&mut self, consumer_group: &ConsumerGroup) {
@@ -194,13 +181,9 @@ impl Subscribers {
     ) {
         flush();
         self.remove(client, subscription);
-        self.add(
-            client,
-            &ClientSubscription {
-                handler: None,
-                ..subscription.clone()
-            },
-        );
+        let mut subscription = subscription.clone();
+        subscription.handler = None;
+        self.add(client, &subscription);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -248,26 +231,16 @@ impl Subscribers {
 
     /// Returns the number of subscribers, including group members.
     pub fn len(&self) -> usize {
-        self.ungrouped_count()
-            + self
-                .groups
-                .iter()
-                .map(|group| group.members.len())
-                .sum::<usize>()
+        let members = self.groups.iter().map(|group| group.members.len());
+        self.ungrouped_count() + members.sum::<usize>()
     }
 
-    /// Returns all subscribers, including group members.
-    pub fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
-        let members = self
-            .groups
-            .iter()
-            .flat_map(|g| g.members.values())
-            .chain(self.with_handler())
-            .map(|member| &member.client);
-        self.encoding_groups
-            .iter()
-            .flat_map(|group| group.clients.values())
-            .chain(members)
+    /// Returns up to `limit` subscribers, including group members.
+    pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
+        let plain = self.encoding_groups.iter().flat_map(|g| g.clients.values());
+        let members = self.groups.iter().flat_map(|g| g.members.values());
+        let others = members.chain(self.with_handler()).map(|it| &it.client);
+        plain.chain(others).take(limit).cloned().collect()
     }
 }
 
