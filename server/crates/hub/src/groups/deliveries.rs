@@ -87,9 +87,10 @@ impl InFlightJob {
 }
 
 /// The deliveries of all groups.
+#[derive(Default)]
 pub struct Deliveries {
     state: Mutex<DeliveriesState>,
-    activity: Arc<GroupActivity>,
+    pub(super) activity: Arc<GroupActivity>,
 }
 
 #[derive(Default)]
@@ -103,25 +104,15 @@ struct DeliveriesState {
 }
 
 impl Deliveries {
-    pub(super) fn new(activity: Arc<GroupActivity>) -> Deliveries {
-        Deliveries {
-            state: Mutex::default(),
-            activity,
-        }
-    }
-
     pub fn capacity(&self, group: &ConsumerGroup) -> Capacity {
         let state = self.state.lock();
-        let mut is_backpressured = false;
-        let jobs = group.capacity(|client, config| {
+        let mut total = Capacity::default();
+        for (client, config) in group.members.lock().by_key.values() {
             let capacity = state.capacity(group.id, client, config);
-            is_backpressured |= capacity.is_backpressured;
-            capacity.jobs
-        });
-        Capacity {
-            jobs,
-            is_backpressured,
+            total.jobs += capacity.jobs;
+            total.is_backpressured |= capacity.is_backpressured;
         }
+        total
     }
 
     /// Delivers a job to the next member of its group, or releases the job if no member can accept
@@ -141,42 +132,36 @@ impl Deliveries {
             }
         };
 
-        let member = member.filter(|(client, _)| {
-            let has_ids = client.format().has_ids;
-            let event = MessageRef {
-                id: if has_ids { message.id } else { None },
-                via: pattern.has_wildcards().then(|| pattern.as_str()),
-                ..*message
-            };
-            turn.write(client, 1, |out| {
-                client.encode(
-                    &Outgoing::Job(&event, &format!("{id:08x}"), job.attempt),
-                    out,
-                )
-            })
-        });
         let Some((client, config)) = member else {
-            let completion = FinishedJob {
-                job,
-                disposition: Disposition::Release,
-                on_commit: None,
-            };
-            return state.completions.push_back(completion);
+            return state.release(job);
         };
+
+        let event = MessageRef {
+            id: if client.format().has_ids {
+                message.id
+            } else {
+                None
+            },
+            via: pattern.has_wildcards().then(|| pattern.as_str()),
+            ..*message
+        };
+        let delivery_id = format!("{id:08x}");
+        let output = Outgoing::Job(&event, &delivery_id, job.attempt);
+        if !turn.write(&client, 1, |out| client.encode(&output, out)) {
+            return state.release(job);
+        }
 
         let deadline = turn.now.instant + config.ack_timeout;
         *state.in_flight.entry((group, client.key)).or_default() += 1;
         state.by_client.insert((client.key, id));
         state.by_deadline.insert((deadline, id));
-        state.by_id.insert(
-            id,
-            InFlightJob {
-                job,
-                client,
-                config,
-                deadline,
-            },
-        );
+        let delivery = InFlightJob {
+            job,
+            client,
+            config,
+            deadline,
+        };
+        state.by_id.insert(id, delivery);
     }
 
     /// Acknowledges a delivery, or marks the attempt as failed if `retry_after` is set.
@@ -268,10 +253,8 @@ impl Deliveries {
             }
             turn.consume_budget(COMPLETION_COST);
             state.finish(id, None, |delivery| {
-                let reason = format!(
-                    "not acknowledged within {} s",
-                    seconds(delivery.config.ack_timeout)
-                );
+                let timeout_s = seconds(delivery.config.ack_timeout);
+                let reason = format!("not acknowledged within {timeout_s} s");
                 delivery.failure_disposition(&reason, Duration::ZERO)
             });
         }
@@ -343,12 +326,8 @@ impl DeliveriesState {
     /// A member with a backlog of output normally has no capacity. A member that holds no jobs is
     /// exempt, because the traffic of its other subscriptions could otherwise starve it.
     fn capacity(&self, group: GroupId, client: &Client, config: &MemberConfig) -> Capacity {
-        let jobs = config.max_in_flight.saturating_sub(
-            self.in_flight
-                .get(&(group, client.key))
-                .copied()
-                .unwrap_or(0),
-        );
+        let in_flight = self.in_flight.get(&(group, client.key)).unwrap_or(&0);
+        let jobs = config.max_in_flight.saturating_sub(*in_flight);
         if jobs == 0 || !client.outbox.is_open() {
             return Capacity::default();
         }
@@ -358,6 +337,15 @@ impl DeliveriesState {
             jobs: if is_backpressured { 0 } else { jobs },
             is_backpressured,
         }
+    }
+
+    /// Finishes a job that was not delivered, without counting the attempt.
+    fn release(&mut self, job: LeasedJob) {
+        self.completions.push_back(FinishedJob {
+            job,
+            disposition: Disposition::Release,
+            on_commit: None,
+        });
     }
 
     fn finish(
@@ -370,21 +358,15 @@ impl DeliveriesState {
             return;
         };
         let disposition = disposition(&delivery);
-        let InFlightJob {
-            job,
-            client,
-            deadline,
-            ..
-        } = delivery;
-        self.by_client.remove(&(client.key, id));
-        self.by_deadline.remove(&(deadline, id));
+        self.by_client.remove(&(delivery.client.key, id));
+        self.by_deadline.remove(&(delivery.deadline, id));
 
-        let member = (job.group.id, client.key);
+        let member = (delivery.job.group.id, delivery.client.key);
         if let Some(count @ 2..) = self.in_flight.remove(&member) {
             self.in_flight.insert(member, count - 1);
         }
         self.completions.push_back(FinishedJob {
-            job,
+            job: delivery.job,
             disposition,
             on_commit,
         });

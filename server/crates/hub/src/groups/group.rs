@@ -2,6 +2,7 @@
 
 use crate::client::{Client, MemberConfig};
 use event_listener::Event;
+use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::principal::Principal;
 use indexmap::IndexMap;
@@ -36,7 +37,7 @@ pub struct ConsumerGroup {
     /// When this server started enqueueing jobs for the group.
     pub added_at: Instant,
     pub(super) owner: Mutex<Option<Principal>>,
-    members: Mutex<GroupMembers>,
+    pub(super) members: Mutex<GroupMembers>,
     /// Whether a member has joined since the last call to
     /// [`ConsumerGroup::check_and_reset_activity`].
     has_recent_join: AtomicBool,
@@ -44,8 +45,8 @@ pub struct ConsumerGroup {
 }
 
 #[derive(Default)]
-struct GroupMembers {
-    by_key: IndexMap<u64, (Arc<Client>, MemberConfig)>,
+pub(super) struct GroupMembers {
+    pub by_key: IndexMap<u64, (Arc<Client>, MemberConfig)>,
     /// The index of the next member in round-robin order.
     next: usize,
 }
@@ -62,17 +63,16 @@ impl ConsumerGroup {
     pub(super) fn new(
         id: GroupId,
         key: GroupKey,
-        added_at: Instant,
+        owner: Option<Principal>,
         activity: Arc<GroupActivity>,
     ) -> ConsumerGroup {
-        let (owner, members, has_recent_join) = Default::default();
         ConsumerGroup {
             id,
             key,
-            added_at,
-            owner,
-            members,
-            has_recent_join,
+            added_at: clock::now(),
+            owner: Mutex::new(owner),
+            members: Mutex::default(),
+            has_recent_join: AtomicBool::new(false),
             activity,
         }
     }
@@ -93,12 +93,10 @@ impl ConsumerGroup {
 
     /// Returns the group's definition, as cached by this server.
     pub fn definition(&self) -> GroupDefinition {
-        let pattern = self.pattern().to_string();
-        let name = self.name().to_string();
         GroupDefinition {
             id: self.id,
-            pattern,
-            name,
+            pattern: self.pattern().to_string(),
+            name: self.name().to_string(),
             owner: self.owner(),
         }
     }
@@ -136,19 +134,6 @@ impl ConsumerGroup {
 
     pub(crate) fn leave(&self, client: &Client) {
         self.members.lock().by_key.swap_remove(&client.key);
-    }
-
-    /// Sums `capacity` over the members.
-    pub(super) fn capacity(
-        &self,
-        mut capacity: impl FnMut(&Client, &MemberConfig) -> usize,
-    ) -> usize {
-        self.members
-            .lock()
-            .by_key
-            .values()
-            .map(|(client, config)| capacity(client, config))
-            .sum()
     }
 
     /// Returns the next member in round-robin order for which `accepts` returns `true`.

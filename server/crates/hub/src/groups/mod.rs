@@ -17,7 +17,6 @@ use crate::channel::manager::ChannelManager;
 use crate::turn::TurnContext;
 use event_listener::EventListener;
 use group::GroupActivity;
-use hubbub_shared::clock;
 use hubbub_shared::encoding::{Outgoing, Revocation};
 use hubbub_shared::names::{Pattern, validate_client_name};
 use hubbub_shared::protocol::error::ProtocolError;
@@ -27,12 +26,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The consumer groups of one server.
+#[derive(Default)]
 pub struct Groups {
     pub deliveries: Deliveries,
     cache: RwLock<GroupCache>,
     /// Serializes updates. Unlike `cache`, it may be held while locking channels.
     update_lock: Mutex<()>,
-    activity: Arc<GroupActivity>,
 }
 
 #[derive(Default)]
@@ -42,19 +41,6 @@ struct GroupCache {
     version: Option<i64>,
     by_key: BTreeMap<GroupKey, Arc<ConsumerGroup>>,
     by_id: HashMap<GroupId, Arc<ConsumerGroup>>,
-}
-
-impl Default for Groups {
-    fn default() -> Groups {
-        let activity = Arc::<GroupActivity>::default();
-        let deliveries = Deliveries::new(activity.clone());
-        Groups {
-            deliveries,
-            cache: RwLock::default(),
-            update_lock: Mutex::default(),
-            activity,
-        }
-    }
 }
 
 impl Groups {
@@ -155,41 +141,39 @@ impl Groups {
     /// Notifies the dispatcher that jobs were committed for these groups.
     pub fn notify_new_jobs(&self, groups: &[GroupId]) {
         if !groups.is_empty() {
-            self.activity.groups_with_new_jobs.lock().extend(groups);
-            self.activity.event.notify(1);
+            self.activity().groups_with_new_jobs.lock().extend(groups);
+            self.activity().event.notify(1);
         }
     }
 
     /// Returns the groups that have received jobs since the last call.
     pub fn take_groups_with_new_jobs(&self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.activity.groups_with_new_jobs.lock())
+        std::mem::take(&mut self.activity().groups_with_new_jobs.lock())
     }
 
     /// Returns the groups that have gained members since the last call.
     pub fn take_groups_with_new_members(&self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.activity.groups_with_new_members.lock())
+        std::mem::take(&mut self.activity().groups_with_new_members.lock())
     }
 
     /// Listens for new jobs, members and completions. Only the dispatcher may call this.
     pub fn listen(&self) -> EventListener {
-        self.activity.event.listen()
+        self.activity().event.listen()
+    }
+
+    fn activity(&self) -> &Arc<GroupActivity> {
+        &self.deliveries.activity
     }
 
     fn insert(
         &self,
-        GroupDefinition {
-            id,
-            pattern,
-            name,
-            owner,
-        }: GroupDefinition,
+        definition: GroupDefinition,
         channels: &ChannelManager,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
-        let key: GroupKey = (
-            Pattern::parse(&pattern)?,
-            validate_client_name(&name)?.into(),
-        );
+        let GroupDefinition { id, owner, .. } = definition;
+        let pattern = Pattern::parse(&definition.pattern)?;
+        let key: GroupKey = (pattern, validate_client_name(&definition.name)?.into());
         match self.find(&key) {
             Some(existing) if existing.id == id => {
                 *existing.owner.lock() = owner;
@@ -200,13 +184,8 @@ impl Groups {
             None => {}
         }
 
-        let group = Arc::new(ConsumerGroup::new(
-            id,
-            key.clone(),
-            clock::now(),
-            self.activity.clone(),
-        ));
-        *group.owner.lock() = owner;
+        let group = ConsumerGroup::new(id, key.clone(), owner, self.activity().clone());
+        let group = Arc::new(group);
         channels.attach_group(&group, turn.now)?;
         let mut cache = self.cache.write();
         cache.by_id.insert(id, group.clone());
