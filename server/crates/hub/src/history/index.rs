@@ -119,27 +119,18 @@ impl HistoryIndex {
     pub(crate) fn spill(&mut self, log: &Log, last_seq: Seq, limits: HistoryLimits) -> usize {
         let count = self.unspilled_count(last_seq);
         let max_records = (count as usize).min(limits.messages);
-        let (records, _) = take_newest(
-            log.records(self.newest),
-            ReadStart::Start,
-            max_records,
-            limits,
-            last_seq,
-        );
+        let in_log = log.records(self.newest);
+        let (records, _) = take_newest(in_log, ReadStart::Start, max_records, limits, last_seq);
         let is_contiguous = records.len() as u64 == count;
         self.spilled_seq = last_seq;
         self.is_spilled_early = false;
-        match self
-            .spilled
-            .as_mut()
-            .filter(|buffer| is_contiguous && buffer.last_seq() == last_seq - count)
-        {
-            Some(buffer) => {
+        match &mut self.spilled {
+            Some(buffer) if is_contiguous && buffer.last_seq() == last_seq - count => {
                 let buffer = Arc::make_mut(buffer);
                 buffer.append(&records, last_seq);
                 buffer.trim(limits.messages, limits.bytes);
             }
-            None => self.spilled = Some(Arc::new(RecordBuffer::new(&records, last_seq))),
+            _ => self.spilled = Some(Arc::new(RecordBuffer::new(&records, last_seq))),
         }
         records.iter().map(|record| record.bytes.len()).sum()
     }
@@ -156,31 +147,20 @@ impl HistoryIndex {
         let (mut records, mut reason) =
             take_newest(log.records(self.newest), since, limit, limits, last_seq);
         let next_older_seq = last_seq - records.len() as u64;
-        let has_next_older = |spilled: &&RecordBuffer| {
-            (spilled.first_seq()..=spilled.last_seq()).contains(&next_older_seq)
-        };
-        if let Some(spilled) = self
-            .spilled
-            .as_deref()
-            .filter(|spilled| reason == StopReason::Exhausted && has_next_older(spilled))
+        if reason == StopReason::Exhausted
+            && let Some(spilled) = &self.spilled
+            && (spilled.first_seq()..=spilled.last_seq()).contains(&next_older_seq)
         {
-            let mut older: Vec<RawRecord<'_>> = spilled
-                .raw_records()
-                .take((next_older_seq + 1 - spilled.first_seq()) as usize)
-                .collect();
-            older.reverse();
+            let count = (next_older_seq + 1 - spilled.first_seq()) as usize;
+            let older = Vec::from_iter(spilled.raw_records().take(count));
+            let older = older.into_iter().rev();
             let content_len: usize = records.iter().map(|record| record.content_len()).sum();
             let remaining = HistoryLimits {
                 messages: limits.messages - records.len(),
                 bytes: limits.bytes - content_len,
             };
-            let (older, older_reason) = take_newest(
-                older.into_iter(),
-                since,
-                limit - records.len(),
-                remaining,
-                next_older_seq,
-            );
+            let limit = limit - records.len();
+            let (older, older_reason) = take_newest(older, since, limit, remaining, next_older_seq);
             records.extend(older);
             reason = older_reason;
         }

@@ -65,6 +65,14 @@ struct LogSegment {
     channels: VecDeque<Arc<Channel>>,
 }
 
+impl LogSegment {
+    /// Returns the payload that the record at `offset` stores by reference.
+    fn shared_at(&self, offset: usize) -> Option<&SharedSlice> {
+        let index = self.shared.binary_search_by_key(&offset, |(at, _)| *at);
+        Some(&self.shared[index.ok()?].1)
+    }
+}
+
 /// The shared history log.
 pub struct Log {
     segments: VecDeque<LogSegment>,
@@ -145,10 +153,8 @@ impl Log {
 
     #[cold]
     fn add_segment(&mut self, length: usize) {
-        if let Some(last) = self
-            .segments
-            .back_mut()
-            .filter(|last| last.pinned_bytes > 0)
+        if let Some(last) = self.segments.back_mut()
+            && last.pinned_bytes > 0
         {
             last.bytes.shrink_to_fit();
         }
@@ -172,17 +178,12 @@ impl Log {
                 segment.bytes[offset..].split_first_chunk::<BACK_POINTER_LEN>()?;
             next = LogOffset(u64::from_le_bytes(*back_pointer));
             let bytes = &rest[..record::length(rest)];
-            let shared = record::is_shared(bytes).then(|| {
-                let index = segment
-                    .shared
-                    .binary_search_by_key(&offset, |(offset, _)| *offset)
-                    .ok()?;
-                Some(&segment.shared[index].1)
-            });
-            Some(RawRecord {
-                bytes,
-                shared: shared.flatten(),
-            })
+            let shared = if record::is_shared(bytes) {
+                segment.shared_at(offset)
+            } else {
+                None
+            };
+            Some(RawRecord { bytes, shared })
         })
     }
 
@@ -295,18 +296,13 @@ impl Log {
     }
 
     fn drop_oldest(&mut self) {
-        let Some(LogSegment {
-            bytes,
-            pinned_bytes: pinned,
-            ..
-        }) = self.segments.pop_front()
-        else {
+        let Some(segment) = self.segments.pop_front() else {
             return;
         };
         self.dropped += 1;
-        self.pinned_bytes -= pinned;
-        if bytes.capacity() == self.segment_bytes {
-            self.spare = bytes;
+        self.pinned_bytes -= segment.pinned_bytes;
+        if segment.bytes.capacity() == self.segment_bytes {
+            self.spare = segment.bytes;
         }
         self.spill_debt = 0;
         self.drops_without_spill += 1;
@@ -320,10 +316,7 @@ impl Log {
 
     /// Returns the memory used, in bytes.
     pub fn memory(&self) -> usize {
-        self.segments
-            .iter()
-            .map(|segment| segment.bytes.len())
-            .sum::<usize>()
-            + self.pinned_bytes
+        let lengths = self.segments.iter().map(|segment| segment.bytes.len());
+        lengths.sum::<usize>() + self.pinned_bytes
     }
 }

@@ -190,20 +190,12 @@ impl History {
     #[inline]
     pub fn next_id(&self, at_ms: i64, messages: usize) -> MessageId {
         let earliest = Hlc::at(at_ms);
-        let mut last = self.last_hlc.load(Ordering::Relaxed);
-        loop {
-            let hlc = earliest.max(Hlc::new(last) + 1);
-            let newest = hlc + messages as u64 - 1;
-            match self.last_hlc.compare_exchange_weak(
-                last,
-                newest.get(),
-                Ordering::Relaxed,
-                Ordering::Relaxed,
-            ) {
-                Ok(_) => return self.id(hlc),
-                Err(current) => last = current,
-            }
-        }
+        let first_after = |last| earliest.max(Hlc::new(last) + 1);
+        let advance = |last| (first_after(last) + messages as u64 - 1).get();
+        let last = self
+            .last_hlc
+            .update(Ordering::Relaxed, Ordering::Relaxed, advance);
+        self.id(first_after(last))
     }
 
     /// Advances the HLC to at least `hlc`, a value that another server or the database has used.
@@ -257,7 +249,7 @@ impl History {
         let delta = channel.spill_from_log(self, is_saving);
         if let Some(delta) = delta {
             self.record_spill(channel, delta);
-            if !is_saving && self.is_persistent.load(Ordering::Relaxed) {
+            if !is_saving && self.is_persistent() {
                 self.mark_changed(channel);
             }
         }
@@ -279,37 +271,34 @@ impl History {
     /// protect quiet channels, and evicts from permanent channels last.
     fn evict_spilled(&self) {
         for step in 1..=2 * MAX_SECOND_CHANCES {
-            let (channel, count) = {
-                let mut spilled_channels = self.spilled_channels.lock();
-                let Some(channel) = spilled_channels.pop_front() else {
-                    return;
-                };
-                (channel, spilled_channels.len() + 1)
+            let mut spilled_channels = self.spilled_channels.lock();
+            let count = spilled_channels.len();
+            let Some(channel) = spilled_channels.pop_front() else {
+                return;
             };
+            drop(spilled_channels);
+
             let average = self.spilled_bytes.load(Ordering::Relaxed).max(0) as usize / count;
             let threshold = if step >= MAX_SECOND_CHANCES {
                 0
             } else {
                 average
             };
-            match channel.drop_spilled(threshold) {
-                Some(freed) => {
-                    let remaining = self
-                        .spilled_bytes
-                        .fetch_sub(freed as isize, Ordering::Relaxed)
-                        - freed as isize;
-                    if remaining <= self.max_spilled_bytes && !memory::is_low() {
-                        return;
-                    }
-                }
-                None => self.spilled_channels.lock().set(&channel, true),
+            let Some(freed) = channel.drop_spilled(threshold) else {
+                self.spilled_channels.lock().set(&channel, true);
+                continue;
+            };
+            let freed = freed as isize;
+            let remaining = self.spilled_bytes.fetch_sub(freed, Ordering::Relaxed) - freed;
+            if remaining <= self.max_spilled_bytes && !memory::is_low() {
+                return;
             }
         }
     }
 
     /// Queues a channel for the history writer.
     pub fn mark_changed(&self, channel: &Arc<Channel>) {
-        let should_save = self.is_persistent.load(Ordering::Relaxed) && !is_inbox(&channel.name);
+        let should_save = self.is_persistent() && !is_inbox(&channel.name);
         if should_save && !channel.is_dirty.swap(true, Ordering::AcqRel) {
             self.changed.lock().push_back(channel.clone());
             self.notify_writer();

@@ -131,11 +131,7 @@ impl<'a> RecordParts<'a> {
 /// Returns the encoded length of the first record in `bytes`.
 #[inline]
 pub(super) fn length(bytes: &[u8]) -> usize {
-    HEADER_LEN
-        + lengths(bytes)
-            .iter()
-            .map(|length| *length as usize)
-            .sum::<usize>()
+    HEADER_LEN + lengths(bytes).iter().sum::<usize>()
 }
 
 /// Returns `true` if the first record in `bytes` stores its payload by reference.
@@ -144,32 +140,29 @@ pub(super) fn is_shared(bytes: &[u8]) -> bool {
     bytes[FLAGS_OFFSET] & IS_SHARED != 0
 }
 
-fn lengths(bytes: &[u8]) -> [u32; 4] {
-    let packed = u128::from_le_bytes(
-        *bytes[LENGTHS_OFFSET..]
-            .first_chunk()
-            .expect("a record starts with a header"),
-    );
-    [0, 32, 64, 96].map(|shift| (packed >> shift) as u32)
+/// Returns the `N` bytes at `offset` in the header of the first record in `bytes`.
+#[inline]
+fn header_field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    *bytes[offset..]
+        .first_chunk()
+        .expect("a record starts with a header")
+}
+
+fn lengths(bytes: &[u8]) -> [usize; 4] {
+    let packed = u128::from_le_bytes(header_field(bytes, LENGTHS_OFFSET));
+    [0, 32, 64, 96].map(|shift| (packed >> shift) as u32 as usize)
 }
 
 impl<'a> RawRecord<'a> {
     #[inline]
     pub fn hlc(self) -> Hlc {
-        let bytes = self.bytes[HLC_OFFSET..]
-            .first_chunk()
-            .expect("a record starts with a header");
-        Hlc::new(u64::from_le_bytes(*bytes))
+        Hlc::new(u64::from_le_bytes(header_field(self.bytes, HLC_OFFSET)))
     }
 
     /// Returns when the message was accepted, in milliseconds since the Unix epoch.
     #[inline]
     pub fn at_ms(self) -> i64 {
-        i64::from_le_bytes(
-            *self.bytes[TIMESTAMP_OFFSET..]
-                .first_chunk()
-                .expect("a record starts with a header"),
-        )
+        i64::from_le_bytes(header_field(self.bytes, TIMESTAMP_OFFSET))
     }
 
     pub fn is_placeholder(self) -> bool {
@@ -186,7 +179,7 @@ impl<'a> RawRecord<'a> {
         let mut rest = &self.bytes[HEADER_LEN..];
         let [from, payload, headers, reply] = lengths(self.bytes).map(|length| {
             let part;
-            (part, rest) = rest.split_at(length as usize);
+            (part, rest) = rest.split_at(length);
             part
         });
         let payload = self.shared.map_or(payload, |shared| &shared.bytes);

@@ -111,12 +111,8 @@ impl RecordBuffer {
 
     /// Returns the memory used, in bytes.
     pub fn memory(&self) -> usize {
-        self.bytes.capacity()
-            + self
-                .shared
-                .iter()
-                .map(|shared| shared.pinned)
-                .sum::<usize>()
+        let pinned: usize = self.shared.iter().map(|shared| shared.pinned).sum();
+        self.bytes.capacity() + pinned
     }
 
     pub(super) fn raw_records(&self) -> impl Iterator<Item = RawRecord<'_>> {
