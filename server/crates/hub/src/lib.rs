@@ -60,11 +60,10 @@ pub use sys_event::SysEvent;
 pub use time::{Now, Timestamp, seconds};
 pub use turn::{DirtyOutboxes, ENTRY_COST, MAX_WORK, NANOS_PER_WORK_UNIT, TurnContext};
 
-use dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
+use dedup::DedupCache;
 use groups::Groups;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{DirectRef, Outgoing, Payload};
-use hubbub_shared::message::Seq;
 use hubbub_shared::protocol::access::{PING_KEY_PREFIX, TOKEN_PREFIX};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::Limits;
@@ -80,10 +79,6 @@ use std::time::Instant;
 const CLOSE_COST: usize = 8 << 10;
 /// Estimated cost of removing one subscription, in work units (about 1 µs).
 const UNSUBSCRIBE_COST: usize = 256;
-
-/// Pseudo-channel under which the idempotency keys of direct messages are cached. It is not a valid
-/// channel name, so it cannot collide with a real channel.
-const DIRECT_NAMESPACE: &str = "$msg";
 
 /// The reason for closing a connection.
 pub enum CloseReason {
@@ -141,7 +136,7 @@ pub struct Hub {
     pub clients: ClientManager,
     /// Connections that may be evicted when the server is full, usually because they have not
     /// logged in yet.
-    pub provisional: quota::ProvisionalConnections<Client>,
+    pub provisional: quota::ProvisionalConnections,
     pub channels: ChannelManager,
     /// Recently used idempotency keys. This lock is acquired before any channel's lock, and is held
     /// while a batch with keys is published.
@@ -374,13 +369,9 @@ impl Hub {
             return;
         };
         let publisher = Publisher::named(server, DeliveryScope::Server);
+        let item = Item::new(Payload::Json(&data));
         // Fails only if the channel cannot be created, in which case it has no subscribers.
-        let _ = self.publish(
-            &channel,
-            &publisher,
-            &[Item::new(Payload::Json(&data))],
-            turn,
-        );
+        let _ = self.publish(&channel, &publisher, &[item], turn);
     }
 
     /// Publishes a batch of messages. The caller must have authorized the publisher.
@@ -409,11 +400,9 @@ impl Hub {
         if publisher.scope == DeliveryScope::Cluster
             && let Some(hook) = self.publish_hook.get()
         {
-            let channel = &*channel.name;
-            let first_id = published.first_id;
             let batch = AcceptedBatch {
-                channel,
-                first_id,
+                channel: &channel.name,
+                first_id: published.first_id,
                 items,
                 publisher: publisher.client,
                 receipt: publisher.receipt,
@@ -492,26 +481,22 @@ impl Hub {
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
         if !recipient.accepts_direct() {
-            let message = match recipient.format() {
-                format if format.receives_messages => {
-                    format!("{} does not accept direct messages", recipient.name())
-                }
-                format => {
-                    format!(
-                        "{} uses the {} protocol, which does not support direct messages",
-                        recipient.name(),
-                        format.name
-                    )
-                }
+            let name = recipient.name();
+            let format = recipient.format();
+            let message = if format.receives_messages {
+                format!("{name} does not accept direct messages")
+            } else {
+                let protocol = format.name;
+                format!(
+                    "{name} uses the {protocol} protocol, which does not support direct messages"
+                )
             };
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
 
         if !self.send(recipient, &Outgoing::Direct(direct), 1, turn) {
-            let message = format!(
-                "{} is a slow consumer and is being disconnected",
-                recipient.name()
-            );
+            let name = recipient.name();
+            let message = format!("{name} is a slow consumer and is being disconnected");
             return Err(ProtocolError::new(Code::NoSuchClient, message));
         }
         self.counters.messages_out.add(1);
@@ -530,12 +515,10 @@ impl Hub {
         key: Option<&str>,
         turn: &mut TurnContext,
     ) -> Result<Vec<String>, ProtocolError> {
-        let keys = key.map(|key| IdempotencyKeys::split(key.into(), 0));
-        let keys = keys.as_slice();
         let now = turn.now.instant;
-        let mut dedup = (!keys.is_empty()).then(|| self.dedup.lock());
-        if let Some(dedup) = &mut dedup
-            && is_duplicate_direct(dedup, keys, now)
+        let mut dedup = key.map(|key| (key, self.dedup.lock()));
+        if let Some((key, dedup)) = &mut dedup
+            && dedup.contains_direct(key, now)
         {
             let accepting = recipients.iter().filter(|client| client.accepts_direct());
             return Ok(accepting.map(|client| client.id.to_string()).collect());
@@ -555,27 +538,22 @@ impl Hub {
             return Err(error);
         }
 
-        if let Some(dedup) = &mut dedup {
-            record_direct(dedup, keys, now);
+        if let Some((key, dedup)) = &mut dedup {
+            dedup.record_direct(key, now);
         }
         Ok(delivered)
     }
 
     /// Returns `true` if this server recently accepted a direct message with this idempotency key.
     pub fn has_direct_key(&self, key: &str, now: Instant) -> bool {
-        is_duplicate_direct(
-            &mut self.dedup.lock(),
-            &[IdempotencyKeys::split(key.into(), 0)],
-            now,
-        )
+        self.dedup.lock().contains_direct(key, now)
     }
 
     /// Records the idempotency key of a direct message that was stored for later delivery.
     pub fn record_direct_key(&self, key: &str, now: Instant) {
         let mut dedup = self.dedup.lock();
-        let keys = [IdempotencyKeys::split(key.into(), 0)];
-        if !is_duplicate_direct(&mut dedup, &keys, now) {
-            record_direct(&mut dedup, &keys, now);
+        if !dedup.contains_direct(key, now) {
+            dedup.record_direct(key, now);
         }
     }
 
@@ -624,31 +602,21 @@ impl Hub {
 
     /// Disconnects a client whose outbox has overflowed.
     pub fn close_overflowed(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        let message = if quota::memory::may_hold(self.limits.max_queue) {
-            format!(
-                "slow consumer: more than {} bytes were queued",
-                self.limits.max_queue
-            )
+        let max = self.limits.max_queue;
+        let message = if quota::memory::may_hold(max) {
+            format!("slow consumer: more than {max} bytes were queued")
         } else {
             "slow consumer: too much data was queued while this server was low on memory".to_owned()
         };
-        self.close(
-            client,
-            CloseReason::Error(ProtocolError::new(Code::SlowConsumer, message)),
-            turn,
-        );
+        let error = ProtocolError::new(Code::SlowConsumer, message);
+        self.close(client, CloseReason::Error(error), turn);
     }
 
     /// Starts draining, after which the server accepts no new clients or commands.
     pub fn begin_drain(&self, turn: &mut TurnContext) {
         if !self.draining.swap(true, Ordering::Relaxed) {
-            self.publish_sys_event(
-                &SysEvent::ServerLeft {
-                    name: &self.name,
-                    origin: &self.origin,
-                },
-                turn,
-            );
+            let Hub { name, origin, .. } = self;
+            self.publish_sys_event(&SysEvent::ServerLeft { name, origin }, turn);
         }
     }
 
@@ -659,36 +627,6 @@ impl Hub {
     /// Returns the error that new clients and commands receive while the server is draining.
     pub fn draining_error(&self) -> ProtocolError {
         ProtocolError::new(Code::Draining, format!("{} is shutting down", self.name))
-    }
-}
-
-/// Returns `true` if a direct message with one of these idempotency keys was already delivered.
-fn is_duplicate_direct(dedup: &mut DedupCache, keys: &[IdempotencyKeys], now: Instant) -> bool {
-    dedup
-        .partition(DIRECT_NAMESPACE, keys, 1, now)
-        .iter()
-        .any(|segment| segment.receipt.is_some())
-}
-
-/// Records the idempotency keys of a delivered direct message.
-fn record_direct(dedup: &mut DedupCache, keys: &[IdempotencyKeys], now: Instant) {
-    for key in keys {
-        // A direct message has no sequence number, so use the key's numeric suffix as one. This
-        // lets consecutive keys merge into one cache entry.
-        let published = PublishOutcome {
-            first_seq: Seq::new(key.number),
-            receivers: 1,
-            ..PublishOutcome::default()
-        };
-        dedup.record(
-            DIRECT_NAMESPACE,
-            keys,
-            &PublishReceipt {
-                origin: None,
-                published,
-            },
-            now,
-        );
     }
 }
 

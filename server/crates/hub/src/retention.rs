@@ -19,47 +19,39 @@ pub fn parse(text: &str) -> Result<Retention, String> {
             quote(text)
         )
     };
-    let (time, bytes) = text
-        .split_once('/')
-        .map_or((text, None), |(time, bytes)| (time, Some(bytes)));
-    let seconds = match time {
-        "forever" => None,
-        _ => Some(
-            duration::parse(time)
-                .map_err(|_| invalid())?
-                .as_secs()
-                .max(1),
-        ),
+    let (time, size) = match text.split_once('/') {
+        Some((time, size)) => (time, Some(size.parse::<ByteSize>().map_err(|_| invalid())?)),
+        None => (text, None),
     };
-    let bytes = bytes
-        .map(|bytes| bytes.parse::<ByteSize>().map(|size| size.as_u64()))
-        .transpose();
+    let duration = match time {
+        "forever" => None,
+        _ => Some(duration::parse(time).map_err(|_| invalid())?),
+    };
     Ok(Retention {
-        seconds,
-        bytes: bytes.map_err(|_| invalid())?,
+        seconds: duration.map(|duration| duration.as_secs().max(1)),
+        bytes: size.map(|size| size.as_u64()),
     })
 }
 
 /// Parses comma-separated rules such as `alerts.>=30d,audit=forever/1GiB`.
 pub fn parse_rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
-    let parse_rule = |rule: &str| {
-        // Split at the last `=`, because channel names may contain one.
-        let (pattern, time) = rule.rsplit_once('=').ok_or_else(|| {
-            format!(
-                "{}: expected CHANNEL=TIME, such as alerts.>=30d",
-                quote(rule)
-            )
-        })?;
-        Ok((
-            Pattern::parse(pattern).map_err(|error| error.message)?,
-            parse(time)?,
-        ))
-    };
     text.split(',')
         .map(str::trim)
         .filter(|part| !part.is_empty() && *part != "none")
         .map(parse_rule)
         .collect()
+}
+
+fn parse_rule(rule: &str) -> Result<(Pattern, Retention), String> {
+    // Split at the last `=`, because channel names may contain one.
+    let Some((pattern, time)) = rule.rsplit_once('=') else {
+        let rule = quote(rule);
+        return Err(format!(
+            "{rule}: expected CHANNEL=TIME, such as alerts.>=30d"
+        ));
+    };
+    let pattern = Pattern::parse(pattern).map_err(|error| error.message)?;
+    Ok((pattern, parse(time)?))
 }
 
 /// Formats a retention in the syntax that [`parse`] accepts.

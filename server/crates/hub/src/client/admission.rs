@@ -1,6 +1,5 @@
 //! What a connection is charged for, and to whom.
 
-use super::Client;
 use crate::quota::{ProvisionalSlot, Quota, QuotaLease, Resource, Tier, memory};
 
 /// The quota state of one connection.
@@ -20,7 +19,7 @@ pub struct Admission {
     pub http_lease: Option<QuotaLease>,
     /// Set while the connection may be evicted. See
     /// [`ProvisionalConnections`](crate::quota::ProvisionalConnections).
-    pub provisional: Option<Box<ProvisionalSlot<Client>>>,
+    pub provisional: Option<Box<ProvisionalSlot>>,
     /// Whether this is a proxy's idle keep-alive connection, which belongs to no tenant.
     pub is_parked: bool,
     /// Whether the connection is using a public feature, such as a download, and so need not log

@@ -28,11 +28,8 @@ pub const ANONYMOUS_PREFIX: &str = "anon-";
 
 /// Generates a name for a client that has not chosen one. The name may already be in use.
 pub fn random_name() -> Option<ClientName> {
-    ClientName::parse(&format!(
-        "{ANONYMOUS_PREFIX}{:06x}",
-        fastrand::u32(..1 << 24)
-    ))
-    .ok()
+    let number = fastrand::u32(..1 << 24);
+    ClientName::parse(&format!("{ANONYMOUS_PREFIX}{number:06x}")).ok()
 }
 
 /// The connections that share a name, in the order in which they claimed it.
@@ -72,15 +69,8 @@ impl ClientManager {
                 continue;
             };
             if let Entry::Vacant(vacant) = self.by_name.entry(name.folded()) {
-                let client = Arc::new(Client::new(
-                    key,
-                    name,
-                    addr,
-                    stream,
-                    format,
-                    self.max_queue,
-                    now,
-                ));
+                let client = Client::new(key, name, addr, stream, format, self.max_queue, now);
+                let client = Arc::new(client);
                 vacant.insert(smallvec![client.clone()]);
                 self.client_count.fetch_add(1, Ordering::Relaxed);
                 return client;
@@ -92,15 +82,8 @@ impl ClientManager {
     /// each of its subscriptions must have a [`Handler`](crate::Handler).
     pub fn detached(&self, name: ClientName, format: &'static Format, now: Now) -> Arc<Client> {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Client::new(
-            key,
-            name,
-            SocketAddr::from(([0; 4], 0)),
-            None,
-            format,
-            0,
-            now,
-        ))
+        let addr = SocketAddr::from(([0; 4], 0));
+        Arc::new(Client::new(key, name, addr, None, format, 0, now))
     }
 
     /// Renames a client.
@@ -119,22 +102,16 @@ impl ClientManager {
         let old = client.name();
         if old.folded() != name.folded() {
             let owner = client.owner();
-            let entry = self.by_name.entry(name.folded());
-            let latest = match &entry {
-                // Skip closed clients, which are about to be removed.
-                Entry::Occupied(connections) => connections
-                    .get()
-                    .iter()
-                    .rev()
-                    .find(|other| !other.is_closed()),
-                Entry::Vacant(_) => None,
-            };
+            let mut connections = self.by_name.entry(name.folded()).or_default();
+            // Skip closed clients, which are about to be removed.
+            let latest = connections.iter().rfind(|other| !other.is_closed());
             if !is_reserved && latest.is_some_and(|latest| latest.owner() != owner) {
                 let message =
                     format!("{name} is taken by another user on this server; choose another name");
                 return Err(ProtocolError::new(Code::NameTaken, message));
             }
-            entry.or_default().push(client.clone());
+            connections.push(client.clone());
+            drop(connections);
             self.unregister_name(client, &old);
         }
 

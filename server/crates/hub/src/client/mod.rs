@@ -427,12 +427,8 @@ impl Client {
 
     /// Returns the address reported by a proxy, or else the socket's peer address.
     pub fn ip(&self) -> IpAddr {
-        let forwarded = self
-            .state
-            .lock()
-            .extra
-            .as_ref()
-            .and_then(|extra| extra.forwarded_ip);
+        let state = self.state.lock();
+        let forwarded = state.extra.as_ref().and_then(|extra| extra.forwarded_ip);
         forwarded.unwrap_or_else(|| self.addr.ip())
     }
 
@@ -568,12 +564,8 @@ impl Client {
     }
 
     pub fn tenant(&self) -> Tenant {
-        self.admission
-            .lock()
-            .quota
-            .as_ref()
-            .map(|quota| quota.tenant)
-            .unwrap_or_default()
+        let quota = &self.admission.lock().quota;
+        quota.as_ref().map(|quota| quota.tenant).unwrap_or_default()
     }
 
     /// Returns the tenant's rate limiter, if a rate limit applies.
@@ -615,24 +607,21 @@ impl Client {
             return Ok(Default::default());
         };
         let pattern = new.pattern.as_str();
-        let group = new
-            .group
-            .as_ref()
-            .map(|group| quota.acquire_group(pattern, group))
-            .transpose()?
-            .unwrap_or_default();
+        let group = match &new.group {
+            Some(group) => quota.acquire_group(pattern, group)?,
+            None => QuotaLease::default(),
+        };
         if let Some(old) = replaced {
             let [memory, channel, _] = old.leases;
             return Ok([memory, channel, group]);
         }
 
-        let channel = (!new.pattern.has_wildcards())
-            .then(|| quota.acquire_shared(Resource::Channels, pattern));
-        Ok([
-            quota.acquire(Resource::Memory, bytes)?,
-            channel.transpose()?.unwrap_or_default(),
-            group,
-        ])
+        let memory = quota.acquire(Resource::Memory, bytes)?;
+        let mut channel = QuotaLease::default();
+        if !new.pattern.has_wildcards() {
+            channel = quota.acquire_shared(Resource::Channels, pattern)?;
+        }
+        Ok([memory, channel, group])
     }
 
     pub fn is_closed(&self) -> bool {
@@ -795,16 +784,14 @@ impl Client {
     /// Returns the details shown by `whoami`, `whois` and `clients`.
     pub fn info(&self, server: &str, now: Now) -> ClientInfo {
         let account = self.account().map(|account| account.to_string());
+        let ip = self.ip().to_string();
         let state = self.state.lock();
         let extra = state.extra.as_ref();
         ClientInfo {
             client_id: self.id.to_string(),
             name: state.name.to_string(),
             account,
-            ip: extra
-                .and_then(|extra| extra.forwarded_ip)
-                .unwrap_or(self.addr.ip())
-                .to_string(),
+            ip,
             port: self.addr.port(),
             connected_at: Timestamp::from_unix_ms(self.connected.unix_ms).to_string(),
             duration_s: seconds(now.since(self.connected)),

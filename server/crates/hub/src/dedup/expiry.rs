@@ -10,31 +10,21 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// Each key has a weight that counts toward the capacity. A full cache evicts from the queue with
 /// the highest total weight, so that one scope cannot displace the entries of others.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ExpiryQueue<K> {
     queues: HashMap<Box<str>, ScopeQueue<K>>,
     weight: usize,
     last_sweep: Option<Instant>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ScopeQueue<K> {
     /// Each key with its insertion time and weight.
     keys: VecDeque<(K, Instant, usize)>,
     weight: usize,
 }
 
-impl<K> Default for ExpiryQueue<K> {
-    fn default() -> Self {
-        ExpiryQueue {
-            queues: HashMap::new(),
-            weight: 0,
-            last_sweep: None,
-        }
-    }
-}
-
-impl<K> ExpiryQueue<K> {
+impl<K: Default> ExpiryQueue<K> {
     /// Returns the total weight of all keys.
     #[cfg(test)]
     pub(crate) fn weight(&self) -> usize {
@@ -43,13 +33,7 @@ impl<K> ExpiryQueue<K> {
 
     /// Appends a key to the queue of its scope.
     pub(crate) fn push(&mut self, scope: &str, key: K, weight: usize, now: Instant) {
-        let queue = self
-            .queues
-            .entry(scope.into())
-            .or_insert_with(|| ScopeQueue {
-                keys: VecDeque::new(),
-                weight: 0,
-            });
+        let queue = self.queues.entry(scope.into()).or_default();
         queue.keys.push_back((key, now, weight));
         queue.weight += weight;
         self.weight += weight;

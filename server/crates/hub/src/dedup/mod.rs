@@ -12,11 +12,12 @@ pub(crate) mod expiry;
 
 use crate::dedup::expiry::ExpiryQueue;
 use crate::message::PublishOutcome;
+use hubbub_shared::message::Seq;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{
     DEDUP_WINDOW, MAX_DEDUP_ENTRIES, MAX_DEDUP_RESPONSE_BYTES, MAX_IDEMPOTENCY_KEY_BYTES,
 };
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -27,6 +28,9 @@ use std::time::{Duration, Instant};
 /// How long after its creation an entry can be extended with consecutive keys. This time is added
 /// to each entry's lifetime, so that even its newest key is cached for the full [`DEDUP_WINDOW`].
 const MERGE_WINDOW: Duration = Duration::from_secs(10);
+/// Pseudo-channel under which the idempotency keys of direct messages are cached. It is not a valid
+/// channel name, so it cannot collide with a real channel.
+const DIRECT_NAMESPACE: &str = "$msg";
 /// Maximum digits in a key's number, so that it fits in a `u64`.
 const MAX_DIGITS: usize = 18;
 /// Estimated memory overhead per cached response, in bytes.
@@ -221,13 +225,6 @@ impl DedupCache {
             }
         }
 
-        if duplicates.is_empty() {
-            return smallvec![BatchSegment {
-                messages: 0..length,
-                receipt: None
-            }];
-        }
-
         duplicates.sort_by_key(|(messages, _)| messages.start);
         let mut segments = SmallVec::new();
         let mut next = 0;
@@ -244,7 +241,7 @@ impl DedupCache {
                 receipt: Some(receipt),
             });
         }
-        if next < length {
+        if next < length || segments.is_empty() {
             segments.push(BatchSegment {
                 messages: next..length,
                 receipt: None,
@@ -291,20 +288,18 @@ impl DedupCache {
                 }
             }
 
-            let expiry_refs = self.entries.get(&(hash, number)).map(|old| old.expiry_refs);
-            self.entries.insert(
-                (hash, number),
-                KeyRange {
-                    count,
-                    created_at: now,
-                    expiry_refs: expiry_refs.unwrap_or(1),
-                    receipt,
-                },
-            );
-            if expiry_refs.is_none() {
-                self.expiry
-                    .push(scope(&keys.prefix), (hash, number), 1, now);
+            let key = (hash, number);
+            let mut range = KeyRange {
+                count,
+                created_at: now,
+                expiry_refs: 1,
+                receipt,
+            };
+            match self.entries.get(&key) {
+                Some(old) => range.expiry_refs = old.expiry_refs,
+                None => self.expiry.push(scope(&keys.prefix), key, 1, now),
             }
+            self.entries.insert(key, range);
         }
     }
 
@@ -316,7 +311,8 @@ impl DedupCache {
             entries.take_while(|((_, first), entry)| first + entry.count > keys.number)
         {
             if now.saturating_duration_since(entry.created_at) >= MERGE_WINDOW {
-                (entry.created_at, entry.expiry_refs) = (now, entry.expiry_refs + 1);
+                entry.created_at = now;
+                entry.expiry_refs += 1;
                 self.expiry.push(scope(&keys.prefix), *key, 1, now);
             }
         }
@@ -359,6 +355,30 @@ impl DedupCache {
         entries
             .map(|((_, first), entry)| (*first, entry.count, entry.receipt.clone()))
             .collect()
+    }
+
+    /// Returns `true` if a direct message with this key was already delivered.
+    pub(crate) fn contains_direct(&mut self, key: &str, now: Instant) -> bool {
+        let keys = IdempotencyKeys::split(key.into(), 0);
+        let segments = self.partition(DIRECT_NAMESPACE, &[keys], 1, now);
+        segments.iter().any(|segment| segment.receipt.is_some())
+    }
+
+    /// Records the key of a delivered direct message.
+    pub(crate) fn record_direct(&mut self, key: &str, now: Instant) {
+        let keys = IdempotencyKeys::split(key.into(), 0);
+        // A direct message has no sequence number, so use the key's numeric suffix as one. This
+        // lets consecutive keys merge into one cache entry.
+        let published = PublishOutcome {
+            first_seq: Seq::new(keys.number),
+            receivers: 1,
+            ..PublishOutcome::default()
+        };
+        let receipt = PublishReceipt {
+            origin: None,
+            published,
+        };
+        self.record(DIRECT_NAMESPACE, &[keys], &receipt, now);
     }
 
     /// Caches the JSON response to a request.

@@ -60,13 +60,6 @@ impl PushResult {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum WriterStatus {
-    Idle,
-    /// A writer is scheduled or running.
-    Busy,
-}
-
 /// A list of shared blocks, which rarely has more than two.
 type Blocks = SmallVec<[Arc<Block>; 2]>;
 
@@ -122,10 +115,8 @@ impl Chunk {
     pub fn advance(&mut self, bytes: usize) {
         self.remaining -= bytes;
         self.offset += bytes;
-        while let Some(block) = self
-            .blocks
-            .get(self.blocks_written)
-            .filter(|block| block.len() <= self.offset)
+        while let Some(block) = self.blocks.get(self.blocks_written)
+            && block.len() <= self.offset
         {
             self.offset -= block.len();
             self.blocks_written += 1;
@@ -143,7 +134,7 @@ pub enum NextWrite {
     Ended,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct OutboxQueue {
     blocks: Blocks,
     /// Unshared bytes that follow the blocks.
@@ -152,7 +143,8 @@ struct OutboxQueue {
     length: usize,
     /// Bytes handed to the writer and not yet confirmed.
     in_flight: usize,
-    writer: WriterStatus,
+    /// Whether a writer is scheduled or running.
+    has_writer: bool,
     open: bool,
     /// Whether the queue was closed for exceeding its limit.
     overflowed: bool,
@@ -186,18 +178,10 @@ impl Outbox {
 
     fn with_options(max: usize, respects_memory_limit: bool) -> Self {
         let queue = OutboxQueue {
-            blocks: Blocks::new(),
-            tail: Vec::new(),
-            length: 0,
-            in_flight: 0,
-            writer: WriterStatus::Idle,
             open: true,
-            overflowed: false,
-            discarded: false,
-            ended: false,
             respects_memory_limit,
-            messages: 0,
             max,
+            ..OutboxQueue::default()
         };
         Outbox {
             queue: Mutex::new(queue),
@@ -306,7 +290,7 @@ impl Outbox {
         let mut queue = self.queue.lock();
         if queue.length == 0 {
             queue.in_flight = 0;
-            queue.writer = WriterStatus::Idle;
+            queue.has_writer = false;
             return if queue.ended {
                 NextWrite::Ended
             } else {
@@ -332,7 +316,7 @@ impl Outbox {
         queue.discard();
         queue.in_flight = 0;
         (queue.open, queue.ended) = (false, true);
-        queue.writer = WriterStatus::Idle;
+        queue.has_writer = false;
     }
 
     pub fn is_open(&self) -> bool {
@@ -421,9 +405,10 @@ impl OutboxQueue {
 
     /// Marks the outbox as having a writer. If it had none, the caller becomes the writer.
     fn schedule(&mut self) -> PushResult {
-        match std::mem::replace(&mut self.writer, WriterStatus::Busy) {
-            WriterStatus::Idle => PushResult::Flush,
-            WriterStatus::Busy => PushResult::Queued,
+        if std::mem::replace(&mut self.has_writer, true) {
+            PushResult::Queued
+        } else {
+            PushResult::Flush
         }
     }
 

@@ -36,11 +36,10 @@ pub fn check_size(
     }
     match payload {
         Payload::Text(text) | Payload::Json(text) => check_large([text, headers], 0, max),
-        Payload::Bytes(bytes) => check_large(
-            ["", headers],
-            base64_len(bytes),
-            limits.max_binary_message(),
-        ),
+        Payload::Bytes(bytes) => {
+            let base64_len = bytes.len().div_ceil(3) * 4;
+            check_large(["", headers], base64_len, limits.max_binary_message())
+        }
     }
 }
 
@@ -71,10 +70,6 @@ fn check_large(parts: [&str; 2], extra_bytes: usize, max: usize) -> Result<(), P
     } else {
         Err(memory::exhausted_error())
     }
-}
-
-fn base64_len(bytes: &[u8]) -> usize {
-    bytes.len().div_ceil(3) * 4
 }
 
 /// Returns an upper bound on the length of `text` when escaped for a JSON string or a text line.

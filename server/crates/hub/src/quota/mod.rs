@@ -63,15 +63,12 @@ pub struct Quotas {
 
 impl Quotas {
     pub fn new(limits: Limits, tenant_limits: TenantLimits) -> Arc<Quotas> {
-        let hasher = RandomState::default();
-        let usage = Mutex::default();
-        let rates = Mutex::default();
         Arc::new(Quotas {
             limits,
             tenant_limits,
-            hasher,
-            usage,
-            rates,
+            hasher: RandomState::default(),
+            usage: Mutex::default(),
+            rates: Mutex::default(),
         })
     }
 
@@ -138,17 +135,10 @@ impl Quotas {
         requested: usize,
         used: usize,
     ) -> Result<(), ProtocolError> {
-        let Limits {
-            max_clients,
-            max_channels,
-            max_memory,
-            ..
-        } = self.limits;
+        let max_clients = self.limits.max_clients;
         let connections = self.tenant_limits.connections as usize;
-        let sockets = max_clients
-            - max_clients
-                .div_ceil(RESERVED_SOCKETS_DIVISOR)
-                .min(max_clients / 2);
+        let reserved = max_clients.div_ceil(RESERVED_SOCKETS_DIVISOR);
+        let sockets = max_clients - reserved.min(max_clients / 2);
         let fits = |capacity| tenant.may_hold(requested, used, capacity);
         let (is_allowed, description) = match resource {
             Resource::Connections => (requested <= connections, "connections"),
@@ -159,12 +149,12 @@ impl Quotas {
                 "connections",
             ),
             Resource::Sockets => (fits(sockets), "connections"),
-            Resource::Channels => (fits(max_channels), "channels"),
+            Resource::Channels => (fits(self.limits.max_channels), "channels"),
             Resource::Groups(_) => (fits(MAX_GROUPS_PER_CHANNEL), "groups on this channel"),
             Resource::Filters => (fits(MAX_STREAM_FILTERS), "stream filters"),
             Resource::ContactTests => (fits(MAX_CONTACT_TEST_THREADS), "tests in progress"),
             Resource::Memory => (
-                fits(max_memory / 2),
+                fits(self.limits.max_memory / 2),
                 "memory for subscriptions, services, requests and input",
             ),
         };
@@ -211,10 +201,8 @@ impl Quota {
 
     /// Leases a slot for a group on a pattern. Fails with `too-many` if that exceeds the quota.
     pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<QuotaLease, ProtocolError> {
-        self.acquire_shared(
-            Resource::Groups(self.quotas.hasher.hash_one(pattern)),
-            group,
-        )
+        let pattern = self.quotas.hasher.hash_one(pattern);
+        self.acquire_shared(Resource::Groups(pattern), group)
     }
 
     fn charge(
@@ -250,12 +238,8 @@ impl Quota {
             } else {
                 usage.get((all_tenants, resource, None))
             };
-            quotas.check(
-                tenant,
-                resource,
-                usage.get((this_tenant, resource, None)) + amount,
-                used,
-            )?;
+            let requested = usage.get((this_tenant, resource, None)) + amount;
+            quotas.check(tenant, resource, requested, used)?;
         }
         Ok(Charge {
             quotas: quotas.clone(),
@@ -332,11 +316,9 @@ impl ResourceUsage {
     }
 
     fn add(&mut self, key: UsageKey, amount: usize) -> usize {
-        *self
-            .0
-            .entry(key)
-            .and_modify(|count| *count += amount)
-            .or_insert(amount)
+        let count = self.0.entry(key).or_default();
+        *count += amount;
+        *count
     }
 
     fn subtract(&mut self, key: UsageKey, amount: usize) -> usize {

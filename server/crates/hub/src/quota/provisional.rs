@@ -4,6 +4,7 @@
 //! A connection is provisional until it has made a request with some permission, such as a login, and
 //! whenever its tenant has no quota for it.
 
+use crate::client::Client;
 use event_listener::Event;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -17,15 +18,17 @@ use std::time::Instant;
 const WEIGHT_BYTES: usize = 128 << 10;
 
 /// The provisional connections of one server.
-pub struct ProvisionalConnections<T> {
-    state: Arc<Mutex<State<T>>>,
+#[derive(Default)]
+pub struct ProvisionalConnections {
+    state: Arc<Mutex<State>>,
     /// Notified when a connection is registered.
     pub added: Event,
 }
 
-struct State<T> {
+#[derive(Default)]
+struct State {
     last_id: u64,
-    networks: HashMap<IpAddr, Network<T>>,
+    networks: HashMap<IpAddr, Network>,
     /// Networks ordered by weight, then by the age of their oldest connection.
     ranking: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
     /// The memory of the connections in `networks`, in bytes.
@@ -34,23 +37,24 @@ struct State<T> {
     unreleased_bytes: usize,
 }
 
-struct Network<T> {
+#[derive(Default)]
+struct Network {
     /// Each connection with its memory in bytes, oldest first.
-    connections: BTreeMap<u64, (Weak<T>, usize)>,
+    connections: BTreeMap<u64, (Weak<Client>, usize)>,
     weight: usize,
 }
 
 /// An entry of [`ProvisionalConnections`], removed on drop.
-pub struct ProvisionalSlot<T> {
+pub struct ProvisionalSlot {
     /// When the connection became provisional.
     pub since: Instant,
     id: u64,
     network: IpAddr,
     bytes: usize,
-    state: Arc<Mutex<State<T>>>,
+    state: Arc<Mutex<State>>,
 }
 
-impl<T> ProvisionalSlot<T> {
+impl ProvisionalSlot {
     /// Records that the connection holds `bytes` of memory.
     ///
     /// Returns `false` if it must be closed at once. An evicted connection frees its memory only when
@@ -69,7 +73,7 @@ impl<T> ProvisionalSlot<T> {
     }
 }
 
-impl<T> Drop for ProvisionalSlot<T> {
+impl Drop for ProvisionalSlot {
     fn drop(&mut self) {
         let mut state = self.state.lock();
         state.unreleased_bytes -= self.bytes;
@@ -77,30 +81,14 @@ impl<T> Drop for ProvisionalSlot<T> {
     }
 }
 
-impl<T> Default for ProvisionalConnections<T> {
-    fn default() -> Self {
-        let state = State {
-            last_id: 0,
-            networks: HashMap::new(),
-            ranking: BTreeSet::new(),
-            bytes: 0,
-            unreleased_bytes: 0,
-        };
-        ProvisionalConnections {
-            state: Arc::new(Mutex::new(state)),
-            added: Event::new(),
-        }
-    }
-}
-
-impl<T> ProvisionalConnections<T> {
+impl ProvisionalConnections {
     /// Registers a connection from `network`.
     pub fn register(
         &self,
-        connection: &Arc<T>,
+        connection: &Arc<Client>,
         network: IpAddr,
         since: Instant,
-    ) -> Box<ProvisionalSlot<T>> {
+    ) -> Box<ProvisionalSlot> {
         let mut state = self.state.lock();
         state.last_id += 1;
         let id = state.last_id;
@@ -122,7 +110,7 @@ impl<T> ProvisionalConnections<T> {
 
     /// Removes and returns the oldest connection of the network that holds most. A flood therefore
     /// evicts its own connections first.
-    pub fn pop_victim(&self) -> Option<Arc<T>> {
+    pub fn pop_victim(&self) -> Option<Arc<Client>> {
         let mut state = self.state.lock();
         loop {
             let (_, Reverse(id), network) = *state.ranking.last()?;
@@ -133,7 +121,7 @@ impl<T> ProvisionalConnections<T> {
     }
 
     /// Returns all registered connections.
-    pub fn connections(&self) -> Vec<Arc<T>> {
+    pub fn connections(&self) -> Vec<Arc<Client>> {
         let state = self.state.lock();
         let entries = state
             .networks
@@ -143,16 +131,17 @@ impl<T> ProvisionalConnections<T> {
     }
 }
 
-impl<T> State<T> {
+impl State {
     /// Inserts or removes the entry of a connection, and returns the connection that it had.
-    fn set(&mut self, addr: IpAddr, id: u64, entry: Option<(Weak<T>, usize)>) -> Option<Weak<T>> {
-        let rank =
-            |it: &Network<T>| Some((it.weight, Reverse(*it.connections.keys().next()?), addr));
+    fn set(
+        &mut self,
+        addr: IpAddr,
+        id: u64,
+        entry: Option<(Weak<Client>, usize)>,
+    ) -> Option<Weak<Client>> {
+        let rank = |it: &Network| Some((it.weight, Reverse(*it.connections.keys().next()?), addr));
         let weight = |bytes: usize| bytes / WEIGHT_BYTES + 1;
-        let network = self.networks.entry(addr).or_insert_with(|| Network {
-            connections: BTreeMap::new(),
-            weight: 0,
-        });
+        let network = self.networks.entry(addr).or_default();
         if let Some(rank) = rank(network) {
             self.ranking.remove(&rank);
         }
