@@ -14,7 +14,7 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::unix::net::UnixStream;
 use std::pin::Pin;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -181,13 +181,12 @@ pub async fn yield_now() {
 pub async fn acquire_time_slice() {
     /// How long slices may run back to back, delaying all other tasks.
     const YIELD_INTERVAL: Duration = Duration::from_millis(5);
-    static LAST_YIELD: OnceLock<async_std::sync::Mutex<Instant>> = OnceLock::new();
+    static LAST_YIELD: LazyLock<Mutex<Instant>> = LazyLock::new(|| Mutex::new(clock::now()));
     if INJECTED.get().is_some() {
         return yield_now().await;
     }
 
-    let last_yield = LAST_YIELD.get_or_init(|| async_std::sync::Mutex::new(clock::now()));
-    let mut last_yield = last_yield.lock().await;
+    let mut last_yield = LAST_YIELD.lock().await;
     if clock::since(*last_yield) >= YIELD_INTERVAL {
         yield_now().await;
         *last_yield = clock::now();

@@ -88,17 +88,17 @@ impl Marker {
 
     /// Returns the recorded database, if any.
     pub fn location(&self) -> io::Result<Option<Location>> {
-        Ok(self
-            .read()?
-            .lines()
-            .next()
-            .map(|line| match line.strip_suffix(SQLITE_FILE) {
-                Some("") => Location::Own,
-                Some(directory) if line.starts_with('/') => {
-                    Location::Shared(Path::new(directory).components().collect())
-                }
-                _ => Location::Postgres(line.to_owned()),
-            }))
+        let text = self.read()?;
+        let Some(line) = text.lines().next() else {
+            return Ok(None);
+        };
+        Ok(Some(match line.strip_suffix(SQLITE_FILE) {
+            Some("") => Location::Own,
+            Some(directory) if line.starts_with('/') => {
+                Location::Shared(Path::new(directory).components().collect())
+            }
+            _ => Location::Postgres(line.to_owned()),
+        }))
     }
 
     /// Records which database the directory belongs to.
@@ -109,10 +109,8 @@ impl Marker {
             Location::Shared(directory) => directory.join(SQLITE_FILE).display().to_string(),
             Location::Postgres(address) => address.clone(),
         };
-        let new = format!(
-            "{first_line}\n{}",
-            old.split_once('\n').map_or("", |(_, rest)| rest)
-        );
+        let (_, rest) = old.split_once('\n').unwrap_or_default();
+        let new = format!("{first_line}\n{rest}");
         if new != old {
             files::write_atomic(&self.0, new.as_bytes(), 0o600)?;
         }

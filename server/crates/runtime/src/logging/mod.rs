@@ -20,7 +20,7 @@ pub use render::LogFormat;
 use hubbub_shared::clock;
 use log::LevelFilter;
 use parking_lot::Mutex;
-use render::{Level, LogEvent, LogStyle};
+use render::{LogEvent, LogStyle};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
@@ -49,14 +49,11 @@ static WRITER_DONE: Mutex<Option<Receiver<()>>> = Mutex::new(None);
 
 /// Initializes logging. Must be called once, before any other thread starts or anything is printed.
 /// Call [`finish`] before exiting, or the last lines are lost.
-pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
+pub fn start(level: LevelFilter, mut format: LogFormat) -> io::Result<()> {
     let output = File::from(rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3)?);
-    let is_journal = format == LogFormat::Text && is_journal(&output);
-    let format = if is_journal {
-        LogFormat::Journal
-    } else {
-        format
-    };
+    if format == LogFormat::Text && is_journal(&output) {
+        format = LogFormat::Journal;
+    }
     let style = LogStyle {
         format,
         color: format == LogFormat::Text && use_color(&output),
@@ -168,12 +165,8 @@ fn read_events(
 /// Reads the next event, or returns `None` at end of file. `raw` is a reusable buffer.
 fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option<LogEvent>> {
     raw.clear();
-    if source
-        .by_ref()
-        .take(MAX_LINE_BYTES as u64)
-        .read_until(b'\n', raw)?
-        == 0
-    {
+    let mut limited = source.by_ref().take(MAX_LINE_BYTES as u64);
+    if limited.read_until(b'\n', raw)? == 0 {
         return Ok(None);
     }
     if raw.len() < MAX_LINE_BYTES || raw.ends_with(b"\n") {
@@ -184,12 +177,7 @@ fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option
     raw.truncate(200);
     let start = String::from_utf8_lossy(raw).into_owned();
     let message = format!("truncated an event larger than {MAX_LINE_BYTES} bytes");
-    Ok(Some(LogEvent::new(
-        clock::unix_ms(),
-        Level::Warn,
-        message,
-        vec![("start".into(), start.into())],
-    )))
+    Ok(Some(LogEvent::warning(&message, "start", start.into())))
 }
 
 /// Runs the writer thread, which writes queued lines to the real output in batches. Only this
@@ -201,13 +189,11 @@ fn write_lines(
     style: LogStyle,
 ) {
     let mut is_mid_line = false;
-    while let Ok(first) = queue.recv() {
-        let mut batch = first;
+    for mut batch in queue {
         let mut count = 1;
-        while batch.len() < BATCH_BYTES {
-            let Ok(line) = queue.try_recv() else {
-                break;
-            };
+        while batch.len() < BATCH_BYTES
+            && let Ok(line) = queue.try_recv()
+        {
             batch.push_str(&line);
             count += 1;
         }
@@ -216,9 +202,7 @@ fn write_lines(
         let lost = dropped.swap(0, Ordering::Relaxed);
         if lost > 0 {
             let message = "dropped log lines because standard output was not being read";
-            let fields = vec![("dropped".into(), lost.into())];
-            let line =
-                LogEvent::new(clock::unix_ms(), Level::Warn, message.into(), fields).render(style);
+            let line = LogEvent::warning(message, "dropped", lost.into()).render(style);
             write_or_drop(&mut output, &line, lost, dropped, &mut is_mid_line);
         }
     }
@@ -234,14 +218,11 @@ fn write_or_drop(
     is_mid_line: &mut bool,
 ) {
     let separator = if *is_mid_line { "\n" } else { "" };
-    match write_all_blocking(output, separator.as_bytes())
-        .and_then(|()| write_all_blocking(output, lines.as_bytes()))
-    {
-        Ok(()) => *is_mid_line = false,
-        Err(_) => {
-            *is_mid_line = true;
-            dropped.fetch_add(count, Ordering::Relaxed);
-        }
+    let result = write_all_blocking(output, separator.as_bytes())
+        .and_then(|()| write_all_blocking(output, lines.as_bytes()));
+    *is_mid_line = result.is_err();
+    if result.is_err() {
+        dropped.fetch_add(count, Ordering::Relaxed);
     }
 }
 

@@ -2,7 +2,9 @@
 //! always escaped.
 
 use chrono::{DateTime, SecondsFormat};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::{escape_text, needs_escape};
+use log::Level;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use std::borrow::Cow;
@@ -37,36 +39,26 @@ pub(super) struct LogEvent {
     fields: Vec<(String, Value)>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Level {
-    Trace,
-    Debug,
-    Info,
-    Warn,
-    Error,
+/// Returns the level that has this number in femme's output.
+fn parse_level(number: u64) -> Option<Level> {
+    match number {
+        10 => Some(Level::Trace),
+        20 => Some(Level::Debug),
+        30 => Some(Level::Info),
+        40 => Some(Level::Warn),
+        50 => Some(Level::Error),
+        _ => None,
+    }
 }
 
-impl Level {
-    /// Each level with its number in femme's output, its name, its ANSI color and its journal
-    /// prefix (see sd-daemon(3)).
-    const TABLE: [(Level, u64, &'static str, &'static str, &'static str); 5] = [
-        (Level::Trace, 10, "trace", "\x1b[2m", "<7>"),
-        (Level::Debug, 20, "debug", "\x1b[34m", "<7>"),
-        (Level::Info, 30, "info", "\x1b[32m", "<6>"),
-        (Level::Warn, 40, "warn", "\x1b[33m", "<4>"),
-        (Level::Error, 50, "error", "\x1b[31m", "<3>"),
-    ];
-
-    fn from_number(number: u64) -> Option<Level> {
-        Self::TABLE
-            .iter()
-            .find(|(_, femme_number, ..)| *femme_number == number)
-            .map(|(level, ..)| *level)
-    }
-
-    fn name_and_color(self) -> (&'static str, &'static str) {
-        let (_, _, name, color, _) = Self::TABLE[self as usize];
-        (name, color)
+/// Returns a level's ANSI color and its journal prefix (see sd-daemon(3)).
+fn color_and_prefix(level: Level) -> (&'static str, &'static str) {
+    match level {
+        Level::Trace => (DIM, "<7>"),
+        Level::Debug => ("\x1b[34m", "<7>"),
+        Level::Info => ("\x1b[32m", "<6>"),
+        Level::Warn => ("\x1b[33m", "<4>"),
+        Level::Error => ("\x1b[31m", "<3>"),
     }
 }
 
@@ -76,25 +68,23 @@ const DIM: &str = "\x1b[2m";
 const RESERVED_KEYS: [&str; 3] = ["time", "level", "msg"];
 
 impl LogEvent {
-    pub(super) fn new(
-        now_ms: i64,
-        level: Level,
-        message: String,
-        fields: Vec<(String, Value)>,
-    ) -> Self {
+    /// Creates a warning of the logger itself, with one field.
+    pub(super) fn warning(message: &str, key: &str, value: Value) -> Self {
         Self {
-            time_ms: now_ms,
-            level,
-            message,
-            fields,
+            time_ms: clock::unix_ms(),
+            level: Level::Warn,
+            message: message.to_owned(),
+            fields: vec![(key.to_owned(), value)],
         }
     }
 
     /// Parses a line of femme's output. Any other line becomes the message of an info event.
     pub(super) fn parse(line: &[u8], now_ms: i64) -> Self {
-        Self::parse_femme(line).unwrap_or_else(|| {
-            let message = String::from_utf8_lossy(line).trim_end().to_owned();
-            Self::new(now_ms, Level::Info, message, Vec::new())
+        Self::parse_femme(line).unwrap_or_else(|| Self {
+            time_ms: now_ms,
+            level: Level::Info,
+            message: String::from_utf8_lossy(line).trim_end().to_owned(),
+            fields: Vec::new(),
         })
     }
 
@@ -104,12 +94,10 @@ impl LogEvent {
         // Require femme's key order, so that a field with a reserved name cannot override the real
         // value.
         let mut next_key = |key: &str| {
-            pairs
-                .next()
-                .filter(|(name, _)| name == key)
-                .map(|(_, value)| value)
+            let (name, value) = pairs.next()?;
+            (name == key).then_some(value)
         };
-        let level = Level::from_number(next_key("level")?.as_u64()?)?;
+        let level = parse_level(next_key("level")?.as_u64()?)?;
         let time_ms = next_key("time")?.as_i64()?;
         let Value::String(message) = next_key("msg")? else {
             return None;
@@ -139,28 +127,26 @@ impl LogEvent {
     }
 
     fn render_text(&self, color: bool) -> String {
+        let message = escape_text(&self.message);
         // See `print_plain`.
         if matches!(&self.fields[..], [(key, _)] if key == "plain") {
-            return escape_text(&self.message).to_string();
+            return message.to_string();
         }
 
-        let (name, ansi) = self.level.name_and_color();
-        let level = format!("{:<5}", name.to_ascii_uppercase());
+        let time = self.time();
+        let level = self.level.as_str();
+        let (ansi, _) = color_and_prefix(self.level);
         let mut line = if color {
-            format!(
-                "{DIM}{}{RESET} {ansi}{level}{RESET} {}",
-                self.time(),
-                escape_text(&self.message)
-            )
+            format!("{DIM}{time}{RESET} {ansi}{level:<5}{RESET} {message}")
         } else {
-            format!("{} {level} {}", self.time(), escape_text(&self.message))
+            format!("{time} {level:<5} {message}")
         };
         self.push_fields(color, &mut line);
         line
     }
 
     fn render_journal(&self) -> String {
-        let (.., prefix) = Level::TABLE[self.level as usize];
+        let (_, prefix) = color_and_prefix(self.level);
         let mut line = format!("{prefix}{}", escape_text(&self.message));
         self.push_fields(false, &mut line);
         line
@@ -183,7 +169,7 @@ impl LogEvent {
     }
 
     fn render_json(&self) -> String {
-        let (level, _) = self.level.name_and_color();
+        let level = self.level.as_str().to_ascii_lowercase();
         let mut line = format!(
             "{{\"time\":\"{}\",\"level\":\"{level}\",\"msg\":{}",
             self.time(),
@@ -217,9 +203,6 @@ fn quoted(text: &str) -> String {
 /// Escapes the control characters that serde_json leaves as is: DEL, C1, bidi overrides and line
 /// separators. They only occur inside strings, where `\uNNNN` is equivalent.
 fn escape_controls(json: &str) -> String {
-    if !json.chars().any(needs_escape) {
-        return json.to_owned();
-    }
     let mut out = String::with_capacity(json.len() + 16);
     for ch in json.chars() {
         if needs_escape(ch) {
