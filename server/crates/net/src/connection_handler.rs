@@ -180,10 +180,12 @@ pub enum Detection {
     Yes(Box<dyn Protocol>),
 }
 
-/// The state of the connection after a read.
-enum ReadStatus {
-    Open,
-    Closed(&'static str),
+/// The result of one read from the stream.
+#[derive(Default)]
+struct ReadOutcome {
+    bytes: usize,
+    /// The close reason, if the input has ended.
+    closed: Option<&'static str>,
 }
 
 /// The event that woke the connection's task.
@@ -229,10 +231,8 @@ impl Drop for ConnectionHandler {
 }
 
 fn internal_error() -> CloseReason {
-    CloseReason::Error(ProtocolError::new(
-        Code::Internal,
-        "the connection handler failed; see the hub's log",
-    ))
+    let message = "the connection handler failed; see the hub's log";
+    CloseReason::Error(ProtocolError::new(Code::Internal, message))
 }
 
 /// Registers a client with the hub and spawns its [`ConnectionHandler`].
@@ -329,9 +329,9 @@ impl ConnectionHandler {
                 break;
             }
 
-            let (status, congested, flush) = self.run_turn(wake_reason);
+            let (closed, congested, flush) = self.run_turn(wake_reason);
             flush.wait(&self.writer).await;
-            if let ReadStatus::Closed(reason) = status {
+            if let Some(reason) = closed {
                 Box::pin(self.handle_read_closed(reason)).await;
                 return reason == CLOSED_BY_CLIENT;
             }
@@ -377,9 +377,9 @@ impl ConnectionHandler {
             .map(|()| false)
     }
 
-    /// Runs one turn. Returns the connection's status, whether to apply backpressure, and a handle
-    /// to wait until the turn's output is flushed.
-    fn run_turn(&mut self, wake_reason: WakeReason) -> (ReadStatus, bool, PendingFlush) {
+    /// Runs one turn. Returns the close reason if the input has ended, whether to apply
+    /// backpressure, and a handle to wait until the turn's output is flushed.
+    fn run_turn(&mut self, wake_reason: WakeReason) -> (Option<&'static str>, bool, PendingFlush) {
         let mut turn = match wake_reason {
             // The task has already waited for a time slice, so the turn gets a full budget.
             WakeReason::Resume => TurnContext::new(Now::read()),
@@ -387,46 +387,40 @@ impl ConnectionHandler {
         };
         turn.start_timing();
 
-        let capacity_before = self.unread.capacity();
-        let mut bytes_read = 0;
-        let mut status = ReadStatus::Open;
-        let flush = self.with_turn(turn, |this, turn| {
-            match wake_reason {
-                WakeReason::Readable => status = this.read(turn, &mut bytes_read),
-                WakeReason::Resume => status = this.resume(turn),
-                WakeReason::Deadline => this.protocol.on_deadline(turn),
-            }
-            if capacity_before != this.unread.capacity()
-                && capacity_before.max(this.unread.capacity()) > UNCHARGED_INPUT
-            {
-                this.charge_input(turn);
-            }
-            let is_deferred = std::mem::take(&mut this.is_deferred);
-            this.is_paused = turn.should_yield() || is_deferred || this.protocol.is_blocked();
-        });
-        self.writer.charge(&self.client, self.unread.capacity());
+        let writer = self.writer.clone();
+        let (read, flush) = writer.run_turn(turn, |turn| self.process(wake_reason, turn));
+        writer.charge(&self.client, self.unread.capacity());
 
         // Throttle only bulk senders, since their messages are what fills the outboxes.
-        let congested = flush.congested && (self.is_paused || bytes_read >= READ_SIZE / 2);
-        (status, congested, flush)
+        let congested = flush.congested && (self.is_paused || read.bytes >= READ_SIZE / 2);
+        (read.closed, congested, flush)
     }
 
-    fn with_turn(
-        &mut self,
-        turn: TurnContext,
-        work: impl FnOnce(&mut Self, &mut TurnContext),
-    ) -> PendingFlush {
-        self.writer
-            .clone()
-            .run_turn(turn, |turn| work(self, turn))
-            .1
+    /// Handles the event that woke the task.
+    fn process(&mut self, wake_reason: WakeReason, turn: &mut TurnContext) -> ReadOutcome {
+        let capacity_before = self.unread.capacity();
+        let mut read = ReadOutcome::default();
+        match wake_reason {
+            WakeReason::Readable => read = self.read(turn),
+            WakeReason::Resume => self.resume(turn),
+            WakeReason::Deadline => self.protocol.on_deadline(turn),
+        }
+
+        let capacity = self.unread.capacity();
+        if capacity != capacity_before && capacity.max(capacity_before) > UNCHARGED_INPUT {
+            self.charge_input(turn);
+        }
+        let is_deferred = std::mem::take(&mut self.is_deferred);
+        self.is_paused = turn.should_yield() || is_deferred || self.protocol.is_blocked();
+        read
     }
 
     /// Runs `work` in a new turn and waits until its output is flushed.
     async fn write_with(&mut self, work: impl FnOnce(&mut Self, &mut TurnContext)) {
-        self.with_turn(TurnContext::new(Now::read()), work)
-            .wait(&self.writer)
-            .await;
+        let writer = self.writer.clone();
+        let turn = TurnContext::new(Now::read());
+        let ((), flush) = writer.run_turn(turn, |turn| work(self, turn));
+        flush.wait(&writer).await;
     }
 
     /// Charges the input buffer to the client's memory quota, closing the connection if the quota
@@ -435,24 +429,26 @@ impl ConnectionHandler {
         self.client.admission.lock().input = QuotaLease::default();
         match lease_input(&self.client, self.unread.capacity()) {
             Ok(lease) => self.client.admission.lock().input = lease,
-            Err(error) => {
-                self.unread = Vec::new();
-                self.hub()
-                    .close(&self.client, CloseReason::Error(error), turn);
-            }
+            Err(error) => self.reject_input(error, turn),
         }
     }
 
+    /// Discards the buffered input, and closes the connection with `error`.
+    fn reject_input(&mut self, error: ProtocolError, turn: &mut TurnContext) {
+        self.unread = Vec::new();
+        self.hub()
+            .close(&self.client, CloseReason::Error(error), turn);
+    }
+
     /// Processes commands that were left buffered by an earlier turn.
-    fn resume(&mut self, turn: &mut TurnContext) -> ReadStatus {
+    fn resume(&mut self, turn: &mut TurnContext) {
         let received = ReceiveBuffer::new(std::mem::take(&mut self.unread));
         let consumed = self.handle(turn, Input::Owned(&received));
         self.store_unread(received.into_remainder(consumed));
-        ReadStatus::Open
     }
 
     /// Reads from the stream once and processes the commands received.
-    fn read(&mut self, turn: &mut TurnContext, bytes_read: &mut usize) -> ReadStatus {
+    fn read(&mut self, turn: &mut TurnContext) -> ReadOutcome {
         let carried_over = self.unread.len();
         let (result, unread) =
             if carried_over <= MAX_CARRY_OVER && !self.protocol.last_frame_was_large() {
@@ -487,21 +483,16 @@ impl ConnectionHandler {
         // Check memory only if an incomplete command is buffered, because only that can keep
         // growing. Commands that were postponed to a later turn are bounded by the read size.
         if !turn.should_yield() && !self.is_deferred && !memory::may_hold(self.unread.capacity()) {
-            self.unread = Vec::new();
-            self.hub().close(
-                &self.client,
-                CloseReason::Error(memory::exhausted_error()),
-                turn,
-            );
+            self.reject_input(memory::exhausted_error(), turn);
         }
 
-        *bytes_read = *result.as_ref().unwrap_or(&0);
-        match result {
-            Ok(0) => ReadStatus::Closed(CLOSED_BY_CLIENT),
-            Err(error) => classify_read_error(&error, &self.client, self.hub())
-                .map_or(ReadStatus::Open, ReadStatus::Closed),
-            Ok(_) => ReadStatus::Open,
-        }
+        let closed = match &result {
+            Ok(0) => Some(CLOSED_BY_CLIENT),
+            Ok(_) => None,
+            Err(error) => classify_read_error(error, &self.client, self.hub()),
+        };
+        let bytes = result.unwrap_or(0);
+        ReadOutcome { bytes, closed }
     }
 
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
@@ -534,29 +525,15 @@ impl ConnectionHandler {
     /// of bytes consumed.
     fn handle(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         // Whitespace does not identify a protocol, and interactive users often press Enter first.
-        if let Some(port) = self
-            .detection_port
-            .take_if(|_| !input.unread().trim_ascii().is_empty())
+        if let Some(port) = &self.detection_port
+            && !input.unread().trim_ascii().is_empty()
         {
-            // The record that holds a ClientHello (RFC 8446 §5.1).
-            if let [0x16, 3, 0..=4, _, _, 1, ..] = input.unread() {
-                let reason = "unexpected TLS handshake; TLS needs the server option --tls, and \
-                              mail needs STARTTLS instead of SSL";
-                self.hub().log_failure(&self.client, reason);
+            match self.detect(port, input.unread()) {
+                Detection::Incomplete => return 0,
+                Detection::Yes(protocol) => self.protocol = protocol,
+                Detection::No => {}
             }
-            for detect in &port.detectors {
-                match detect(&self.client, input.unread()) {
-                    Detection::No => {}
-                    Detection::Incomplete => {
-                        self.detection_port = Some(port);
-                        return 0;
-                    }
-                    Detection::Yes(protocol) => {
-                        self.protocol = protocol;
-                        break;
-                    }
-                }
-            }
+            self.detection_port = None;
         }
 
         let consumed = self.protocol.on_data(turn, input);
@@ -568,6 +545,21 @@ impl ConnectionHandler {
             [] => consumed,
             rest => consumed + self.protocol.on_data(turn, Input::Borrowed(rest)),
         }
+    }
+
+    /// Returns the result of the first of the port's detectors that does not reject `input`.
+    fn detect(&self, port: &Port, input: &[u8]) -> Detection {
+        // The record that holds a ClientHello (RFC 8446 §5.1).
+        if let [0x16, 3, 0..=4, _, _, 1, ..] = input {
+            let reason = "unexpected TLS handshake; TLS needs the server option --tls, and \
+                          mail needs STARTTLS instead of SSL";
+            self.hub().log_failure(&self.client, reason);
+        }
+        port.detectors
+            .iter()
+            .map(|detect| detect(&self.client, input))
+            .find(|detection| !matches!(detection, Detection::No))
+            .unwrap_or(Detection::No)
     }
 
     /// Stores unconsumed input. Shrinks a mostly empty buffer, since the rest of the frame may be

@@ -77,11 +77,7 @@ pub struct Listener {
 impl Listener {
     /// Binds to `addr` and listens. Port 0 selects a free port.
     pub fn bind(addr: SocketAddr) -> io::Result<Listener> {
-        let socket = socket2::Socket::new(
-            Domain::for_address(addr),
-            Type::STREAM,
-            Some(socket2::Protocol::TCP),
-        )?;
+        let socket = socket2::Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
         socket.set_reuse_address(true)?;
         // `[::]` includes IPv4, whatever the system's default is.
         if addr.is_ipv6() {
@@ -104,14 +100,11 @@ impl Listener {
         socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
         socket.listen(BACKLOG)?;
 
-        let acceptor = Acceptor::new(socket.into())?;
-        let lingering = Arc::default();
-        let log_limit = LogLimit::default();
         Ok(Listener {
-            acceptor,
+            acceptor: Acceptor::new(socket.into())?,
             spare_fd: open_spare_fd(),
-            lingering,
-            log_limit,
+            lingering: Arc::default(),
+            log_limit: LogLimit::default(),
             tls: None,
             proxy_protocol: Arc::default(),
         })
@@ -239,11 +232,8 @@ impl Listener {
         log::warn!(error:% = error; "cannot accept connection");
         if self.spare_fd.take().is_some() {
             if let Ok((socket, _)) = self.acceptor.get_ref().accept() {
-                send_rejection(
-                    &socket,
-                    port.format,
-                    "this server is out of file descriptors; try again later".into(),
-                );
+                let reason = "this server is out of file descriptors; try again later";
+                send_rejection(&socket, port.format, reason.into());
             }
             self.spare_fd = open_spare_fd();
         }

@@ -219,10 +219,8 @@ impl WsDecoder {
         }
 
         self.decode(bytes, max_size).unwrap_or_else(|close| {
-            *self = Self {
-                partial: None,
-                is_closed: true,
-            };
+            self.partial = None;
+            self.is_closed = true;
             Some((WsDecoded::Close(close), bytes.len()))
         })
     }
@@ -348,15 +346,13 @@ fn close_response(payload: &[u8]) -> Close {
             reason: "",
         };
     }
-    match payload
-        .split_first_chunk()
-        .map(|(code, reason)| (CloseCode::from(u16::from_be_bytes(*code)), reason))
+    if let Some((code, reason)) = payload.split_first_chunk()
+        && let code = CloseCode::from(u16::from_be_bytes(*code))
+        && code.is_allowed()
     {
-        Some((code, reason)) if code.is_allowed() => {
-            std::str::from_utf8(reason).map_or(Close::NOT_UTF8, |_| Close::new(code, ""))
-        }
-        _ => Close::protocol_error("invalid close code"),
+        return std::str::from_utf8(reason).map_or(Close::NOT_UTF8, |_| Close::new(code, ""));
     }
+    Close::protocol_error("invalid close code")
 }
 
 #[cfg(test)]

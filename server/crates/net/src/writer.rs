@@ -251,26 +251,17 @@ impl Writer {
         }
         let started = turn.now.instant;
         let dirty = turn.into_dirty();
-        if dirty.is_empty() {
-            return PendingFlush {
-                cycle: None,
-                congested,
-            };
-        }
-
-        // Only the priority queue is bounded, so adding to the bulk queue cannot fail.
-        let [priority, bulk] = &self.queues;
-        let (is_bulk, cycle) = match priority.add(dirty, bytes, started, true) {
-            Ok(cycle) => (false, cycle),
-            Err(dirty) => (
-                true,
-                bulk.add(dirty, bytes, started, false).unwrap_or_default(),
-            ),
+        let cycle = if dirty.is_empty() {
+            None
+        } else {
+            // Only the priority queue is bounded, so adding to the bulk queue cannot fail.
+            let [priority, bulk] = &self.queues;
+            match priority.add(dirty, bytes, started, true) {
+                Ok(cycle) => Some((false, cycle)),
+                Err(dirty) => Some((true, bulk.add(dirty, bytes, started, false).unwrap_or(0))),
+            }
         };
-        PendingFlush {
-            cycle: Some((is_bulk, cycle)),
-            congested,
-        }
+        PendingFlush { cycle, congested }
     }
 
     /// Runs `work` and submits the turn even if `work` panics. Otherwise the turn's dirty outboxes
@@ -438,13 +429,9 @@ impl WriteTarget for Arc<Client> {
 
     /// Closes the client as a slow consumer.
     fn on_stalled(&self, writer: &Arc<Writer>, timeout: Duration) {
-        let message = stall_message(timeout);
+        let error = ProtocolError::new(Code::SlowConsumer, stall_message(timeout));
         let mut turn = TurnContext::new(Now::read());
-        writer.hub.close(
-            self,
-            CloseReason::Error(ProtocolError::new(Code::SlowConsumer, message)),
-            &mut turn,
-        );
+        writer.hub.close(self, CloseReason::Error(error), &mut turn);
         let _ = writer.submit(turn);
     }
 }
@@ -482,31 +469,20 @@ impl Writer {
         let mut completed = Chunk::default();
         let mut bytes = 0;
         loop {
-            match recipient.outbox().next_chunk(completed) {
-                NextWrite::Idle => {
-                    recipient.on_drained();
-                    break;
+            let mut chunk = match recipient.outbox().next_chunk(completed) {
+                NextWrite::Chunk(chunk) => chunk,
+                NextWrite::Idle => break recipient.on_drained(),
+                NextWrite::Ended => break shutdown_write(recipient),
+            };
+            let length = chunk.remaining();
+            let status = self.try_write(recipient, &mut chunk);
+            bytes += length - chunk.remaining();
+            match status {
+                WriteStatus::Complete => completed = chunk,
+                WriteStatus::Blocked => {
+                    break rt::spawn(self.clone().drain(recipient.clone(), chunk));
                 }
-                NextWrite::Ended => {
-                    shutdown_write(recipient);
-                    break;
-                }
-                NextWrite::Chunk(mut chunk) => {
-                    let length = chunk.remaining();
-                    let status = self.try_write(recipient, &mut chunk);
-                    bytes += length - chunk.remaining();
-                    match status {
-                        WriteStatus::Complete => completed = chunk,
-                        WriteStatus::Blocked => {
-                            rt::spawn(self.clone().drain(recipient.clone(), chunk));
-                            break;
-                        }
-                        WriteStatus::Failed => {
-                            abort(recipient);
-                            break;
-                        }
-                    }
-                }
+                WriteStatus::Failed => break abort(recipient),
             }
         }
         bytes

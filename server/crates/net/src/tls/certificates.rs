@@ -324,15 +324,11 @@ pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<Range<SystemT
 fn validity_problem(validity: &Range<SystemTime>) -> Option<String> {
     let now = clock::wall();
     if validity.end < now {
-        Some(format!(
-            "the certificate expired at {}",
-            humantime::format_rfc3339_seconds(validity.end)
-        ))
+        let end = humantime::format_rfc3339_seconds(validity.end);
+        Some(format!("the certificate expired at {end}"))
     } else if now < validity.start {
-        Some(format!(
-            "the certificate is not valid until {}",
-            humantime::format_rfc3339_seconds(validity.start)
-        ))
+        let start = humantime::format_rfc3339_seconds(validity.start);
+        Some(format!("the certificate is not valid until {start}"))
     } else {
         None
     }
