@@ -4,7 +4,7 @@ use super::fair_queue::Flow;
 use super::pending::{Pending, PendingReplies, ReplyTo};
 use super::pool::WorkerPool;
 use super::remote::{RemoteRequest, RemoteServer};
-use super::service::{Provider, Service};
+use super::service::Service;
 use super::{Authorizer, MAX_DEPARTED, POOL_KEY};
 use hubbub_builtin::{BUILTINS, Builtin, CancellationFlag, Cost, Task};
 use hubbub_hub::{Client, Hub, Remote, TurnContext};
@@ -74,6 +74,16 @@ impl ServiceDispatcher {
         self.route(pending, hub, turn);
     }
 
+    /// Returns the error for a request to a service that does not exist.
+    pub(super) fn unknown_service_error(&self, name: &str) -> ProtocolError {
+        if self.departed.iter().any(|departed| **departed == *name) {
+            let message = format!("all providers of {name} have disconnected");
+            return ProtocolError::new(Code::NoResponders, message);
+        }
+        let message = format!("no such service: {name}; list them with the services command");
+        ProtocolError::new(Code::NoSuchService, message)
+    }
+
     /// Records that a service's local providers changed.
     pub(super) fn mark_changed(&mut self, name: &Arc<str>) {
         if let Some(changed) = &mut self.changed {
@@ -96,12 +106,8 @@ impl ServiceDispatcher {
     }
 
     pub(super) fn remove_if_unused(&mut self, name: &str) {
-        if self
-            .services
-            .get(name)
-            .is_some_and(|service| !service.is_offered())
-            && find_builtin(name).is_none()
-        {
+        let is_unused = self.services.get(name).is_some_and(|it| !it.is_offered());
+        if is_unused && find_builtin(name).is_none() {
             self.services.remove(name);
             self.departed.push_back(name.into());
             if self.departed.len() > MAX_DEPARTED {
@@ -110,57 +116,41 @@ impl ServiceDispatcher {
         }
     }
 
-    /// Sends a request to a provider that has not received it yet. If none remains, a built-in
-    /// service falls back to the worker pool and any other request fails.
+    /// Sends a request to a provider that has not received it yet, preferring local clients to peers.
+    /// If none remains, a built-in service falls back to the worker pool and any other request fails.
     pub(super) fn route(&mut self, mut pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
         let builtin = find_builtin(&pending.service);
-        let may_forward = matches!(pending.reply_to, ReplyTo::Client(..));
-        let allows_providers = builtin.is_none_or(|builtin| builtin.replaceable);
-        let provider = match self.services.get_mut(&pending.service) {
-            Some(service) if allows_providers => service.next_provider(&pending.tried, may_forward),
-            _ => None,
-        };
-        let Some(provider) = provider else {
-            return match builtin {
-                // Only requests from local clients fall back to the pool. A request forwarded by a
-                // peer fails instead, and that peer then runs it in its own pool.
-                Some(builtin) if may_forward => self.submit_to_pool(builtin, pending, hub, turn),
-                _ => {
-                    let message = format!(
-                        "all providers of {} disconnected without responding",
-                        pending.service
-                    );
-                    self.fail(
-                        pending,
-                        &ProtocolError::new(Code::NoResponders, message),
-                        hub,
-                        turn,
-                    )
-                }
-            };
-        };
-        pending.tried.push(provider.key());
-        let (id, pending) = self.pending.insert(pending);
-        match provider {
-            Provider::Client(client, alias) => {
+        // A peer's request is never forwarded again, which prevents routing loops. Nor does it fall
+        // back to the pool: it fails instead, and the peer then runs it in its own pool.
+        let is_local = matches!(pending.reply_to, ReplyTo::Client(..));
+
+        if builtin.is_none_or(|builtin| builtin.replaceable)
+            && let Some(service) = self.services.get_mut(&pending.service)
+        {
+            if let Some(provider) = service.next_provider(&pending.tried) {
+                pending.tried.push(provider.client.key);
+                let (id, pending) = self.pending.insert(pending);
                 let id = format!("{id:x}");
-                let service = alias.as_ref().unwrap_or(&pending.service);
+                let name = provider.alias.as_ref().unwrap_or(&pending.service);
                 let request =
-                    Outgoing::Request(&id, service, pending.from.as_str(), pending.payload.get());
-                hub.send(&client, &request, 1, turn);
+                    Outgoing::Request(&id, name, pending.from.as_str(), pending.payload.get());
+                hub.send(&provider.client, &request, 1, turn);
+                return;
             }
-            Provider::Server(server) => {
-                let request = RemoteRequest {
-                    id,
-                    service: &pending.service,
-                    from: pending.from.as_str(),
-                    payload: pending.payload.get(),
-                    timeout: pending.deadline.saturating_duration_since(turn.now.instant),
-                };
-                let remote: Arc<dyn Remote> = server.clone();
-                turn.write_to_peer(&remote, |out| server.push_request(&request, out));
+            if is_local && let Some(server) = service.nearest_peer(&pending.tried) {
+                pending.tried.push(server.key());
+                let (id, pending) = self.pending.insert(pending);
+                return push_request(server, id, pending, turn);
             }
         }
+
+        if is_local && let Some(builtin) = builtin {
+            return self.submit_to_pool(builtin, pending, hub, turn);
+        }
+        let name = &pending.service;
+        let message = format!("all providers of {name} disconnected without responding");
+        let error = ProtocolError::new(Code::NoResponders, message);
+        self.fail(pending, &error, hub, turn);
     }
 
     /// Submits a request for a built-in service to the worker pool.
@@ -200,10 +190,8 @@ impl ServiceDispatcher {
     /// Updates the service's statistics for a finished request.
     pub(super) fn record_completion(&mut self, pending: &Pending, is_ok: bool, turn: &TurnContext) {
         if let Some(service) = self.services.get_mut(&pending.service) {
-            service.record_completion(
-                turn.now.instant.saturating_duration_since(pending.started),
-                is_ok,
-            );
+            let elapsed = turn.now.instant.saturating_duration_since(pending.started);
+            service.record_completion(elapsed, is_ok);
         }
     }
 
@@ -239,11 +227,10 @@ pub(super) fn reply(
         let mut text = Vec::new();
         let response = result.map(|payload| json::push_payload(payload, &mut text));
         let response = response.map(|()| String::from_utf8_lossy(&text));
-        hub.dedup.lock().record_response(
-            key,
-            response.as_deref().map_err(|error| *error),
-            turn.now.instant,
-        );
+        let response = response.as_deref().map_err(|error| *error);
+        hub.dedup
+            .lock()
+            .record_response(key, response, turn.now.instant);
     }
 
     let outgoing = match result {
@@ -256,6 +243,23 @@ pub(super) fn reply(
         .fetch_sub(pending.charged_bytes, Ordering::Release);
     hub.counters.deferred_replies.add(1);
     client.waker.wake();
+}
+
+fn push_request(
+    server: &Arc<dyn RemoteServer>,
+    id: u64,
+    pending: &Pending,
+    turn: &mut TurnContext,
+) {
+    let request = RemoteRequest {
+        id,
+        service: &pending.service,
+        from: pending.from.as_str(),
+        payload: pending.payload.get(),
+        timeout: pending.deadline.saturating_duration_since(turn.now.instant),
+    };
+    let remote: Arc<dyn Remote> = server.clone();
+    turn.write_to_peer(&remote, |out| server.push_request(&request, out));
 }
 
 pub(super) fn push_reply(

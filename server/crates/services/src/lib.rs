@@ -192,24 +192,18 @@ impl Services {
     pub fn withdraw(&self, client: &Client, name: &str) -> Result<(), ProtocolError> {
         let name = validate_name(name)?;
         let mut dispatcher = self.dispatcher.lock();
-        let offered = dispatcher.offered.get_mut(&client.key);
-        let index = offered.as_ref().and_then(|offered| {
-            offered
-                .iter()
-                .position(|offered_name| **offered_name == *name)
-        });
-        let (Some(offered), Some(index)) = (offered, index) else {
-            return Err(ProtocolError::new(
-                Code::NoSuchService,
-                format!("you do not offer {name}"),
-            ));
-        };
-        let name = offered.swap_remove(index);
-        if offered.is_empty() {
-            dispatcher.offered.remove(&client.key);
+        if let Some(offered) = dispatcher.offered.get_mut(&client.key)
+            && let Some(index) = offered.iter().position(|other| **other == *name)
+        {
+            let name = offered.swap_remove(index);
+            if offered.is_empty() {
+                dispatcher.offered.remove(&client.key);
+            }
+            dispatcher.remove_provider(&name, client.key);
+            return Ok(());
         }
-        dispatcher.remove_provider(&name, client.key);
-        Ok(())
+        let message = format!("you do not offer {name}");
+        Err(ProtocolError::new(Code::NoSuchService, message))
     }
 
     /// Returns `true` if the service exists on any server.
@@ -220,11 +214,8 @@ impl Services {
     /// Returns the description of a service, if clients on any server offer it.
     pub fn description(&self, name: &str) -> Option<String> {
         let dispatcher = self.dispatcher.lock();
-        dispatcher
-            .services
-            .get(name)
-            .filter(|service| service.is_offered())
-            .map(|service| service.description.clone())
+        let service = dispatcher.services.get(name)?;
+        service.is_offered().then(|| service.description.clone())
     }
 
     /// Returns the services that a client offers.
@@ -259,34 +250,24 @@ impl Services {
         request: &NewRequest<'_>,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
-        let NewRequest {
-            payload,
-            timeout,
-            command_id,
-            fairness_key,
-            ..
-        } = *request;
+        let payload = request.payload;
+        let command_id = request.command_id;
+        let deadline = turn.now.instant + request.timeout;
         check_size(payload, None, &hub.limits)?;
         let name = validate_name(request.service)?;
 
         if let Some(key) = request.idempotency_key {
-            let deadline = turn.now.instant + timeout;
             let mut dispatcher = self.dispatcher.lock();
             self.notify_if_earliest(deadline, &dispatcher);
-            if dispatcher
-                .pending
-                .reattach(key, caller, command_id, deadline)
-            {
+            let pending = &mut dispatcher.pending;
+            if pending.reattach(key, caller, command_id, deadline) {
                 return Ok(());
             }
             drop(dispatcher);
             if let Some(response) = hub.dedup.lock().response(key, turn.now.instant) {
-                hub.send(
-                    caller,
-                    &Outgoing::Response(command_id, name, Payload::Json(&response?)),
-                    0,
-                    turn,
-                );
+                let response = response?;
+                let output = Outgoing::Response(command_id, name, Payload::Json(&response));
+                hub.send(caller, &output, 0, turn);
                 return Ok(());
             }
         }
@@ -294,19 +275,14 @@ impl Services {
         if hub.is_draining() {
             return Err(hub.draining_error());
         }
-        let builtin = find_builtin(name);
-        if let Some(builtin) =
-            builtin.filter(|builtin| !builtin.replaceable || !self.is_offered(builtin.name))
+        if let Some(builtin) = find_builtin(name)
+            && (!builtin.replaceable || !self.is_offered(name))
         {
             let task = Task::new(payload, &hub.limits);
             if (builtin.cost)(&task) == Cost::Inline {
                 let response = self.run_inline(builtin, &task, turn)?;
-                hub.send(
-                    caller,
-                    &Outgoing::Response(command_id, name, Payload::Json(&response)),
-                    0,
-                    turn,
-                );
+                let output = Outgoing::Response(command_id, name, Payload::Json(&response));
+                hub.send(caller, &output, 0, turn);
                 return Ok(());
             }
         }
@@ -330,28 +306,13 @@ impl Services {
             return Ok(()); // the caller is closing, so the request would never be cleaned up
         }
         let Some((service, _)) = dispatcher.services.get_key_value(name) else {
-            let (code, message) = if dispatcher
-                .departed
-                .iter()
-                .any(|departed| **departed == *name)
-            {
-                (
-                    Code::NoResponders,
-                    format!("all providers of {name} have disconnected"),
-                )
-            } else {
-                (
-                    Code::NoSuchService,
-                    format!("no such service: {name}; list them with the services command"),
-                )
-            };
-            return Err(ProtocolError::new(code, message));
+            return Err(dispatcher.unknown_service_error(name));
         };
 
         let pending = Box::new(Pending {
             reply_to: ReplyTo::Client(caller.clone(), command_id.map(Into::into)),
             started: turn.now.instant,
-            deadline: turn.now.instant + timeout,
+            deadline,
             from,
             service: service.clone(),
             payload: payload.to_buf().into(),
@@ -360,7 +321,7 @@ impl Services {
             fairness_key: if tenant.is_limited() {
                 tenant.id
             } else {
-                fairness_key.unwrap_or(caller.key)
+                request.fairness_key.unwrap_or(caller.key)
             },
             tried: Vec::new(),
             idempotency_key: request.idempotency_key.map(Box::from),
@@ -404,10 +365,7 @@ impl Services {
 
     /// Completes a request with a result from the worker pool, unless it is no longer pending.
     pub fn on_pool_outcome(&self, outcome: &ServiceResult, hub: &Hub, turn: &mut TurnContext) {
-        let result = outcome
-            .response
-            .as_ref()
-            .map(|response| Payload::Json(response));
+        let result = outcome.response.as_deref().map(Payload::Json);
         let mut dispatcher = self.dispatcher.lock();
         if let Some(pending) = dispatcher.pending.take(outcome.request_id, POOL_KEY) {
             Self::complete(dispatcher, pending, result, hub, turn);
@@ -449,11 +407,8 @@ impl Services {
 
     /// Wakes the expiry task if `deadline` is earlier than all pending deadlines.
     fn notify_if_earliest(&self, deadline: Instant, dispatcher: &ServiceDispatcher) {
-        if dispatcher
-            .pending
-            .next_deadline()
-            .is_none_or(|next| deadline < next)
-        {
+        let next = dispatcher.pending.next_deadline();
+        if next.is_none_or(|next| deadline < next) {
             self.deadline_changed.notify(1);
         }
     }
@@ -552,30 +507,10 @@ impl Services {
     /// details are `None` for services offered only on other servers.
     pub fn list_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<ServiceInfo>)> {
         let dispatcher = self.dispatcher.lock();
-        let row = |name: &Arc<str>, service: &Service| ServiceInfo {
-            name: name.to_string(),
-            description: service.description.clone(),
-            providers: service.providers.len() as u64
-                + u64::from(is_served_by_builtin(name, service)),
-            requests: service.requests,
-            errors: service.errors,
-            p50_us: service.latencies.value_at_quantile(0.5),
-            p99_us: service.latencies.value_at_quantile(0.99),
-        };
-        let is_local = |name: &str, service: &Service| {
-            !service.providers.is_empty() || find_builtin(name).is_some()
-        };
-        let next = dispatcher
-            .services
-            .range::<str, _>((Bound::Excluded(name), Bound::Unbounded))
-            .take(limit);
-        next.map(|(name, service)| {
-            (
-                name.clone(),
-                is_local(name, service).then(|| row(name, service)),
-            )
-        })
-        .collect()
+        let range = (Bound::Excluded(name), Bound::Unbounded);
+        let next = dispatcher.services.range::<str, _>(range).take(limit);
+        next.map(|(name, service)| (name.clone(), service.info(name)))
+            .collect()
     }
 
     /// Returns the number of services, the number of pending requests, and the total number of
@@ -640,23 +575,14 @@ fn timeout_error(pending: &Pending) -> ProtocolError {
     ProtocolError::new(Code::Timeout, message)
 }
 
-/// Returns `true` if the built-in implementation currently handles the service's requests.
-fn is_served_by_builtin(name: &str, service: &Service) -> bool {
-    find_builtin(name).is_some_and(|builtin| !builtin.replaceable || !service.is_offered())
-}
-
 fn validate_name(name: &str) -> Result<&str, ProtocolError> {
     let name = validate_channel_name(name).map_err(|error| {
-        ProtocolError::new(
-            error.code,
-            format!("{}; service names follow the same rules", error.message),
-        )
+        let message = format!("{}; service names follow the same rules", error.message);
+        ProtocolError::new(error.code, message)
     })?;
     if is_system_channel(name) {
-        return Err(ProtocolError::new(
-            Code::NotAllowed,
-            "names starting with $ are reserved for the hub",
-        ));
+        let message = "names starting with $ are reserved for the hub";
+        return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     Ok(name)
 }

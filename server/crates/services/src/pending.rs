@@ -115,10 +115,7 @@ impl PendingReplies {
 
     /// Returns the ID of the oldest entry that is waiting for the client or peer `key`.
     pub(super) fn first_assigned_to(&self, key: u64) -> Option<u64> {
-        self.by_responder
-            .range((key, 0)..=(key, u64::MAX))
-            .next()
-            .map(|(_, id)| *id)
+        ids_for_key(&self.by_responder, key).next()
     }
 
     /// Returns `true` if any entry is waiting for the client or peer `key`.
@@ -128,7 +125,7 @@ impl PendingReplies {
 
     /// Removes all entries created by a client or peer.
     pub(super) fn remove_by_caller(&mut self, caller: u64) {
-        for id in ids_for_key(&self.by_caller, caller) {
+        for id in Vec::from_iter(ids_for_key(&self.by_caller, caller)) {
             self.remove(id);
         }
     }
@@ -139,7 +136,7 @@ impl PendingReplies {
     /// stays in the table until `retry_deadline`, so that the client can reconnect and retry it. If
     /// the detached requests exceed their total size limit, the oldest are removed.
     pub(super) fn detach_client(&mut self, client: u64, retry_deadline: Instant) {
-        for id in ids_for_key(&self.by_caller, client) {
+        for id in Vec::from_iter(ids_for_key(&self.by_caller, client)) {
             match self.by_id.get(&id) {
                 Some(request) if request.idempotency_key.is_some() && request.ticket.is_none() => {
                     if self.detached.insert(id) {
@@ -150,10 +147,9 @@ impl PendingReplies {
                 _ => drop(self.remove(id)),
             }
         }
-        while self.detached_bytes > MAX_ORPHANED_REQUEST_BYTES {
-            let Some(oldest) = self.detached.first().copied() else {
-                break;
-            };
+        while self.detached_bytes > MAX_ORPHANED_REQUEST_BYTES
+            && let Some(&oldest) = self.detached.first()
+        {
             self.remove(oldest);
         }
     }
@@ -244,8 +240,6 @@ impl PendingReplies {
 }
 
 /// Returns the IDs stored under `key` in a `(key, id)` index.
-fn ids_for_key(set: &BTreeSet<(u64, u64)>, key: u64) -> Vec<u64> {
-    set.range((key, 0)..=(key, u64::MAX))
-        .map(|(_, id)| *id)
-        .collect()
+fn ids_for_key(set: &BTreeSet<(u64, u64)>, key: u64) -> impl Iterator<Item = u64> {
+    set.range((key, 0)..=(key, u64::MAX)).map(|(_, id)| *id)
 }

@@ -126,21 +126,17 @@ impl WorkerPool {
 
         let needs_thread = queue.threads < queue.max_threads && queue.waiting.len() >= queue.idle;
         if needs_thread && !self.start_thread(&mut queue) && queue.threads == 0 {
-            return Err(ProtocolError::new(
-                Code::Internal,
-                "cannot start a worker thread",
-            ));
+            let message = "cannot start a worker thread";
+            return Err(ProtocolError::new(Code::Internal, message));
         }
 
         let key = (flow, request_id);
         let cancelled = Arc::<CancellationFlag>::default();
-        queue.waiting.insert(
-            key,
-            PoolJob {
-                work: Box::new(work),
-                cancelled: cancelled.clone(),
-            },
-        );
+        let job = PoolJob {
+            work: Box::new(work),
+            cancelled: cancelled.clone(),
+        };
+        queue.waiting.insert(key, job);
         drop(queue);
         self.shared.work_available.notify_additional(1);
         Ok(JobHandle {
@@ -184,10 +180,8 @@ pub(crate) fn catch_panic(
     work: impl FnOnce() -> Result<String, ProtocolError>,
 ) -> Result<String, ProtocolError> {
     supervisor::isolate(work).unwrap_or_else(|| {
-        Err(ProtocolError::new(
-            Code::Internal,
-            "the service failed on this request; see the hub's log",
-        ))
+        let message = "the service failed on this request; see the hub's log";
+        Err(ProtocolError::new(Code::Internal, message))
     })
 }
 

@@ -8,6 +8,7 @@ use hubbub_hub::{Hub, Remote, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -69,11 +70,7 @@ impl Services {
 
     /// Returns this server's offer for a service, if it has local providers.
     pub fn local_offer(&self, name: &str) -> Option<Offer> {
-        self.dispatcher
-            .lock()
-            .services
-            .get(name)
-            .and_then(Service::offer)
+        self.dispatcher.lock().services.get(name)?.offer()
     }
 
     /// Returns up to `limit` services whose names sort after `name`, in alphabetical order. Each is
@@ -119,14 +116,8 @@ impl Services {
         request: &RemoteRequest<'_>,
         turn: &mut TurnContext,
     ) {
-        let RemoteRequest {
-            id,
-            service,
-            from,
-            payload,
-            timeout,
-        } = *request;
-        let Ok(from) = ClientName::parse(from) else {
+        let id = request.id;
+        let Ok(from) = ClientName::parse(request.from) else {
             let error = ProtocolError::new(Code::BadName, "invalid caller name");
             return push_reply(server, id, Err(&error), turn);
         };
@@ -138,11 +129,10 @@ impl Services {
         let pending = Box::new(Pending {
             reply_to: ReplyTo::Server(server.clone(), id),
             started: turn.now.instant,
-            deadline: turn.now.instant
-                + timeout.min(hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT),
+            deadline: turn.now.instant + request.timeout.min(MAX_REQUEST_TIMEOUT),
             from,
-            service: service.into(),
-            payload: payload.to_buf().into(),
+            service: request.service.into(),
+            payload: request.payload.to_buf().into(),
             charged_bytes: 0,
             _memory_charge: Default::default(),
             fairness_key: server.key(),

@@ -1,9 +1,12 @@
 //! The providers and statistics of a single service.
 
+use super::dispatch::find_builtin;
 use super::remote::{Offer, RemoteServer};
 use hdrhistogram::Histogram;
 use hubbub_hub::Client;
 use hubbub_hub::quota::QuotaLease;
+use hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT;
+use hubbub_shared::protocol::reply::ServiceInfo;
 use indexmap::IndexMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,28 +35,10 @@ pub(super) struct LocalProvider {
     pub _memory_charge: QuotaLease,
 }
 
-/// The target of a request.
-pub(super) enum Provider {
-    /// A local client and its alias for the service.
-    Client(Arc<Client>, Option<Arc<str>>),
-    Server(Arc<dyn RemoteServer>),
-}
-
-impl Provider {
-    /// Returns the key of the client or peer.
-    pub(super) fn key(&self) -> u64 {
-        match self {
-            Provider::Client(client, _) => client.key,
-            Provider::Server(server) => server.key(),
-        }
-    }
-}
-
 impl Service {
     /// Creates a service without providers.
     pub(super) fn new(description: &str) -> Self {
-        let max_latency_us =
-            hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
+        let max_latency_us = MAX_REQUEST_TIMEOUT.as_micros() as u64;
         let latencies =
             Histogram::new_with_bounds(1, max_latency_us, 1).expect("the bounds are constants");
         Service {
@@ -74,36 +59,44 @@ impl Service {
             .saturating_record((elapsed.as_micros() as u64).max(1));
     }
 
-    /// Selects a provider that is not in `tried`. Local clients are preferred, in round-robin
-    /// order. If there is none and `may_forward` is set, selects the peer with the lowest
-    /// round-trip time.
-    ///
-    /// `may_forward` is `false` for requests from peers, which prevents routing loops.
-    pub(super) fn next_provider(&mut self, tried: &[u64], may_forward: bool) -> Option<Provider> {
+    /// Selects the next local provider in round-robin order whose key is not in `tried`.
+    pub(super) fn next_provider(&mut self, tried: &[u64]) -> Option<&LocalProvider> {
         self.round_robin_index = self.round_robin_index.wrapping_add(1);
         let count = self.providers.len();
-        let local = (0..count)
+        (0..count)
             .map(|n| &self.providers[self.round_robin_index.wrapping_add(n) % count])
-            .find(|LocalProvider { client, .. }| {
-                !tried.contains(&client.key) && client.outbox.is_open()
-            });
-        let nearest_peer = || {
-            let open = self
-                .servers
-                .iter()
-                .filter(|server| may_forward && server.outbox().is_open());
-            open.filter(|server| !tried.contains(&server.key()))
-                .min_by_key(|server| server.rtt_us())
-                .cloned()
-        };
-        local
-            .map(|local| Provider::Client(local.client.clone(), local.alias.clone()))
-            .or_else(|| nearest_peer().map(Provider::Server))
+            .find(|local| !tried.contains(&local.client.key) && local.client.outbox.is_open())
+    }
+
+    /// Selects the peer with the lowest round-trip time whose key is not in `tried`.
+    pub(super) fn nearest_peer(&self, tried: &[u64]) -> Option<&Arc<dyn RemoteServer>> {
+        self.servers
+            .iter()
+            .filter(|server| server.outbox().is_open() && !tried.contains(&server.key()))
+            .min_by_key(|server| server.rtt_us())
     }
 
     /// Returns `true` if a client on any server offers the service.
     pub(super) fn is_offered(&self) -> bool {
         !self.providers.is_empty() || !self.servers.is_empty()
+    }
+
+    /// Returns the row of the `services` command, or `None` if only peers provide the service.
+    pub(super) fn info(&self, name: &str) -> Option<ServiceInfo> {
+        let builtin = find_builtin(name);
+        if self.providers.is_empty() && builtin.is_none() {
+            return None;
+        }
+        let uses_builtin = builtin.is_some_and(|it| !it.replaceable || !self.is_offered());
+        Some(ServiceInfo {
+            name: name.to_owned(),
+            description: self.description.clone(),
+            providers: self.providers.len() as u64 + u64::from(uses_builtin),
+            requests: self.requests,
+            errors: self.errors,
+            p50_us: self.latencies.value_at_quantile(0.5),
+            p99_us: self.latencies.value_at_quantile(0.99),
+        })
     }
 
     /// Returns this server's offer, if the service has local providers.
