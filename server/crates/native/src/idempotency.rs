@@ -5,7 +5,7 @@
 //! client's commands then block during a *peer lookup*, which asks the peers for their receipts.
 
 use super::{NativeSession, PendingBatch};
-use hubbub_core::{PublishGrant, Server};
+use hubbub_core::PublishGrant;
 use hubbub_hub::dedup::IdempotencyKeys;
 use hubbub_hub::{Item, TurnContext};
 use hubbub_shared::encoding::PublishPrefix;
@@ -31,6 +31,15 @@ pub(super) struct IdempotencyState {
     awaiting_peers: bool,
 }
 
+impl IdempotencyState {
+    /// Returns `true` if a recent peer lookup has covered `keys`.
+    fn has_looked_up(&self, channel: &str, keys: &IdempotencyKeys<'_>) -> bool {
+        self.peer_lookups.iter().any(|(name, prefix, first)| {
+            **name == *channel && **prefix == *keys.prefix && *first <= keys.number
+        })
+    }
+}
+
 impl NativeSession {
     /// Adds the command's idempotency key to `batch`.
     ///
@@ -40,7 +49,6 @@ impl NativeSession {
         &mut self,
         command: &Command<'b>,
         batch: &mut PendingBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<bool, ProtocolError> {
         // On the wire, `once` is the idempotency key and `repeat` marks a retry.
@@ -51,30 +59,20 @@ impl NativeSession {
         let state = self.idempotency.get_or_insert_default();
 
         if command.flag("repeat")?.unwrap_or(false) {
-            let already_fetched =
-                state
-                    .peer_lookups
-                    .iter()
-                    .any(|(channel, key_prefix, first_number)| {
-                        **channel == *grant.name()
-                            && **key_prefix == *keys.prefix
-                            && *first_number <= keys.number
-                    });
-            if !already_fetched {
+            if !state.has_looked_up(grant.name(), &keys) {
                 state.peer_lookups.truncate(MAX_PEER_LOOKUPS - 1);
-                state.peer_lookups.insert(
-                    0,
-                    (grant.name().into(), (&*keys.prefix).into(), keys.number),
-                );
+                let lookup = (grant.name().into(), (&*keys.prefix).into(), keys.number);
+                state.peer_lookups.insert(0, lookup);
                 state.awaiting_peers =
-                    server.fetch_peer_receipts(&self.caller, grant.name(), &keys);
+                    self.server
+                        .fetch_peer_receipts(&self.caller, grant.name(), &keys);
                 if state.awaiting_peers {
                     return Ok(false);
                 }
             }
         }
 
-        self.add_key(keys, grant, batch, server, turn);
+        self.add_key(keys, grant, batch, turn);
         Ok(true)
     }
 
@@ -85,24 +83,19 @@ impl NativeSession {
         mut keys: IdempotencyKeys<'b>,
         grant: PublishGrant,
         batch: &mut PendingBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) {
-        let is_duplicate = batch
-            .idempotency_keys
-            .iter()
-            .any(|other| other.overlaps(&keys));
+        let ranges = &mut batch.idempotency_keys;
+        let is_duplicate = ranges.iter().any(|other| other.overlaps(&keys));
         if !is_duplicate
-            && batch
-                .idempotency_keys
-                .last_mut()
-                .is_some_and(|last| last.try_extend(&keys))
+            && let Some(last) = ranges.last_mut()
+            && last.try_extend(&keys)
         {
             return;
         }
-        if is_duplicate || batch.idempotency_keys.len() == MAX_KEY_RANGES {
-            self.flush_batch(batch, server, turn);
-            batch.begin(grant, server);
+        if is_duplicate || ranges.len() == MAX_KEY_RANGES {
+            self.flush_batch(batch, turn);
+            batch.begin(grant, &self.server);
             keys.index = 0;
         }
         batch.idempotency_keys.push(keys);
@@ -116,7 +109,6 @@ impl NativeSession {
         &mut self,
         raw_command: &'b str,
         batch: &mut PendingBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> bool {
         let (Some(state), Some(last)) = (&self.idempotency, &self.last_grant) else {
@@ -138,17 +130,13 @@ impl NativeSession {
         };
 
         let grant = last.clone();
-        if !batch
-            .grant
-            .as_ref()
-            .is_some_and(|current| current.is_same_channel(&grant))
-        {
-            self.flush_batch(batch, server, turn);
-            batch.begin(grant.clone(), server);
+        if !batch.is_for(&grant) {
+            self.flush_batch(batch, turn);
+            batch.begin(grant.clone(), &self.server);
             keys.index = 0;
         }
-        self.add_key(keys, grant, batch, server, turn);
-        self.push_message(Item::new(payload), batch, server, turn);
+        self.add_key(keys, grant, batch, turn);
+        self.push_message(Item::new(payload), batch, turn);
         true
     }
 

@@ -24,7 +24,6 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_FAILED_LOGINS, MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS, MAX_PENDING_COMMANDS,
 };
-use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_shared::{Encoding, Op};
 use idempotency::IdempotencyState;
 use std::borrow::Cow;
@@ -86,15 +85,20 @@ impl PendingBatch<'_> {
         self.max_len = server.max_batch_len(&grant);
         self.grant = Some(grant);
     }
-}
 
-/// The effect of a command on the connection.
-enum ConnectionAction {
-    Continue(Outcome),
-    /// Send the reply, then close the connection.
-    Close(Reply),
-    /// Reject the command and redirect the client to these servers.
-    Redirect(ProtocolError, Vec<String>),
+    /// Returns the name of the batch's channel, or `None` if the batch has not begun.
+    #[inline]
+    fn channel(&self) -> Option<&str> {
+        self.grant.as_ref().map(|grant| grant.name())
+    }
+
+    /// Returns `true` if the batch has begun on the channel of `grant`.
+    #[inline]
+    fn is_for(&self, grant: &PublishGrant) -> bool {
+        self.grant
+            .as_ref()
+            .is_some_and(|it| it.is_same_channel(grant))
+    }
 }
 
 // The positions of the arguments of `publish` in its `CommandSpec`. On the wire, the idempotency
@@ -149,28 +153,29 @@ impl NativeSession {
             && !self.client.is_waiting()
     }
 
-    fn greet(&mut self, server: &Server, turn: &mut TurnContext) {
+    fn greet(&mut self, turn: &mut TurnContext) {
         if self.needs_greeting() {
             self.is_greeted = true;
-            let hub = &server.hub.name;
+            let hub = &self.server.hub.name;
             let version = env!("CARGO_PKG_VERSION");
             let name = &self.caller.name;
             let line = format!(
                 "welcome to {hub}, a Hubbub hub ({version}); you are {name}; help lists the \
                  commands"
             );
-            self.send_welcome(&line, server, turn);
-            let welcome = server.access.welcome();
-            self.send_welcome(&welcome, server, turn);
+            self.send_welcome(&line, turn);
+            self.send_welcome(&self.server.access.welcome(), turn);
         }
     }
 
-    fn send_welcome(&self, line: &str, server: &Server, turn: &mut TurnContext) {
+    fn send_welcome(&self, line: &str, turn: &mut TurnContext) {
         if !line.is_empty() {
-            server
-                .hub
-                .send(&self.client, &Outgoing::Notice("welcome", line), 0, turn);
+            self.send(&Outgoing::Notice("welcome", line), turn);
         }
+    }
+
+    fn send(&self, output: &Outgoing<'_>, turn: &mut TurnContext) {
+        self.server.hub.send(&self.client, output, 0, turn);
     }
 
     /// Defers closing to the end of the turn, because removing a client with many subscriptions is
@@ -179,68 +184,56 @@ impl NativeSession {
         self.close_reason.get_or_insert_with(|| Box::new(reason));
     }
 
-    fn reject(
-        &self,
-        id: Option<&str>,
-        error: &ProtocolError,
-        server: &Server,
-        turn: &mut TurnContext,
-    ) {
-        server.reject(&self.client, id, error, turn);
+    fn reject(&self, id: Option<&str>, error: &ProtocolError, turn: &mut TurnContext) {
+        self.server.reject(&self.client, id, error, turn);
     }
 
-    fn handle_command(&mut self, command: &Command<'_>, server: &Server, turn: &mut TurnContext) {
+    fn handle_command(&mut self, command: &Command<'_>, turn: &mut TurnContext) {
         self.received_command = true;
-        server.hub.flush_counters(turn);
-        let action = match command.spec.op {
-            Op::Hello => self.handle_hello(command, server, turn),
+        self.server.hub.flush_counters(turn);
+        let result = match command.spec.op {
+            Op::Hello => self.handle_hello(command, turn),
             Op::Quiet => self.set_quiet(command),
-            Op::Close => Ok(ConnectionAction::Close(Reply::Done(Done::new(
-                "bye".to_owned(),
-            )))),
-            _ => hubbub_core::run(Call {
-                server: &self.server,
-                caller: &mut self.caller,
-                command,
-                turn,
-            })
-            .map(ConnectionAction::Continue),
+            Op::Close => {
+                self.close_after_turn(CloseReason::Silent(CLOSED_BY_CLIENT));
+                reply_done("bye")
+            }
+            _ => hubbub_core::run(self.call(command, turn)),
         };
 
-        match action {
-            Ok(ConnectionAction::Continue(outcome)) => {
-                self.command_slot
-                    .handle_outcome(&self.client, command.id, outcome, server, turn);
+        match result {
+            Ok(outcome) => {
+                let slot = &mut self.command_slot;
+                slot.handle_outcome(&self.client, command.id, outcome, &self.server, turn);
                 if command.spec.op == Op::Hello {
-                    let welcome = server.access.welcome();
-                    self.send_welcome(&welcome, server, turn);
+                    self.send_welcome(&self.server.access.welcome(), turn);
                 }
             }
-            Ok(ConnectionAction::Redirect(error, targets)) => {
-                self.reject(command.id, &error, server, turn);
-                self.close_after_turn(CloseReason::Reconnect(error, 0, targets));
-            }
-            Ok(ConnectionAction::Close(reply)) => {
-                server
-                    .hub
-                    .send(&self.client, &Outgoing::Ok(command.id, &reply), 0, turn);
-                self.close_after_turn(CloseReason::Silent(CLOSED_BY_CLIENT));
-            }
             Err(error) => {
-                self.reject(command.id, &error, server, turn);
+                self.reject(command.id, &error, turn);
                 if matches!(command.spec.op, Op::Login | Op::Hello)
                     && error.code == Code::NotAllowed
                 {
-                    self.failed_logins = self.failed_logins.saturating_add(1);
-                    if self.failed_logins >= MAX_FAILED_LOGINS {
-                        let message = "too many failed logins";
-                        self.close_after_turn(CloseReason::Error(ProtocolError::new(
-                            Code::NotAllowed,
-                            message,
-                        )));
-                    }
+                    self.record_failed_login();
                 }
             }
+        }
+    }
+
+    fn call<'a>(&'a mut self, command: &'a Command<'a>, turn: &'a mut TurnContext) -> Call<'a> {
+        Call {
+            server: &self.server,
+            caller: &mut self.caller,
+            command,
+            turn,
+        }
+    }
+
+    fn record_failed_login(&mut self) {
+        self.failed_logins = self.failed_logins.saturating_add(1);
+        if self.failed_logins >= MAX_FAILED_LOGINS {
+            let error = ProtocolError::new(Code::NotAllowed, "too many failed logins");
+            self.close_after_turn(CloseReason::Error(error));
         }
     }
 
@@ -249,11 +242,8 @@ impl NativeSession {
     fn handle_hello(
         &mut self,
         command: &Command<'_>,
-        server: &Server,
         turn: &mut TurnContext,
-    ) -> Result<ConnectionAction, ProtocolError> {
-        let hub = &server.hub;
-        let cluster = &server.cluster;
+    ) -> Result<Outcome, ProtocolError> {
         let name = command
             .text("name")?
             .map(|n| ClientName::parse(&n))
@@ -280,19 +270,20 @@ impl NativeSession {
         };
 
         let is_first = !std::mem::replace(&mut self.received_hello, true);
-        if let Some(targets) = (follows_redirects && is_first && !self.client.is_proxied())
-            .then(|| cluster.redirect_targets(hub.clients.count()))
-            .flatten()
+        let hub = &self.server.hub;
+        if follows_redirects
+            && is_first
+            && !self.client.is_proxied()
+            && let Some(targets) = self.server.cluster.redirect_targets(hub.clients.count())
         {
             let hub = &hub.name;
             let alternatives = targets.join(" or ");
             let message = format!(
                 "{hub} has more than its share of the clients; reconnect to {alternatives}"
             );
-            return Ok(ConnectionAction::Redirect(
-                ProtocolError::new(Code::TooMany, message),
-                targets,
-            ));
+            let error = ProtocolError::new(Code::TooMany, message);
+            self.close_after_turn(CloseReason::Reconnect(error.clone(), 0, targets));
+            return Err(error);
         }
 
         let secret = match (command.text("token")?, command.text("password")?, &name) {
@@ -310,7 +301,7 @@ impl NativeSession {
             self.client.set_accepts_direct(direct);
         }
         let pending_login = match secret {
-            Some((name, secret)) => server.log_in(&self.client, name, &secret, turn)?,
+            Some((name, secret)) => self.server.log_in(&self.client, name, &secret, turn)?,
             None => None,
         };
 
@@ -327,30 +318,23 @@ impl NativeSession {
         self.heartbeat = heartbeat;
 
         let Some(pending_login) = pending_login else {
-            let reply = server.hello(&self.client, name, turn);
+            let reply = self.server.hello(&self.client, name, turn);
             // The login has taken effect even if the name was rejected.
             self.caller.refresh();
-            return Ok(ConnectionAction::Continue(Outcome::Reply(reply?)));
+            return reply.map(Outcome::Reply);
         };
-        let call = Call {
-            server: &self.server,
-            caller: &mut self.caller,
-            command,
-            turn,
-        };
-        let outcome = call.spawn(|call| async move {
+        let outcome = self.call(command, turn).spawn(|call| async move {
             pending_login.finish(&call.server, &call.client).await?;
             // Logging in has already renamed the client to its account name.
             call.turn(|turn| call.server.hello(&call.client, None, turn))
         });
         self.caller.refresh();
-        outcome.map(ConnectionAction::Continue)
+        outcome
     }
 
-    fn set_quiet(&mut self, command: &Command<'_>) -> Result<ConnectionAction, ProtocolError> {
+    fn set_quiet(&mut self, command: &Command<'_>) -> Result<Outcome, ProtocolError> {
         self.quiet = command.choice("state", &["on", "off"])? == Some("on");
         reply_done(if self.quiet { "quiet on" } else { "quiet off" })
-            .map(ConnectionAction::Continue)
     }
 
     /// Adds a publish to `batch`, flushing the batch first if the channel differs.
@@ -360,14 +344,13 @@ impl NativeSession {
         &mut self,
         command: &Command<'b>,
         batch: &mut PendingBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> Result<bool, ProtocolError> {
         self.received_command = true;
         // A client that set `ordered` in `hello` has a fence: once one of its publishes fails, the
         // later ones are rejected too. A publish with `resume` resets the fence.
         if command.values[RESUME].is_some() && command.flag("resume")? == Some(true) {
-            self.flush_batch(batch, server, turn);
+            self.flush_batch(batch, turn);
             self.caller.pipeline_receipt = Some(Default::default());
         }
 
@@ -385,7 +368,7 @@ impl NativeSession {
             Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw).map(|_| Some(raw))?,
         };
         // Checked early, so that an oversized message does not fail the rest of its batch.
-        check_size(payload, headers, &server.hub.limits)?;
+        check_size(payload, headers, &self.server.hub.limits)?;
         let reply = if command.values[REPLY].is_some() {
             command.text("reply")?
         } else {
@@ -397,28 +380,21 @@ impl NativeSession {
 
         let channel = strip_hash(&name);
         let is_alone = hubbub_core::needs_own_batch(headers);
-        if is_alone
-            || batch
-                .grant
-                .as_ref()
-                .is_none_or(|grant| grant.name() != channel)
-        {
-            if !self.flush_in_order(batch, server, turn) {
+        if is_alone || batch.channel() != Some(channel) {
+            if !self.flush_in_order(batch, turn) {
                 return Ok(false);
             }
-            let grant = match self
-                .last_grant
-                .take()
-                .filter(|grant| grant.name() == channel)
-            {
-                Some(last) => last,
-                None => server.authorize_publish(&self.caller, &name, turn.now)?,
+            let grant = match self.last_grant.take() {
+                Some(last) if last.name() == channel => last,
+                _ => self
+                    .server
+                    .authorize_publish(&self.caller, &name, turn.now)?,
             };
-            batch.begin(grant, server);
+            batch.begin(grant, &self.server);
         }
 
         if command.values[IDEMPOTENCY_KEY].is_some()
-            && !self.check_idempotency_key(command, batch, server, turn)?
+            && !self.check_idempotency_key(command, batch, turn)?
         {
             // A peer lookup has started. `on_data` detects that, and retries the command
             // afterwards.
@@ -431,16 +407,12 @@ impl NativeSession {
         if is_alone {
             batch.max_len = 1;
         }
-        self.push_message(
-            Item {
-                payload,
-                headers,
-                reply,
-            },
-            batch,
-            server,
-            turn,
-        );
+        let item = Item {
+            payload,
+            headers,
+            reply,
+        };
+        self.push_message(item, batch, turn);
         Ok(true)
     }
 
@@ -450,12 +422,11 @@ impl NativeSession {
         &mut self,
         item: Item<'b>,
         batch: &mut PendingBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) {
         batch.items.push(item);
         if batch.items.len() >= batch.max_len {
-            self.flush_batch(batch, server, turn);
+            self.flush_batch(batch, turn);
         }
     }
 
@@ -468,7 +439,6 @@ impl NativeSession {
         &mut self,
         raw_command: &'b str,
         batch: &mut PendingBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> bool {
         let encoding = self.encoding();
@@ -477,18 +447,15 @@ impl NativeSession {
             let Some(last) = &self.last_grant else {
                 return false;
             };
-            let is_same = batch
-                .grant
-                .as_ref()
-                .is_some_and(|grant| grant.is_same_channel(last));
-            (payload, (!is_same).then(|| last.clone()))
+            (payload, (!batch.is_for(last)).then(|| last.clone()))
         } else {
             // `Some(None)` means that the batch already has the right grant, and `None` that the
             // fast path does not apply.
             let find_grant = |name: &str| match &batch.grant {
                 Some(grant) if grant.name() == name => Some(None),
                 _ if has_prefix(name, b"#") => None,
-                _ => server
+                _ => self
+                    .server
                     .authorize_publish_existing(&self.caller, name)
                     .map(Some),
             };
@@ -496,7 +463,7 @@ impl NativeSession {
                 self.prefix
                     .match_any_name(encoding, raw_command, find_grant)
             else {
-                return self.try_fast_publish_with_key(raw_command, batch, server, turn);
+                return self.try_fast_publish_with_key(raw_command, batch, turn);
             };
             // Cache the channel on the second consecutive publish to it.
             if let (None, Some(grant)) = (&grant, &batch.grant) {
@@ -506,16 +473,16 @@ impl NativeSession {
             (payload, grant)
         };
 
-        if check_size(payload, None, &server.hub.limits).is_err() {
+        if check_size(payload, None, &self.server.hub.limits).is_err() {
             return false;
         }
         if let Some(grant) = grant {
-            if !self.flush_in_order(batch, server, turn) {
+            if !self.flush_in_order(batch, turn) {
                 return false;
             }
-            batch.begin(grant, server);
+            batch.begin(grant, &self.server);
         }
-        self.push_message(Item::new(payload), batch, server, turn);
+        self.push_message(Item::new(payload), batch, turn);
         true
     }
 
@@ -524,23 +491,13 @@ impl NativeSession {
     /// Text replies have no IDs, so they must be sent in order. If the batch is acknowledged only
     /// after a commit, a text client's next command must wait for that.
     #[inline]
-    fn flush_in_order(
-        &mut self,
-        batch: &mut PendingBatch<'_>,
-        server: &Server,
-        turn: &mut TurnContext,
-    ) -> bool {
-        self.flush_batch(batch, server, turn);
+    fn flush_in_order(&mut self, batch: &mut PendingBatch<'_>, turn: &mut TurnContext) -> bool {
+        self.flush_batch(batch, turn);
         self.encoding() != Encoding::Text || !self.is_blocked()
     }
 
     /// Publishes `batch` and replies to the commands that expect a reply.
-    fn flush_batch(
-        &mut self,
-        batch: &mut PendingBatch<'_>,
-        server: &Server,
-        turn: &mut TurnContext,
-    ) {
+    fn flush_batch(&mut self, batch: &mut PendingBatch<'_>, turn: &mut TurnContext) {
         let Some(grant) = batch.grant.take() else {
             return;
         };
@@ -562,7 +519,7 @@ impl NativeSession {
             ..Messages::new(&batch.items)
         };
         let all = 0..batch.items.len();
-        match server.publish(&self.caller, &grant, messages, turn) {
+        match self.server.publish(&self.caller, &grant, messages, turn) {
             Ok(Published::Delivered(published)) => {
                 let receipt = PublishReceipt {
                     origin: None,
@@ -626,7 +583,7 @@ impl NativeSession {
         for index in range {
             let position = ids.binary_search_by_key(&index, |(index, _)| *index);
             let id = position.ok().map(|position| ids[position].1);
-            self.reject(id, error, &self.server, turn);
+            self.reject(id, error, turn);
         }
     }
 
@@ -636,13 +593,12 @@ impl NativeSession {
         &mut self,
         raw_command: &'b [u8],
         batch: &mut PendingBatch<'b>,
-        server: &Server,
         turn: &mut TurnContext,
     ) -> bool {
         match self.encoding().parse(raw_command) {
             None => {}
             Some(Ok(command)) if command.spec.op == Op::Publish => {
-                match self.publish(&command, batch, server, turn) {
+                match self.publish(&command, batch, turn) {
                     Ok(false) => return false,
                     Ok(true) => {
                         self.prefix.update(raw_command, &command);
@@ -655,16 +611,16 @@ impl NativeSession {
                         if let Some(idempotency) = &mut self.idempotency {
                             idempotency.prefix.clear();
                         }
-                        if !self.flush_in_order(batch, server, turn) {
+                        if !self.flush_in_order(batch, turn) {
                             return false;
                         }
-                        self.reject(command.id, &error, server, turn);
+                        self.reject(command.id, &error, turn);
                     }
                 }
             }
-            Some(_) if !self.flush_in_order(batch, server, turn) => return false,
-            Some(Ok(command)) => self.handle_command(&command, server, turn),
-            Some(Err(ParseError { error, id })) => self.reject(id, &error, server, turn),
+            Some(_) if !self.flush_in_order(batch, turn) => return false,
+            Some(Ok(command)) => self.handle_command(&command, turn),
+            Some(Err(ParseError { error, id })) => self.reject(id, &error, turn),
         }
         turn.record_command();
         true
@@ -703,7 +659,7 @@ impl Protocol for NativeSession {
             let decoded = self.decoder.decode(&unread[consumed..], limits);
             if was_encoding_unknown && let Some(encoding) = self.decoder.encoding() {
                 self.client.set_format(format::for_encoding(encoding));
-                if server.log_in_with_certificate(&self.client, turn) {
+                if self.server.log_in_with_certificate(&self.client, turn) {
                     self.caller.refresh();
                 }
             }
@@ -713,7 +669,7 @@ impl Protocol for NativeSession {
                     consumed += length;
                     self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
                     if utf8.text(raw_command).is_some_and(|raw_command| {
-                        self.try_fast_publish(raw_command, &mut batch, &server, turn)
+                        self.try_fast_publish(raw_command, &mut batch, turn)
                     }) {
                         continue;
                     }
@@ -722,24 +678,23 @@ impl Protocol for NativeSession {
                         break;
                     }
                     self.clear_awaiting_peers();
-                    let is_handled =
-                        self.handle_raw_command(raw_command, &mut batch, &server, turn);
+                    let is_handled = self.handle_raw_command(raw_command, &mut batch, turn);
                     limits = server.limits_for(&self.caller);
                     if !is_handled || self.is_awaiting_peers() {
                         consumed -= length;
                     }
                 }
                 Decoded::Fatal(error) => {
-                    self.flush_batch(&mut batch, &server, turn);
-                    self.reject(None, &error, &server, turn);
+                    self.flush_batch(&mut batch, turn);
+                    self.reject(None, &error, turn);
                     self.close_after_turn(CloseReason::Error(error));
                 }
             }
         }
 
-        self.flush_batch(&mut batch, &server, turn);
+        self.flush_batch(&mut batch, turn);
         self.received_line |= consumed > 0;
-        self.greet(&server, turn);
+        self.greet(turn);
         consumed
     }
 
@@ -776,9 +731,7 @@ impl Protocol for NativeSession {
 
     fn send_keepalive(&mut self, turn: &mut TurnContext) {
         let message = "still waiting for the reply to your command";
-        self.server
-            .hub
-            .send(&self.client, &Outgoing::Notice("waiting", message), 0, turn);
+        self.send(&Outgoing::Notice("waiting", message), turn);
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -791,10 +744,8 @@ impl Protocol for NativeSession {
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         let message = if !self.received_command {
-            format!(
-                "no command received within {} s",
-                self.idle_timeout().as_secs()
-            )
+            let timeout_s = self.idle_timeout().as_secs();
+            format!("no command received within {timeout_s} s")
         } else if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
             format!("no response to {MAX_MISSED_HEARTBEATS} heartbeats")
         } else {
@@ -802,25 +753,17 @@ impl Protocol for NativeSession {
             // the server process was suspended.
             self.missed_heartbeats += 1;
             self.last_activity = turn.now.instant;
-            self.server.hub.send(&self.client, &Outgoing::Ping, 0, turn);
-            return;
+            return self.send(&Outgoing::Ping, turn);
         };
-        self.close_after_turn(CloseReason::Error(ProtocolError::new(
-            Code::Timeout,
-            message,
-        )));
+        let error = ProtocolError::new(Code::Timeout, message);
+        self.close_after_turn(CloseReason::Error(error));
     }
 
     /// Rejects an incomplete last line or frame, since the missing bytes could change its meaning.
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
         if !unread.trim_ascii().is_empty() {
             let message = "the last line has no line feed, so it was not executed";
-            self.reject(
-                None,
-                &ProtocolError::new(Code::BadCommand, message),
-                &self.server,
-                turn,
-            );
+            self.reject(None, &ProtocolError::new(Code::BadCommand, message), turn);
         }
     }
 }
