@@ -5,9 +5,9 @@
 //! They are removed when the server leaves or is declared dead.
 
 use super::tables::{ClientRow, ReplicatedTable};
-use hubbub_hub::Owner;
+use hubbub_hub::{Owner, SysEvent};
 use hubbub_shared::names::fold_case;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -18,6 +18,26 @@ pub enum DirectoryChange {
     Opened(ClientRow),
     /// The client changed its name. The string is the previous name.
     Renamed(String, ClientRow),
+}
+
+impl DirectoryChange {
+    /// Returns the system event for this change to a client of `server`.
+    pub(crate) fn to_event<'a>(&'a self, client_id: Uuid, server: &'a str) -> SysEvent<'a> {
+        match self {
+            DirectoryChange::Opened(row) => SysEvent::ClientOpened {
+                client_id,
+                name: &row.name,
+                ip: row.ip,
+                port: row.port,
+                server,
+            },
+            DirectoryChange::Renamed(old, row) => SysEvent::ClientNamed {
+                client_id,
+                old,
+                name: &row.name,
+            },
+        }
+    }
 }
 
 /// The clients of all other servers, indexed by server and by name.
@@ -40,8 +60,6 @@ struct NameEntry {
 struct ServerClients {
     name: Arc<str>,
     clients: ReplicatedTable<ClientRow>,
-    /// The client IDs received so far in the current snapshot, if one is in progress.
-    snapshot: Option<HashSet<String>>,
 }
 
 impl ClientDirectory {
@@ -56,11 +74,7 @@ impl ClientDirectory {
         let table = self.servers.entry(server).or_insert_with(|| ServerClients {
             name: server_name.clone(),
             clients: ReplicatedTable::default(),
-            snapshot: None,
         });
-        if let Some(snapshot) = &mut table.snapshot {
-            snapshot.insert(id.to_owned());
-        }
         let (changed, old) = table.clients.set(id, Some(row.clone()));
         if !changed {
             return None;
@@ -103,7 +117,7 @@ impl ClientDirectory {
     /// Starts recording which clients the snapshot from `server` contains.
     pub fn begin_snapshot(&mut self, server: Uuid) {
         if let Some(table) = self.servers.get_mut(&server) {
-            table.snapshot = Some(HashSet::new());
+            table.clients.begin_snapshot();
         }
     }
 
@@ -112,33 +126,18 @@ impl ClientDirectory {
         let Some(table) = self.servers.get_mut(&server) else {
             return Vec::new();
         };
-        let Some(received) = table.snapshot.take() else {
-            return Vec::new();
-        };
-        let mut stale: Vec<String> = table
-            .clients
-            .keys()
-            .filter(|id| !received.contains(*id))
-            .cloned()
-            .collect();
-        stale.sort_unstable();
+        let stale = table.clients.end_snapshot();
+        for (_, row) in &stale {
+            unindex(&mut self.by_name, server, row);
+        }
         stale
-            .into_iter()
-            .filter_map(|id| self.remove_client(server, &id).map(|row| (id, row)))
-            .collect()
     }
 
     /// Removes a server and returns its clients.
     pub fn remove_server(&mut self, server: Uuid) -> Vec<(String, ClientRow)> {
-        let Some(table) = self.servers.get(&server) else {
-            return Vec::new();
-        };
-        let mut ids: Vec<String> = table.clients.keys().cloned().collect();
-        ids.sort_unstable();
-        let removed = ids
-            .into_iter()
-            .filter_map(|id| self.remove_client(server, &id).map(|row| (id, row)))
-            .collect();
+        // An empty snapshot removes all clients.
+        self.begin_snapshot(server);
+        let removed = self.end_snapshot(server);
         self.servers.remove(&server);
         removed
     }
@@ -149,15 +148,8 @@ impl ClientDirectory {
     /// If several owners use the name on one server, only the most recent is returned, as in
     /// [`hubbub_hub::ClientManager::find`].
     pub fn servers_of(&self, name: &str) -> Vec<(Uuid, Arc<str>, Owner)> {
-        let entries = self
-            .by_name
-            .get(&*fold_case(name))
-            .map(Vec::as_slice)
-            .unwrap_or_default();
-        let owners: BTreeMap<Uuid, &Owner> = entries
-            .iter()
-            .map(|entry| (entry.server, &entry.owner))
-            .collect();
+        let entries = self.by_name.get(&*fold_case(name)).into_iter().flatten();
+        let owners = BTreeMap::from_iter(entries.map(|entry| (entry.server, &entry.owner)));
         let mut servers: Vec<_> = owners
             .into_iter()
             .filter_map(|(id, owner)| {

@@ -13,9 +13,9 @@ pub(crate) mod peer;
 pub(crate) mod snapshot;
 pub mod tables;
 
-use self::directory::{ClientDirectory, DirectoryChange};
+use self::directory::ClientDirectory;
 use self::hints::{Hint, Hints};
-use self::peer::{Peer, Replicas, TableKind};
+use self::peer::Peer;
 use self::snapshot::Snapshot;
 use self::tables::{ClientRow, ClosedRow, ReplicatedTable};
 use super::link::frame::{self, Control, Frame, MAX_ROWS, RowUpdate};
@@ -202,15 +202,9 @@ impl Peers {
             .and_then(|snapshot| snapshot.next_chunk(hub, &self.services))
         else {
             send(peer, &Control::SnapshotEnd, turn);
-            send(
-                peer,
-                &tables.heartbeat(hub, self.clock_us(turn.now), turn.now),
-                turn,
-            );
-            let heartbeat = snapshot
-                .take()
-                .and_then(|snapshot| snapshot.pending_heartbeat);
-            if let Some(sent_us) = heartbeat {
+            let heartbeat = tables.heartbeat(hub, self.clock_us(turn.now), turn.now);
+            send(peer, &heartbeat, turn);
+            if let Some(sent_us) = snapshot.take().and_then(|it| it.pending_heartbeat) {
                 send_heartbeat_ack(hub, peer, sent_us, turn);
             }
             return;
@@ -230,15 +224,11 @@ impl Peers {
     /// Records that `servers` did not confirm a client's subscription in time. When one of them
     /// confirms it later, the client is notified that messages may be missing.
     pub fn mark_unconfirmed(&self, servers: &[String], client: &Arc<Client>, now: Now) {
-        for peer in self
-            .list
-            .read()
-            .iter()
-            .filter(|peer| servers.iter().any(|name| **name == *peer.name))
-        {
-            peer.unconfirmed
-                .lock()
-                .insert(client.key, (client.clone(), self.clock_us(now)));
+        for peer in self.list.read().iter() {
+            if servers.iter().any(|name| **name == *peer.name) {
+                let entry = (client.clone(), self.clock_us(now));
+                peer.unconfirmed.lock().insert(client.key, entry);
+            }
         }
     }
 
@@ -263,10 +253,9 @@ impl Peers {
             }
         }
 
-        let Replicas {
-            interest, services, ..
-        } = std::mem::take(&mut *peer.replicas.lock());
-        self.withdraw(hub, peer, interest.keys(), services.keys());
+        let replicas = std::mem::take(&mut *peer.replicas.lock());
+        let patterns = replicas.interest.keys();
+        self.withdraw(hub, peer, patterns, replicas.services.keys());
         peer.calls.cancel_all();
         self.services.on_peer_lost(peer.key, hub, turn);
         self.changed.notify(usize::MAX);
@@ -303,7 +292,7 @@ impl Peers {
 
         let mut rows = Vec::new();
         for pattern in hub.channels.interest.take() {
-            let interest = local_interest(hub, &pattern);
+            let interest = Some(hub.channels.interest(&pattern)).filter(|it| !it.is_empty());
             if tables.interest.set(pattern.as_str(), interest.clone()).0 {
                 rows.push(RowUpdate::Interest(pattern.to_string(), interest));
             }
@@ -350,18 +339,8 @@ impl Peers {
     pub fn send_committed(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) {
         if self.has_links() {
             let mut bytes = Vec::new();
-            frame::encode_batch(
-                batch,
-                Audience {
-                    ungrouped: true,
-                    groups: &[],
-                },
-                &mut bytes,
-            );
-            let block = EncodedBlock::new(Block::from(bytes));
-            for peer in self.list.read().iter() {
-                enqueue(peer, &block, turn);
-            }
+            frame::encode_batch(batch, Audience::UNGROUPED, &mut bytes);
+            self.broadcast_block(&EncodedBlock::new(Block::from(bytes)), turn);
         }
     }
 
@@ -395,9 +374,12 @@ impl Peers {
     }
 
     pub(crate) fn broadcast(&self, control: &Control, turn: &mut TurnContext) {
-        let block = encode(control);
+        self.broadcast_block(&encode(control), turn);
+    }
+
+    fn broadcast_block(&self, block: &EncodedBlock, turn: &mut TurnContext) {
         for peer in self.list.read().iter() {
-            enqueue(peer, &block, turn);
+            enqueue(peer, block, turn);
         }
     }
 
@@ -431,54 +413,49 @@ impl Peers {
             Frame::Response { id, result } => {
                 self.services.on_peer_reply(hub, peer.key, id, result, turn)
             }
-            Frame::Control(Control::Rows(rows)) => {
+            Frame::Control(control) => self.handle_control(hub, peer, control, turn),
+        }
+    }
+
+    fn handle_control(
+        &self,
+        hub: &Hub,
+        peer: &Arc<Peer>,
+        control: Control,
+        turn: &mut TurnContext,
+    ) {
+        match control {
+            Control::Rows(rows) => {
                 turn.consume_budget(ROW_COST * rows.len());
                 for row in rows {
                     self.apply_row(hub, peer, row, turn);
                 }
             }
-            Frame::Control(Control::Changed(hints)) => {
+            Control::Changed(hints) => {
                 for hint in &hints {
                     self.hints.notify_local(hint);
                 }
             }
-            Frame::Control(Control::Store(status)) => *peer.store.lock() = status,
-            Frame::Control(Control::NatsAddr(addr)) => {
+            Control::Store(status) => *peer.store.lock() = status,
+            Control::NatsAddr(addr) => {
                 let _ = peer.nats_addr.set(addr);
                 self.changed.notify(usize::MAX);
             }
-            Frame::Control(Control::SnapshotBegin) => {
-                peer.replicas.lock().snapshot = Some(HashSet::new());
-                self.directory.lock().begin_snapshot(peer.member.id);
-            }
-            Frame::Control(Control::SnapshotEnd) => self.end_snapshot(hub, peer, turn),
-            Frame::Control(Control::Heartbeat {
+            Control::SnapshotBegin => self.begin_replica_snapshot(peer),
+            Control::SnapshotEnd => self.end_replica_snapshot(hub, peer, turn),
+            Control::Heartbeat {
                 digests,
                 sent_us,
                 id_clock,
-            }) => {
+            } => {
                 hub.channels.history.observe(id_clock);
                 match &mut *peer.snapshot.lock() {
                     Some(snapshot) => snapshot.pending_heartbeat = Some(sent_us),
                     None => send_heartbeat_ack(hub, peer, sent_us, turn),
                 }
-
-                let mut replicas = peer.replicas.lock();
-                let replica_digests = [
-                    replicas.interest.digest(),
-                    replicas.services.digest(),
-                    self.directory.lock().digest(peer.member.id),
-                ];
-                if replicas.is_complete && replicas.snapshot.is_none() && replica_digests != digests
-                {
-                    // Request only one resync. The next snapshot sets `is_complete` again.
-                    replicas.is_complete = false;
-                    drop(replicas);
-                    log::warn!(server = &*peer.name; "table digests differ; requesting a snapshot");
-                    send(peer, &Control::Resync, turn);
-                }
+                self.verify_replicas(peer, digests, turn);
             }
-            Frame::Control(Control::HeartbeatAck { sent_us, is_new }) => {
+            Control::HeartbeatAck { sent_us, is_new } => {
                 let rtt_us = self.clock_us(turn.now).saturating_sub(sent_us);
                 let rtt_us = u32::try_from(rtt_us).unwrap_or(u32::MAX);
                 // `u32::MAX` means that this is the first acknowledgment.
@@ -487,27 +464,34 @@ impl Peers {
                 }
                 let confirmed = peer.confirm(sent_us);
                 if !is_new {
-                    notify_gap(
-                        hub,
-                        &peer.name,
-                        "the server was unreachable",
-                        confirmed,
-                        turn,
-                    );
+                    let reason = "the server was unreachable";
+                    notify_gap(hub, &peer.name, reason, confirmed, turn);
                 }
             }
-            Frame::Control(Control::Resync) => self.begin_snapshot(hub, peer, turn),
-            Frame::Control(Control::Leaving) => {
+            Control::Resync => self.begin_snapshot(hub, peer, turn),
+            Control::Leaving => {
                 log::info!(server = &*peer.name; "peer is shutting down");
                 peer.leaving_received.store(true, Ordering::Relaxed);
-                notify_gap(
-                    hub,
-                    &peer.name,
-                    "the server is shutting down",
-                    peer.confirm(u64::MAX),
-                    turn,
-                );
+                let reason = "the server is shutting down";
+                notify_gap(hub, &peer.name, reason, peer.confirm(u64::MAX), turn);
             }
+        }
+    }
+
+    /// Requests a snapshot if the replicas of the peer's tables do not have the `expected` digests.
+    fn verify_replicas(&self, peer: &Arc<Peer>, expected: [u64; 3], turn: &mut TurnContext) {
+        let mut replicas = peer.replicas.lock();
+        let digests = [
+            replicas.interest.digest(),
+            replicas.services.digest(),
+            self.directory.lock().digest(peer.member.id),
+        ];
+        if replicas.is_complete && digests != expected {
+            // Request only one resync. The next snapshot sets `is_complete` again.
+            replicas.is_complete = false;
+            drop(replicas);
+            log::warn!(server = &*peer.name; "table digests differ; requesting a snapshot");
+            send(peer, &Control::Resync, turn);
         }
     }
 
@@ -520,11 +504,10 @@ impl Peers {
                 let interest = interest
                     .map(retain_valid_groups)
                     .filter(|interest| !interest.is_empty());
-                {
-                    let mut replicas = peer.replicas.lock();
-                    replicas.record_snapshot_key(TableKind::Interest, &pattern);
-                    replicas.interest.set(&pattern, interest.clone());
-                }
+                peer.replicas
+                    .lock()
+                    .interest
+                    .set(&pattern, interest.clone());
                 let remote: Arc<dyn Remote> = peer.clone();
                 hub.channels.set_remote(&parsed, &remote, interest);
             }
@@ -532,11 +515,7 @@ impl Peers {
                 if validate_channel_name(&name).is_err() {
                     return;
                 }
-                {
-                    let mut replicas = peer.replicas.lock();
-                    replicas.record_snapshot_key(TableKind::Services, &name);
-                    replicas.services.set(&name, offer.clone());
-                }
+                peer.replicas.lock().services.set(&name, offer.clone());
                 let server: Arc<dyn RemoteServer> = peer.clone();
                 self.services.set_remote(&name, &server, offer);
             }
@@ -544,69 +523,47 @@ impl Peers {
                 if validate_client_name(&row.name).is_err() {
                     return;
                 }
-                let change = self
-                    .directory
-                    .lock()
-                    .set(peer.member.id, &peer.name, &id, row);
-                let Some(change) = change else {
-                    return;
-                };
-                let Ok(client_id) = Uuid::parse_str(&id) else {
-                    return;
-                };
-                let server = &*peer.name;
-                match &change {
-                    DirectoryChange::Opened(ClientRow { name, ip, port, .. }) => {
-                        let opened = SysEvent::ClientOpened {
-                            client_id,
-                            name,
-                            ip: *ip,
-                            port: *port,
-                            server,
-                        };
-                        hub.publish_sys_event_for(server, &opened, turn);
-                    }
-                    DirectoryChange::Renamed(old, row) => {
-                        let renamed = SysEvent::ClientNamed {
-                            client_id,
-                            old,
-                            name: &row.name,
-                        };
-                        hub.publish_sys_event_for(server, &renamed, turn);
-                    }
+                let change = self.directory().set(peer.member.id, &peer.name, &id, row);
+                if let Some(change) = change
+                    && let Ok(client_id) = Uuid::parse_str(&id)
+                {
+                    let event = change.to_event(client_id, &peer.name);
+                    hub.publish_sys_event_for(&peer.name, &event, turn);
                 }
             }
             RowUpdate::Closed(id, closed) => {
-                let row = self.directory.lock().remove_client(peer.member.id, &id);
+                let row = self.directory().remove_client(peer.member.id, &id);
                 if let Some(row) = row {
-                    publish_client_closed(
-                        hub,
-                        &peer.name,
-                        &id,
-                        &row,
-                        Some(&closed),
-                        &closed.reason,
-                        turn,
-                    );
+                    let reason = &closed.reason;
+                    publish_client_closed(hub, &peer.name, &id, &row, Some(&closed), reason, turn);
                 }
             }
         }
     }
 
-    fn end_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
-        let (patterns, services) = peer.replicas.lock().end_snapshot();
-        self.withdraw(hub, peer, patterns.iter(), services.iter());
-        let removed = self.directory.lock().end_snapshot(peer.member.id);
+    /// Starts receiving a snapshot of the peer's tables.
+    fn begin_replica_snapshot(&self, peer: &Peer) {
+        let mut replicas = peer.replicas.lock();
+        replicas.is_complete = false;
+        replicas.interest.begin_snapshot();
+        replicas.services.begin_snapshot();
+        self.directory().begin_snapshot(peer.member.id);
+    }
+
+    /// Removes the rows that the peer's snapshot did not contain.
+    fn end_replica_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        let mut replicas = peer.replicas.lock();
+        replicas.is_complete = true;
+        let patterns = replicas.interest.end_snapshot();
+        let services = replicas.services.end_snapshot();
+        drop(replicas);
+
+        let patterns = patterns.iter().map(|(pattern, _)| pattern);
+        self.withdraw(hub, peer, patterns, services.iter().map(|(name, _)| name));
+        let removed = self.directory().end_snapshot(peer.member.id);
         for (id, row) in removed {
-            publish_client_closed(
-                hub,
-                &peer.name,
-                &id,
-                &row,
-                None,
-                "server was unreachable",
-                turn,
-            );
+            let reason = "server was unreachable";
+            publish_client_closed(hub, &peer.name, &id, &row, None, reason, turn);
         }
     }
 
@@ -703,10 +660,6 @@ fn encode(control: &Control) -> EncodedBlock {
     EncodedBlock::new(Block::from(bytes))
 }
 
-fn local_interest(hub: &Hub, pattern: &Pattern) -> Option<Interest> {
-    Some(hub.channels.interest(pattern)).filter(|interest| !interest.is_empty())
-}
-
 /// Removes the queue groups that are empty or have an invalid name.
 fn retain_valid_groups(mut interest: Interest) -> Interest {
     interest
@@ -742,12 +695,8 @@ fn receive_batch(
     }
 
     let mut dedup = hub.dedup.lock();
-    for segment in dedup.partition(
-        batch.channel,
-        &batch.keys,
-        batch.items.len(),
-        turn.now.instant,
-    ) {
+    let now = turn.now.instant;
+    for segment in dedup.partition(batch.channel, &batch.keys, batch.items.len(), now) {
         if segment.receipt.is_some() {
             continue;
         }
@@ -766,7 +715,7 @@ fn receive_batch(
             .iter()
             .filter_map(|keys| keys.slice(&segment.messages))
             .collect();
-        dedup.record(batch.channel, &keys, &receipt, turn.now.instant);
+        dedup.record(batch.channel, &keys, &receipt, now);
     }
 }
 

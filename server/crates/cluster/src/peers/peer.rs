@@ -15,7 +15,7 @@ use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_LINK_QUEUE_BYTES;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::net::{Shutdown, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -74,17 +74,8 @@ pub struct Peer {
 pub struct Replicas {
     pub interest: ReplicatedTable<Interest>,
     pub services: ReplicatedTable<Offer>,
-    /// The keys received so far in the current snapshot, if one is in progress.
-    pub snapshot: Option<HashSet<(TableKind, String)>>,
-    /// Whether a full snapshot has been received and no resync is pending.
+    /// Whether a full snapshot has been received, and no other is requested or in progress.
     pub is_complete: bool,
-}
-
-/// The table that a row belongs to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum TableKind {
-    Interest,
-    Services,
 }
 
 impl Peer {
@@ -149,39 +140,6 @@ impl Peer {
     }
 }
 
-impl Replicas {
-    /// Records that the snapshot in progress contains `key`.
-    pub fn record_snapshot_key(&mut self, kind: TableKind, key: &str) {
-        if let Some(snapshot) = &mut self.snapshot {
-            snapshot.insert((kind, key.to_owned()));
-        }
-    }
-
-    /// Removes and returns the patterns and services that were not in the snapshot.
-    pub fn end_snapshot(&mut self) -> (Vec<String>, Vec<String>) {
-        let Some(received) = self.snapshot.take() else {
-            return Default::default();
-        };
-        self.is_complete = true;
-
-        let missing = |kind: TableKind, keys: Vec<String>| -> Vec<String> {
-            keys.into_iter()
-                .filter(|key| !received.contains(&(kind, key.clone())))
-                .collect()
-        };
-        let patterns = missing(TableKind::Interest, self.interest.keys().cloned().collect());
-        let services = missing(TableKind::Services, self.services.keys().cloned().collect());
-
-        for key in &patterns {
-            self.interest.set(key, None);
-        }
-        for key in &services {
-            self.services.set(key, None);
-        }
-        (patterns, services)
-    }
-}
-
 impl Remote for Peer {
     fn key(&self) -> u64 {
         self.key
@@ -219,11 +177,5 @@ impl RemoteServer for Peer {
 
     fn push_reply(&self, id: u64, result: Result<Payload<'_>, &ProtocolError>, out: &mut Vec<u8>) {
         frame::encode_response(id, result, out);
-    }
-}
-
-impl std::fmt::Debug for Peer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Peer({} {})", self.name, self.member.peer_addr)
     }
 }

@@ -6,7 +6,7 @@
 
 use super::client_row;
 use crate::link::frame::RowUpdate;
-use hubbub_hub::{Client, Hub, is_server_local};
+use hubbub_hub::{Client, Hub, Interest, is_server_local};
 use hubbub_services::Services;
 use hubbub_shared::names::Pattern;
 use std::ops::Bound;
@@ -54,13 +54,7 @@ impl Snapshot {
             Stage::Channels(last) => {
                 let chunk = hub.channels.list_from(Bound::Excluded(&**last), CHUNK_ROWS);
                 for channel in &chunk {
-                    let interest = channel.interest();
-                    if !interest.is_empty() && !is_server_local(&channel.name) {
-                        rows.push(RowUpdate::Interest(
-                            channel.name.to_string(),
-                            Some(interest),
-                        ));
-                    }
+                    rows.extend(interest_row(&channel.name, channel.interest()));
                 }
                 match chunk.last() {
                     Some(channel) => Stage::Channels(channel.name.clone()),
@@ -76,9 +70,7 @@ impl Snapshot {
             Stage::Patterns(patterns) => {
                 for pattern in patterns.by_ref().take(CHUNK_ROWS) {
                     let interest = hub.channels.interest(&pattern);
-                    if !interest.is_empty() && !is_server_local(pattern.as_str()) {
-                        rows.push(RowUpdate::Interest(pattern.to_string(), Some(interest)));
-                    }
+                    rows.extend(interest_row(pattern.as_str(), interest));
                 }
                 if patterns.len() > 0 {
                     return Some(rows);
@@ -88,12 +80,11 @@ impl Snapshot {
             Stage::Services(last) => {
                 let chunk = services.offers_after(last, CHUNK_ROWS);
                 let next_stage = chunk.last().map(|(name, _)| Stage::Services(name.clone()));
-                let offered = chunk
-                    .into_iter()
-                    .filter_map(|(name, offer)| Some((name, offer?)));
-                rows.extend(
-                    offered.map(|(name, offer)| RowUpdate::Service(name.to_string(), Some(offer))),
-                );
+                for (name, offer) in chunk {
+                    if offer.is_some() {
+                        rows.push(RowUpdate::Service(name.to_string(), offer));
+                    }
+                }
                 next_stage.unwrap_or_else(|| Stage::Clients(hub.clients.all().into_iter()))
             }
             Stage::Clients(clients) => {
@@ -102,15 +93,21 @@ impl Snapshot {
                     return None;
                 }
                 // Skip closed clients, since their `Closed` row may already have been sent.
-                let connected = chunk.iter().filter(|client| !client.is_closed());
-                rows.extend(
-                    connected
-                        .map(|client| RowUpdate::Client(client.id.to_string(), client_row(client))),
-                );
+                for client in chunk.iter().filter(|client| !client.is_closed()) {
+                    rows.push(RowUpdate::Client(client.id.to_string(), client_row(client)));
+                }
                 return Some(rows);
             }
         };
         self.stage = next_stage;
         Some(rows)
     }
+}
+
+/// Returns the row for a channel or pattern, or `None` if peers need not know about it.
+fn interest_row(pattern: &str, interest: Interest) -> Option<RowUpdate> {
+    if interest.is_empty() || is_server_local(pattern) {
+        return None;
+    }
+    Some(RowUpdate::Interest(pattern.to_owned(), Some(interest)))
 }

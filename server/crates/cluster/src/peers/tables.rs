@@ -4,10 +4,9 @@
 //! Each table has a digest that does not depend on the order of its rows. Heartbeats carry the
 //! digests, so that peers can verify their replicas.
 
-use hubbub_hub::{Interest, Owner};
-use hubbub_services::Offer;
+use hubbub_hub::Owner;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// The replicated attributes of a connected client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,71 +39,14 @@ pub struct ClosedRow {
     pub messages_out: u64,
 }
 
-/// A value that can be stored in a [`ReplicatedTable`].
-pub trait TableRow: PartialEq {
-    /// Hashes the fields that a replica must match. The result must be stable across servers and
-    /// releases.
-    fn digest(&self, hasher: &mut Fnv);
-}
-
-impl TableRow for Interest {
-    fn digest(&self, hasher: &mut Fnv) {
-        hasher.write_u64(u64::from(self.ungrouped));
-        for (group, members) in &self.groups {
-            hasher.write_str(group);
-            hasher.write_u64(u64::from(*members));
-        }
-    }
-}
-
-impl TableRow for Offer {
-    fn digest(&self, hasher: &mut Fnv) {
-        hasher.write_str(&self.description);
-        hasher.write_u64(u64::from(self.providers));
-    }
-}
-
-impl TableRow for ClientRow {
-    fn digest(&self, hasher: &mut Fnv) {
-        hasher.write_str(&self.name);
-        hasher.write_u64(self.since_ms as u64);
-        if let Some(account) = &self.account {
-            hasher.write_str(account);
-        }
-    }
-}
-
-/// A 64-bit FNV-1a hasher, chosen because its output is the same on all servers.
+/// Returns the 64-bit FNV-1a hash of an entry's JSON, which is the same on all servers.
 ///
-/// It is not collision resistant, but a collision here only delays a resync.
-pub struct Fnv(u64);
-
-impl Fnv {
-    fn new() -> Fnv {
-        Fnv(0xcbf2_9ce4_8422_2325)
-    }
-
-    fn write(&mut self, data: &[u8]) {
-        for byte in data {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-    }
-
-    fn write_str(&mut self, value: &str) {
-        self.write(value.as_bytes());
-        self.write(&[0xff]);
-    }
-
-    fn write_u64(&mut self, value: u64) {
-        self.write(&value.to_be_bytes());
-    }
-}
-
-fn digest_of(key: &str, row: &impl TableRow) -> u64 {
-    let mut hash = Fnv::new();
-    hash.write_str(key);
-    row.digest(&mut hash);
-    hash.0
+/// FNV is not collision resistant, but a collision here only delays a resync.
+fn digest_of(key: &str, row: &impl Serialize) -> u64 {
+    let json = serde_json::to_vec(&(key, row)).expect("rows serialize to JSON");
+    json.into_iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 /// A map of rows with an incrementally maintained digest.
@@ -112,6 +54,8 @@ fn digest_of(key: &str, row: &impl TableRow) -> u64 {
 pub struct ReplicatedTable<R> {
     rows: HashMap<String, R, foldhash::fast::RandomState>,
     digest: u64,
+    /// The keys received so far in the current snapshot, if one is in progress.
+    snapshot: Option<HashSet<String>>,
 }
 
 impl<R> Default for ReplicatedTable<R> {
@@ -119,14 +63,18 @@ impl<R> Default for ReplicatedTable<R> {
         ReplicatedTable {
             rows: HashMap::default(),
             digest: 0,
+            snapshot: None,
         }
     }
 }
 
-impl<R: TableRow> ReplicatedTable<R> {
+impl<R: PartialEq + Serialize> ReplicatedTable<R> {
     /// Sets a row, or removes it if `row` is `None`. Returns whether the table changed and, if so,
     /// the previous row.
     pub fn set(&mut self, key: &str, row: Option<R>) -> (bool, Option<R>) {
+        if let Some(received) = &mut self.snapshot {
+            received.insert(key.to_owned());
+        }
         if self.rows.get(key) == row.as_ref() {
             return (false, None);
         }
@@ -141,6 +89,24 @@ impl<R: TableRow> ReplicatedTable<R> {
             self.digest = self.digest.wrapping_sub(digest_of(key, old));
         }
         (true, old)
+    }
+
+    /// Starts recording which rows are set, until [`ReplicatedTable::end_snapshot`].
+    pub fn begin_snapshot(&mut self) {
+        self.snapshot = Some(HashSet::new());
+    }
+
+    /// Removes the rows that the snapshot did not contain, and returns them sorted by key.
+    pub fn end_snapshot(&mut self) -> Vec<(String, R)> {
+        let Some(received) = self.snapshot.take() else {
+            return Vec::new();
+        };
+        let mut stale = Vec::from_iter(self.rows.extract_if(|key, _| !received.contains(key)));
+        stale.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        for (key, row) in &stale {
+            self.digest = self.digest.wrapping_sub(digest_of(key, row));
+        }
+        stale
     }
 
     /// Returns all rows, sorted by key.
@@ -163,6 +129,7 @@ impl<R: TableRow> ReplicatedTable<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_hub::Interest;
     use proptest::prelude::*;
 
     fn interest(ungrouped: u32) -> Interest {
