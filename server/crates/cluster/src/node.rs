@@ -8,7 +8,9 @@ use super::crypto::PacketError;
 use super::link::arbiter::{ArbiterAction, DialError, LinkArbiter, LinkCloseReason};
 use super::link::handshake::RejectCode;
 use super::membership::member::{Load, Member};
-use super::membership::{self, GossipConfig, GossipTraffic, MemberEvent, MemberRef, Membership};
+use super::membership::{
+    GossipConfig, GossipEffect, GossipTraffic, MemberEvent, MemberRef, Membership,
+};
 use hubbub_hub::Now;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -82,15 +84,12 @@ pub struct Node {
 impl Node {
     /// Creates a node with no known members.
     pub fn new(me: Member, settings: GossipConfig, now: Now) -> Node {
-        let arbiter = LinkArbiter::new(me.id);
-        let has_secret = settings.keys.has_secret();
-        let membership = Membership::new(me, settings, now);
         Node {
-            membership,
-            arbiter,
+            arbiter: LinkArbiter::new(me.id),
+            has_secret: settings.keys.has_secret(),
+            membership: Membership::new(me, settings, now),
             awaiting_refutation: BTreeMap::new(),
             started: now.instant,
-            has_secret,
             last_conflict: None,
             ever_linked: BTreeSet::new(),
             effects: VecDeque::new(),
@@ -148,13 +147,9 @@ impl Node {
         if !member.name.eq_ignore_ascii_case(&self.me().name) {
             return Ok(());
         }
-        let (older, owns_name) = if member.id < self.me().id {
-            (member, false)
-        } else {
-            (self.me(), true)
-        };
-        let message = name_conflict_message(older);
-        if !owns_name {
+        let is_peer_older = member.id < self.me().id;
+        let message = name_conflict_message(if is_peer_older { member } else { self.me() });
+        if is_peer_older {
             self.report_conflict(now, message.clone());
         }
         Err((RejectCode::NameTaken, message))
@@ -189,46 +184,24 @@ impl Node {
 
     /// Returns when [`Node::handle_timeout`] must next be called.
     pub fn deadline(&self) -> Option<Instant> {
-        let refutation_deadline = self
-            .awaiting_refutation
-            .values()
-            .map(|(_, until)| *until)
-            .min();
-        [
-            self.membership.deadline(),
-            self.arbiter.deadline(),
-            refutation_deadline,
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        let refutations = self.awaiting_refutation.values().map(|(_, until)| *until);
+        refutations
+            .chain(self.membership.deadline())
+            .chain(self.arbiter.deadline())
+            .min()
     }
 
     /// Processes expired timers. `jitter` is a random number between 0 and 1.
     pub fn handle_timeout(&mut self, now: Now, jitter: f64) {
-        if self
-            .membership
-            .deadline()
-            .is_some_and(|deadline| deadline <= now.instant)
-        {
-            self.membership.handle_timeout(now);
-        }
-        if self
-            .arbiter
-            .deadline()
-            .is_some_and(|deadline| deadline <= now.instant)
-        {
-            self.arbiter.handle_timeout(now.instant, jitter);
-        }
+        self.membership.handle_timeout(now);
+        self.arbiter.handle_timeout(now.instant, jitter);
         self.drain_events(now);
 
         let expired = self
             .awaiting_refutation
-            .iter()
-            .filter(|(_, (_, until))| *until <= now.instant);
-        let expired: Vec<Uuid> = expired.map(|(id, _)| *id).collect();
-        for id in expired {
-            self.remove_if_reported_dead(now, id);
+            .extract_if(.., |_, (_, until)| *until <= now.instant);
+        for (_, (member, _)) in Vec::from_iter(expired) {
+            self.remove_member(now, member, /* left */ false);
         }
         self.drain_events(now);
     }
@@ -257,17 +230,17 @@ impl Node {
         }
     }
 
-    fn handle_membership_effect(&mut self, now: Now, effect: membership::GossipEffect) {
+    fn handle_membership_effect(&mut self, now: Now, effect: GossipEffect) {
         let effect = match effect {
-            membership::GossipEffect::Send { to, packet } => NodeEffect::Send { to, packet },
-            membership::GossipEffect::Event(MemberEvent::Up(member)) => {
+            GossipEffect::Send { to, packet } => NodeEffect::Send { to, packet },
+            GossipEffect::Event(MemberEvent::Up(member)) => {
                 self.arbiter.add_peer(now.instant, &member);
                 if self.awaiting_refutation.remove(&member.id).is_some() {
                     return; // refuted in time, so no `MemberDown` was emitted
                 }
                 NodeEffect::MemberUp(member)
             }
-            membership::GossipEffect::Event(MemberEvent::Down { member, left }) => {
+            GossipEffect::Event(MemberEvent::Down { member, left }) => {
                 let id = member.id;
                 if !left && self.arbiter.is_linked(id) {
                     self.awaiting_refutation
@@ -276,7 +249,7 @@ impl Node {
                 }
                 return self.remove_member(now, member, left);
             }
-            membership::GossipEffect::Event(MemberEvent::Rejoined(_)) => NodeEffect::Rejoined,
+            GossipEffect::Event(MemberEvent::Rejoined(_)) => NodeEffect::Rejoined,
         };
         self.effects.push_back(effect);
     }

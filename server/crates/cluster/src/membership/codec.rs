@@ -40,26 +40,19 @@ impl FocaId {
 
     /// Returns an identity for contacting an address whose member is not yet known.
     pub(super) fn placeholder(addr: SocketAddr) -> Self {
-        Self::from_key(Uuid::nil(), 0, canonical_addr(addr))
+        Self::from_key(Uuid::nil(), 0, addr)
     }
 
     fn from_key(id: Uuid, generation: u16, addr: SocketAddr) -> Self {
-        let name = String::new();
-        let version = String::new();
-        let member = Member {
+        Self::new(Member {
             id,
             generation,
-            name,
+            name: String::new(),
             pid: 0,
             client_addr: addr,
             peer_addr: addr,
-            version,
-        };
-        Self {
-            member: Arc::new(member),
-            addr,
-            left: false,
-        }
+            version: String::new(),
+        })
     }
 
     fn precedence(&self) -> (Uuid, u16) {

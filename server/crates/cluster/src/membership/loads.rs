@@ -86,11 +86,8 @@ impl<T> BroadcastHandler<T> for LoadHandler {
         _sender: Option<&T>,
     ) -> Result<Option<LoadKey>, InvalidLoad> {
         let (run_id, load) = decode(data).ok_or(InvalidLoad)?;
-        Ok(self
-            .0
-            .lock()
-            .update(run_id, load)
-            .then_some(LoadKey(run_id)))
+        let is_new = self.0.lock().update(run_id, load);
+        Ok(is_new.then_some(LoadKey(run_id)))
     }
 }
 
@@ -112,27 +109,17 @@ fn decode(mut data: &[u8]) -> Option<(Uuid, Load)> {
         return None;
     }
     let run_id = Uuid::from_u128(data.get_u128());
-    let seq = data.get_u32();
-    let clients = data.get_u32();
-    let max_clients = data.get_u32();
-    let channels = data.get_u32();
-    let queued = data.get_u64();
-    let cpu = data.get_u16();
-    let uptime_s = data.get_u32();
-    let draining = data.get_u8() != 0;
-    Some((
-        run_id,
-        Load {
-            seq,
-            clients,
-            max_clients,
-            channels,
-            queued,
-            cpu,
-            uptime_s,
-            draining,
-        },
-    ))
+    let load = Load {
+        seq: data.get_u32(),
+        clients: data.get_u32(),
+        max_clients: data.get_u32(),
+        channels: data.get_u32(),
+        queued: data.get_u64(),
+        cpu: data.get_u16(),
+        uptime_s: data.get_u32(),
+        draining: data.get_u8() != 0,
+    };
+    Some((run_id, load))
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ const MEMBER_REQUEST_DELAY: Duration = Duration::from_millis(100);
 const LOAD_PERIOD_PER_MEMBER: Duration = Duration::from_millis(100);
 const MIN_LOAD_PERIOD: Duration = Duration::from_secs(1);
 /// The number of members that are notified directly of a graceful leave. Gossip reaches the rest.
-const LEAVE_FANOUT: u8 = 64;
+const LEAVE_FANOUT: NonZeroU8 = NonZeroU8::new(64).expect("64 is not zero");
 
 type Swim = Foca<FocaId, Codec, StdRng, LoadHandler>;
 
@@ -147,15 +147,11 @@ impl Membership {
     ///
     /// `me` must have addresses that peers can reach and a name that is a valid client name.
     pub fn new(me: Member, settings: GossipConfig, now: Now) -> Self {
-        let GossipConfig {
-            seed,
-            keys,
-            max_packet,
-        } = settings;
+        let GossipConfig { seed, keys, .. } = settings;
         let identity = FocaId::new(me);
         let me = identity.member.clone();
         // 65,507 bytes is the largest UDP payload over IPv4.
-        let max_packet = max_packet.clamp(MIN_PACKET_LIMIT, 65_507);
+        let max_packet = settings.max_packet.clamp(MIN_PACKET_LIMIT, 65_507);
         let mut config = foca_config(max_packet - SEAL_OVERHEAD - PACKET_HEADER_LEN);
         tune(&mut config, 1);
 
@@ -231,15 +227,10 @@ impl Membership {
 
     /// Adds members that were discovered outside gossip, without broadcasting them.
     pub fn add_members(&mut self, now: Now, members: impl IntoIterator<Item = Member>) {
-        let members = members
-            .into_iter()
-            .map(|member| foca::Member::alive(FocaId::new(member)));
+        let members = members.into_iter().take(MAX_MEMBERS);
+        let members = members.map(|member| foca::Member::alive(FocaId::new(member)));
         let _ = self.with_foca(now, |foca, runtime| {
-            foca.apply_many(
-                members.take(MAX_MEMBERS),
-                /* do_broadcast */ false,
-                runtime,
-            )
+            foca.apply_many(members, /* do_broadcast */ false, runtime)
         });
     }
 
@@ -380,17 +371,14 @@ impl Membership {
         let period = LOAD_PERIOD_PER_MEMBER
             .saturating_mul(members)
             .max(MIN_LOAD_PERIOD);
-        match self
+        let due = self
             .last_load_broadcast
-            .map(|at| at + period)
-            .filter(|due| *due > now.instant)
-        {
-            None => self.broadcast_load(now),
-            Some(_) if self.load_broadcast_scheduled => {}
-            Some(due) => {
-                self.load_broadcast_scheduled = true;
-                self.timers.add(due, TimerKind::BroadcastLoad);
-            }
+            .map_or(now.instant, |at| at + period);
+        if due <= now.instant {
+            self.broadcast_load(now);
+        } else if !self.load_broadcast_scheduled {
+            self.load_broadcast_scheduled = true;
+            self.timers.add(due, TimerKind::BroadcastLoad);
         }
     }
 
@@ -463,11 +451,9 @@ impl Membership {
         // foca sends the leave announcement to `num_indirect_probes` members in one call. Raise
         // `max_transmissions` to match, or foca would discard the announcement before it has sent
         // all of those packets.
-        self.config.num_indirect_probes =
-            NonZeroUsize::from(NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX));
-        self.config.max_transmissions = NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX);
-        let config = self.config.clone();
-        let _ = self.foca.set_config(config);
+        self.config.num_indirect_probes = LEAVE_FANOUT.into();
+        self.config.max_transmissions = LEAVE_FANOUT;
+        let _ = self.foca.set_config(self.config.clone());
         let _ = self.with_foca(now, |foca, runtime| foca.leave_cluster(runtime));
         self.has_left = true;
         self.timers.clear();

@@ -52,17 +52,14 @@ impl Roster {
         Some(MemberEvent::Up((*id.member).clone()))
     }
 
-    /// Records the departure of the member at `addr` and returns the event to emit. If the list of
-    /// departed members overflows, also returns the run ID of the evicted entry.
+    /// Records the departure of the member at `addr` and returns the event to emit.
     pub(super) fn mark_down(
         &mut self,
         addr: SocketAddr,
         left: bool,
         now: Instant,
-    ) -> (Option<MemberEvent>, Option<Uuid>) {
-        let Some(mut entry) = self.live.remove(&addr) else {
-            return (None, None);
-        };
+    ) -> Option<MemberEvent> {
+        let mut entry = self.live.remove(&addr)?;
         let member = (*entry.member).clone();
         entry.state = if left {
             MemberState::Left
@@ -71,21 +68,15 @@ impl Roster {
         };
         entry.since = now;
         self.departed.push_back(entry);
-        let evicted = if self.departed.len() > MAX_DEPARTED {
-            self.departed.pop_front()
-        } else {
-            None
-        };
-        (
-            Some(MemberEvent::Down { member, left }),
-            evicted.map(|entry| entry.member.id),
-        )
+        Some(MemberEvent::Down { member, left })
     }
 
-    /// Removes the oldest departed member if its retention has expired, and returns its run ID.
+    /// Removes the oldest departed member if its retention has expired or too many are listed, and
+    /// returns its run ID.
     pub(super) fn pop_expired(&mut self, now: Instant) -> Option<Uuid> {
+        let is_overfull = self.departed.len() > MAX_DEPARTED;
         self.departed
-            .pop_front_if(|entry| now >= entry.since + DEPARTED_RETENTION)
+            .pop_front_if(|entry| is_overfull || now >= entry.since + DEPARTED_RETENTION)
             .map(|entry| entry.member.id)
     }
 

@@ -40,10 +40,8 @@ impl Membership {
                 }
                 FocaNotice::Rejoined(id) => {
                     self.me = id.member;
-                    self.effects
-                        .push_back(GossipEffect::Event(MemberEvent::Rejoined(
-                            (*self.me).clone(),
-                        )));
+                    let event = MemberEvent::Rejoined((*self.me).clone());
+                    self.effects.push_back(GossipEffect::Event(event));
                     self.schedule_member_request(now);
                 }
                 FocaNotice::ProbeFailed => {
@@ -78,11 +76,9 @@ impl Membership {
             return;
         };
         let left = announced_leave || self.loads.lock().get(run_id).draining;
-        let (event, evicted) = self.roster.mark_down(addr, left, now.instant);
+        let event = self.roster.mark_down(addr, left, now.instant);
         self.effects.extend(event.map(GossipEffect::Event));
-        if let Some(run_id) = evicted {
-            self.prune_load(run_id);
-        }
+        self.prune_departed(now);
     }
 
     /// Handles a new identity at a known address. It belongs either to a new process or to the same
@@ -98,9 +94,12 @@ impl Membership {
         self.foca.iter_members().any(|m| m.id() == new) && self.on_member_up(now, new)
     }
 
-    fn prune_load(&mut self, run_id: Uuid) {
-        if !self.roster.contains(run_id) {
-            self.loads.lock().remove_member(run_id);
+    /// Forgets the departed members that have expired, and their loads.
+    fn prune_departed(&mut self, now: Now) {
+        while let Some(run_id) = self.roster.pop_expired(now.instant) {
+            if !self.roster.contains(run_id) {
+                self.loads.lock().remove_member(run_id);
+            }
         }
     }
 
@@ -169,10 +168,8 @@ impl Membership {
             incarnation,
             token: self.timer_token,
         };
-        self.timers.add(
-            now.instant + self.timers.health.scale(timeout),
-            TimerKind::Foca(timer),
-        );
+        let deadline = now.instant + self.timers.health.scale(timeout);
+        self.timers.add(deadline, TimerKind::Foca(timer));
         if self.pinged_suspects.insert(addr) {
             self.ping_suspect(now, addr);
         }
@@ -202,10 +199,8 @@ impl Membership {
         if encoded.is_ok() {
             self.transmit(now, addr, &data);
         }
-        self.timers.add(
-            now.instant + SUSPECT_PING_PERIOD,
-            TimerKind::PingSuspect(addr),
-        );
+        let deadline = now.instant + SUSPECT_PING_PERIOD;
+        self.timers.add(deadline, TimerKind::PingSuspect(addr));
     }
 
     /// Announces this server to each selected seed, and prunes expired state. A seed is an address
@@ -214,9 +209,7 @@ impl Membership {
     /// An isolated server contacts seeds and former members on every call. Otherwise one seed is
     /// contacted every [`SEED_RETRY_ROUNDS`] calls.
     pub(super) fn contact_seeds(&mut self, now: Now) {
-        while let Some(run_id) = self.roster.pop_expired(now.instant) {
-            self.prune_load(run_id);
-        }
+        self.prune_departed(now);
         if self.timers.len() > 2 * MAX_MEMBERS {
             self.drop_obsolete_timers();
         }
@@ -252,19 +245,16 @@ impl Membership {
         }
 
         for addr in targets {
-            let _ = self.with_foca(now, |foca, runtime| {
-                foca.announce(FocaId::placeholder(addr), runtime)
-            });
+            let seed = FocaId::placeholder(addr);
+            let _ = self.with_foca(now, |foca, runtime| foca.announce(seed, runtime));
         }
     }
 
     fn schedule_member_request(&mut self, now: Now) {
         if !self.member_request_scheduled {
             self.member_request_scheduled = true;
-            self.timers.add(
-                now.instant + MEMBER_REQUEST_DELAY,
-                TimerKind::RequestMembers,
-            );
+            let deadline = now.instant + MEMBER_REQUEST_DELAY;
+            self.timers.add(deadline, TimerKind::RequestMembers);
         }
     }
 

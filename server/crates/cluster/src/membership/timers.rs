@@ -3,8 +3,7 @@
 
 use super::codec::FocaId;
 use foca::{Incarnation, Message, Notification, Timer, TimerToken};
-use std::cmp::{Ordering, Reverse};
-use std::collections::BinaryHeap;
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -35,48 +34,23 @@ pub(super) enum TimerKind {
     BroadcastLoad,
 }
 
-struct TimerEntry {
-    deadline: Instant,
-    seq: u64,
-    kind: TimerKind,
-}
-
-impl Ord for TimerEntry {
-    /// Orders by deadline. For equal deadlines, foca's timers come first, in the order that foca
-    /// requires, and the rest follow in FIFO order.
-    fn cmp(&self, other: &Self) -> Ordering {
-        let by_kind = match (&self.kind, &other.kind) {
-            (TimerKind::Foca(a), TimerKind::Foca(b)) => a.cmp(b),
-            (TimerKind::Foca(_), _) => Ordering::Less,
-            (_, TimerKind::Foca(_)) => Ordering::Greater,
-            _ => Ordering::Equal,
-        };
-        self.deadline
-            .cmp(&other.deadline)
-            .then(by_kind)
-            .then(self.seq.cmp(&other.seq))
+impl TimerKind {
+    /// Returns `true` if this timer must fire before `other` when their deadlines are equal. foca's
+    /// timers come first, in the order that foca requires.
+    fn precedes(&self, other: &TimerKind) -> bool {
+        match (self, other) {
+            (TimerKind::Foca(a), TimerKind::Foca(b)) => a < b,
+            (TimerKind::Foca(_), _) => true,
+            _ => false,
+        }
     }
 }
-
-impl PartialOrd for TimerEntry {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for TimerEntry {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for TimerEntry {}
 
 /// A priority queue of timers that also monitors how late they fire.
 #[derive(Default)]
 pub(super) struct Timers {
-    heap: BinaryHeap<Reverse<TimerEntry>>,
-    seq: u64,
+    /// Sorted by deadline, then by [`TimerKind::precedes`], then in order of insertion.
+    queue: VecDeque<(Instant, TimerKind)>,
     last_postponed: Option<Instant>,
     last_penalty: Option<Instant>,
     pub(super) health: LocalHealth,
@@ -84,33 +58,31 @@ pub(super) struct Timers {
 
 impl Timers {
     pub(super) fn add(&mut self, deadline: Instant, kind: TimerKind) {
-        self.seq += 1;
-        self.heap.push(Reverse(TimerEntry {
-            deadline,
-            seq: self.seq,
-            kind,
-        }));
+        let index = self.queue.partition_point(|(at, other)| {
+            *at < deadline || *at == deadline && !kind.precedes(other)
+        });
+        self.queue.insert(index, (deadline, kind));
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.heap.peek().map(|Reverse(entry)| entry.deadline)
+        self.queue.front().map(|(deadline, _)| *deadline)
     }
 
     pub(super) fn pop(&mut self, now: Instant) -> Option<TimerKind> {
-        self.next_deadline().filter(|deadline| *deadline <= now)?;
-        self.heap.pop().map(|Reverse(entry)| entry.kind)
+        let (_, kind) = self.queue.pop_front_if(|(deadline, _)| *deadline <= now)?;
+        Some(kind)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.heap.len()
+        self.queue.len()
     }
 
     pub(super) fn clear(&mut self) {
-        self.heap.clear();
+        self.queue.clear();
     }
 
     pub(super) fn retain(&mut self, mut predicate: impl FnMut(&TimerKind) -> bool) {
-        self.heap.retain(|Reverse(entry)| predicate(&entry.kind));
+        self.queue.retain(|(_, kind)| predicate(kind));
     }
 
     /// Worsens the health score if timers are overdue, and postpones all timers if the process was
@@ -120,10 +92,7 @@ impl Timers {
     /// while the process was suspended. Postponing the timers lets it be read before the suspicion
     /// times out.
     pub(super) fn compensate_for_lag(&mut self, now: Instant) {
-        let lag = self
-            .next_deadline()
-            .map(|at| now.saturating_duration_since(at))
-            .unwrap_or_default();
+        let lag = now.saturating_duration_since(self.next_deadline().unwrap_or(now));
         let has_elapsed = |at: Option<Instant>, interval| at.is_none_or(|at| now >= at + interval);
         if lag >= OVERLOAD_LAG && has_elapsed(self.last_penalty, MIN_PENALTY_INTERVAL) {
             self.last_penalty = Some(now);
@@ -131,11 +100,9 @@ impl Timers {
         }
         if lag >= SUSPEND_LAG && has_elapsed(self.last_postponed, MIN_POSTPONE_INTERVAL) {
             self.last_postponed = Some(now);
-            let mut entries = std::mem::take(&mut self.heap).into_vec();
-            for Reverse(entry) in &mut entries {
-                entry.deadline += lag + RESUME_GRACE;
+            for (deadline, _) in &mut self.queue {
+                *deadline += lag + RESUME_GRACE;
             }
-            self.heap = entries.into();
         }
     }
 }
