@@ -4,7 +4,7 @@ use crate::config::ClusterConfig;
 use crate::crypto::KeyRing;
 use crate::discovery::registry::{self, PeerRegistry};
 use crate::discovery::{self, runtime_dir::RuntimeDir};
-use crate::driver::{DriverConfig, NodeDriver};
+use crate::driver::NodeDriver;
 use crate::peer_port::{PeerPort, advertised_addr};
 use crate::{ClusterView, Member};
 use anyhow::Context;
@@ -36,9 +36,7 @@ pub enum Discovery {
 /// The manager owns these activities, and publishes their results in a [`ClusterView`], which the
 /// rest of the server reads.
 pub struct ServerManager {
-    view: Arc<ClusterView>,
     driver: Arc<NodeDriver>,
-    discovery: Discovery,
     /// The run IDs (unique to each start of a server) of the peers that were registered at startup.
     expected_peers: Vec<String>,
     /// Whether `--join` or `--lan` is set, which implies that there is at least one peer.
@@ -56,29 +54,19 @@ impl ServerManager {
         discovery: Discovery,
         writer: &Arc<Writer>,
     ) -> anyhow::Result<ServerManager> {
-        let me = advertise(view, config, peer_port.addr);
-        let start_driver = |me, keys| {
-            let driver_config = DriverConfig {
-                me,
-                cluster: config.name.clone(),
-                keys,
-                store: match &discovery {
-                    Discovery::Database(store) => Some(store.clone()),
-                    Discovery::RuntimeDir(_) => None,
-                },
-                tcp: peer_port.tcp,
-                udp: peer_port.udp,
-            };
-            let driver = NodeDriver::start(writer, view, driver_config, view.started)
-                .with_context(|| format!("cannot accept peers on {}", peer_port.addr))?;
+        let addr = peer_port.addr;
+        let me = advertise(view, config, addr);
+        let start_driver = |me, keys, store| {
+            let driver = NodeDriver::start(writer, view, me, &config.name, keys, store, peer_port)
+                .with_context(|| format!("cannot accept peers on {addr}"))?;
             discovery::start(&driver, config).context("cannot start multicast discovery")?;
             anyhow::Ok(driver)
         };
 
-        let (driver, expected_peers) = match &discovery {
+        let (driver, expected_peers) = match discovery {
             Discovery::Database(store) => {
                 let registry = PeerRegistry::join(store.clone(), &config.name, &me).await?;
-                let driver = start_driver(me, registry.keys())?;
+                let driver = start_driver(me, registry.keys(), Some(store))?;
                 let run_ids = registry.peer_run_ids();
                 rt::spawn(registry.run(driver.clone()));
                 (driver, run_ids)
@@ -89,17 +77,15 @@ impl ServerManager {
                     .iter()
                     .map(|secret| secret.expose().to_owned())
                     .collect();
-                let driver = start_driver(me, KeyRing::new(&config.name, &secrets))?;
+                let driver = start_driver(me, KeyRing::new(&config.name, &secrets), None)?;
                 rt::spawn(discovery::watch_runtime_dir(driver.clone(), dir.clone()));
-                let peers = discovery::local_peers(&driver, dir).await;
+                let peers = discovery::local_peers(&driver, &dir).await;
                 (driver, peers.into_iter().map(|peer| peer.id).collect())
             }
         };
 
         Ok(ServerManager {
-            view: view.clone(),
             driver,
-            discovery,
             expected_peers,
             expects_remote_peers: !config.join.is_empty() || config.lan,
         })
@@ -111,15 +97,16 @@ impl ServerManager {
     /// Gives up after `STARTUP_LINK_TIMEOUT`. When a missing link comes up later, subscribers are
     /// notified that they may have missed messages.
     pub async fn wait_for_links(&self) {
+        let view = &self.driver.view;
         let deadline = clock::now() + STARTUP_LINK_TIMEOUT;
         loop {
-            let changed = self.view.peers.changed.listen();
-            let peers = self.view.peers.all();
+            let changed = view.peers.changed.listen();
+            let peers = view.peers.all();
             let is_linked =
                 |id: &String| peers.iter().any(|peer| peer.member.id.to_string() == *id);
             let all_found = self.expected_peers.iter().all(is_linked)
                 && (!self.expects_remote_peers || !peers.is_empty());
-            let missing = self.view.all_targets().missing;
+            let missing = view.all_targets().missing;
             if all_found && missing.is_empty() && peers.iter().all(|peer| peer.is_confirmed()) {
                 return;
             }
@@ -128,8 +115,7 @@ impl ServerManager {
                     linked = peers.len(), missing:? = missing;
                     "not all peers are linked yet"
                 );
-                self.view
-                    .started_without_all_links
+                view.started_without_all_links
                     .store(true, Ordering::Relaxed);
                 return;
             }
@@ -156,8 +142,9 @@ impl ServerManager {
     /// Queues the deletion of this server's registration in the database. Call it after
     /// [`leave`](Self::leave).
     pub fn unregister(&self) {
-        if let Discovery::Database(store) = &self.discovery {
-            registry::unregister(store, self.view.id, self.view.name.clone());
+        let view = &self.driver.view;
+        if let Some(store) = &self.driver.store {
+            registry::unregister(store, view.id, view.name.clone());
         }
     }
 }

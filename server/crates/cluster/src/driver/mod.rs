@@ -13,6 +13,7 @@ use super::link::handshake::RejectCode;
 use super::membership::member::{Load, Member};
 use super::membership::{self, GossipConfig};
 use super::node::{Node, NodeEffect};
+use super::peer_port::PeerPort;
 use super::peers::peer::Peer;
 use super::peers::{enqueue, local_subscribers, notify_gap};
 use super::view::MemberStatus;
@@ -27,7 +28,7 @@ use hubbub_runtime::rt::{self, Acceptor, DatagramSocket};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -43,21 +44,6 @@ const JOIN_ATTEMPTS_BEFORE_WARNING: u32 = 4;
 /// The minimum interval between warnings about rejected packets, so that a sender cannot flood the
 /// log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The identity, keys and sockets that a [`NodeDriver`] starts with.
-pub struct DriverConfig {
-    /// This server's identity.
-    pub me: Member,
-    /// The cluster name.
-    pub cluster: String,
-    pub keys: KeyRing,
-    /// The database, if the servers share one.
-    pub store: Option<Arc<Store>>,
-    /// The listener for incoming links.
-    pub tcp: TcpListener,
-    /// The gossip socket.
-    pub udp: UdpSocket,
-}
 
 /// Runs a [`Node`] on the peer port's sockets.
 pub struct NodeDriver {
@@ -91,21 +77,18 @@ pub struct NodeDriver {
 }
 
 impl NodeDriver {
-    /// Creates the driver and spawns its accept, gossip, timer and heartbeat tasks.
+    /// Creates the driver for the member `me` of `cluster`, and spawns its accept, gossip, timer and
+    /// heartbeat tasks. `store` is the database, if the servers share one.
     pub fn start(
         writer: &Arc<Writer>,
         view: &Arc<ClusterView>,
-        config: DriverConfig,
-        now: Now,
+        me: Member,
+        cluster: &str,
+        keys: KeyRing,
+        store: Option<Arc<Store>>,
+        port: PeerPort,
     ) -> io::Result<Arc<NodeDriver>> {
-        let DriverConfig {
-            me,
-            cluster,
-            keys,
-            store,
-            tcp,
-            udp,
-        } = config;
+        let now = view.started;
         let settings = GossipConfig {
             seed: None,
             keys: keys.clone(),
@@ -117,9 +100,9 @@ impl NodeDriver {
             writer: writer.clone(),
             keys,
             store,
-            cluster,
+            cluster: cluster.to_owned(),
             node: Mutex::new(Node::new(me, settings, now)),
-            udp: DatagramSocket::new(udp)?,
+            udp: DatagramSocket::new(port.udp)?,
             links: Mutex::default(),
             last_link_id: AtomicU64::new(0),
             leaving: AtomicBool::new(false),
@@ -139,7 +122,8 @@ impl NodeDriver {
         view.set_load(load);
         driver.with_node(|node, now| node.set_load(now, load));
 
-        rt::spawn(tasks::accept_links(driver.clone(), Acceptor::new(tcp)?));
+        let acceptor = Acceptor::new(port.tcp)?;
+        rt::spawn(tasks::accept_links(driver.clone(), acceptor));
         rt::spawn(tasks::receive_gossip(driver.clone()));
         rt::spawn(tasks::run_timers(driver.clone()));
         rt::spawn(heartbeat::send_heartbeats(driver.clone()));
@@ -189,7 +173,6 @@ impl NodeDriver {
 
     fn is_alone(&self) -> bool {
         let node = self.node.lock();
-
         !node.members().any(|entry| entry.state.is_live())
     }
 
@@ -211,10 +194,8 @@ impl NodeDriver {
     /// Checks whether an authenticated peer may open a link to this server.
     pub fn admit(self: &Arc<Self>, member: &Member) -> Result<(), (RejectCode, String)> {
         if self.leaving.load(Ordering::Acquire) {
-            return Err((
-                RejectCode::Draining,
-                format!("{} is shutting down", self.hub.name),
-            ));
+            let message = format!("{} is shutting down", self.hub.name);
+            return Err((RejectCode::Draining, message));
         }
         let mut admitted = Ok(());
         self.with_node(|node, now| admitted = node.admit(now, member));
@@ -444,62 +425,14 @@ impl NodeDriver {
             }
             NodeEffect::MemberUp(member) => {
                 let name = member.name.as_str();
-                let origin = member.origin();
+                let origin = &member.origin();
                 log::info!(
                     server = name, addr:% = member.peer_addr, pid = member.pid;
                     "server joined"
                 );
-                hub.publish_sys_event_for(
-                    name,
-                    &SysEvent::ServerJoined {
-                        name,
-                        origin: &origin,
-                    },
-                    turn,
-                );
+                hub.publish_sys_event_for(name, &SysEvent::ServerJoined { name, origin }, turn);
             }
-            NodeEffect::MemberDown { member, left } => {
-                let name = member.name.as_str();
-                let origin = member.origin();
-                let may_have_lost_messages = peers.take_interrupted(member.id);
-                let (event, reason) = if left {
-                    log::info!(server = name; "server left");
-                    if may_have_lost_messages {
-                        notify_gap(
-                            hub,
-                            name,
-                            "the server stopped while unreachable",
-                            local_subscribers(hub),
-                            turn,
-                        );
-                    }
-                    (
-                        SysEvent::ServerLeft {
-                            name,
-                            origin: &origin,
-                        },
-                        "server-left",
-                    )
-                } else {
-                    log::warn!(server = name; "server is down");
-                    notify_gap(
-                        hub,
-                        name,
-                        "the server is down",
-                        local_subscribers(hub),
-                        turn,
-                    );
-                    (
-                        SysEvent::ServerDown {
-                            name,
-                            origin: &origin,
-                        },
-                        "server-lost",
-                    )
-                };
-                peers.remove_server(hub, member.id, name, reason, turn);
-                hub.publish_sys_event_for(name, &event, turn);
-            }
+            NodeEffect::MemberDown { member, left } => self.remove_member(&member, left, turn),
             NodeEffect::Rejoined => {
                 log::warn!("rejoined the cluster after peers declared this server dead")
             }
@@ -510,6 +443,31 @@ impl NodeDriver {
                     self.conflict_detected.notify(usize::MAX);
                 }
             }
+        }
+    }
+
+    /// Removes a departed member's clients, and tells local subscribers that it has gone. `left` is
+    /// `true` if it left gracefully.
+    fn remove_member(&self, member: &Member, left: bool, turn: &mut TurnContext) {
+        let hub = &self.hub;
+        let peers = &self.view.peers;
+        let name = member.name.as_str();
+        let origin = &member.origin();
+        let may_have_lost_messages = peers.take_interrupted(member.id);
+        if left {
+            log::info!(server = name; "server left");
+            if may_have_lost_messages {
+                let reason = "the server stopped while unreachable";
+                notify_gap(hub, name, reason, local_subscribers(hub), turn);
+            }
+            peers.remove_server(hub, member.id, name, "server-left", turn);
+            hub.publish_sys_event_for(name, &SysEvent::ServerLeft { name, origin }, turn);
+        } else {
+            log::warn!(server = name; "server is down");
+            let reason = "the server is down";
+            notify_gap(hub, name, reason, local_subscribers(hub), turn);
+            peers.remove_server(hub, member.id, name, "server-lost", turn);
+            hub.publish_sys_event_for(name, &SysEvent::ServerDown { name, origin }, turn);
         }
     }
 

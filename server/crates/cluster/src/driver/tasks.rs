@@ -3,9 +3,7 @@
 use super::{MAX_PACKET, NodeDriver};
 use crate::{link, timeline};
 use futures::channel::oneshot;
-use futures::future::{Either, select};
 use hubbub_runtime::rt::{self, Acceptor};
-use hubbub_runtime::supervisor::isolate_task;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -35,22 +33,7 @@ pub(super) async fn accept_links(driver: Arc<NodeDriver>, acceptor: Acceptor) {
                 }
                 let (abort_handle, aborted) = oneshot::channel();
                 handshakes.push_back(abort_handle);
-                let driver = driver.clone();
-                rt::spawn(async move {
-                    let authenticated =
-                        match select(aborted, isolate_task(link::accept(&driver, socket, addr)))
-                            .await
-                        {
-                            Either::Left(_) => None,
-                            Either::Right((authenticated, _)) => authenticated,
-                        };
-                    if let Some((session, socket, early_data)) = authenticated {
-                        link::run(
-                            driver, socket, session, early_data, /* outbound */ false,
-                        )
-                        .await;
-                    }
-                });
+                rt::spawn(link::accept(driver.clone(), socket, addr, aborted));
             }
             Err(e) => {
                 log::warn!(error:% = e; "cannot accept a peer connection");

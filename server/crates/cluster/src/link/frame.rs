@@ -244,19 +244,12 @@ pub fn encode_control(control: &Control, out: &mut Vec<u8>) {
 
 /// Appends a request.
 pub fn encode_request(request: &RemoteRequest<'_>, out: &mut Vec<u8>) {
-    let RemoteRequest {
-        id,
-        service,
-        from,
-        payload,
-        timeout,
-    } = request;
     encode_frame(out, REQUEST, |out| {
-        out.extend_from_slice(&id.to_be_bytes());
-        out.extend_from_slice(&(timeout.as_millis() as u64).to_be_bytes());
-        encode_short_str(service, out);
-        encode_short_str(from, out);
-        encode_payload(*payload, out);
+        out.extend_from_slice(&request.id.to_be_bytes());
+        out.extend_from_slice(&(request.timeout.as_millis() as u64).to_be_bytes());
+        encode_short_str(request.service, out);
+        encode_short_str(request.from, out);
+        encode_payload(request.payload, out);
     });
 }
 
@@ -318,23 +311,10 @@ pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: 
     let Audience { ungrouped, groups } = audience;
     let keys = batch.idempotency_keys;
     // Reserve up front, because `out` may have no capacity yet.
-    out.reserve(
-        BATCH_HEADER_LEN
-            + batch
-                .items
-                .iter()
-                .map(|item| ITEM_HEADER_LEN + item.payload.len())
-                .sum::<usize>(),
-    );
+    let payload_len: usize = batch.items.iter().map(|item| item.payload.len()).sum();
+    out.reserve(BATCH_HEADER_LEN + ITEM_HEADER_LEN * batch.items.len() + payload_len);
     encode_frame(out, MESSAGES, |out| {
-        let flags = [(ungrouped, UNGROUPED), (!keys.is_empty(), HAS_KEYS)];
-        out.push(
-            flags
-                .iter()
-                .filter(|(is_set, _)| *is_set)
-                .map(|(_, flag)| flag)
-                .sum(),
-        );
+        out.push(flag(ungrouped, UNGROUPED) | flag(!keys.is_empty(), HAS_KEYS));
         out.extend_from_slice(&(groups.len() as u32).to_be_bytes());
         for group in groups {
             encode_short_str(group, out);
@@ -350,70 +330,59 @@ pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: 
         }
 
         out.extend_from_slice(&(batch.items.len() as u32).to_be_bytes());
-        for Item {
-            payload,
-            headers,
-            reply,
-        } in batch.items
-        {
-            let has_headers = if headers.is_some() { HAS_HEADERS } else { 0 };
-            let has_reply = if reply.is_some() { HAS_REPLY } else { 0 };
-            let raw = payload.as_bytes();
-            let length = u32::try_from(raw.len())
-                .expect("messages are shorter than 4 GiB")
-                .to_be_bytes();
-            let flags = kind_flag(*payload) | has_headers | has_reply;
+        for item in batch.items {
+            let flags = kind_flag(item.payload)
+                | flag(item.headers.is_some(), HAS_HEADERS)
+                | flag(item.reply.is_some(), HAS_REPLY);
+            let raw = item.payload.as_bytes();
+            let length = length_prefix(raw.len());
             out.extend_from_slice(&[flags, length[0], length[1], length[2], length[3]]);
             out.extend_from_slice(raw);
-            if let Some(headers) = headers {
+            if let Some(headers) = item.headers {
                 encode_long_bytes(headers, out);
             }
-            if let Some(reply) = reply {
+            if let Some(reply) = &item.reply {
                 encode_short_str(reply, out);
             }
         }
 
-        for IdempotencyKeys {
-            index,
-            count,
-            prefix,
-            number,
-        } in keys
-        {
-            out.extend_from_slice(&(*index as u32).to_be_bytes());
-            out.extend_from_slice(&(*count as u32).to_be_bytes());
-            out.extend_from_slice(&number.to_be_bytes());
-            encode_short_str(prefix, out);
+        for range in keys {
+            out.extend_from_slice(&(range.index as u32).to_be_bytes());
+            out.extend_from_slice(&(range.count as u32).to_be_bytes());
+            out.extend_from_slice(&range.number.to_be_bytes());
+            encode_short_str(&range.prefix, out);
         }
     });
+}
+
+fn flag(is_set: bool, bit: u8) -> u8 {
+    if is_set { bit } else { 0 }
+}
+
+fn length_prefix(length: usize) -> [u8; 4] {
+    let length = u32::try_from(length).expect("messages are shorter than 4 GiB");
+    length.to_be_bytes()
 }
 
 fn encode_frame(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0, 0, 0, 0, kind]);
     body(out);
-    let length = u32::try_from(out.len() - start - 4).expect("messages are shorter than 4 GiB");
-    out[start..start + 4].copy_from_slice(&length.to_be_bytes());
+    let length = length_prefix(out.len() - start - 4);
+    out[start..start + 4].copy_from_slice(&length);
 }
 
 /// Appends `text` with a `u16` length prefix.
 fn encode_short_str(text: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(
-        &u16::try_from(text.len())
-            .expect("names are validated on input")
-            .to_be_bytes(),
-    );
+    let length = u16::try_from(text.len()).expect("names are validated on input");
+    out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(text.as_bytes());
 }
 
 /// Appends `bytes` with a `u32` length prefix.
 fn encode_long_bytes(bytes: impl AsRef<[u8]>, out: &mut Vec<u8>) {
     let bytes = bytes.as_ref();
-    out.extend_from_slice(
-        &u32::try_from(bytes.len())
-            .expect("messages are shorter than 4 GiB")
-            .to_be_bytes(),
-    );
+    out.extend_from_slice(&length_prefix(bytes.len()));
     out.extend_from_slice(bytes);
 }
 
@@ -494,20 +463,15 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
 
 fn decode_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {
     let mut reader = FrameReader { rest: body };
-    let id = u64::from_be_bytes(reader.array()?);
-    let timeout_ms = u64::from_be_bytes(reader.array()?);
-    let service = reader.channel()?;
-    let from = reader.name()?;
-    let flags = reader.byte()?;
-    let payload = reader.payload(flags)?;
+    let request = RemoteRequest {
+        id: u64::from_be_bytes(reader.array()?),
+        timeout: Duration::from_millis(u64::from_be_bytes(reader.array()?)),
+        service: reader.channel()?,
+        from: reader.name()?,
+        payload: reader.byte().and_then(|flags| reader.payload(flags))?,
+    };
     reader.finish()?;
-    Ok(RemoteRequest {
-        id,
-        service,
-        from,
-        payload,
-        timeout: Duration::from_millis(timeout_ms),
-    })
+    Ok(request)
 }
 
 fn decode_call(body: &[u8]) -> Result<CallFrame<'_>, &'static str> {

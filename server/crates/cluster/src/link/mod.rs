@@ -8,14 +8,20 @@ pub mod handshake;
 
 use self::arbiter::DialError;
 use self::frame::Frame;
-use self::handshake::{Decryptor, Encryptor, HandshakeConfig, Initiator, LinkSession, Responder};
+use self::handshake::{
+    Decryptor, Encryptor, HandshakeConfig, HandshakeError, Initiator, LinkSession, Responder,
+};
 use super::driver::NodeDriver;
 use super::peers::CONGESTION_BACKOFF;
 use super::peers::peer::Peer;
+use crate::Member;
+use futures::channel::oneshot;
+use futures::future::{Either, select};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_hub::{Hub, Remote, Stream};
 use hubbub_net::tcp::Tcp;
 use hubbub_runtime::rt::{self, Socket};
+use hubbub_runtime::supervisor::isolate_task;
 use hubbub_shared::clock;
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -41,65 +47,86 @@ const MAX_BYTES_PER_TURN: usize = 4 << 20;
 /// Connects to the server at `addr`, performs the handshake and runs the link until it closes. `to`
 /// is the run ID that the server is expected to have; a restarted server has a different one.
 pub async fn dial(driver: Arc<NodeDriver>, to: Uuid, addr: SocketAddr) {
-    let report_failure = |error| driver.on_dial_failed(to, error);
-    let socket = match rt::timeout_at(clock::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {
-        Some(Ok(socket)) => socket,
-        Some(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => {
-            return report_failure(DialError::ConnectionRefused);
-        }
-        Some(Err(_)) | None => return report_failure(DialError::Unreachable),
-    };
-
-    let me = driver.me();
-    let config = HandshakeConfig {
-        keys: &driver.keys,
-        me: &me,
-        is_local: is_local(&socket),
-        tls: driver.view.fingerprint(),
-    };
-    let exchange = async {
-        let (initiator, hello) = Initiator::new(config, to)?;
-        (&socket).write_all(&hello).await?;
-        let mut received = Vec::new();
-        let (session, proof) = initiator.finish(&read_message(&socket, &mut received).await?)?;
-        (&socket).write_all(&proof).await?;
-        Ok((session, received))
-    };
-
-    match rt::timeout_at(clock::now() + HANDSHAKE_TIMEOUT, exchange).await {
-        Some(Ok((session, early_data))) => {
-            run(
-                driver.clone(),
-                socket,
-                session,
-                early_data,
-                /* outbound */ true,
-            )
-            .await
-        }
-        Some(Err(handshake::HandshakeError::Rejected(code, message))) => {
-            report_failure(DialError::Rejected(code, message))
-        }
-        Some(Err(error)) => {
-            log::debug!(addr:% = addr; "handshake failed: {error}");
-            report_failure(DialError::Unreachable)
-        }
-        None => report_failure(DialError::Unreachable),
+    match connect(&driver, to, addr).await {
+        Ok(link) => run(driver, link, /* outbound */ true).await,
+        Err(error) => driver.on_dial_failed(to, error),
     }
 }
 
-/// Performs the handshake on an inbound connection.
-///
-/// Returns the session, the socket and any bytes received after the handshake, or `None` if the
-/// handshake fails.
+/// Performs the handshake on an inbound connection, and runs the link until it closes. The handshake
+/// is abandoned when `aborted` resolves.
 pub async fn accept(
+    driver: Arc<NodeDriver>,
+    socket: Socket,
+    addr: SocketAddr,
+    aborted: oneshot::Receiver<()>,
+) {
+    let link = match select(aborted, isolate_task(respond(&driver, socket, addr))).await {
+        Either::Left(_) => None,
+        Either::Right((link, _)) => link,
+    };
+    if let Some(link) = link {
+        run(driver, link, /* outbound */ false).await;
+    }
+}
+
+/// A connection whose handshake has completed.
+struct Established {
+    socket: Socket,
+    session: LinkSession,
+    /// The bytes that were read past the end of the handshake.
+    early_data: Vec<u8>,
+}
+
+/// Connects to `addr`, and performs the handshake as the initiator.
+async fn connect(
+    driver: &NodeDriver,
+    to: Uuid,
+    addr: SocketAddr,
+) -> Result<Established, DialError> {
+    let socket = match rt::timeout_at(clock::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {
+        Some(Ok(socket)) => socket,
+        Some(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => {
+            return Err(DialError::ConnectionRefused);
+        }
+        Some(Err(_)) | None => return Err(DialError::Unreachable),
+    };
+
+    let me = driver.me();
+    let config = handshake_config(driver, &me, &socket);
+    let exchange = async {
+        let (initiator, hello) = Initiator::new(config, to)?;
+        (&socket).write_all(&hello).await?;
+        let mut early_data = Vec::new();
+        let (session, proof) = initiator.finish(&read_message(&socket, &mut early_data).await?)?;
+        (&socket).write_all(&proof).await?;
+        Ok(Established {
+            socket,
+            session,
+            early_data,
+        })
+    };
+
+    match rt::timeout_at(clock::now() + HANDSHAKE_TIMEOUT, exchange).await {
+        Some(Ok(link)) => Ok(link),
+        Some(Err(HandshakeError::Rejected(code, text))) => Err(DialError::Rejected(code, text)),
+        Some(Err(error)) => {
+            log::debug!(addr:% = addr; "handshake failed: {error}");
+            Err(DialError::Unreachable)
+        }
+        None => Err(DialError::Unreachable),
+    }
+}
+
+/// Performs the handshake as the responder. Returns `None` if it fails.
+async fn respond(
     driver: &Arc<NodeDriver>,
     socket: Socket,
     addr: SocketAddr,
-) -> Option<(LinkSession, Socket, Vec<u8>)> {
+) -> Option<Established> {
     let me = driver.me();
-    let is_local = is_local(&socket);
-    if !is_local && !driver.keys.has_secret() {
+    let config = handshake_config(driver, &me, &socket);
+    if !config.is_local && !driver.keys.has_secret() {
         log::debug!(
             addr:% = addr;
             "rejected a link from another host: this server has no cluster secret"
@@ -107,34 +134,42 @@ pub async fn accept(
         return None;
     }
 
-    let config = HandshakeConfig {
-        keys: &driver.keys,
-        me: &me,
-        is_local,
-        tls: driver.view.fingerprint(),
-    };
     let exchange = async {
-        let mut received = Vec::new();
-        let hello = read_message(&socket, &mut received).await?;
+        let mut early_data = Vec::new();
+        let hello = read_message(&socket, &mut early_data).await?;
         let mut response = Vec::new();
         let responder =
             Responder::new(config, &hello, |member| driver.admit(member), &mut response);
         (&socket).write_all(&response).await?;
-        let session = responder?.finish(&read_message(&socket, &mut received).await?)?;
+        let session = responder?.finish(&read_message(&socket, &mut early_data).await?)?;
         driver.wait_until_registered(session.peer.id).await;
-        Ok((session, received))
+        Ok(Established {
+            socket,
+            session,
+            early_data,
+        })
     };
 
     match rt::timeout_at(clock::now() + HANDSHAKE_TIMEOUT, exchange).await? {
-        Ok((session, early_data)) => Some((session, socket, early_data)),
-        Err(handshake::HandshakeError::Rejected(_, message)) => {
-            log::info!(addr:% = addr; "rejected a peer: {message}");
-            None
+        Ok(link) => return Some(link),
+        Err(HandshakeError::Rejected(_, text)) => {
+            log::info!(addr:% = addr; "rejected a peer: {text}")
         }
-        Err(error) => {
-            log::debug!(addr:% = addr; "handshake failed: {error}");
-            None
-        }
+        Err(error) => log::debug!(addr:% = addr; "handshake failed: {error}"),
+    }
+    None
+}
+
+fn handshake_config<'a>(
+    driver: &'a NodeDriver,
+    me: &'a Member,
+    socket: &Socket,
+) -> HandshakeConfig<'a> {
+    HandshakeConfig {
+        keys: &driver.keys,
+        me,
+        is_local: is_local(socket),
+        tls: driver.view.fingerprint(),
     }
 }
 
@@ -254,160 +289,132 @@ impl Stream for LinkStream {
     }
 }
 
-/// Runs an established link until it closes. `early_data` holds any bytes that were read past the
-/// end of the handshake.
-pub async fn run(
-    driver: Arc<NodeDriver>,
-    socket: Socket,
-    session: LinkSession,
-    mut early_data: Vec<u8>,
-    outbound: bool,
-) {
-    let LinkSession {
-        peer: member,
-        tls,
-        is_plaintext,
-        encryptor,
-        mut decryptor,
-    } = session;
-    let _ = socket.get_ref().set_nodelay(true);
-    let mut bytes = Vec::new();
-    let encryption = if is_plaintext {
-        std::mem::swap(&mut bytes, &mut early_data);
-        None
-    } else {
-        if let Err(e) = decryptor.decrypt(&mut early_data, &mut bytes) {
-            return log::debug!(server = member.name.as_str(); "link closed: {e}");
+/// Runs an established link until it closes.
+async fn run(driver: Arc<NodeDriver>, link: Established, outbound: bool) {
+    let mut session = link.session;
+    let mut bytes = link.early_data;
+    let _ = link.socket.get_ref().set_nodelay(true);
+    let mut stream = LinkStream {
+        tcp: Tcp::new(link.socket, None),
+        hub: driver.hub.clone(),
+        encryption: None,
+    };
+    if !session.is_plaintext {
+        let mut received = std::mem::take(&mut bytes);
+        if let Err(e) = session.decryptor.decrypt(&mut received, &mut bytes) {
+            return log::debug!(server = session.peer.name.as_str(); "link closed: {e}");
         }
         let write_state = WriteState {
-            encryptor,
+            encryptor: session.encryptor,
             total_sent: 0,
             out: Vec::new(),
             sent: 0,
         };
-        Some((
-            Mutex::new(write_state),
-            Mutex::new(LinkReadState {
-                decryptor,
-                received: early_data,
-            }),
-        ))
-    };
+        let read_state = LinkReadState {
+            decryptor: session.decryptor,
+            received,
+        };
+        stream.encryption = Some((Mutex::new(write_state), Mutex::new(read_state)));
+    }
 
-    let stream = LinkStream {
-        tcp: Tcp::new(socket, None),
-        hub: driver.hub.clone(),
-        encryption,
-    };
     let link_id = driver.next_link_id();
-    let mut peer = Peer::new(link_id, member, Some(Box::new(stream)));
-    peer.tls = tls;
+    let mut peer = Peer::new(link_id, session.peer, Some(Box::new(stream)));
+    peer.tls = session.tls;
+    peer.last_received_ms = driver.clock_ms().into();
     let peer = Arc::new(peer);
-    peer.last_received_ms
-        .store(driver.clock_ms(), Ordering::Relaxed);
     driver.on_handshake(&peer, outbound).await;
 
-    let mut reader = LinkReader {
-        driver: driver.clone(),
-        peer: peer.clone(),
-        bytes,
-    };
-    let reason = reader.run().await;
+    let reason = read_frames(&driver, &peer, bytes).await;
     log::debug!(server = &*peer.name, link = link_id; "link closed: {reason}");
     peer.close();
     driver.on_link_lost(&peer).await;
 }
 
-struct LinkReader {
-    driver: Arc<NodeDriver>,
-    peer: Arc<Peer>,
-    /// Received bytes that have not been processed yet.
-    bytes: Vec<u8>,
+/// Reads and processes frames until the link closes, and returns the reason. `bytes` holds what has
+/// been received but not processed yet.
+async fn read_frames(driver: &Arc<NodeDriver>, peer: &Arc<Peer>, mut bytes: Vec<u8>) -> String {
+    loop {
+        if let Err(reason) = process_frames(driver, peer, &mut bytes).await {
+            return reason;
+        }
+
+        let Some(stream) = peer.stream() else {
+            return "link has no stream".into();
+        };
+        poll_fn(|context| {
+            peer.reader_waker.register(context.waker());
+            if peer.outbox.is_overflowed() {
+                return Poll::Ready(());
+            }
+            stream.poll_readable(context)
+        })
+        .await;
+        if peer.outbox.is_overflowed() {
+            log::warn!(server = &*peer.name; "peer reads too slowly; replacing the link");
+            return "peer reads too slowly".into();
+        }
+
+        bytes.reserve(if bytes.len() >= READ_SIZE {
+            LARGE_READ_SIZE
+        } else {
+            READ_SIZE
+        });
+        match stream.try_read(&mut bytes) {
+            Ok(0) => return "closed by peer".into(),
+            Ok(_) => peer
+                .last_received_ms
+                .store(driver.clock_ms(), Ordering::Relaxed),
+            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+            Err(e) => return e.to_string(),
+        }
+    }
 }
 
-impl LinkReader {
-    /// Reads and processes frames until the link closes, and returns the reason.
-    async fn run(&mut self) -> String {
-        let peer = self.peer.clone();
-        loop {
-            if let Err(reason) = self.process_frames().await {
-                return reason;
-            }
-
-            let Some(stream) = peer.stream() else {
-                return "link has no stream".into();
-            };
-            poll_fn(|context| {
-                peer.reader_waker.register(context.waker());
-                if peer.outbox.is_overflowed() {
-                    return Poll::Ready(());
-                }
-                stream.poll_readable(context)
-            })
-            .await;
-            if peer.outbox.is_overflowed() {
-                log::warn!(server = &*peer.name; "peer reads too slowly; replacing the link");
-                return "peer reads too slowly".into();
-            }
-
-            self.bytes.reserve(if self.bytes.len() >= READ_SIZE {
-                LARGE_READ_SIZE
-            } else {
-                READ_SIZE
-            });
-            match stream.try_read(&mut self.bytes) {
-                Ok(0) => return "closed by peer".into(),
-                Ok(_) => peer
-                    .last_received_ms
-                    .store(self.driver.clock_ms(), Ordering::Relaxed),
-                Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                Err(e) => return e.to_string(),
-            }
-        }
-    }
-
-    /// Processes all complete frames in the buffer.
-    async fn process_frames(&mut self) -> Result<(), String> {
-        let hub = &self.driver.hub;
-        let peers = &self.driver.view.peers;
-        let mut consumed = 0;
-        loop {
-            self.driver.writer.input_gate.wait().await;
-            let mut turn = self.driver.writer.turn();
-            let start = consumed;
-            let mut adopted = false;
-            while consumed - start < MAX_BYTES_PER_TURN && !turn.should_yield() && !adopted {
-                let next = frame::decode(&self.bytes[consumed..]).map_err(|e| e.to_string())?;
-                let Some((frame, length)) = next else {
-                    break;
-                };
-                consumed += length;
-                match frame {
-                    Frame::Adopt => adopted = true,
-                    frame => peers.handle_frame(hub, &self.peer, frame, &mut turn),
-                }
-            }
-
-            let should_yield = turn.should_yield();
-            turn.finish().await;
-            if should_yield {
-                rt::yield_now().await;
-            }
-            if adopted {
-                self.driver.on_adopted(&self.peer).await;
-            }
-            if consumed == start {
+/// Processes all complete frames in `bytes`, and removes them.
+async fn process_frames(
+    driver: &Arc<NodeDriver>,
+    peer: &Arc<Peer>,
+    bytes: &mut Vec<u8>,
+) -> Result<(), String> {
+    let hub = &driver.hub;
+    let peers = &driver.view.peers;
+    let mut consumed = 0;
+    loop {
+        driver.writer.input_gate.wait().await;
+        let mut turn = driver.writer.turn();
+        let start = consumed;
+        let mut adopted = false;
+        while consumed - start < MAX_BYTES_PER_TURN && !turn.should_yield() && !adopted {
+            let next = frame::decode(&bytes[consumed..]).map_err(|e| e.to_string())?;
+            let Some((frame, length)) = next else {
                 break;
+            };
+            consumed += length;
+            match frame {
+                Frame::Adopt => adopted = true,
+                frame => peers.handle_frame(hub, peer, frame, &mut turn),
             }
         }
 
-        spawn_snapshot_task(&self.driver, &self.peer);
-        self.bytes.drain(..consumed);
-        if self.bytes.is_empty() && self.bytes.capacity() > LARGE_READ_SIZE {
-            self.bytes = Vec::new();
+        let should_yield = turn.should_yield();
+        turn.finish().await;
+        if should_yield {
+            rt::yield_now().await;
         }
-        Ok(())
+        if adopted {
+            driver.on_adopted(peer).await;
+        }
+        if consumed == start {
+            break;
+        }
     }
+
+    spawn_snapshot_task(driver, peer);
+    bytes.drain(..consumed);
+    if bytes.is_empty() && bytes.capacity() > LARGE_READ_SIZE {
+        *bytes = Vec::new();
+    }
+    Ok(())
 }
 
 /// Spawns a task that sends the peer the rest of the snapshot of this server's tables. Does nothing
@@ -446,7 +453,7 @@ async fn send_snapshot(driver: Arc<NodeDriver>, peer: Arc<Peer>) {
 async fn read_message(
     mut socket: &Socket,
     received: &mut Vec<u8>,
-) -> Result<Vec<u8>, handshake::HandshakeError> {
+) -> Result<Vec<u8>, HandshakeError> {
     let mut buffer = [0; 1024];
     loop {
         if let Some(message) = handshake::take_message(received)? {

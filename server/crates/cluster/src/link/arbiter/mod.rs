@@ -330,10 +330,9 @@ impl LinkArbiter {
             }
             DialError::Rejected(code, message) => {
                 peer.next_dial = NextDial::At(now + MAX_BACKOFF);
-                let previous = peer.reported_conflict.replace((code, message.clone()));
-                if previous.is_none_or(|(old_code, old_message)| {
-                    old_code != code || old_message != message
-                }) {
+                let conflict = Some((code, message.clone()));
+                if peer.reported_conflict != conflict {
+                    peer.reported_conflict = conflict;
                     self.actions.push_back(ArbiterAction::Conflict {
                         peer: id,
                         code,

@@ -123,15 +123,12 @@ struct Hello {
 
 impl Hello {
     fn new(config: HandshakeConfig, to: Uuid) -> Hello {
-        let HandshakeConfig {
-            me, is_local, tls, ..
-        } = config;
         Hello {
-            from: me.clone(),
+            from: config.me.clone(),
             to,
             protocol: PROTOCOL_VERSIONS,
-            is_local,
-            tls,
+            is_local: config.is_local,
+            tls: config.tls,
         }
     }
 
@@ -139,16 +136,12 @@ impl Hello {
         let [oldest, newest] = PROTOCOL_VERSIONS;
         if self.protocol[0] > newest || self.protocol[1] < oldest {
             let supported = format!("supports link protocol versions {oldest} to {newest}");
-            return Err((
-                RejectCode::VersionMismatch,
-                format!("{} ({}) {supported}", me.name, me.version),
-            ));
+            let message = format!("{} ({}) {supported}", me.name, me.version);
+            return Err((RejectCode::VersionMismatch, message));
         }
         if self.to != me.id {
-            return Err((
-                RejectCode::WrongRunId,
-                format!("this is {} with run ID {}", me.name, me.id),
-            ));
+            let message = format!("this is {} with run ID {}", me.name, me.id);
+            return Err((RejectCode::WrongRunId, message));
         }
 
         // The name and version are displayed to users and embedded in messages.
@@ -167,11 +160,8 @@ impl Hello {
     }
 
     fn into_session(self, config: HandshakeConfig, noise: HandshakeState) -> LinkSession {
-        let keys = Arc::new(
-            noise
-                .into_stateless_transport_mode()
-                .expect("handshake is complete"),
-        );
+        let keys = noise.into_stateless_transport_mode();
+        let keys = Arc::new(keys.expect("handshake is complete"));
         let encryptor = Encryptor {
             keys: keys.clone(),
             next_nonce: 0,
@@ -221,10 +211,8 @@ impl<'a> Initiator<'a> {
         let hello = response.and_then(|hello| hello.validate(self.config.me).map(|()| hello));
         let hello = hello.map_err(|(code, message)| HandshakeError::Rejected(code, message))?;
         if hello.from.id != self.to {
-            return Err(HandshakeError::Rejected(
-                RejectCode::WrongRunId,
-                format!("unexpected responder with run ID {}", hello.from.id),
-            ));
+            let message = format!("unexpected responder with run ID {}", hello.from.id);
+            return Err(HandshakeError::Rejected(RejectCode::WrongRunId, message));
         }
         let mut session = hello.into_session(self.config, self.noise);
         let mut proof = Vec::new();
