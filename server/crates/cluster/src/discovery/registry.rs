@@ -105,11 +105,8 @@ impl PeerRegistry {
             if !self.is_registered || is_renewal_due && !self.peers.is_empty() {
                 // The write may block for seconds. Do not wait for it, because this loop must keep
                 // admitting new servers.
-                rt::timeout_at(
-                    clock::now() + MIN_INTERVAL,
-                    self.register(self.is_registered),
-                )
-                .await;
+                let registration = self.register(self.is_registered);
+                rt::timeout_at(clock::now() + MIN_INTERVAL, registration).await;
             }
 
             rt::sleep(MIN_INTERVAL).await;
@@ -170,10 +167,8 @@ impl PeerRegistry {
                 .iter()
                 .any(|old| old.id == peer.id && old.renewed_ms != peer.renewed_ms);
             if has_renewed
-                && peer
-                    .id
-                    .parse()
-                    .is_ok_and(|id| driver.view.peers.get(id).is_none())
+                && let Ok(id) = peer.id.parse()
+                && driver.view.peers.get(id).is_none()
             {
                 log::warn!(
                     server = peer.name.as_str(), addr = peer.address.as_str();

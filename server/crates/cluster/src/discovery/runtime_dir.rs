@@ -9,8 +9,8 @@
 use hubbub_runtime::files;
 use hubbub_shared::clock;
 use hubbub_shared::run_file::{MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile};
-use rustix::fs::{FlockOperation, Mode, OFlags, flock};
-use std::fs::{self, File};
+use rustix::fs::{Mode, OFlags};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -92,11 +92,9 @@ impl RuntimeDir {
         let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
         let deadline = clock::now() + LOCK_TIMEOUT;
         loop {
-            match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
-                Ok(()) => {
-                    return Ok(DirLock { _file: file });
-                }
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+            match file.try_lock() {
+                Ok(()) => return Ok(DirLock { _file: file }),
+                Err(TryLockError::Error(error)) => return Err(error),
                 Err(_) if clock::now() < deadline => std::thread::sleep(LOCK_RETRY_INTERVAL),
                 Err(_) => {
                     let message = format!(
@@ -148,7 +146,7 @@ impl RuntimeDir {
     pub fn register(&self, run_file: &RunFile, _guard: &DirLock) -> io::Result<RunFileLock> {
         let path = self.0.join(format!("{}{RUN_FILE_SUFFIX}", run_file.id));
         // Lock before the final rename, so that the file never appears stale.
-        let lock = |file: &File| Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?);
+        let lock = |file: &File| Ok(file.try_lock()?);
         let locked = files::write_atomic_with(&path, &run_file.to_json(), 0o600, lock)?;
         Ok(RunFileLock {
             path,
@@ -171,35 +169,14 @@ impl RuntimeDir {
             return None;
         }
         let path = self.0.join(&entry.file_name);
-        let skip = |reason: String| {
-            log::debug!(
-                file:% = path.display(), reason;
-                "ignoring a file in the runtime directory"
-            );
-            None
-        };
-        let file = match open(&path) {
-            Ok(file) => file,
+        let reason = match read_run_file(&path, &entry.id) {
+            Ok(run_file) => return Some(run_file),
             // The server exited after the directory was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
-            Err(error) => return skip(error.to_string()),
+            Err(error) => error.to_string(),
         };
-        match is_locked(&file) {
-            Ok(true) => {}
-            Ok(false) => return skip("its server has exited".into()),
-            Err(error) => return skip(error.to_string()),
-        }
-        let mut content = Vec::new();
-        if let Err(error) = file
-            .take(MAX_RUN_FILE_BYTES as u64 + 1)
-            .read_to_end(&mut content)
-        {
-            return skip(error.to_string());
-        }
-        match RunFile::parse(&entry.id, &content) {
-            Ok(run_file) => Some(run_file),
-            Err(reason) => skip(reason),
-        }
+        log::debug!(file:% = path.display(), reason; "ignoring a file in the runtime directory");
+        None
     }
 }
 
@@ -232,16 +209,26 @@ impl RunFileEntry {
     }
 }
 
+/// Reads the run file of the server with the run ID `id`. Fails if that server has exited.
+fn read_run_file(path: &Path, id: &str) -> io::Result<RunFile> {
+    let file = open(path)?;
+    if !is_locked(&file)? {
+        return Err(io::Error::other("its server has exited"));
+    }
+    let mut content = Vec::new();
+    file.take(MAX_RUN_FILE_BYTES as u64 + 1)
+        .read_to_end(&mut content)?;
+    RunFile::parse(id, &content).map_err(io::Error::other)
+}
+
 /// Opens a regular file owned by this user, without following symlinks or blocking on a FIFO.
 fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let metadata = file.metadata()?;
     if !metadata.is_file() || metadata.uid() != effective_uid() {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "not a regular file owned by this user",
-        ));
+        let message = "not a regular file owned by this user";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     Ok(file)
 }
@@ -249,10 +236,10 @@ fn open(path: &Path) -> io::Result<File> {
 /// Returns `true` if a process holds an exclusive lock on `file`. Probes with a shared lock, so
 /// concurrent checks do not interfere.
 fn is_locked(file: &File) -> io::Result<bool> {
-    match flock(file, FlockOperation::NonBlockingLockShared).map_err(io::Error::from) {
+    match file.try_lock_shared() {
         Ok(()) => Ok(false),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
-        Err(error) => Err(error),
+        Err(TryLockError::WouldBlock) => Ok(true),
+        Err(TryLockError::Error(error)) => Err(error),
     }
 }
 
@@ -368,7 +355,7 @@ mod tests {
             let path = dir.path().join(format!("{}.json", Uuid::now_v7()));
             fs::write(&path, content).unwrap();
             let file = File::open(&path).unwrap();
-            flock(&file, FlockOperation::LockExclusive).unwrap();
+            file.lock().unwrap();
             locked_files.push(file);
         };
         write_locked(b"");
