@@ -3,7 +3,7 @@
 use hubbub_hub::Now;
 use hubbub_net::tls::TlsAcceptor;
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,10 +50,7 @@ pub struct JoinAddr {
 impl JoinAddr {
     /// Returns the socket address, or `None` if the host is a name.
     pub fn socket_addr(&self) -> Option<SocketAddr> {
-        self.host
-            .parse()
-            .ok()
-            .map(|ip: IpAddr| SocketAddr::new(ip, self.port))
+        Some(SocketAddr::new(self.host.parse().ok()?, self.port))
     }
 
     /// Returns `true` if the host may be another machine.

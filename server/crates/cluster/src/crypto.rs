@@ -3,6 +3,7 @@
 //! The pre-shared keys for the TCP links between servers are derived from the same ring. Senders
 //! are identified by their run ID, a UUIDv7 that is unique to each start of a server.
 
+use bytes::{Buf, TryGetError};
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use hkdf::Hkdf;
@@ -166,20 +167,11 @@ impl KeyRing {
 
     /// Encrypts a message with the first key. `nonce` must be unique, and `aad` identifies the kind
     /// of message.
-    pub fn seal_message(&self, nonce: [u8; 24], aad: &[u8], plaintext: &[u8]) -> Vec<u8> {
-        let sealed = self.keys.read()[0].cipher.encrypt(
-            &XNonce::from(nonce),
-            Payload {
-                msg: plaintext,
-                aad,
-            },
-        );
+    pub fn seal_message(&self, nonce: [u8; 24], aad: &[u8], msg: &[u8]) -> Vec<u8> {
+        let cipher = &self.keys.read()[0].cipher;
+        let sealed = cipher.encrypt(&XNonce::from(nonce), Payload { msg, aad });
         let sealed = sealed.expect("a message is shorter than 256 GiB");
-        let mut out = Vec::with_capacity(1 + nonce.len() + sealed.len());
-        out.push(VERSION);
-        out.extend_from_slice(&nonce);
-        out.extend_from_slice(&sealed);
-        out
+        [&[VERSION], &nonce[..], &sealed].concat()
     }
 
     /// Like [`KeyRing::seal_message`]. Returns `None` if the OS provides no randomness.
@@ -225,7 +217,7 @@ impl KeyRing {
         let mut plaintext = self
             .open_message(PACKET_AAD, packet)
             .ok_or(PacketError::Unauthenticated)?;
-        let header = PacketHeader::parse(&plaintext).ok_or(PacketError::TooShort)?;
+        let header = PacketHeader::parse(&plaintext).map_err(|_| PacketError::TooShort)?;
         if !self.admits(header.run_id) {
             return Err(PacketError::Unregistered);
         }
@@ -252,16 +244,11 @@ pub struct PacketHeader {
 }
 
 impl PacketHeader {
-    fn parse(plaintext: &[u8]) -> Option<PacketHeader> {
-        let (run_id, rest) = plaintext.split_first_chunk::<16>()?;
-        let (seconds, rest) = rest.split_first_chunk::<4>()?;
-        let (sequence, _) = rest.split_first_chunk::<8>()?;
-        let seconds = u32::from_be_bytes(*seconds);
-        let sequence = u64::from_be_bytes(*sequence);
-        Some(PacketHeader {
-            run_id: Uuid::from_bytes(*run_id),
-            seconds,
-            sequence,
+    fn parse(mut plaintext: &[u8]) -> Result<PacketHeader, TryGetError> {
+        Ok(PacketHeader {
+            run_id: Uuid::from_u128(plaintext.try_get_u128()?),
+            seconds: plaintext.try_get_u32()?,
+            sequence: plaintext.try_get_u64()?,
         })
     }
 }
@@ -340,15 +327,10 @@ impl ReplayFilter {
             return Err(PacketError::ClockSkew);
         }
 
-        if self.windows.len() >= MAX_SENDERS {
-            let least_recent = self
-                .windows
-                .iter()
-                .min_by_key(|(_, w)| w.last_used)
-                .map(|(run_id, _)| *run_id);
-            if let Some(run_id) = least_recent {
-                self.windows.remove(&run_id);
-            }
+        if self.windows.len() >= MAX_SENDERS
+            && let Some((&oldest, _)) = self.windows.iter().min_by_key(|(_, it)| it.last_used)
+        {
+            self.windows.remove(&oldest);
         }
         let mut window = ReplayWindow {
             highest: header.sequence,

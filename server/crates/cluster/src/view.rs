@@ -39,6 +39,27 @@ pub struct MemberStatus {
     pub updated: Now,
 }
 
+impl MemberStatus {
+    /// Returns the member's row of the `servers` command.
+    fn info(&self, now: Now) -> ServerInfo {
+        let MemberStatus { member, load, .. } = self;
+        let age_s = seconds(now.since(self.updated));
+        ServerInfo {
+            id: member.id.to_string(),
+            name: member.name.clone(),
+            pid: member.pid,
+            client_addr: member.client_addr.to_string(),
+            peer_addr: Some(member.peer_addr.to_string()),
+            state: self.state.as_str().to_owned(),
+            clients: load.clients.into(),
+            channels: Some(load.channels.into()),
+            load: load_ratio(load.clients.into(), load.max_clients.into()),
+            uptime_s: f64::from(load.uptime_s) + if self.state.is_live() { age_s } else { 0.0 },
+            is_self: false,
+        }
+    }
+}
+
 /// The servers of the cluster, as far as this server knows them.
 ///
 /// The view selects the targets of requests and balances clients across servers. The
@@ -278,18 +299,11 @@ impl ClusterView {
 
     /// Returns the names of the linked peers that are not draining.
     pub fn serving_peer_names(&self) -> Vec<Arc<str>> {
-        let peers = self.peers.all();
-        let members = self.members.lock();
-        let is_draining = |peer: &Peer| {
-            members
-                .iter()
-                .any(|status| status.member.id == peer.member.id && status.load.draining)
-        };
-        peers
-            .iter()
-            .filter(|peer| !is_draining(peer))
-            .map(|peer| peer.name.clone())
-            .collect()
+        let mut peers = self.peers.all();
+        for status in self.members.lock().iter().filter(|it| it.load.draining) {
+            peers.retain(|peer| peer.member.id != status.member.id);
+        }
+        peers.iter().map(|peer| peer.name.clone()).collect()
     }
 
     /// Returns the linked peer named `name` as the target of a request.
@@ -311,22 +325,19 @@ impl ClusterView {
     /// Returns the other servers that have a client named `name`. Servers without a link are
     /// returned only if no linked server has such a client.
     pub fn locate_client(&self, name: &str) -> Vec<ClientLocation> {
-        let locations = self.peers.directory().servers_of(name);
-        let mut locations: Vec<_> = locations
-            .into_iter()
-            .map(|(id, server, owner)| {
-                let peer = self.peers.get(id);
-                let owner = match &peer {
-                    Some(peer) => owner.with_host(peer.member.peer_addr.ip()),
-                    None => owner,
-                };
-                ClientLocation {
-                    server,
-                    owner,
-                    peer,
-                }
-            })
-            .collect();
+        let servers = self.peers.directory().servers_of(name);
+        let mut locations = Vec::new();
+        for (id, server, mut owner) in servers {
+            let peer = self.peers.get(id);
+            if let Some(peer) = &peer {
+                owner = owner.with_host(peer.member.peer_addr.ip());
+            }
+            locations.push(ClientLocation {
+                server,
+                owner,
+                peer,
+            });
+        }
         if locations.iter().any(|location| location.peer.is_some()) {
             locations.retain(|location| location.peer.is_some());
         }
@@ -372,30 +383,6 @@ impl ClusterView {
             is_self: true,
         };
 
-        let to_info = |status: &MemberStatus| {
-            let Load {
-                clients,
-                max_clients,
-                channels,
-                uptime_s,
-                ..
-            } = status.load;
-            let age_s = seconds(now.since(status.updated));
-            ServerInfo {
-                id: status.member.id.to_string(),
-                name: status.member.name.clone(),
-                pid: status.member.pid,
-                client_addr: status.member.client_addr.to_string(),
-                peer_addr: Some(status.member.peer_addr.to_string()),
-                state: status.state.as_str().to_owned(),
-                clients: u64::from(clients),
-                channels: Some(u64::from(channels)),
-                load: load_ratio(u64::from(clients), u64::from(max_clients)),
-                uptime_s: f64::from(uptime_s) + if status.state.is_live() { age_s } else { 0.0 },
-                is_self: false,
-            }
-        };
-
         let mut rows = vec![me];
         let members = self.members.lock();
         // After a restart, hide the entry of the server's previous process.
@@ -409,7 +396,7 @@ impl ClusterView {
         let mut others: Vec<_> = members
             .iter()
             .filter(|server| !is_replaced(server))
-            .map(to_info)
+            .map(|server| server.info(now))
             .collect();
         others.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         rows.extend(others);

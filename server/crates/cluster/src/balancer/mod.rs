@@ -9,7 +9,6 @@
 //! needlessly. No client is redirected more than once.
 
 use super::membership::member::Load;
-use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use uuid::Uuid;
@@ -70,9 +69,7 @@ struct RedirectCount {
 /// A server that can accept a client.
 #[derive(Debug, Clone, Copy)]
 struct EligibleServer {
-    id: Uuid,
-    addr: SocketAddr,
-    report_seq: u32,
+    peer: PeerLoad,
     score: f64,
 }
 
@@ -94,28 +91,22 @@ impl Balancer {
     pub(crate) fn place(&mut self, own: &Load, peers: &[PeerLoad]) -> Option<Vec<String>> {
         self.prune_redirects(peers);
         let scores = self.score_servers(own, peers);
-        let targets = if own.draining || is_full(own, own.clients) {
-            // The client would be rejected here, so any other server is better.
-            scores.candidates
-        } else {
+        let mut targets = scores.candidates;
+        // If the client would be rejected here, any other server is better.
+        if !own.draining && !is_full(own, own.clients) {
             self.is_redirecting = if self.is_redirecting {
                 scores.own_score >= scores.fair_share + scores.margin / 2.0
             } else {
                 scores.own_score > scores.fair_share + scores.margin
             };
-            if self.is_redirecting {
-                // Keep only the targets whose score, with this client added, is at most the mean
-                // and at most this server's score.
-                let max_score = scores.mean.max(1.0).min(scores.own_score);
-                scores
-                    .candidates
-                    .into_iter()
-                    .filter(|c| c.score + 1.0 <= max_score)
-                    .collect()
-            } else {
-                Vec::new()
+            if !self.is_redirecting {
+                return None;
             }
-        };
+            // Keep only the targets whose score, with this client added, is at most the mean and at
+            // most this server's score.
+            let max_score = scores.mean.max(1.0).min(scores.own_score);
+            targets.retain(|target| target.score + 1.0 <= max_score);
+        }
         Some(self.choose(targets)).filter(|addrs| !addrs.is_empty())
     }
 
@@ -144,25 +135,22 @@ impl Balancer {
     /// Returns the addresses of the best candidates, and records a redirect to the first.
     fn choose(&mut self, mut candidates: Vec<EligibleServer>) -> Vec<String> {
         // Break ties differently on each server, so that they do not all choose the same target.
+        // The second sort is stable.
         let own = self.own_id.as_u128();
-        candidates.sort_by(|a, b| {
-            let by_score = a.score.partial_cmp(&b.score).unwrap_or(Ordering::Equal);
-            by_score.then_with(|| (a.id.as_u128() ^ own).cmp(&(b.id.as_u128() ^ own)))
-        });
-        if let Some(best) = candidates.first() {
+        candidates.sort_by_key(|candidate| candidate.peer.id.as_u128() ^ own);
+        candidates.sort_by(|a, b| a.score.total_cmp(&b.score));
+        if let Some(EligibleServer { peer: best, .. }) = candidates.first() {
             let redirects = self.redirects.entry(best.id).or_default();
-            if redirects.report_seq != best.report_seq {
-                *redirects = RedirectCount {
-                    report_seq: best.report_seq,
-                    clients: 0,
-                };
+            if redirects.report_seq != best.load.seq {
+                redirects.report_seq = best.load.seq;
+                redirects.clients = 0;
             }
             redirects.clients = redirects.clients.saturating_add(1);
         }
         candidates
             .iter()
             .take(MAX_TARGETS)
-            .map(|candidate| candidate.addr.to_string())
+            .map(|candidate| candidate.peer.addr.to_string())
             .collect()
     }
 
@@ -189,11 +177,9 @@ impl Balancer {
         };
         let candidates: Vec<EligibleServer> = eligible
             .into_iter()
-            .map(|(PeerLoad { id, addr, load }, clients)| EligibleServer {
-                id: *id,
-                addr: *addr,
-                report_seq: load.seq,
-                score: score(load, clients),
+            .map(|(peer, clients)| EligibleServer {
+                peer: *peer,
+                score: score(&peer.load, clients),
             })
             .collect();
 

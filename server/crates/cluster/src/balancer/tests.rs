@@ -422,7 +422,7 @@ proptest! {
                 let PeerLoad { load, .. } = peers[n - 1];
                 prop_assert!(!load.draining && expected[n - 1] < load.max_clients);
                 let candidate =
-                    scores.candidates.iter().find(|c| server_number(c.addr) == n).unwrap();
+                    scores.candidates.iter().find(|c| server_number(c.peer.addr) == n).unwrap();
                 prop_assert!(forced || candidate.score < scores.own_score);
                 prop_assert!(candidate.score >= last, "best first");
                 last = candidate.score;
