@@ -66,9 +66,9 @@ impl<A, R> Procedure<A, R> {
 /// The servers that a call is meant for.
 #[derive(Default)]
 pub struct Targets {
-    /// Those to which this server has a link.
+    /// The targets to which this server has a link.
     pub peers: Vec<Arc<Peer>>,
-    /// The names of the others.
+    /// The names of the targets without a link.
     pub missing: Vec<String>,
 }
 

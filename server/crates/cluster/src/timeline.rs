@@ -1,8 +1,8 @@
 //! Lets a starting server ask its peers for the newest PostgreSQL timeline that they know of.
 //!
-//! A server on an old primary cannot link to the others, because it is not registered in their
-//! database. So any holder of the cluster secret may ask. The peer learns nothing from the question,
-//! so that a promoted copy of the database cannot fence the real one.
+//! A query needs only the cluster secret, because a server on an old primary is not registered in
+//! the others' database, and so cannot link to them. It does not carry the sender's timeline, so
+//! that a server on a promoted copy of the database cannot fence the servers of the original.
 
 use crate::crypto::{KeyRing, MAX_CLOCK_SKEW_MS};
 use hubbub_shared::clock;
@@ -10,7 +10,8 @@ use hubbub_store::Timeline;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-/// The AEAD associated data of a question. That of an answer is its question.
+/// The AEAD associated data of a question. An answer uses the encrypted question as its associated
+/// data.
 const QUESTION_AAD: &[u8] = b"hubbub timeline";
 /// How long a peer has to answer.
 const TIMEOUT: Duration = Duration::from_millis(500);

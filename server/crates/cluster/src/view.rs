@@ -25,8 +25,9 @@ use uuid::Uuid;
 /// there may be peers that it has not discovered yet.
 const DISCOVERY_GRACE: Duration = Duration::from_secs(60);
 
-/// For how many heartbeats a server must be worse off than its peers before it is not ready. When the
-/// database fails or recovers for all of them, they notice that sooner.
+/// The number of consecutive heartbeats for which a server must be unable to write to the database,
+/// while a peer can, before it is not ready. This exceeds the time that all servers need to notice
+/// a failure or recovery of the database itself.
 const UNREADY_HEARTBEATS: u32 = 3;
 
 /// The gossiped state and load of another server.
@@ -89,7 +90,8 @@ pub struct ClusterView {
     gossip_traffic: Mutex<GossipTraffic>,
     /// Whether this server is shutting down and accepts no new clients.
     is_leaving: AtomicBool,
-    /// For how many heartbeats this server has been unable to store while a peer could.
+    /// The number of consecutive heartbeats at which a peer could write to the database and this
+    /// server could not.
     heartbeats_behind: AtomicU32,
     /// Whether this server began serving clients before all expected links were established.
     pub(super) started_without_all_links: AtomicBool,

@@ -288,7 +288,7 @@ impl Hub {
         client.waker.wake();
         self.groups.deliveries.client_closed(client, turn);
 
-        // Health checks and port scans say nothing.
+        // Do not log connections that sent no bytes, such as health checks and port scans.
         let is_failure = code.is_some_and(|code| code != Code::Draining);
         if is_failure && client.has_input.load(Ordering::Relaxed) {
             self.log_failure(client, &description);

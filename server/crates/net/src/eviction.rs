@@ -14,10 +14,11 @@ use std::sync::atomic::Ordering;
 const CONNECTION_BYTES: usize = 4 << 10;
 
 impl Writer {
-    /// Charges a connection to its tenant or else to the provisional ones, which may evict some of
-    /// them. Call this whenever it has run. `input_bytes` is the size of its incomplete input.
+    /// Charges a connection's memory to its tenant. If that fails, registers the connection as
+    /// provisional, and evicts provisional connections that exceed their share. Call this after
+    /// each of its turns. `input_bytes` is the size of its incomplete input.
     pub fn charge(self: &Arc<Self>, client: &Arc<Client>, input_bytes: usize) {
-        // Legacy clients are subscribed without asking.
+        // Legacy protocols subscribe a client before it sends a command.
         let has_request =
             client.has_request.load(Ordering::Relaxed) || client.subscription_count() > 0;
         if has_request && client.admission.lock().try_confirm() {
@@ -34,7 +35,7 @@ impl Writer {
             .get_or_insert_with(|| self.hub.provisional.register(client, network, clock::now()))
             .resize(bytes, memory::provisional_share());
         drop(admission);
-        // A new connection always gets the chance to log in.
+        // A connection without buffers is not evicted at once, so that it can log in.
         if !may_stay && bytes > CONNECTION_BYTES {
             self.evict(client);
         }
@@ -51,7 +52,7 @@ impl Writer {
         }
     }
 
-    /// Closes a provisional connection. Its client is told why only if the socket has room for that.
+    /// Closes a provisional connection. The error is sent only if that does not block.
     pub(crate) fn evict(self: &Arc<Self>, client: &Arc<Client>) {
         let message = "this server is full; log in right after connecting";
         let reason = CloseReason::Error(ProtocolError::new(Code::TooMany, message));

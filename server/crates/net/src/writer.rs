@@ -419,7 +419,7 @@ impl WriteTarget for Arc<Client> {
     }
 
     fn on_drained(&self) {
-        // The load spares each recipient of a fan-out a write.
+        // Load first, to avoid an atomic write for each recipient of a fan-out.
         if self.awaits_drain.load(Ordering::SeqCst)
             && self.awaits_drain.swap(false, Ordering::AcqRel)
         {

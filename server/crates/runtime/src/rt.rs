@@ -94,7 +94,7 @@ pub fn spawn_thread<T: Send + 'static>(
         return Ok(output);
     }
 
-    // As much as a main thread has, because the parser of templates recurses deeply.
+    // Use the stack size of a main thread, because the template parser recurses deeply.
     let thread = std::thread::Builder::new().stack_size(8 << 20);
     thread.name(name.to_owned()).spawn(move || {
         // On Linux this sets the priority of this thread only.

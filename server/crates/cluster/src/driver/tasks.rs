@@ -72,7 +72,7 @@ fn handle_datagram(
                 let Err(error) = node.handle_packet(now, from, packet) else {
                     return;
                 };
-                // What is not gossip may be a starting server's question.
+                // A packet that is not gossip may be a starting server's timeline query.
                 let newest = driver.store.as_ref().and_then(|store| store.fence.newest());
                 match newest.and_then(|newest| timeline::answer(&driver.keys, packet, newest)) {
                     Some(answer) => drop(driver.udp.get_ref().send_to(&answer, from)),

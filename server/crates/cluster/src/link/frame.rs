@@ -129,11 +129,11 @@ pub enum RowUpdate {
     Closed(String, ClosedRow),
 }
 
-/// Whether a server can use the database.
+/// The state of a server's connection to the database.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct StoreStatus {
     pub is_writable: bool,
-    /// The opposite of [`ClusterView::is_ready`](crate::ClusterView::is_ready).
+    /// Whether the server is not [ready](crate::ClusterView::is_ready), and redirects its senders.
     pub is_shedding: bool,
     /// The newest PostgreSQL timeline that the server knows of.
     pub timeline: Option<hubbub_store::Timeline>,

@@ -1,4 +1,4 @@
-//! What a connection is charged for, and to whom.
+//! Admission control: the quota of a connection's tenant, and the resources charged to it.
 
 use crate::quota::{ProvisionalSlot, Quota, QuotaLease, Resource, Tier, memory};
 
@@ -36,13 +36,15 @@ impl Admission {
     }
 
     /// Charges the connection to its tenant, and ends its provisional state. Returns `false` if the
-    /// tenant has no permission or no quota for it, or the memory that is left is reserved.
+    /// connection has no lease on a socket, the tenant's memory quota is exhausted, or the server
+    /// has too little free memory.
     pub fn try_confirm(&mut self) -> bool {
         let needs_lease = self.http_bytes > 0 && self.http_lease.is_none();
         let Some(quota) = self.quota.as_ref().filter(|_| self.socket.is_some()) else {
             return false;
         };
-        // No quota counts the buffers of TLS, which grow after a connection has been confirmed.
+        // TLS buffers keep growing after this and count against no quota, so anonymous connections
+        // stay provisional while memory is scarce.
         if quota.tenant.tier == Tier::Anonymous && memory::is_scarce() {
             return false;
         }

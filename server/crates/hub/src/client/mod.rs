@@ -31,9 +31,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// A client's welcome text is shown once to each client that sends it a direct message. This is the
-/// maximum size of the sets that track who has seen a text. Once a set is full, no more texts are
-/// shown.
+/// Maximum size of the sets that record who has seen a welcome text, which is shown once to each
+/// sender of a direct message. Once a set is full, no more texts are shown.
 const MAX_WELCOMED: usize = 1_000;
 
 /// A connected client.
@@ -62,9 +61,11 @@ pub struct Client {
     /// Set while the client is anonymous and its address has too many connections. Logging in is
     /// then the only command allowed.
     pub is_over_quota: AtomicBool,
-    /// Set by a login or a command, and cleared while the head of an HTTP request is incomplete.
+    /// Whether the client has logged in or sent a command, which a connection needs to stop being
+    /// provisional. It is `false` while the head of an HTTP request is incomplete.
     pub has_request: AtomicBool,
-    /// Set by any input. Without it, an error that closes the connection is not logged.
+    /// Whether the client has sent any bytes. If not, an error that closes the connection is not
+    /// logged.
     pub has_input: AtomicBool,
     stream: Option<Box<dyn Stream>>,
     /// Set for an HTTP connection. Boxed, to keep other clients small.

@@ -36,7 +36,7 @@ pub(crate) struct HistoryIndex {
     stale_seq: Seq,
     /// Whether the log lists this channel as having records that are not spilled yet.
     pub is_registered: bool,
-    /// Whether the last spill was for a save ahead of the channel's turn.
+    /// Whether the last spill was made by [`super::History::prepare_early_save`].
     pub is_spilled_early: bool,
 }
 

@@ -392,8 +392,9 @@ impl History {
         }
     }
 
-    /// Takes the changed channel that has waited least, to be saved ahead of its turn. Returns `None`
-    /// while a loss to eviction is unrecorded, because the channel may have been reopened since.
+    /// Takes the channel that was last registered with the log, to be saved before the rest of the
+    /// backlog. Returns `None` until the database has recorded all messages that were lost to
+    /// eviction, because an evicted channel may have been reopened since.
     pub fn newest_changed(&self) -> Option<Arc<Channel>> {
         if !self.evicted.lock().is_empty() {
             return None;
@@ -411,8 +412,9 @@ impl History {
         }
     }
 
-    /// Makes a channel's new messages available from [`Channel::unsaved`] ahead of its turn.
-    /// The caller must then call [`History::mark_saved`] or [`History::mark_changed`].
+    /// Makes a channel's new messages available from [`Channel::unsaved`] before the backlog
+    /// reaches the channel. The caller must then call [`History::mark_saved`] or
+    /// [`History::mark_changed`].
     pub fn prepare_early_save(&self, channel: &Arc<Channel>) {
         if let Some(delta) = channel.spill_early(self) {
             self.record_spill(channel, delta);

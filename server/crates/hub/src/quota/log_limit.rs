@@ -55,7 +55,8 @@ impl LogLimit {
         Some(std::mem::take(&mut self.suppressed))
     }
 
-    /// Like [`LogLimit::try_acquire`], but an address gets a few lines per minute, and no repeats.
+    /// Like [`LogLimit::try_acquire`], but also suppresses `line` if `addr` has already caused it,
+    /// or [`LINES_PER_ADDRESS`] lines, within [`ADDRESS_WINDOW`].
     pub(crate) fn try_acquire_for(
         &mut self,
         addr: IpAddr,

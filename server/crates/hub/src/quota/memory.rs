@@ -90,7 +90,8 @@ pub fn is_low() -> bool {
     free() < LIMIT.load(Ordering::Relaxed) / LOW_MEMORY_DIVISOR
 }
 
-/// Returns `true` if so little memory is free, even without caches, that anonymous clients get no more.
+/// Returns `true` if less than half as much memory is free as at [`is_low`]. Anonymous connections
+/// then stay provisional.
 pub fn is_scarce() -> bool {
     free() < LIMIT.load(Ordering::Relaxed) / LOW_MEMORY_DIVISOR / 2
 }

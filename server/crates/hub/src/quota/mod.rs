@@ -96,8 +96,8 @@ impl Quotas {
         }
     }
 
-    /// Charges a tenant's rate limit for what the hub writes on its behalf. This never fails;
-    /// instead, the tenant's next messages are rejected for longer.
+    /// Charges a tenant's rate limit for messages that the hub writes on its behalf. This never
+    /// fails; instead, the tenant's next messages are rejected for longer.
     pub fn charge(self: &Arc<Self>, tenant: Tenant, messages: usize, bytes: usize, now: Instant) {
         if let Some(rate) = &self.for_tenant(tenant, now).rate {
             rate.charge(messages as u64, bytes as u64, now);

@@ -1,8 +1,8 @@
 //! Tracks provisional connections, which share a small part of the memory and are evicted before any
 //! other client is refused.
 //!
-//! A connection is provisional until it has made a request with some permission, such as a login, and
-//! whenever its tenant has no quota for it.
+//! A connection is provisional until it has made an authorized request, such as a login. It is also
+//! provisional while its tenant has no quota left for it.
 
 use crate::client::Client;
 use event_listener::Event;
@@ -13,8 +13,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-/// For choosing a victim, a connection's memory is rounded up to a multiple of this. An ordinary
-/// request thus weighs no more than each of an attacker's silent connections.
+/// The unit of a connection's eviction weight, in bytes. Its memory is rounded up to whole units,
+/// so that an ordinary request has the same weight as each of an attacker's idle connections.
 const WEIGHT_BYTES: usize = 128 << 10;
 
 /// The provisional connections of one server.
@@ -33,7 +33,8 @@ struct State {
     ranking: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
     /// The memory of the connections in `networks`, in bytes.
     bytes: usize,
-    /// That of all slots, including evicted connections whose tasks have not ended yet.
+    /// The memory of all slots, in bytes, including evicted connections whose tasks have not ended
+    /// yet.
     unreleased_bytes: usize,
 }
 
@@ -57,8 +58,9 @@ pub struct ProvisionalSlot {
 impl ProvisionalSlot {
     /// Records that the connection holds `bytes` of memory.
     ///
-    /// Returns `false` if it must be closed at once. An evicted connection frees its memory only when
-    /// its task runs, so in a burst, older victims do not make room fast enough to stay near `share`.
+    /// Returns `false` if it must be closed at once: it has grown, its network has the highest
+    /// weight, and all slots together hold more than twice `share` bytes. This happens in a burst,
+    /// because an evicted connection frees its memory only when its task runs.
     pub fn resize(&mut self, bytes: usize, share: usize) -> bool {
         let state = &mut *self.state.lock();
         let has_grown = bytes > self.bytes;
@@ -108,8 +110,8 @@ impl ProvisionalConnections {
         self.state.lock().bytes
     }
 
-    /// Removes and returns the oldest connection of the network that holds most. A flood therefore
-    /// evicts its own connections first.
+    /// Removes and returns the oldest connection of the network with the highest weight. A flood
+    /// from one network therefore evicts its own connections first.
     pub fn pop_victim(&self) -> Option<Arc<Client>> {
         let mut state = self.state.lock();
         loop {
@@ -132,7 +134,8 @@ impl ProvisionalConnections {
 }
 
 impl State {
-    /// Inserts or removes the entry of a connection, and returns the connection that it had.
+    /// Replaces the entry `id` of a network, or removes it if `entry` is `None`. Returns the
+    /// connection of the previous entry.
     fn set(
         &mut self,
         addr: IpAddr,

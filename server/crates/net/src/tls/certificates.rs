@@ -49,7 +49,7 @@ pub struct LoadedTls {
     pub config: Arc<ServerConfig>,
     /// The fingerprint of the leaf certificate.
     pub fingerprint: Fingerprint,
-    /// When the leaf certificate is valid, unless it cannot be parsed.
+    /// The validity period of the leaf certificate, or `None` if it cannot be parsed.
     pub validity: Option<Range<SystemTime>>,
     /// A non-fatal problem, such as an expired certificate.
     pub warning: Option<String>,
@@ -200,8 +200,8 @@ pub fn self_signed(
     Ok(files)
 }
 
-/// Writes a key and a self-signed certificate for `domain` to `path`, unless that file exists. It
-/// stands in until a certificate authority has issued one.
+/// Writes a key and a self-signed certificate for `domain` to `path`, unless that file exists. They
+/// are used until a certificate authority has issued a certificate.
 pub fn ensure_placeholder(path: &Path, domain: &str) -> anyhow::Result<()> {
     if path.exists() {
         return Ok(());
@@ -212,7 +212,8 @@ pub fn ensure_placeholder(path: &Path, domain: &str) -> anyhow::Result<()> {
     write(path, pem.as_bytes())
 }
 
-/// Returns when the first certificate in `pem` is valid. Fails unless `pem` also has its key.
+/// Returns the validity period of the first certificate in `pem`. Fails unless `pem` also has its
+/// key.
 pub fn pem_validity(pem: &str) -> anyhow::Result<Range<SystemTime>> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
@@ -312,7 +313,7 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     })
 }
 
-/// Returns when a certificate is valid, unless it cannot be parsed.
+/// Returns a certificate's validity period, or `None` if it cannot be parsed.
 pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<Range<SystemTime>> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();

@@ -85,7 +85,7 @@ impl TlsAcceptor {
         self.current.lock().fingerprint
     }
 
-    /// Returns when the current certificate is valid, unless it cannot be parsed.
+    /// Returns the validity period of the current certificate, or `None` if it cannot be parsed.
     pub fn validity(&self) -> Option<Range<SystemTime>> {
         self.current.lock().validity.clone()
     }
@@ -365,7 +365,7 @@ impl ServerTls {
             if decrypted.is_err() {
                 self.read_closed = Some(decrypted);
             }
-            // Send handshake messages and alerts. Whatever would block is sent with the next write.
+            // Send handshake messages and alerts. If that blocks, the next write sends them.
             let _ = self.flush(tcp);
             if was_handshaking && buffer.len() == initial_len {
                 // Acknowledge the client's last handshake message now. Many clients send their

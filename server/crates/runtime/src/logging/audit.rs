@@ -61,7 +61,8 @@ pub fn login_failed(
     );
 }
 
-/// Whoever makes a change. An account is never known by its connection's name, which it can choose.
+/// The author of a change. An account is identified by its account name, never by the name of its
+/// connection, which the client chooses.
 #[derive(Clone)]
 pub struct Actor {
     /// The identity in the audit log: an account name, an e-mail address, or a role that starts
