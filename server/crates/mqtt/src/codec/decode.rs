@@ -3,7 +3,7 @@
 use super::packet::property::*;
 use super::packet::reason::{MALFORMED, PROTOCOL_ERROR, TOO_LARGE, UNSUPPORTED_VERSION};
 use super::packet::*;
-use crate::filter::{self, NO_LOCAL};
+use crate::filter::{self, NO_LOCAL, SHARE_PREFIX};
 use hubbub_core::translate::is_printable;
 
 type Result<T> = std::result::Result<T, MqttError>;
@@ -147,10 +147,8 @@ pub(crate) fn decode(
     let length = reader.read_varint()? as usize;
     let total = bytes.len() - reader.rest.len() + length;
     if total > max_len {
-        return Err(MqttError(
-            TOO_LARGE,
-            format!("a packet may have at most {max_len} bytes, not {total}").into(),
-        ));
+        let message = format!("a packet may have at most {max_len} bytes, not {total}");
+        return Err(MqttError(TOO_LARGE, message.into()));
     }
 
     let Some(rest) = reader.rest.get(..length) else {
@@ -162,26 +160,19 @@ pub(crate) fn decode(
     } else {
         reader.non_publish_packet(first_byte)?
     };
-    ensure(
-        reader.rest.is_empty(),
-        MALFORMED,
-        "unexpected bytes after the last field of a packet",
-    )?;
+    if !reader.rest.is_empty() {
+        return malformed("unexpected bytes after the last field of a packet");
+    }
     Ok(Some((packet, total)))
 }
 
 /// Validates the topic name of a published message.
 #[inline]
 pub(crate) fn validate_topic(topic: &str) -> Result<()> {
-    let is_valid = !topic.is_empty()
-        && topic
-            .chars()
-            .all(|c| c != '+' && c != '#' && is_printable(c));
-    ensure(
-        is_valid,
-        MALFORMED,
-        "a topic must be non-empty, without wildcards or control characters",
-    )
+    if topic.is_empty() || topic.contains(|c| c == '+' || c == '#' || !is_printable(c)) {
+        return malformed("a topic must be non-empty, without wildcards or control characters");
+    }
+    Ok(())
 }
 
 struct PacketReader<'a> {
@@ -199,25 +190,22 @@ impl<'a> PacketReader<'a> {
     fn publish(&mut self, flags: u8) -> Result<Packet<'a>> {
         let qos = flags >> 1 & 3;
         let retain = flags & 1 != 0;
-        ensure(qos < 3, MALFORMED, "QoS must be 0, 1 or 2")?;
-        ensure(
-            qos > 0 || flags & DUP == 0,
-            MALFORMED,
-            "a message with QoS 0 must not have the DUP flag",
-        )?;
+        if qos > 2 {
+            return malformed("QoS must be 0, 1 or 2");
+        }
+        if qos == 0 && flags & DUP != 0 {
+            return malformed("a message with QoS 0 must not have the DUP flag");
+        }
         let topic = self.read_utf8()?;
         let packet_id = if qos > 0 { self.read_packet_id()? } else { 0 };
-        let properties = self.message_properties(TOPIC_ALIAS)?;
-        Ok(Packet::Publish(
-            ApplicationMessage {
-                topic,
-                qos,
-                retain,
-                properties,
-                payload: std::mem::take(&mut self.rest),
-            },
-            packet_id,
-        ))
+        let message = ApplicationMessage {
+            topic,
+            qos,
+            retain,
+            properties: self.message_properties(TOPIC_ALIAS)?,
+            payload: std::mem::take(&mut self.rest),
+        };
+        Ok(Packet::Publish(message, packet_id))
     }
 
     /// Decodes any packet other than `PUBLISH`.
@@ -231,38 +219,19 @@ impl<'a> PacketReader<'a> {
             PUBACK | PUBREC | PUBREL | PUBCOMP => {
                 let packet_id = self.read_packet_id()?;
                 let (code, _) = self.reason(&[REASON_STRING])?;
-                let codes = if matches!(kind, PUBACK | PUBREC) {
-                    PUBACK_CODES
-                } else {
-                    PUBREL_CODES
+                let codes = match kind {
+                    PUBACK | PUBREC => PUBACK_CODES,
+                    _ => PUBREL_CODES,
                 };
-                ensure(
-                    codes.contains(&code),
-                    PROTOCOL_ERROR,
-                    "invalid reason code for this packet type",
-                )?;
+                if !codes.contains(&code) {
+                    return protocol_error("invalid reason code for this packet type");
+                }
                 Packet::Ack(kind, packet_id, code)
             }
             SUBSCRIBE => {
                 let packet_id = self.read_subscribe_packet_id()?;
                 let id = self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID);
-                let filters = self.filters(|reader| {
-                    let filter = reader.filter()?;
-                    let options = reader.read_u8()?;
-                    // The low two bits are the QoS. MQTT 5 adds flags, and Retain Handling (0 to 2)
-                    // in bits 4 and 5.
-                    let is_valid =
-                        options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
-                    ensure(is_valid, MALFORMED, "invalid subscription options")?;
-                    let is_valid =
-                        options & NO_LOCAL == 0 || filter::split_share(filter).0.is_none();
-                    ensure(
-                        is_valid,
-                        PROTOCOL_ERROR,
-                        "a shared subscription must not set No Local",
-                    )?;
-                    Ok((filter, options))
-                })?;
+                let filters = self.filters(PacketReader::filter_with_options)?;
                 Packet::Subscribe(packet_id, id.unwrap_or(0), filters)
             }
             UNSUBSCRIBE => {
@@ -278,16 +247,12 @@ impl<'a> PacketReader<'a> {
             }
             _ => {
                 // The packet type is one that clients may not send, or else its flags are invalid.
-                let is_client_packet = matches!(kind >> 4, 1 | 3..=8 | 10 | 12 | 14);
-                let reason = if is_client_packet {
-                    MALFORMED
-                } else {
-                    PROTOCOL_ERROR
+                let reason = match kind >> 4 {
+                    1 | 3..=8 | 10 | 12 | 14 => MALFORMED,
+                    _ => PROTOCOL_ERROR,
                 };
-                return Err(MqttError(
-                    reason,
-                    format!("invalid packet type or flags {kind:#04x}").into(),
-                ));
+                let message = format!("invalid packet type or flags {kind:#04x}");
+                return Err(MqttError(reason, message.into()));
             }
         })
     }
@@ -300,11 +265,10 @@ impl<'a> PacketReader<'a> {
             (name, level),
             (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84 | 5)
         );
-        ensure(
-            is_supported,
-            UNSUPPORTED_VERSION,
-            "unsupported protocol version: expected MQTT 3.1, 3.1.1 or 5",
-        )?;
+        if !is_supported {
+            let message = "unsupported protocol version: expected MQTT 3.1, 3.1.1 or 5";
+            return Err(MqttError(UNSUPPORTED_VERSION, message.into()));
+        }
 
         // The bit positions of the connect flags (MQTT 5.0, section 3.1.2.3).
         const RESERVED: u8 = 0;
@@ -318,11 +282,9 @@ impl<'a> PacketReader<'a> {
         let keep_alive_s = self.read_u16()?;
         let flag = |bit: u8| flags & 1 << bit != 0;
         let qos = flags >> 3 & 3;
-        ensure(
-            !flag(RESERVED) && qos < 3 && (flag(WILL) || qos == 0 && !flag(WILL_RETAIN)),
-            MALFORMED,
-            "invalid CONNECT flags",
-        )?;
+        if flag(RESERVED) || qos > 2 || !flag(WILL) && (qos > 0 || flag(WILL_RETAIN)) {
+            return malformed("invalid CONNECT flags");
+        }
 
         let properties = self.properties(&[
             SESSION_EXPIRY,
@@ -334,78 +296,78 @@ impl<'a> PacketReader<'a> {
             AUTHENTICATION_METHOD,
             AUTHENTICATION_DATA,
         ])?;
-        ensure(
-            properties.contains(AUTHENTICATION_METHOD) || !properties.contains(AUTHENTICATION_DATA),
-            PROTOCOL_ERROR,
-            "authentication data requires an authentication method",
-        )?;
-        ensure(
-            self.is_v5() || flag(USER_NAME) || !flag(PASSWORD),
-            MALFORMED,
-            "before MQTT 5, a password requires a user name",
-        )?;
-
-        let client_id = self.read_string()?;
-        let mut will = None;
-        if flag(WILL) {
-            let properties = self.message_properties(WILL_DELAY)?;
-            let topic = self.read_utf8()?;
-            let payload = self.read_binary()?;
-            will = Some(ApplicationMessage {
-                topic,
-                qos,
-                retain: flag(WILL_RETAIN),
-                properties,
-                payload,
-            });
+        if properties.contains(AUTHENTICATION_DATA) && !properties.contains(AUTHENTICATION_METHOD) {
+            return protocol_error("authentication data requires an authentication method");
         }
-        let user = if flag(USER_NAME) {
-            self.read_string()?
-        } else {
-            ""
-        };
-        let password = if flag(PASSWORD) {
-            self.read_binary()?
-        } else {
-            &[]
-        };
+        if !self.is_v5() && flag(PASSWORD) && !flag(USER_NAME) {
+            return malformed("before MQTT 5, a password requires a user name");
+        }
 
-        Ok(Connect {
+        let mut connect = Connect {
             version: self.version,
             is_bridge: level > 0x80,
             clean_start: flag(CLEAN_START),
             keep_alive_s,
             properties,
-            client_id,
-            will,
-            user,
-            password,
-        })
+            client_id: self.read_string()?,
+            will: None,
+            user: "",
+            password: &[],
+        };
+        if flag(WILL) {
+            connect.will = Some(ApplicationMessage {
+                qos,
+                retain: flag(WILL_RETAIN),
+                properties: self.message_properties(WILL_DELAY)?,
+                topic: self.read_utf8()?,
+                payload: self.read_binary()?,
+            });
+        }
+        if flag(USER_NAME) {
+            connect.user = self.read_string()?;
+        }
+        if flag(PASSWORD) {
+            connect.password = self.read_binary()?;
+        }
+        Ok(connect)
     }
 
     fn filter(&mut self) -> Result<&'a str> {
         let text = self.read_string()?;
-        ensure(
-            text.chars().all(is_printable),
-            MALFORMED,
-            "a filter must not contain control characters",
-        )?;
-        ensure(
-            filter::is_well_formed(text),
-            MALFORMED,
-            "invalid filter: expected a form such as a/+/c, a/# or $share/GROUP/a",
-        )?;
+        if !text.chars().all(is_printable) {
+            return malformed("a filter must not contain control characters");
+        }
+        if !filter::is_well_formed(text) {
+            return malformed(
+                "invalid filter: expected a form such as a/+/c, a/# or $share/GROUP/a",
+            );
+        }
         Ok(text)
+    }
+
+    /// Reads a filter of a `SUBSCRIBE`, and its subscription options.
+    fn filter_with_options(&mut self) -> Result<(&'a str, u8)> {
+        let filter = self.filter()?;
+        let options = self.read_u8()?;
+        // The low two bits are the QoS. MQTT 5 adds flags, and Retain Handling (0 to 2) in bits 4
+        // and 5.
+        let limit = if self.is_v5() { 0x30 } else { 3 };
+        if options & 3 == 3 || options >= limit {
+            return malformed("invalid subscription options");
+        }
+        if options & NO_LOCAL != 0 && filter.starts_with(SHARE_PREFIX) {
+            return protocol_error("a shared subscription must not set No Local");
+        }
+        Ok((filter, options))
     }
 
     fn filters<T>(&mut self, read_one: impl Fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let mut filters = vec![read_one(self)?];
         while !self.rest.is_empty() {
-            ensure(
-                filters.len() < MAX_FILTERS,
-                TOO_LARGE,
-                "a packet may have at most 10000 filters",
-            )?;
+            if filters.len() >= MAX_FILTERS {
+                let message = "a packet may have at most 10000 filters";
+                return Err(MqttError(TOO_LARGE, message.into()));
+            }
             filters.push(read_one(self)?);
         }
         Ok(filters)
@@ -413,19 +375,14 @@ impl<'a> PacketReader<'a> {
 
     /// Reads a reason code and properties. A packet may end before either of them.
     fn reason(&mut self, allowed: &[u8]) -> Result<(u8, Properties<'a>)> {
-        let reason = if self.is_v5() && !self.rest.is_empty() {
-            self.read_u8()?
-        } else {
-            0
-        };
-        Ok((
-            reason,
-            if self.rest.is_empty() {
-                Properties::default()
-            } else {
-                self.properties(allowed)?
-            },
-        ))
+        let mut reason = 0;
+        if self.is_v5() && !self.rest.is_empty() {
+            reason = self.read_u8()?;
+        }
+        if self.rest.is_empty() {
+            return Ok((reason, Properties::default()));
+        }
+        Ok((reason, self.properties(allowed)?))
     }
 
     /// Reads the properties of a `PUBLISH` or a will. `extra_id` is the one property that is
@@ -454,21 +411,16 @@ impl<'a> PacketReader<'a> {
         let mut properties = Properties::default();
         while !reader.rest.is_empty() {
             let id = reader.read_u8()?;
-            ensure(
-                id == USER_PROPERTY || allowed.contains(&id),
-                MALFORMED,
-                "property not allowed in this packet type",
-            )?;
-            ensure(
-                id == USER_PROPERTY || !properties.contains(id),
-                PROTOCOL_ERROR,
-                "a property may appear only once",
-            )?;
-            ensure(
-                properties.0.len() < MAX_PROPERTIES,
-                TOO_LARGE,
-                "a packet may have at most 256 properties",
-            )?;
+            if id != USER_PROPERTY && !allowed.contains(&id) {
+                return malformed("property not allowed in this packet type");
+            }
+            if id != USER_PROPERTY && properties.contains(id) {
+                return protocol_error("a property may appear only once");
+            }
+            if properties.0.len() >= MAX_PROPERTIES {
+                let message = "a packet may have at most 256 properties";
+                return Err(MqttError(TOO_LARGE, message.into()));
+            }
             properties.0.push((id, reader.value(id)?));
         }
         Ok(properties)
@@ -479,12 +431,9 @@ impl<'a> PacketReader<'a> {
             USER_PROPERTY => return Ok(PropValue::Pair(self.read_string()?, self.read_string()?)),
             RESPONSE_TOPIC => {
                 let topic = self.read_string()?;
-                let is_valid = !topic.is_empty() && !topic.contains(['+', '#']);
-                ensure(
-                    is_valid,
-                    PROTOCOL_ERROR,
-                    "a response topic must be non-empty, without wildcards",
-                )?;
+                if topic.is_empty() || topic.contains(['+', '#']) {
+                    return protocol_error("a response topic must be non-empty, without wildcards");
+                }
                 return Ok(PropValue::Text(topic));
             }
             CONTENT_TYPE | REASON_STRING | SERVER_REFERENCE | AUTHENTICATION_METHOD => {
@@ -502,19 +451,16 @@ impl<'a> PacketReader<'a> {
             MAXIMUM_PACKET_SIZE => (self.read_u32()?, 1..=u32::MAX),
             _ => (self.read_u32()?, 0..=u32::MAX),
         };
-        ensure(
-            range.contains(&number),
-            PROTOCOL_ERROR,
-            "property value out of range",
-        )?;
+        if !range.contains(&number) {
+            return protocol_error("property value out of range");
+        }
         Ok(PropValue::Number(number))
     }
 
     #[inline]
     fn take(&mut self, length: usize) -> Result<&'a [u8]> {
-        self.rest
-            .split_off(..length)
-            .ok_or_else(|| MqttError(MALFORMED, "packet ends in the middle of a field".into()))
+        let field = self.rest.split_off(..length);
+        field.map_or_else(|| malformed("packet ends in the middle of a field"), Ok)
     }
 
     #[inline]
@@ -532,8 +478,10 @@ impl<'a> PacketReader<'a> {
     }
 
     fn read_packet_id(&mut self) -> Result<u16> {
-        let id = self.read_u16()?;
-        ensure(id > 0, PROTOCOL_ERROR, "a packet ID must not be 0").map(|()| id)
+        match self.read_u16()? {
+            0 => protocol_error("a packet ID must not be 0"),
+            id => Ok(id),
+        }
     }
 
     /// Reads the packet ID of a `SUBSCRIBE` or `UNSUBSCRIBE`. As in Mosquitto, an ID of 0 is
@@ -550,19 +498,13 @@ impl<'a> PacketReader<'a> {
             let byte = self.read_u8()?;
             number |= u32::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                let is_shortest = byte > 0 || shift == 0;
-                ensure(
-                    is_shortest || !self.is_v5(),
-                    MALFORMED,
-                    "a length must use the shortest encoding",
-                )?;
+                if self.is_v5() && byte == 0 && shift > 0 {
+                    return malformed("a length must use the shortest encoding");
+                }
                 return Ok(number);
             }
         }
-        Err(MqttError(
-            MALFORMED,
-            "a length must not exceed four bytes".into(),
-        ))
+        malformed("a length must not exceed four bytes")
     }
 
     #[inline]
@@ -573,18 +515,15 @@ impl<'a> PacketReader<'a> {
 
     #[inline]
     fn read_utf8(&mut self) -> Result<&'a str> {
-        std::str::from_utf8(self.read_binary()?)
-            .map_err(|_| MqttError(MALFORMED, "strings must be UTF-8".into()))
+        std::str::from_utf8(self.read_binary()?).or_else(|_| malformed("strings must be UTF-8"))
     }
 
     fn read_string(&mut self) -> Result<&'a str> {
         let text = self.read_utf8()?;
-        ensure(
-            !text.contains('\0'),
-            MALFORMED,
-            "strings must not contain U+0000",
-        )
-        .map(|()| text)
+        if text.contains('\0') {
+            return malformed("strings must not contain U+0000");
+        }
+        Ok(text)
     }
 }
 

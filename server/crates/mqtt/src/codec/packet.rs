@@ -74,14 +74,16 @@ impl From<ProtocolError> for MqttError {
     }
 }
 
-/// Returns an [`MqttError`] unless `condition` is true.
-#[inline]
-pub(crate) fn ensure(condition: bool, reason: u8, message: &'static str) -> Result<(), MqttError> {
-    if condition {
-        Ok(())
-    } else {
-        Err(MqttError(reason, Cow::Borrowed(message)))
-    }
+/// Fails with the reason code Malformed Packet.
+#[cold]
+pub(crate) fn malformed<T>(message: &'static str) -> Result<T, MqttError> {
+    Err(MqttError(reason::MALFORMED, message.into()))
+}
+
+/// Fails with the reason code Protocol Error.
+#[cold]
+pub(crate) fn protocol_error<T>(message: &'static str) -> Result<T, MqttError> {
+    Err(MqttError(reason::PROTOCOL_ERROR, message.into()))
 }
 
 /// Maps a hub error code to an MQTT reason code.

@@ -7,7 +7,7 @@ use crate::codec::decode::{
 use crate::codec::encode::{WireFormat, text_property, u32_property};
 use crate::codec::message::{self, output_format};
 use crate::codec::packet::property::*;
-use crate::codec::packet::{CONNACK, CONNECT, MqttError, ensure, reason};
+use crate::codec::packet::{CONNACK, CONNECT, MqttError, protocol_error, reason};
 use crate::session::Outbound;
 use crate::sessions::record::{SessionKey, Will};
 use crate::sessions::{Mqtt, OpenedSession, SessionRequest};
@@ -73,11 +73,9 @@ impl Handshake {
     ) -> Result<usize, MqttError> {
         let server = &self.mqtt.server;
         let client = &self.client;
-        ensure(
-            bytes.first().is_none_or(|first| *first == CONNECT),
-            reason::PROTOCOL_ERROR,
-            "the first packet must be CONNECT",
-        )?;
+        if bytes.first().is_some_and(|first| *first != CONNECT) {
+            return protocol_error("the first packet must be CONNECT");
+        }
 
         let version = MqttVersion::detect(bytes);
         self.wire.is_v5 = version == MqttVersion::V5;
@@ -98,20 +96,15 @@ impl Handshake {
         }
 
         client.begin_stream(output_format(self.wire));
-        let has_method = connect.properties.contains(AUTHENTICATION_METHOD);
-        ensure(
-            !has_method,
-            reason::BAD_AUTHENTICATION_METHOD,
-            "enhanced authentication is not supported; use a password, a token or a certificate",
-        )?;
-        let is_valid_id = !connect.client_id.is_empty()
-            || self.wire.is_v5
-            || connect.clean_start && version != MqttVersion::V31;
-        ensure(
-            is_valid_id,
-            reason::BAD_CLIENT_ID,
-            "MQTT 3.1 and persistent sessions require a client ID",
-        )?;
+        if connect.properties.contains(AUTHENTICATION_METHOD) {
+            let message = "enhanced authentication is not supported; use a password, a token or a certificate";
+            return Err(MqttError(reason::BAD_AUTHENTICATION_METHOD, message.into()));
+        }
+        let needs_id = version == MqttVersion::V31 || !self.wire.is_v5 && !connect.clean_start;
+        if needs_id && connect.client_id.is_empty() {
+            let message = "MQTT 3.1 and persistent sessions require a client ID";
+            return Err(MqttError(reason::BAD_CLIENT_ID, message.into()));
+        }
 
         if self.pending_login.is_none() {
             self.pending_login = server.authenticate(

@@ -228,10 +228,7 @@ impl ActiveConnection {
     ) -> Result<(), MqttError> {
         match packet {
             Packet::Connect(_) | Packet::Publish(..) => {
-                return Err(MqttError(
-                    PROTOCOL_ERROR,
-                    "CONNECT may be sent only once".into(),
-                ));
+                return protocol_error("CONNECT may be sent only once");
             }
             Packet::Ping => self.responses.push(Response::Ping),
             Packet::Ack(PUBREL, packet_id, _) => self.handle_release(packet_id),
@@ -265,9 +262,9 @@ impl ActiveConnection {
         code: u8,
         turn: &mut TurnContext,
     ) -> Result<(), MqttError> {
-        let is_expected = self.session.ack(kind, packet_id, code, turn);
-        let message = "the acknowledgment does not match the QoS of its message";
-        ensure(is_expected, PROTOCOL_ERROR, message)?;
+        if !self.session.ack(kind, packet_id, code, turn) {
+            return protocol_error("the acknowledgment does not match the QoS of its message");
+        }
         if kind == PUBREC && code < UNSPECIFIED {
             self.responses
                 .push(Response::ack(PUBREL, packet_id, SUCCESS));
@@ -279,8 +276,9 @@ impl ActiveConnection {
     fn handle_disconnect(&mut self, code: u8, expiry_s: Option<u32>) -> Result<(), MqttError> {
         let mut state = self.session.state.lock();
         let expiry_s = expiry_s.unwrap_or(state.expiry_s).min(MAX_SESSION_EXPIRY_S);
-        let message = "only CONNECT can make a session persistent";
-        ensure(state.expiry_s > 0 || expiry_s == 0, PROTOCOL_ERROR, message)?;
+        if state.expiry_s == 0 && expiry_s > 0 {
+            return protocol_error("only CONNECT can make a session persistent");
+        }
 
         state.expiry_s = expiry_s;
         // A normal disconnect discards the will.

@@ -57,27 +57,21 @@ impl ActiveConnection {
         let Some(alias) = incoming.properties.number(property::TOPIC_ALIAS) else {
             return Ok(incoming.topic.into());
         };
-        ensure(
-            (1..=MAX_TOPIC_ALIASES.into()).contains(&alias),
-            BAD_ALIAS,
-            "a topic alias must be from 1 to 64",
-        )?;
-        ensure(
-            incoming.topic.len() <= MAX_ENCODED_CHANNEL_BYTES,
-            BAD_TOPIC,
-            "a topic may have at most 1024 bytes",
-        )?;
+        if !(1..=MAX_TOPIC_ALIASES.into()).contains(&alias) {
+            let message = "a topic alias must be from 1 to 64";
+            return Err(MqttError(BAD_ALIAS, message.into()));
+        }
+        if incoming.topic.len() > MAX_ENCODED_CHANNEL_BYTES {
+            let message = "a topic may have at most 1024 bytes";
+            return Err(MqttError(BAD_TOPIC, message.into()));
+        }
         if !incoming.topic.is_empty() {
             self.aliases.insert(alias, incoming.topic.into());
         }
-        let topic = self
-            .aliases
-            .get(&alias)
-            .map(|topic| topic.to_string().into());
-        topic.ok_or(MqttError(
-            PROTOCOL_ERROR,
-            "a topic alias must be defined before it is used".into(),
-        ))
+        match self.aliases.get(&alias) {
+            Some(topic) => Ok(topic.to_string().into()),
+            None => protocol_error("a topic alias must be defined before it is used"),
+        }
     }
 
     /// Adds a message to the pending batch. A retained message is published immediately, in a batch

@@ -2,7 +2,7 @@
 
 use super::ActiveConnection;
 use crate::codec::packet::reason::UNSPECIFIED;
-use crate::codec::packet::{MqttError, PINGRESP, PUBREC, ensure};
+use crate::codec::packet::{MqttError, PINGRESP, PUBREC};
 use hubbub_hub::{CommitReceipt, TurnContext};
 
 /// The number of socket reads allowed while responses wait for a commit. Reading ahead lets the
@@ -126,7 +126,10 @@ impl ActiveConnection {
             });
         }
         let message = "the database could not store a message";
-        ensure(!must_disconnect, UNSPECIFIED, message)
+        if must_disconnect {
+            return Err(MqttError(UNSPECIFIED, message.into()));
+        }
+        Ok(())
     }
 
     /// If `response` acknowledges a message whose commit has failed, makes it negative, releases
