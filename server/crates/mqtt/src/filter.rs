@@ -39,6 +39,13 @@ pub struct ParsedFilter {
     pub parent: Option<Pattern>,
 }
 
+impl ParsedFilter {
+    /// Iterates over the pattern and its parent.
+    pub fn patterns(&self) -> impl Iterator<Item = &Pattern> {
+        [&self.pattern].into_iter().chain(&self.parent)
+    }
+}
+
 impl TopicFilter {
     /// Creates a filter that has no subscription number yet.
     pub fn new(text: &str, options: u8, subscription_id: u32) -> TopicFilter {
@@ -66,24 +73,20 @@ impl TopicFilter {
 
         let pattern = TOPICS.pattern(levels)?;
         // The parent of `/#` would be the empty topic, which does not exist.
-        let parent = levels
-            .strip_suffix("/#")
-            .filter(|parent| !parent.is_empty())
-            .map(|parent| TOPICS.pattern(parent))
-            .transpose()?;
+        let parent = match levels.strip_suffix("/#") {
+            Some("") | None => None,
+            Some(parent) => Some(TOPICS.pattern(parent)?),
+        };
 
         // In MQTT, shared subscriptions form one group only if both the share name and the filter
         // are equal (MQTT 5.0, section 4.8.2). The hub instead merges groups that have the same
         // name and overlapping patterns. To prevent that, a filter with wildcards uses its whole
         // text as the group name. Filters without wildcards cannot overlap, so they use the plain
         // share name. This lets clients of other protocols join the same group.
-        let group = group.map(|name| {
-            translate::group_name(if pattern.has_wildcards() {
-                &self.text
-            } else {
-                name
-            })
-        });
+        let group = match group {
+            Some(_) if pattern.has_wildcards() => Some(translate::group_name(&self.text)),
+            name => name.map(translate::group_name),
+        };
         Ok(ParsedFilter {
             group,
             pattern,
@@ -142,7 +145,7 @@ pub(super) fn is_well_formed(text: &str) -> bool {
 }
 
 /// Splits a filter into its share name, if any, and its topic levels.
-pub(super) fn split_share(text: &str) -> (Option<&str>, &str) {
+fn split_share(text: &str) -> (Option<&str>, &str) {
     let Some(shared) = text.strip_prefix(SHARE_PREFIX) else {
         return (None, text);
     };

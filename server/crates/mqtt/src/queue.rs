@@ -61,17 +61,8 @@ pub(super) struct QueueEntry {
 }
 
 impl QueueEntry {
-    /// Creates an entry without content.
-    pub(super) fn new(id: EntryId, delivery: PublishFields) -> QueueEntry {
-        QueueEntry {
-            id,
-            delivery,
-            ..QueueEntry::default()
-        }
-    }
-
-    /// Creates an entry without content, for a live message that matches `filter`. `group` is set
-    /// if the subscription is shared.
+    /// Creates an entry without content, for a message that matches `filter`. `group` is set if
+    /// the subscription is shared.
     pub(super) fn for_filter(
         id: MessageId,
         attrs: &MessageAttributes,
@@ -79,8 +70,10 @@ impl QueueEntry {
         group: Option<Box<SharedGroup>>,
     ) -> QueueEntry {
         QueueEntry {
+            id: (id, filter.number),
+            delivery: filter.delivery(attrs),
             group,
-            ..QueueEntry::new((id, filter.number), filter.delivery(attrs))
+            ..QueueEntry::default()
         }
     }
 
@@ -98,13 +91,9 @@ impl QueueEntry {
     /// Server events and inbox messages are never stored, so they are never redelivered.
     pub(super) fn redelivery_group(&self) -> Option<&SharedGroup> {
         let group = self.group.as_deref()?;
-        if self.delivery.qos != 1 && self.delivery.packet_id != 0 {
-            return None;
-        }
-        self.message
-            .as_deref()
-            .is_some_and(|(channel, _)| !is_live_only(channel))
-            .then_some(group)
+        let (channel, _) = self.message.as_deref()?;
+        let is_sent_qos2 = self.delivery.qos != 1 && self.delivery.packet_id != 0;
+        (!is_sent_qos2 && !is_live_only(channel)).then_some(group)
     }
 
     /// Releases the entry's [`AckHold`], if any.
@@ -116,12 +105,10 @@ impl QueueEntry {
 
     /// Returns the estimated memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let group = self
-            .group
-            .as_ref()
-            .map_or(0, |group| group.name.len() + group.filter.len());
+        let group = self.group.as_ref();
+        let group_bytes = group.map_or(0, |group| group.name.len() + group.filter.len());
         self.message.as_deref().map_or(0, |(channel, message)| {
-            OVERHEAD_BYTES + group + channel.len() + message.byte_len()
+            OVERHEAD_BYTES + group_bytes + channel.len() + message.byte_len()
         })
     }
 }
@@ -166,11 +153,8 @@ impl OutboundQueue {
 
     /// Iterates over all QoS 1 and 2 entries, including deferred ones.
     pub(super) fn entries(&mut self) -> impl Iterator<Item = &mut QueueEntry> {
-        self.entries.iter_mut().chain(
-            self.deferred
-                .iter_mut()
-                .filter(|entry| entry.delivery.qos > 0),
-        )
+        let deferred = self.deferred.iter_mut().filter(|it| it.delivery.qos > 0);
+        self.entries.iter_mut().chain(deferred)
     }
 
     pub(super) fn deferred_bytes(&self) -> usize {
@@ -232,11 +216,8 @@ impl OutboundQueue {
     /// Applies an acknowledgment. Returns `None` if no message in flight has this packet ID.
     pub(super) fn ack(&mut self, kind: u8, packet_id: u16, code: u8) -> Option<AckOutcome<'_>> {
         let at = self.find(packet_id)?;
-        match (
-            kind,
-            self.entries[at].delivery.qos,
-            self.entries[at].is_released,
-        ) {
+        let entry = &self.entries[at];
+        match (kind, entry.delivery.qos, entry.is_released) {
             (PUBREC, 2, _) if code < reason::UNSPECIFIED => {
                 let entry = &mut self.entries[at];
                 self.bytes -= entry.bytes();
@@ -307,7 +288,7 @@ mod tests {
                 // Force the packet IDs to wrap around.
                 queue.last_packet_id = u16::MAX - 1;
                 let delivery = PublishFields { qos, ..PublishFields::default() };
-                let entry = QueueEntry::new((MessageId::default(), n), delivery);
+                let entry = QueueEntry { id: (MessageId::default(), n), delivery, ..QueueEntry::default() };
                 queue.push(entry.with_message("a", &Item::new(Payload::Text("x"))));
                 let sent = queue.send_next().expect("an entry was just pushed");
                 prop_assert_eq!(sent.id.1, n);

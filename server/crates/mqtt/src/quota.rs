@@ -51,10 +51,8 @@ impl TenantBytes {
         resource: &str,
     ) -> Result<(), ProtocolError> {
         if self.total + bytes > capacity || !memory::may_hold(bytes) {
-            return Err(ProtocolError::new(
-                Code::TooMany,
-                format!("no capacity for more {resource}"),
-            ));
+            let message = format!("no capacity for more {resource}");
+            return Err(ProtocolError::new(Code::TooMany, message));
         }
         if !owner.may_hold(self.used_by(owner) + bytes, self.total, capacity) {
             return Err(quota::exceeded(resource));

@@ -12,7 +12,7 @@
 use super::codec::encode::WireFormat;
 use super::codec::message::{self, MessageAttributes, PublishFields};
 use super::codec::packet::PUBREL;
-use super::filter::{NO_LOCAL, ParsedFilter, RETAIN_AS_PUBLISHED, TopicFilter};
+use super::filter::{NO_LOCAL, RETAIN_AS_PUBLISHED, TopicFilter};
 use super::queue::{AckOutcome, EntryId, OutboundQueue, QueueEntry, SharedGroup};
 use super::sessions::buffer::{QueueProgress, SessionWrite, WriteBuffer};
 use super::sessions::record::{PendingWill, SessionKey, Will};
@@ -109,11 +109,22 @@ impl SessionState {
 
     /// Returns whether a subscription from the database still exists in this session.
     pub(super) fn has_filter(&self, stored: &TopicFilter) -> bool {
-        let found = self
-            .filters
-            .binary_search_by_key(&stored.number, |filter| filter.number);
+        let found = self.find_filter(stored.number);
         found.is_ok_and(|at| self.filters[at].text == stored.text)
     }
+
+    /// Returns the index of a subscription in `filters`, or else the index at which to insert it.
+    fn find_filter(&self, number: u64) -> Result<usize, usize> {
+        self.filters.binary_search_by_key(&number, |it| it.number)
+    }
+}
+
+/// How the `PUBLISH` packets to one client are encoded.
+#[derive(Clone, Copy)]
+pub(super) struct PublishFormat {
+    pub wire: WireFormat,
+    /// The size of the largest packet that the client accepts, in bytes.
+    pub max_packet_size: usize,
 }
 
 /// The sending side of a connection.
@@ -121,15 +132,13 @@ pub(super) struct Outbound {
     /// A copy of the client's login, because the client lock must not be acquired inside the
     /// session lock.
     login: Option<Arc<Login>>,
-    wire: WireFormat,
+    format: PublishFormat,
     /// The maximum number of messages in flight.
     window: usize,
-    /// The size of the largest packet that the client accepts, in bytes.
-    max_packet_size: usize,
     queue: OutboundQueue,
     /// The position up to which the session's stored queue has been loaded. `None` until the first
     /// load; no queued message is sent before then.
-    pub cursor: Option<i64>,
+    cursor: Option<i64>,
     /// Delivered entries that have yet to be removed from the stored queue.
     pending_removals: Vec<EntryId>,
     /// When the queue's unsaved changes (its *progress*) are next due to be saved.
@@ -140,17 +149,11 @@ pub(super) struct Outbound {
 }
 
 impl Outbound {
-    pub(super) fn new(
-        client: &Client,
-        wire: WireFormat,
-        window: usize,
-        max_packet_size: usize,
-    ) -> Outbound {
+    pub(super) fn new(client: &Client, format: PublishFormat, window: usize) -> Outbound {
         Outbound {
             login: client.login(),
-            wire,
+            format,
             window,
-            max_packet_size,
             queue: OutboundQueue::default(),
             cursor: None,
             pending_removals: Vec::new(),
@@ -206,27 +209,20 @@ impl LiveSession {
         check_quota: impl FnOnce() -> Result<(), ProtocolError>,
         turn: &mut TurnContext,
     ) -> Result<TopicFilter, ProtocolError> {
-        let hub = &self.server.hub;
+        let max = self.server.hub.limits.max_subscriptions;
         let peers_share_retained =
             self.server.has_shared_database() && self.server.cluster.peers.has_links();
         let mut state = self.state.lock();
         let filters = &state.filters;
-        let existing = filters
-            .iter()
-            .find(|existing| existing.text == filter.text)
-            .map(|existing| existing.number);
+        let existing = filters.iter().find(|it| it.text == filter.text);
+        let existing = existing.map(|it| it.number);
         filter.number = existing.unwrap_or_else(|| state.next_number());
         filter.retained_pending = filter.wants_retained(existing.is_none());
-        if existing.is_none() && filters.len() >= hub.limits.max_subscriptions {
-            let message = format!(
-                "a client may have at most {} subscriptions",
-                hub.limits.max_subscriptions
-            );
+        if existing.is_none() && filters.len() >= max {
+            let message = format!("a client may have at most {max} subscriptions");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
-        state
-            .superseded
-            .retain(|(number, _)| *number != filter.number);
+        state.superseded.retain(|(it, _)| *it != filter.number);
         if existing.is_none() && filter.retained_pending && peers_share_retained {
             state.unconfirmed.insert(filter.number);
         } else if existing.is_none() {
@@ -242,14 +238,14 @@ impl LiveSession {
         }
         self.register_filter(&filter, turn)?;
 
-        let filters = &mut self.state.lock().filters;
-        match filters.binary_search_by_key(&filter.number, |existing| existing.number) {
-            Ok(at) => filters[at] = filter.clone(),
+        let mut state = self.state.lock();
+        match state.find_filter(filter.number) {
+            Ok(at) => state.filters[at] = filter.clone(),
             Err(at) => {
-                if filters.is_empty() {
-                    filters.reserve_exact(1);
+                if state.filters.is_empty() {
+                    state.filters.reserve_exact(1);
                 }
-                filters.insert(at, filter.clone());
+                state.filters.insert(at, filter.clone());
             }
         }
         Ok(filter)
@@ -273,17 +269,9 @@ impl LiveSession {
         filter: &TopicFilter,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
-        let ParsedFilter {
-            group,
-            pattern,
-            parent,
-        } = filter.parse()?;
-        let has_no_size_limit = self
-            .state
-            .lock()
-            .outbound
-            .as_ref()
-            .is_some_and(|outbound| outbound.max_packet_size == usize::MAX);
+        let parsed = filter.parse()?;
+        let format = self.state.lock().outbound.as_ref().map(|it| it.format);
+        let has_no_size_limit = format.is_some_and(|it| it.max_packet_size == usize::MAX);
         let subscription_for = |pattern| {
             let handler = SubscriptionHandler {
                 session: self.clone(),
@@ -291,10 +279,10 @@ impl LiveSession {
                 acl: ReadFilter::new(&self.server.access, &self.client, &pattern),
                 group: Mutex::default(),
                 uses_shared_encoding: filter.qos() == 0 && has_no_size_limit,
-                is_indexed: self.is_persistent() && group.is_none(),
+                is_indexed: self.is_persistent() && parsed.group.is_none(),
             };
             ClientSubscription {
-                group: group.clone(),
+                group: parsed.group.clone(),
                 number: filter.number,
                 handler: Some(Arc::new(handler)),
                 ..ClientSubscription::new(pattern)
@@ -308,30 +296,24 @@ impl LiveSession {
                 .authorize_subscribe(&self.client, std::slice::from_ref(subscription))
                 .is_ok()
         };
-        let parent = parent.map(subscription_for).filter(is_authorized);
-        let primary = Some(subscription_for(pattern))
-            .filter(|primary| parent.is_none() || is_authorized(primary));
-        self.server.subscribe(
-            &self.client,
-            &primary.into_iter().chain(parent).collect::<Vec<_>>(),
-            turn,
-        )
+        let mut subscriptions = Vec::from_iter(parsed.parent.map(subscription_for));
+        subscriptions.retain(is_authorized);
+        let primary = subscription_for(parsed.pattern);
+        if subscriptions.is_empty() || is_authorized(&primary) {
+            subscriptions.insert(0, primary);
+        }
+        self.server.subscribe(&self.client, &subscriptions, turn)
     }
 
     /// Removes the subscription with this filter text and returns its number.
     pub(super) fn unsubscribe(&self, text: &str, turn: &mut TurnContext) -> Option<u64> {
         let mut state = self.state.lock();
         turn.consume_budget(state.filters.len());
-        let at = state
-            .filters
-            .iter()
-            .position(|existing| *existing.text == *text)?;
+        let at = state.filters.iter().position(|it| *it.text == *text)?;
         let number = state.filters.remove(at).number;
         drop(state);
-        self.server
-            .hub
-            .channels
-            .unsubscribe_number(&self.client, number);
+        let channels = &self.server.hub.channels;
+        channels.unsubscribe_number(&self.client, number);
         Some(number)
     }
 
@@ -365,27 +347,19 @@ impl LiveSession {
 
     /// Sends the oldest deferred message, or stops deferring if there is none.
     fn send_deferred(&self, state: &mut SessionState, turn: &mut TurnContext) {
-        let next = state
+        let entry = state
             .outbound
             .as_mut()
-            .and_then(|outbound| Some((outbound.queue.pop_deferred()?, outbound)));
-        let Some((entry, outbound)) = next else {
+            .and_then(|it| it.queue.pop_deferred());
+        let (Some(entry), Some(outbound)) = (entry, &mut state.outbound) else {
             return self.is_deferring.store(false, Ordering::Relaxed);
         };
         turn.consume_budget(MESSAGE_COST / 4 + entry.bytes());
         if entry.delivery.qos > 0 {
             outbound.queue.push(entry);
             self.send_queued(outbound, turn);
-        } else if let Some((channel, message)) = entry.message.as_deref()
-            && self.is_deliverable(&entry, outbound.login.as_deref(), turn)
-        {
-            self.write_publish(
-                (outbound.wire, outbound.max_packet_size),
-                entry.delivery,
-                channel,
-                &message.item(),
-                turn,
-            );
+        } else {
+            self.write_entry(&entry, outbound.format, outbound.login.as_deref(), turn);
         }
     }
 
@@ -403,27 +377,20 @@ impl LiveSession {
 
     /// Returns `true` if the client currently has read permission for `channel`.
     pub(super) fn can_read(&self, channel: &str) -> bool {
-        Caller::new(self.client.clone())
-            .authorize(
-                Permission::Read,
-                SubjectKind::Channel,
-                channel,
-                &self.server.access,
-            )
+        let caller = Caller::new(self.client.clone());
+        let access = &self.server.access;
+        caller
+            .authorize(Permission::Read, SubjectKind::Channel, channel, access)
             .is_ok()
     }
 
     /// Returns `true` if messages are waiting to be sent, or the queue has reached a quarter of its
     /// size limit.
     pub(super) fn has_send_backlog(&self) -> bool {
-        let is_filling = |queue: &OutboundQueue| {
-            queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4
+        let Some(Outbound { queue, .. }) = &self.state.lock().outbound else {
+            return false;
         };
-        self.state
-            .lock()
-            .outbound
-            .as_ref()
-            .is_some_and(|outbound| is_filling(&outbound.queue))
+        queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4
     }
 
     /// Returns `true` if a payload of `bytes` is large and would leave less than a quarter of the
@@ -482,7 +449,7 @@ impl LiveSession {
         }
         if let Some((channel, message)) = entry.message.as_deref()
             && state.is_scanning
-            && MessageAttributes::from_headers(message.headers.as_json()).retain
+            && MessageAttributes::of(message).retain
         {
             state.superseded.insert((number, channel.as_str().into()));
         }
@@ -501,9 +468,9 @@ impl LiveSession {
         let Some(outbound) = &mut state.outbound else {
             return;
         };
-        let encoding = (outbound.wire, outbound.max_packet_size);
+        let format = outbound.format;
         if entry.delivery.qos == 0 {
-            self.write_publish(encoding, entry.delivery, channel, item, turn);
+            self.write_publish(format, entry.delivery, channel, item, turn);
             return;
         }
         if !self.is_persistent()
@@ -513,9 +480,9 @@ impl LiveSession {
         {
             // The message can never be retransmitted, so it need not be copied.
             outbound.queue.push(entry);
-            if outbound.queue.send_next().is_some_and(|sent| {
-                !self.write_publish(encoding, sent.delivery, channel, item, turn)
-            }) {
+            if let Some(sent) = outbound.queue.send_next()
+                && !self.write_publish(format, sent.delivery, channel, item, turn)
+            {
                 outbound.queue.remove_last_sent();
             }
             return;
@@ -570,6 +537,12 @@ impl LiveSession {
         Some(entry.with_message(channel, item))
     }
 
+    /// Returns the position up to which the stored queue has been loaded, or `None` before the
+    /// first load and after the connection has closed.
+    pub(super) fn cursor(&self) -> Option<i64> {
+        self.state.lock().outbound.as_ref()?.cursor
+    }
+
     /// Queues entries that were read from the stored queue, and advances the cursor to `position`.
     /// No queued message is sent before the first call.
     pub(super) fn load_stored(
@@ -607,11 +580,10 @@ impl LiveSession {
         let Some(outbound) = &mut self.state.lock().outbound else {
             return Vec::new();
         };
-        let entries = outbound
+        outbound
             .queue
             .entries()
-            .filter(|entry| !entry.is_stored && entry.redelivery_group().is_some());
-        entries
+            .filter(|entry| !entry.is_stored && entry.redelivery_group().is_some())
             .map(|entry| QueueEntry {
                 group: entry.group.take(),
                 ..entry.clone()
@@ -673,11 +645,7 @@ impl LiveSession {
             return self.schedule_save(outbound, now + WRITE_BEHIND_DELAY);
         }
 
-        let next = outbound
-            .queue
-            .entries()
-            .filter_map(|entry| entry.store_at)
-            .min();
+        let next = outbound.queue.entries().filter_map(|it| it.store_at).min();
         self.submit_progress(outbound, next.is_some_and(|at| at <= now), turn);
         if let Some(next) = next.filter(|at| *at > now) {
             self.schedule_save(outbound, next);
@@ -734,27 +702,17 @@ impl LiveSession {
     /// Sends queued messages while the window and the outbox have capacity.
     fn send_queued(&self, outbound: &mut Outbound, turn: &mut TurnContext) {
         while outbound.queue.has_unsent() && self.can_send(outbound) {
-            let wire = outbound.wire;
+            let wire = outbound.format.wire;
             let Some(entry) = outbound.queue.send_next() else {
                 return;
             };
             let delivery = entry.delivery;
             // An entry without content is a QoS 2 message that the client has already received.
-            let Some((channel, message)) = entry.message.as_deref() else {
+            if entry.message.is_none() {
                 turn.write(&self.client, 0, |out| {
                     wire.push_framed(out, |out| wire.push_ack(PUBREL, delivery.packet_id, 0, out))
                 });
-                continue;
-            };
-            if !self.is_deliverable(entry, outbound.login.as_deref(), turn)
-                || !self.write_publish(
-                    (wire, outbound.max_packet_size),
-                    delivery,
-                    channel,
-                    &message.item(),
-                    turn,
-                )
-            {
+            } else if !self.write_entry(entry, outbound.format, outbound.login.as_deref(), turn) {
                 if let Some(entry) = outbound.queue.remove_last_sent() {
                     self.complete_entry(outbound, &entry, turn);
                 }
@@ -765,34 +723,33 @@ impl LiveSession {
         }
     }
 
-    /// Returns `true` if a queued message has not expired and the client still has permission to
-    /// read it.
-    fn is_deliverable(
+    /// Writes the `PUBLISH` of a queued message. Returns `false`, writing nothing, if the message
+    /// has expired or is too large, or if the client may no longer read it.
+    fn write_entry(
         &self,
         entry: &QueueEntry,
+        format: PublishFormat,
         login: Option<&Login>,
-        turn: &TurnContext,
+        turn: &mut TurnContext,
     ) -> bool {
         let Some((channel, message)) = entry.message.as_deref() else {
             return false;
         };
-        let is_unexpired = entry.delivery.is_dup
-            || MessageAttributes::from_headers(message.headers.as_json()).expires_ms
-                > turn.now.unix_ms;
+        if !entry.delivery.is_dup && MessageAttributes::of(message).expires_ms <= turn.now.unix_ms {
+            return false;
+        }
         // Inboxes are not subject to ACLs.
-        is_unexpired
-            && (channel.starts_with("$inbox.") && !entry.is_stored
-                || self
-                    .server
-                    .access
-                    .can_see(login, SubjectKind::Channel, channel))
+        let access = &self.server.access;
+        let may_read = channel.starts_with("$inbox.") && !entry.is_stored
+            || access.can_see(login, SubjectKind::Channel, channel);
+        may_read && self.write_publish(format, entry.delivery, channel, &message.item(), turn)
     }
 
     /// Writes a `PUBLISH`. Returns `false`, writing nothing, if it exceeds the client's maximum
     /// packet size.
     fn write_publish(
         &self,
-        (wire, max_packet_size): (WireFormat, usize),
+        format: PublishFormat,
         delivery: PublishFields,
         channel: &str,
         item: &Item<'_>,
@@ -800,10 +757,10 @@ impl LiveSession {
     ) -> bool {
         let mut fits = true;
         turn.write(&self.client, 1, |out| {
-            wire.push_framed(out, |out| {
+            format.wire.push_framed(out, |out| {
                 let start = out.len();
-                delivery.push_publish(channel, item, wire, out);
-                fits = out.len() - start <= max_packet_size;
+                delivery.push_publish(channel, item, format.wire, out);
+                fits = out.len() - start <= format.max_packet_size;
                 if !fits {
                     out.truncate(start);
                 }
@@ -844,14 +801,11 @@ impl Handler for SubscriptionHandler {
         publisher: Option<u64>,
         turn: &mut TurnContext,
     ) -> HandlerAction {
-        let SubscriptionHandler {
-            session, filter, ..
-        } = self;
+        let session = &self.session;
+        let filter = &self.filter;
         let mut messages = messages.peekable();
-        if messages
-            .peek()
-            .is_some_and(|first| filter.excludes(first.channel))
-        {
+        let first = messages.peek();
+        if first.is_some_and(|first| filter.excludes(first.channel)) {
             // Deliver none of the messages.
             return HandlerAction::Deliver(0, 0);
         }
@@ -861,17 +815,11 @@ impl Handler for SubscriptionHandler {
         }
         if self.uses_shared_encoding
             && !session.is_deferring.load(Ordering::Relaxed)
-            && !messages
-                .peek()
-                .is_some_and(|first| session.would_fill_outbox(first.payload.len()))
+            && !first.is_some_and(|first| session.would_fill_outbox(first.payload.len()))
         {
-            return HandlerAction::Deliver(
-                messages.len(),
-                message::encoding_key(
-                    filter.subscription_id,
-                    filter.has_option(RETAIN_AS_PUBLISHED),
-                ),
-            );
+            let keeps_retain = filter.has_option(RETAIN_AS_PUBLISHED);
+            let key = message::encoding_key(filter.subscription_id, keeps_retain);
+            return HandlerAction::Deliver(messages.len(), key);
         }
 
         let group = self.group.lock().clone();
@@ -886,13 +834,8 @@ impl Handler for SubscriptionHandler {
             let id = message.id.unwrap_or_default();
             let entry = QueueEntry::for_filter(id, &attrs, filter, group.clone());
             if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(message.channel) {
-                session.send_or_defer(
-                    &mut state,
-                    entry,
-                    message.channel,
-                    &message::to_item(&message),
-                    turn,
-                );
+                let item = message::to_item(&message);
+                session.send_or_defer(&mut state, entry, message.channel, &item, turn);
             }
         }
         HandlerAction::Handled

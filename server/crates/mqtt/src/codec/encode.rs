@@ -46,10 +46,8 @@ impl WireFormat {
         let mut encoded_properties = Vec::new();
         self.push_properties(properties, &mut encoded_properties);
         out.push(kind);
-        push_varint(
-            variable_header.len() + encoded_properties.len() + payload.len(),
-            out,
-        );
+        let length = variable_header.len() + encoded_properties.len() + payload.len();
+        push_varint(length, out);
         for part in [variable_header, &encoded_properties, payload] {
             out.extend_from_slice(part);
         }
@@ -58,12 +56,11 @@ impl WireFormat {
     /// Appends a `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`.
     pub fn push_ack(self, kind: u8, packet_id: u16, reason: u8, out: &mut Vec<u8>) {
         let [high, low] = packet_id.to_be_bytes();
-        let reason = Some(reason).filter(|reason| self.is_v5 && *reason > 0);
-        out.extend(
-            [kind, 2 + u8::from(reason.is_some()), high, low]
-                .into_iter()
-                .chain(reason),
-        );
+        if self.is_v5 && reason > 0 {
+            out.extend([kind, 3, high, low, reason]);
+        } else {
+            out.extend([kind, 2, high, low]);
+        }
     }
 
     /// Appends a `CONNACK` that rejects the connection. Before MQTT 5, appends nothing if `code`
@@ -78,13 +75,8 @@ impl WireFormat {
             reason::NOT_AUTHORIZED => 5,
             _ => return,
         };
-        self.push_packet(
-            CONNACK,
-            &[0, code],
-            &text_property(property::REASON_STRING, message),
-            &[],
-            out,
-        );
+        let properties = text_property(property::REASON_STRING, message);
+        self.push_packet(CONNACK, &[0, code], &properties, &[], out);
     }
 
     /// Appends a `DISCONNECT` that refers the client to the servers in `alternatives`. Appends
@@ -99,10 +91,8 @@ impl WireFormat {
         if self.is_v5 {
             let mut properties = text_property(property::REASON_STRING, message);
             if !alternatives.is_empty() {
-                properties.extend(text_property(
-                    property::SERVER_REFERENCE,
-                    &alternatives.join(" "),
-                ));
+                let servers = alternatives.join(" ");
+                properties.extend(text_property(property::SERVER_REFERENCE, &servers));
             }
             self.push_packet(DISCONNECT, &[code], &properties, &[], out);
         }

@@ -57,13 +57,8 @@ pub(crate) fn to_hub_message<'a>(
     incoming: &decode::ApplicationMessage<'a>,
     now_ms: Option<i64>,
 ) -> Result<ItemBuf<'a>, ProtocolError> {
-    if incoming
-        .properties
-        .0
-        .iter()
-        .all(|(id, _)| *id == TOPIC_ALIAS)
-        && !incoming.retain
-    {
+    let properties = &incoming.properties;
+    if properties.0.iter().all(|(id, _)| *id == TOPIC_ALIAS) && !incoming.retain {
         let qos = usize::from(incoming.qos);
         let (payload, headers) = match Payload::detect(incoming.payload) {
             text @ Payload::Text(_) => (text, QOS_ONLY_HEADERS[qos]),
@@ -83,7 +78,7 @@ pub(crate) fn to_hub_message<'a>(
     if incoming.retain {
         headers.append_protocol_header(RETAIN_HEADER, "1");
     }
-    for property in &incoming.properties.0 {
+    for property in &properties.0 {
         match *property {
             (PAYLOAD_FORMAT, PropValue::Number(format)) => {
                 headers.append_protocol_header(UTF8_HEADER, &format.to_string())
@@ -104,11 +99,7 @@ pub(crate) fn to_hub_message<'a>(
 
     let mut message = ItemBuf::from_bytes(incoming.payload, headers.headers, reply);
     if let Some(now_ms) = now_ms {
-        set_expiry(
-            &mut message,
-            incoming.properties.number(MESSAGE_EXPIRY),
-            now_ms,
-        );
+        set_expiry(&mut message, properties.number(MESSAGE_EXPIRY), now_ms);
     }
     Ok(message)
 }
@@ -116,18 +107,14 @@ pub(crate) fn to_hub_message<'a>(
 /// Sets a message to expire `seconds` after `now_ms`. As in Mosquitto, 0 means never.
 pub(crate) fn set_expiry(message: &mut ItemBuf<'_>, seconds: Option<u32>, now_ms: i64) {
     if let Some(seconds @ 1..) = seconds {
-        message.headers.append(
-            EXPIRES_HEADER,
-            &(now_ms + 1000 * i64::from(seconds)).to_string(),
-        );
+        let at_ms = now_ms + 1000 * i64::from(seconds);
+        message.headers.append(EXPIRES_HEADER, &at_ms.to_string());
     }
 }
 
 /// Marks a message as a redelivery and records its number of failed attempts.
 pub(crate) fn set_attempts(message: &mut ItemBuf<'_>, attempts: u8) {
-    message
-        .headers
-        .set(MQTT_ATTEMPTS, itoa::Buffer::new().format(attempts));
+    message.headers.set(MQTT_ATTEMPTS, &attempts.to_string());
 }
 
 /// The MQTT delivery attributes stored in a message's headers.
@@ -145,6 +132,13 @@ pub struct MessageAttributes {
 }
 
 impl MessageAttributes {
+    /// Reads the attributes from the headers of `message`.
+    #[inline]
+    pub fn of(message: &ItemBuf<'_>) -> MessageAttributes {
+        MessageAttributes::from_headers(message.headers.as_json())
+    }
+
+    /// Reads the attributes from serialized headers.
     #[inline]
     pub fn from_headers(headers: Option<&str>) -> MessageAttributes {
         let mut attrs = MessageAttributes {
@@ -217,23 +211,17 @@ impl PublishFields {
             Payload::Bytes(_) => &BINARY_QOS_ONLY_HEADERS,
             Payload::Text(_) | Payload::Json(_) => &QOS_ONLY_HEADERS,
         };
-        let payload = unpack(
-            item.payload,
-            item.headers
-                .filter(|headers| !plain_headers.contains(headers)),
-            |name, value| {
-                if wire.is_v5 {
-                    push_property(name, value, &mut properties);
-                }
-            },
-        );
+        let headers = item.headers.filter(|json| !plain_headers.contains(json));
+        let payload = unpack(item.payload, headers, |name, value| {
+            if wire.is_v5 {
+                push_property(name, value, &mut properties);
+            }
+        });
         if let Some(reply) = &item.reply
             && wire.is_v5
         {
-            properties.extend(text_property(
-                RESPONSE_TOPIC,
-                &TOPICS.name(reply.trim_start_matches('#')),
-            ));
+            let topic = TOPICS.name(reply.trim_start_matches('#'));
+            properties.extend(text_property(RESPONSE_TOPIC, &topic));
         }
         if self.subscription_id > 0 {
             properties.push(SUBSCRIPTION_ID);
@@ -265,15 +253,10 @@ fn push_property(name: &str, value: &str, out: &mut Vec<u8>) {
         (CONTENT_TYPE_HEADER, _) => out.extend(text_property(CONTENT_TYPE, value)),
         (UTF8_HEADER, _) => out.extend([PAYLOAD_FORMAT, u8::from(value == "1")]),
         (EXPIRES_HEADER, _) => {
-            let remaining_ms = value
-                .parse()
-                .unwrap_or(i64::MAX)
-                .saturating_sub(clock::unix_ms())
-                .max(0) as u64;
-            out.extend(u32_property(
-                MESSAGE_EXPIRY,
-                remaining_ms.div_ceil(1000).try_into().unwrap_or(u32::MAX),
-            ));
+            let at_ms = value.parse().unwrap_or(i64::MAX);
+            let remaining_ms = at_ms.saturating_sub(clock::unix_ms()).max(0) as u64;
+            let seconds = remaining_ms.div_ceil(1000).try_into().unwrap_or(u32::MAX);
+            out.extend(u32_property(MESSAGE_EXPIRY, seconds));
         }
         (CORRELATION_HEADER, _) => {
             out.push(CORRELATION_DATA);
@@ -325,34 +308,21 @@ const fn format_of<const IS_V5: bool, const IS_WEBSOCKET: bool>() -> Format {
     Format {
         encode_message: |message, key, out| {
             wire!().push_framed(out, |out| {
-                delivery_for_encoding_key(message, key).push_publish(
-                    message.channel,
-                    &to_item(message),
-                    wire!(),
-                    out,
-                )
+                let fields = delivery_for_encoding_key(message, key);
+                fields.push_publish(message.channel, &to_item(message), wire!(), out)
             });
         },
         zero_copy: Some(ZeroCopyEncoder {
-            payload: |message| match message.payload {
-                Payload::Text(text)
-                    if !IS_WEBSOCKET
-                        && message
-                            .headers
-                            .is_none_or(|headers| QOS_ONLY_HEADERS.contains(&headers)) =>
-                {
-                    Some(text.as_bytes())
-                }
-                Payload::Bytes(bytes) if !IS_WEBSOCKET => Some(bytes),
-                _ => None,
+            payload: |message| match (message.payload, message.headers) {
+                _ if IS_WEBSOCKET => None,
+                (Payload::Text(_), Some(json)) if !QOS_ONLY_HEADERS.contains(&json) => None,
+                (Payload::Text(text), _) => Some(text.as_bytes()),
+                (Payload::Bytes(bytes), _) => Some(bytes),
+                (Payload::Json(_), _) => None,
             },
             encode_envelope: |message, key, _, out| {
-                delivery_for_encoding_key(message, key).push_headers(
-                    message.channel,
-                    &to_item(message),
-                    wire!(),
-                    out,
-                );
+                let fields = delivery_for_encoding_key(message, key);
+                fields.push_headers(message.channel, &to_item(message), wire!(), out);
                 out.len()
             },
         }),
@@ -360,12 +330,8 @@ const fn format_of<const IS_V5: bool, const IS_WEBSOCKET: bool>() -> Format {
         ..Format::replies_only("mqtt", |outgoing, out| {
             if let Outgoing::Closing(error, _, alternatives) = outgoing {
                 wire!().push_framed(out, |out| {
-                    wire!().push_disconnect(
-                        reason_code(error.code),
-                        &error.message,
-                        alternatives,
-                        out,
-                    )
+                    let code = reason_code(error.code);
+                    wire!().push_disconnect(code, &error.message, alternatives, out)
                 });
             }
         })

@@ -8,7 +8,7 @@ use crate::codec::encode::{WireFormat, text_property, u32_property};
 use crate::codec::message::{self, output_format};
 use crate::codec::packet::property::*;
 use crate::codec::packet::{CONNACK, CONNECT, MqttError, protocol_error, reason};
-use crate::session::Outbound;
+use crate::session::{Outbound, PublishFormat};
 use crate::sessions::record::{SessionKey, Will};
 use crate::sessions::{Mqtt, OpenedSession, SessionRequest};
 use hubbub_core::translate::TOPICS;
@@ -107,12 +107,8 @@ impl Handshake {
         }
 
         if self.pending_login.is_none() {
-            self.pending_login = server.authenticate(
-                client,
-                connect.user,
-                &String::from_utf8_lossy(connect.password),
-                turn,
-            )?;
+            let password = String::from_utf8_lossy(connect.password);
+            self.pending_login = server.authenticate(client, connect.user, &password, turn)?;
         }
         if let Some(login) = &mut self.pending_login {
             let Some(result) = login.poll(server, client, turn) else {
@@ -139,34 +135,33 @@ impl Handshake {
         let client = self.client.clone();
         let number = |id| connect.properties.number(id);
 
-        let will = connect.will.as_ref().map(Self::convert_will).transpose()?;
+        let access = &self.mqtt.server.access;
+        let mut will = connect.will.as_ref().map(Self::convert_will).transpose()?;
         // Many libraries set a will automatically. If the client may not publish it, drop the will
         // instead of rejecting the client.
-        let will = will.filter(|will| {
-            let allowed = caller.authorize(
-                Permission::Write,
-                SubjectKind::Channel,
-                &will.channel,
-                &self.mqtt.server.access,
-            );
-            allowed
-                .inspect_err(|error| self.mqtt.log_rejection(&client, error, turn))
-                .is_ok()
-        });
+        if let Some(Will { channel, .. }) = will.as_deref()
+            && let Err(error) =
+                caller.authorize(Permission::Write, SubjectKind::Channel, channel, access)
+        {
+            self.mqtt.log_rejection(&client, &error, turn);
+            will = None;
+        }
         if let Some(will) = &will {
             caller.charge_rate_limit(1, || will.message.byte_len(), turn.now)?;
         }
 
-        let client_id = self
-            .assigned_id(connect)
-            .unwrap_or_else(|| connect.client_id.to_owned());
+        let client_id = match connect.client_id {
+            "" => client.id.to_string(),
+            chosen => chosen.to_owned(),
+        };
         let key = SessionKey::new(&caller.principal().namespace(), &client_id);
-        let window = number(RECEIVE_MAXIMUM)
-            .unwrap_or(MAX_IN_FLIGHT)
-            .min(MAX_IN_FLIGHT) as usize;
-        let max_packet = number(MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |max| max as usize);
+        let window = number(RECEIVE_MAXIMUM).map_or(MAX_IN_FLIGHT, |max| max.min(MAX_IN_FLIGHT));
+        let format = PublishFormat {
+            wire: self.wire,
+            max_packet_size: number(MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |max| max as usize),
+        };
         let mut request = SessionRequest {
-            outbound: Outbound::new(&client, self.wire, window, max_packet),
+            outbound: Outbound::new(&client, format, window as usize),
             client: client.clone(),
             key,
             client_id,
@@ -191,24 +186,18 @@ impl Handshake {
         let client = &self.client;
         let wire = self.wire;
         let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_TOPIC_ALIASES];
-        properties.extend(u32_property(
-            MAXIMUM_PACKET_SIZE,
-            self.mqtt.server.hub.limits.max_packet as u32,
-        ));
-        properties.extend(
-            self.assigned_id(connect)
-                .iter()
-                .flat_map(|id| text_property(ASSIGNED_CLIENT_ID, id)),
-        );
+        let max_packet = self.mqtt.server.hub.limits.max_packet;
+        properties.extend(u32_property(MAXIMUM_PACKET_SIZE, max_packet as u32));
+        if connect.client_id.is_empty() {
+            properties.extend(text_property(ASSIGNED_CLIENT_ID, &client.id.to_string()));
+        }
         if self.requested_expiry_s(connect) > MAX_SESSION_EXPIRY_S {
             properties.extend(u32_property(SESSION_EXPIRY, MAX_SESSION_EXPIRY_S));
         }
 
         // The Session Present flag is reserved in MQTT 3.1.
-        let variable_header = [
-            u8::from(opened.is_resumed && connect.version != MqttVersion::V31),
-            reason::SUCCESS,
-        ];
+        let is_present = opened.is_resumed && connect.version != MqttVersion::V31;
+        let variable_header = [u8::from(is_present), reason::SUCCESS];
         turn.write(client, 0, |out| {
             wire.push_framed(out, |out| {
                 wire.push_packet(CONNACK, &variable_header, &properties, &[], out)
@@ -216,21 +205,8 @@ impl Handshake {
         });
 
         let session = self.mqtt.start_delivery(opened, turn);
-        self.successor = Some(Box::new(ActiveConnection::new(
-            &self.mqtt,
-            client,
-            session,
-            wire,
-            connect,
-            turn.now.instant,
-        )));
-    }
-
-    fn assigned_id(&self, connect: &Connect<'_>) -> Option<String> {
-        connect
-            .client_id
-            .is_empty()
-            .then(|| self.client.id.to_string())
+        let active = ActiveConnection::new(&self.mqtt, session, wire, connect, turn.now.instant);
+        self.successor = Some(Box::new(active));
     }
 
     fn requested_expiry_s(&self, connect: &Connect<'_>) -> u32 {
@@ -245,14 +221,11 @@ impl Handshake {
 
     fn convert_will(will: &ApplicationMessage<'_>) -> Result<Box<Will>, MqttError> {
         validate_topic(will.topic)?;
-        let channel = TOPICS.valid_channel(will.topic)?.into_owned();
-        let delay_s = will.properties.number(WILL_DELAY).unwrap_or(0);
-        let expiry_s = will.properties.number(MESSAGE_EXPIRY);
         Ok(Box::new(Will {
-            channel,
+            channel: TOPICS.valid_channel(will.topic)?.into_owned(),
             message: message::to_hub_message(will, None)?.into_owned(),
-            delay_s,
-            expiry_s,
+            delay_s: will.properties.number(WILL_DELAY).unwrap_or(0),
+            expiry_s: will.properties.number(MESSAGE_EXPIRY),
         }))
     }
 }
@@ -283,11 +256,10 @@ impl Protocol for Handshake {
     }
 
     fn has_work(&self) -> bool {
-        self.opening
-            .as_ref()
-            .map_or(self.pending_login.is_some(), |opening| {
-                opening.task.is_ready()
-            })
+        match &self.opening {
+            Some(opening) => opening.task.is_ready(),
+            None => self.pending_login.is_some(),
+        }
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -297,18 +269,12 @@ impl Protocol for Handshake {
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
         if let Some(opening) = &self.opening {
             self.mqtt
-                .server
-                .hub
-                .close(&self.client, CloseReason::Silent(reason), turn);
-            self.mqtt.disconnect(opening.key, &self.client, turn);
+                .disconnect(opening.key, &self.client, reason, turn);
         }
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        self.mqtt.server.hub.close(
-            &self.client,
-            CloseReason::Silent("timed out waiting for CONNECT"),
-            turn,
-        );
+        let reason = CloseReason::Silent("timed out waiting for CONNECT");
+        self.mqtt.server.hub.close(&self.client, reason, turn);
     }
 }

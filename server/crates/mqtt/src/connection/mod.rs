@@ -23,7 +23,7 @@ use crate::session::LiveSession;
 use crate::sessions::Mqtt;
 use crate::sessions::buffer::SessionWrite;
 use hubbub_core::Caller;
-use hubbub_hub::{Client, CloseReason, PendingCommand, TurnContext};
+use hubbub_hub::{Client, PendingCommand, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESHOLD, Protocol};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_PENDING_COMMANDS, MAX_SESSION_EXPIRY_S};
@@ -83,7 +83,6 @@ impl ActiveConnection {
     /// Creates the connection for a client whose session is open.
     fn new(
         mqtt: &Arc<Mqtt>,
-        client: &Arc<Client>,
         session: Arc<LiveSession>,
         wire: WireFormat,
         connect: &Connect<'_>,
@@ -91,8 +90,8 @@ impl ActiveConnection {
     ) -> Self {
         Self {
             mqtt: mqtt.clone(),
-            client: client.clone(),
-            caller: Caller::new(client.clone()),
+            client: session.client.clone(),
+            caller: Caller::new(session.client.clone()),
             subscriptions: Subscriptions::new(&session, connect.is_bridge, now),
             session,
             wire,
@@ -382,10 +381,8 @@ impl Protocol for ActiveConnection {
         if self.is_closing {
             reason = CLOSED_BY_CLIENT;
         }
-        // Close first, so that the client does not receive its own will.
-        let hub = &self.mqtt.server.hub;
-        hub.close(&self.client, CloseReason::Silent(reason), turn);
-        self.mqtt.disconnect(self.session.key, &self.client, turn);
+        self.mqtt
+            .disconnect(self.session.key, &self.client, reason, turn);
     }
 }
 

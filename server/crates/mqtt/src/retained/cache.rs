@@ -27,7 +27,7 @@ impl RetainedMessage {
     /// Wraps a message that is charged to `owner`.
     pub(super) fn new(content: ItemBuf<'static>, owner: Tenant) -> Arc<RetainedMessage> {
         Arc::new(RetainedMessage {
-            expires_ms: MessageAttributes::from_headers(content.headers.as_json()).expires_ms,
+            expires_ms: MessageAttributes::of(&content).expires_ms,
             content,
             owner,
             seen_at: clock::now(),
@@ -112,15 +112,12 @@ impl RetainedCache {
             not_before_ms: self.saved_ms,
         };
         let stored = self.put(channel, message);
-        let create = || Unsaved {
+        let entry = self.unsaved.entry(channel.clone());
+        let unsaved = entry.or_insert_with(|| Unsaved {
             stored,
             updates: Vec::with_capacity(1),
-        };
-        self.unsaved
-            .entry(channel.clone())
-            .or_insert_with(create)
-            .updates
-            .push(update);
+        });
+        unsaved.updates.push(update);
         self.last_number
     }
 
@@ -142,9 +139,7 @@ impl RetainedCache {
     /// and later ones will not be given an earlier timestamp.
     pub(super) fn commit(&mut self, channel: &Arc<str>, number: u64, published_ms: i64) {
         self.remove_updates(channel, |unsaved| {
-            let count = unsaved
-                .updates
-                .partition_point(|update| update.number <= number);
+            let count = unsaved.updates.partition_point(|it| it.number <= number);
             if let Some(saved) = unsaved.updates.drain(..count).next_back() {
                 unsaved.stored = saved.message;
             }
@@ -171,13 +166,10 @@ impl RetainedCache {
     /// Drops the messages that have expired by `now_ms`. Returns whether there were any.
     pub(super) fn expire(&mut self, now_ms: i64) -> bool {
         let count = self.expiries.len();
-        while let Some((_, channel)) = self
-            .expiries
-            .first()
-            .filter(|first| first.0 <= now_ms)
-            .cloned()
+        while let Some((at_ms, channel)) = self.expiries.first()
+            && *at_ms <= now_ms
         {
-            self.put(&channel, None);
+            self.put(&channel.clone(), None);
         }
         self.expiries.len() < count
     }
@@ -187,11 +179,8 @@ impl RetainedCache {
             return;
         };
         remove(unsaved);
-        let latest = unsaved
-            .updates
-            .last()
-            .map_or(&unsaved.stored, |update| &update.message)
-            .clone();
+        let last = unsaved.updates.last();
+        let latest = last.map_or(&unsaved.stored, |it| &it.message).clone();
         if unsaved.updates.is_empty() {
             self.unsaved.remove(channel);
         }

@@ -231,28 +231,20 @@ impl RetainedStore {
     ) -> Result<(), ProtocolError> {
         // Even read-only clients may publish to inboxes, which must not let them store data.
         if is_system_channel(channel) {
-            return Err(ProtocolError::new(
-                Code::NotAllowed,
-                "messages to $inbox cannot be retained",
-            ));
+            let message = "messages to $inbox cannot be retained";
+            return Err(ProtocolError::new(Code::NotAllowed, message));
         }
 
-        let state = self.state.lock();
-        let replaced = state
-            .cache
-            .messages
-            .get(channel)
-            .filter(|old| old.owner == owner);
-        let growth = charged_bytes(channel, message)
-            .saturating_sub(replaced.map_or(0, |old| charged_bytes(channel, &old.content)));
+        let cache = &self.state.lock().cache;
+        let replaced = cache.messages.get(channel).filter(|old| old.owner == owner);
+        let freed = replaced.map_or(0, |old| charged_bytes(channel, &old.content));
+        let growth = charged_bytes(channel, message).saturating_sub(freed);
         if growth == 0 || message.payload.get().is_empty() {
             return Ok(());
         }
         let capacity = quota::capacity(&self.server.hub.limits) / 100 * CAPACITY_PERCENT;
-        state
-            .cache
-            .usage
-            .check(owner, growth, capacity, "retained messages")
+        let usage = &cache.usage;
+        usage.check(owner, growth, capacity, "retained messages")
     }
 
     /// Retains a message that has passed [`RetainedStore::check`], saving it in the background. An
@@ -288,14 +280,12 @@ impl RetainedStore {
         let mut state = self.state.lock();
         let number = state.cache.push(&channel, message, clock::now());
         state.staged.insert(number);
-        CommitReceipt::with_callback(StagedUpdate(
-            self.clone(),
-            AwaitedUpdate {
-                channel,
-                number,
-                publisher,
-            },
-        ))
+        let update = AwaitedUpdate {
+            channel,
+            number,
+            publisher,
+        };
+        CommitReceipt::with_callback(StagedUpdate(self.clone(), update))
     }
 
     /// Waits until the peers have saved the updates that they have accepted so far, unless they
@@ -350,10 +340,8 @@ impl RetainedStore {
     async fn synchronize(&self) {
         let refreshed = self.state.lock().add_waiter();
         self.wake.notify(1);
-        if rt::timeout_at(clock::now() + REFRESH_TIMEOUT, refreshed)
-            .await
-            .is_none()
-        {
+        let deadline = clock::now() + REFRESH_TIMEOUT;
+        if rt::timeout_at(deadline, refreshed).await.is_none() {
             self.state.lock().reads_failing = true;
         }
     }
@@ -376,13 +364,8 @@ impl RetainedStore {
         let last = self.state.lock().staged.last().copied();
         loop {
             let unstaged = self.unstaged.listen();
-            if self
-                .state
-                .lock()
-                .staged
-                .first()
-                .is_none_or(|first| Some(*first) > last)
-            {
+            let first = self.state.lock().staged.first().copied();
+            if first.is_none() || first > last {
                 break;
             }
             unstaged.await;
@@ -465,9 +448,8 @@ impl RetainedSync {
                 if is_awaited && state.save_large_at.is_some() {
                     state.save_large_at = Some(now.instant);
                 }
-                let is_due = state
-                    .next_save()
-                    .is_some_and(|at| is_awaited || at <= now.instant);
+                let next_save = state.next_save();
+                let is_due = next_save.is_some_and(|at| is_awaited || at <= now.instant);
                 (std::mem::take(&mut state.waiters), is_due)
             };
 
@@ -556,9 +538,8 @@ impl RetainedSync {
                     state.cache.commit(channel, update.number, published_ms);
                 }
                 for (channel, winner) in saved.superseded {
-                    state
-                        .cache
-                        .put_stored(&channel.into(), winner.map(RetainedMessage::from_row));
+                    let winner = winner.map(RetainedMessage::from_row);
+                    state.cache.put_stored(&channel.into(), winner);
                 }
                 // If no peer has written since the last refresh, the next refresh need not read
                 // back this transaction's rows.
@@ -582,38 +563,26 @@ impl RetainedSync {
     async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let since = self.cursor;
         let changes = self.engine.store.query(Tenant::default().id, move |sql| {
-            let convert = |(channel, row): (String, _)| {
-                (Arc::<str>::from(channel), RetainedMessage::from_row(row))
-            };
-            Ok(retained::changes(sql, since)?.map(convert))
+            Ok(retained::changes(sql, since)?.map(|(channel, row)| {
+                let message = RetainedMessage::from_row(row);
+                (Arc::<str>::from(channel), Some(message))
+            }))
         });
         let changes = changes.await?;
 
         let deleted: Vec<Arc<str>> = if changes.is_snapshot {
             let stored: HashSet<_> = changes.rows.iter().map(|(channel, _)| channel).collect();
             let cache = &self.retained.state.lock().cache;
-            let cached = cache
-                .messages
-                .channels()
-                .chain(cache.unsaved().map(|(channel, _)| channel));
-            cached
-                .filter(|cached| !stored.contains(cached))
-                .cloned()
-                .collect()
+            let unsaved = cache.unsaved().map(|(channel, _)| channel);
+            let cached = cache.messages.channels().chain(unsaved);
+            cached.filter(|it| !stored.contains(it)).cloned().collect()
         } else {
             changes.deleted.into_iter().map(Arc::from).collect()
         };
         let deletions = deleted.into_iter().map(|channel| (channel, None));
-        let rows = changes
-            .rows
-            .into_iter()
-            .map(|(channel, message)| (channel, Some(message)));
-        for (count, (channel, message)) in (1..).zip(deletions.chain(rows)) {
-            self.retained
-                .state
-                .lock()
-                .cache
-                .put_stored(&channel, message);
+        let state = &self.retained.state;
+        for (count, (channel, message)) in (1..).zip(deletions.chain(changes.rows)) {
+            state.lock().cache.put_stored(&channel, message);
             if count % ROWS_PER_YIELD == 0 {
                 rt::acquire_time_slice().await;
             }

@@ -5,7 +5,7 @@
 
 use super::index::PatternCursor;
 use super::{RetainedMessage, RetainedStore};
-use crate::codec::message::{MessageAttributes, PublishFields};
+use crate::codec::message::MessageAttributes;
 use crate::filter::{ParsedFilter, TopicFilter};
 use crate::queue::QueueEntry;
 use crate::session::{LiveSession, MESSAGE_COST};
@@ -39,10 +39,8 @@ impl RetainedScan {
         let parsed = filter.retained_pending.then(|| filter.parse())?.ok()?;
         let mut search = PatternCursor::new(&parsed.pattern);
         // The parent sorts before the pattern's prefix if they are escaped differently, as in `%/#`.
-        if let Some(parent) = parsed
-            .parent
-            .as_ref()
-            .filter(|parent| !parent.has_wildcards())
+        if let Some(parent) = &parsed.parent
+            && !parent.has_wildcards()
         {
             search.advance_to(&parent.as_str().into());
         }
@@ -64,32 +62,14 @@ impl RetainedScan {
         let Some((channel, mut message)) = retained.candidate(&self.search) else {
             return ScanStep::Done;
         };
-        let awaited = self
-            .unsettled
-            .take()
-            .filter(|(awaited, _)| *awaited == channel);
-        let number = self.filter.number;
-        let login = session.client.login();
+        let awaited = self.unsettled.take().filter(|(it, _)| *it == channel);
         turn.consume_budget(MESSAGE_COST / 4 * self.search.lookups());
-        if self
-            .parsed
-            .parent
-            .iter()
-            .chain([&self.parsed.pattern])
-            .any(|pattern| {
-                session
-                    .server
-                    .access
-                    .matches(login.as_deref(), pattern, &channel)
-            })
-            && !self.filter.excludes(&channel)
-            && session.can_read(&channel)
-        {
+        if self.matches(session, &channel) {
             // Check `is_settled` before `is_superseded`. In the other order, the live message could
             // arrive between the two checks and be sent twice.
             let is_settled = retained.is_settled(&message);
             let mut state = session.state.lock();
-            let should_send = !state.is_superseded(number, &channel);
+            let should_send = !state.is_superseded(self.filter.number, &channel);
             if should_send && !is_settled {
                 let Some((_, awaited)) = awaited else {
                     self.search.advance_to(&channel);
@@ -103,30 +83,26 @@ impl RetainedScan {
 
             if should_send && message.expires_ms > turn.now.unix_ms {
                 turn.consume_budget(MESSAGE_COST + message.content.byte_len());
-                let id = (
-                    session
-                        .server
-                        .hub
-                        .channels
-                        .history
-                        .next_id(turn.now.unix_ms, 1),
-                    number,
-                );
-                let delivery = self.filter.delivery(&MessageAttributes::from_headers(
-                    message.content.headers.as_json(),
-                ));
-                let entry = QueueEntry::new(
-                    id,
-                    PublishFields {
-                        retain: true,
-                        ..delivery
-                    },
-                );
+                let history = &session.server.hub.channels.history;
+                let id = history.next_id(turn.now.unix_ms, 1);
+                let attrs = MessageAttributes::of(&message.content);
+                let mut entry = QueueEntry::for_filter(id, &attrs, &self.filter, None);
+                entry.delivery.retain = true;
                 session.send_now(&mut state, entry, &channel, &message.content.item(), turn);
             }
         }
 
         self.search.advance_past(&channel);
         ScanStep::More
+    }
+
+    /// Returns `true` if the filter matches `channel`, and the client may read it.
+    fn matches(&self, session: &LiveSession, channel: &str) -> bool {
+        let access = &session.server.access;
+        let login = session.client.login();
+        let mut patterns = self.parsed.patterns();
+        patterns.any(|pattern| access.matches(login.as_deref(), pattern, channel))
+            && !self.filter.excludes(channel)
+            && session.can_read(channel)
     }
 }

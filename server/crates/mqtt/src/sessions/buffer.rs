@@ -72,13 +72,12 @@ impl EnqueueBatch {
         targets: Vec<SessionTarget>,
         hold: Option<AckHold>,
     ) -> EnqueueBatch {
-        let messages = messages
-            .iter()
-            .map(|(id, attrs, item)| (*id, *attrs, item.to_message()))
-            .collect();
         EnqueueBatch {
             channel: channel.to_owned(),
-            messages,
+            messages: messages
+                .iter()
+                .map(|(id, attrs, item)| (*id, *attrs, item.to_message()))
+                .collect(),
             targets,
             hold,
             packet_ids: None,
@@ -112,11 +111,8 @@ impl SessionWrite {
         let SessionWrite::Change(_, fence, changes, _) = self else {
             return None;
         };
-        let is_packet_id = |change: &Mutation| change.packet_id().is_some();
-        changes
-            .iter()
-            .all(is_packet_id)
-            .then_some((*fence, &changes[..]))
+        let are_packet_ids = changes.iter().all(|change| change.packet_id().is_some());
+        are_packet_ids.then_some((*fence, &changes[..]))
     }
 
     fn rows(&self) -> usize {
@@ -133,18 +129,12 @@ impl SessionWrite {
     fn bytes(&self) -> usize {
         match self {
             SessionWrite::Enqueue(batch) => {
-                let messages = batch
-                    .messages
-                    .iter()
-                    .map(|(.., message)| OVERHEAD_BYTES + message.byte_len());
-                messages.sum::<usize>() + OVERHEAD_BYTES * batch.targets.len()
+                let content: usize = batch.messages.iter().map(|(.., it)| it.byte_len()).sum();
+                content + OVERHEAD_BYTES * (batch.messages.len() + batch.targets.len())
             }
-            SessionWrite::Progress(_, progress) => progress
-                .add
-                .iter()
-                .chain(&progress.update)
-                .map(QueueEntry::bytes)
-                .sum(),
+            SessionWrite::Progress(_, QueueProgress { add, update, .. }) => {
+                add.iter().chain(update).map(QueueEntry::bytes).sum()
+            }
             SessionWrite::Redeliver(Redelivery { entries, .. }) => {
                 entries.iter().map(QueueEntry::bytes).sum()
             }
@@ -172,10 +162,8 @@ struct WriteBufferState {
 
 impl WriteBufferState {
     fn deadline(&self) -> Option<Instant> {
-        self.write_at
-            .into_iter()
-            .chain(self.dirty.first().map(|(at, _)| *at))
-            .min()
+        let save_at = self.dirty.first().map(|(at, _)| *at);
+        self.write_at.into_iter().chain(save_at).min()
     }
 }
 
@@ -240,31 +228,28 @@ impl WriteBuffer {
     /// If any write is due by `now`, takes all writes and splits them into transactions. If `now`
     /// is `None`, takes them unconditionally.
     pub(crate) fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<SessionWrite>> {
-        let writes = {
-            let mut state = self.state.lock();
-            if state
-                .write_at
-                .take_if(|at| now.is_none_or(|now| *at <= now))
-                .is_none()
-            {
-                return VecDeque::new();
-            }
-            state.bytes = 0;
-            std::mem::take(&mut state.writes)
-        };
-
         let mut transactions = VecDeque::<Vec<SessionWrite>>::new();
-        let mut rows = MAX_ROWS_PER_TRANSACTION;
+        let mut state = self.state.lock();
+        if state.write_at.is_none() || now.is_some() && state.write_at > now {
+            return transactions;
+        }
+        state.write_at = None;
+        state.bytes = 0;
+        let writes = std::mem::take(&mut state.writes);
+        drop(state);
+
+        let mut rows = 0;
         for write in writes {
-            if rows >= MAX_ROWS_PER_TRANSACTION {
-                transactions.push_back(Vec::new());
-                rows = 0;
+            match transactions.back_mut() {
+                Some(last) if rows < MAX_ROWS_PER_TRANSACTION => {
+                    rows += write.rows();
+                    last.push(write);
+                }
+                _ => {
+                    rows = write.rows();
+                    transactions.push_back(vec![write]);
+                }
             }
-            rows += write.rows();
-            transactions
-                .back_mut()
-                .expect("the first write starts a transaction")
-                .push(write);
         }
         transactions
     }

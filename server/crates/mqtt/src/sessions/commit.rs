@@ -2,9 +2,10 @@
 //! quotas.
 
 use super::super::quota;
-use super::buffer::{EnqueueBatch, QueueProgress, Redelivery, SessionWrite};
+use super::buffer::{EnqueueBatch, SessionWrite};
 use super::index::SessionTarget;
 use super::record::{SessionJob, job_key};
+use crate::queue::QueueEntry;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Login, Principal};
 use hubbub_shared::protocol::limits::{Limits, MAX_SESSION_MESSAGES};
@@ -30,23 +31,12 @@ pub(super) fn commit(
     writes: &[SessionWrite],
     limits: &Limits,
 ) -> Result<HashSet<i64>, Error> {
-    let packet_ids: Vec<_> = writes
-        .iter()
-        .filter_map(SessionWrite::as_packet_ids)
-        .collect();
+    let packet_ids = Vec::from_iter(writes.iter().filter_map(SessionWrite::as_packet_ids));
     let mut stale_tokens = sessions::apply_packet_ids(sql, &packet_ids)?;
     let mut full_queues = HashSet::new();
     let mut queues = BTreeMap::<SessionId, Writes<'_>>::new();
     // Each payload is decoded once for all its targets.
-    let payloads = writes.iter().map(|write| match write {
-        SessionWrite::Enqueue(batch) => batch
-            .messages
-            .iter()
-            .map(|(.., message)| message.to_bytes())
-            .collect(),
-        _ => Vec::new(),
-    });
-    let payloads: Vec<Vec<Cow<'_, [u8]>>> = payloads.collect();
+    let payloads: Vec<_> = writes.iter().map(decode_payloads).collect();
 
     let mut added = Vec::new();
     let mut updated = Vec::new();
@@ -54,52 +44,33 @@ pub(super) fn commit(
     for (write, payloads) in writes.iter().zip(&payloads) {
         match write {
             SessionWrite::Enqueue(batch) => {
-                if let Some((fence, changes)) = &batch.packet_ids {
-                    // If the publisher's session was taken over, skip the batch. The new connection
-                    // has not loaded these packet IDs, so it will publish the messages when the
-                    // client retransmits them.
-                    if !sessions::apply(sql, *fence, changes)? {
-                        stale_tokens.insert(fence.token);
-                        continue;
-                    }
+                // If the publisher's session was taken over, skip the batch. The new connection has
+                // not loaded these packet IDs, so it will publish the messages when the client
+                // retransmits them.
+                if let Some((fence, changes)) = &batch.packet_ids
+                    && !sessions::apply(sql, *fence, changes)?
+                {
+                    stale_tokens.insert(fence.token);
+                    continue;
                 }
                 for target in &batch.targets {
-                    added.extend(
-                        encode_batch(batch, payloads, target)
-                            .map(|encoded| (target.session.fence.session, encoded)),
-                    );
+                    let jobs = encode_batch(batch, payloads, target);
+                    added.extend(jobs.map(|job| (target.session.fence.session, job)));
                 }
             }
             SessionWrite::Progress(fence, progress) => {
-                let encode = |entry| {
-                    (
-                        fence.session,
-                        SessionJob::from_entry(entry, Some(fence.token)),
-                    )
-                };
+                let id = fence.session;
+                let encode = |entry| (id, SessionJob::from_entry(entry, Some(fence.token)));
                 added.extend(progress.add.iter().map(encode));
                 updated.extend(progress.update.iter().map(encode));
-                let removed = progress.remove.iter().map(|id| job_key(*id));
-                queues
-                    .entry(fence.session)
-                    .or_default()
-                    .remove
-                    .extend(removed);
+                let removed = progress.remove.iter().map(|entry| job_key(*entry));
+                queues.entry(id).or_default().remove.extend(removed);
             }
-            SessionWrite::Redeliver(Redelivery {
-                entries,
-                principal,
-                owner,
-                dropped,
-            }) => {
-                let encoded: Vec<_> = entries
-                    .iter()
-                    .map(|entry| SessionJob::from_entry(entry, None))
-                    .collect();
-                let jobs: Vec<_> = encoded.iter().map(SessionJob::as_new_job).collect();
-                let fits = |occupancy: &Occupancy, bytes| is_within_quota(occupancy, bytes, limits);
-                let added = redeliveries::add(sql, *owner, principal, &jobs, fits)?;
-                dropped.store(jobs.len() - added, Ordering::Relaxed);
+            SessionWrite::Redeliver(redelivery) => {
+                let jobs = encode_entries(&redelivery.entries);
+                let dropped =
+                    redeliver(sql, redelivery.owner, &redelivery.principal, &jobs, limits)?;
+                redelivery.dropped.store(dropped, Ordering::Relaxed);
             }
             SessionWrite::Change(..) if write.as_packet_ids().is_some() => {}
             // Defer deletions until the queues are updated, because deleting a session redelivers
@@ -118,18 +89,12 @@ pub(super) fn commit(
     }
 
     for (session, encoded) in &added {
-        queues
-            .entry(*session)
-            .or_default()
-            .add
-            .push(encoded.as_new_job());
+        let queue = queues.entry(*session).or_default();
+        queue.add.push(encoded.as_new_job());
     }
     for (session, encoded) in &updated {
-        queues
-            .entry(*session)
-            .or_default()
-            .update
-            .push((&encoded.key, &encoded.metadata));
+        let queue = queues.entry(*session).or_default();
+        queue.update.push((&encoded.key, &encoded.metadata));
     }
 
     let deleted = session_queue::write(sql, &queues, |session, occupancy, job| {
@@ -155,28 +120,45 @@ pub(super) fn commit(
     Ok(stale_tokens)
 }
 
+/// Returns the decoded payload of each message that `write` enqueues.
+fn decode_payloads(write: &SessionWrite) -> Vec<Cow<'_, [u8]>> {
+    let SessionWrite::Enqueue(batch) = write else {
+        return Vec::new();
+    };
+    Vec::from_iter(batch.messages.iter().map(|(.., it)| it.to_bytes()))
+}
+
 /// Encodes a batch for one target's queue. `payloads` holds the decoded payload of each message.
 fn encode_batch<'a>(
     batch: &'a EnqueueBatch,
     payloads: &'a [Cow<'a, [u8]>],
     target: &'a SessionTarget,
 ) -> impl Iterator<Item = SessionJob<'a>> {
-    let filter = &target.route().filter;
+    let filter = &target.route.filter;
     let group = target.group.as_deref();
-    batch
-        .messages
-        .iter()
-        .zip(payloads)
-        .map(move |((id, attrs, message), payload)| {
-            let content = Some((&*batch.channel, message, Cow::Borrowed(&**payload)));
-            SessionJob::new(
-                (*id, filter.number),
-                filter.delivery(attrs),
-                content,
-                group,
-                None,
-            )
-        })
+    std::iter::zip(&batch.messages, payloads).map(move |((id, attrs, message), payload)| {
+        let content = Some((&*batch.channel, message, Cow::Borrowed(&**payload)));
+        let delivery = filter.delivery(attrs);
+        SessionJob::new((*id, filter.number), delivery, content, group, None)
+    })
+}
+
+/// Encodes entries that no connection has in memory any more.
+fn encode_entries(entries: &[QueueEntry]) -> Vec<SessionJob<'_>> {
+    Vec::from_iter(entries.iter().map(|it| SessionJob::from_entry(it, None)))
+}
+
+/// Adds messages to the redelivery queue. Returns the number that exceed the quota of `owner`.
+fn redeliver(
+    sql: &mut dyn Sql,
+    owner: Tenant,
+    principal: &Principal,
+    encoded: &[SessionJob<'_>],
+    limits: &Limits,
+) -> Result<usize, Error> {
+    let jobs: Vec<_> = encoded.iter().map(SessionJob::as_new_job).collect();
+    let fits = |occupancy: &Occupancy, bytes| is_within_quota(occupancy, bytes, limits);
+    Ok(jobs.len() - redeliveries::add(sql, owner, principal, &jobs, fits)?)
 }
 
 /// Queues for redelivery the shared-subscription messages addressed to `deleted` sessions.
@@ -189,49 +171,29 @@ fn redeliver_orphans(
     deleted: &HashSet<SessionId>,
     limits: &Limits,
 ) -> Result<(), Error> {
-    let mut add = |login: Option<&Login>, owner: Tenant, encoded: Vec<SessionJob<'_>>| {
-        let jobs = encoded
-            .iter()
-            .map(SessionJob::as_new_job)
-            .filter(|job| job.metadata.starts_with(redeliveries::REDELIVERABLE_PREFIX));
-        let jobs: Vec<_> = jobs.collect();
+    let mut add = |login: Option<&Login>, owner: Tenant, mut jobs: Vec<SessionJob<'_>>| {
+        jobs.retain(|job| job.metadata.starts_with(redeliveries::REDELIVERABLE_PREFIX));
         if jobs.is_empty() {
             return Ok(());
         }
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
-        let fits = |occupancy: &Occupancy, bytes| is_within_quota(occupancy, bytes, limits);
-        redeliveries::add(sql, owner, principal, &jobs, fits).map(drop)
+        redeliver(sql, owner, principal, &jobs, limits).map(drop)
     };
 
     for (write, payloads) in writes.iter().zip(payloads) {
         match write {
-            SessionWrite::Progress(
-                fence,
-                QueueProgress {
-                    add: entries,
-                    subscriber: Some((login, owner)),
-                    ..
-                },
-            ) if deleted.contains(&fence.session) => {
-                add(
-                    login.as_deref(),
-                    *owner,
-                    entries
-                        .iter()
-                        .map(|entry| SessionJob::from_entry(entry, None))
-                        .collect(),
-                )?;
+            SessionWrite::Progress(fence, progress) if deleted.contains(&fence.session) => {
+                if let Some((login, owner)) = &progress.subscriber {
+                    add(login.as_deref(), *owner, encode_entries(&progress.add))?;
+                }
             }
             SessionWrite::Enqueue(batch) => {
-                for target in batch.targets.iter().filter(|target| {
-                    target.group.is_some() && deleted.contains(&target.session.fence.session)
-                }) {
-                    let encoded = encode_batch(batch, payloads, target);
-                    add(
-                        Some(&target.session.login),
-                        target.session.owner,
-                        encoded.collect(),
-                    )?;
+                for target in &batch.targets {
+                    let session = &target.session;
+                    if target.group.is_some() && deleted.contains(&session.fence.session) {
+                        let jobs = encode_batch(batch, payloads, target).collect();
+                        add(Some(&session.login), session.owner, jobs)?;
+                    }
                 }
             }
             _ => {}
@@ -253,11 +215,10 @@ fn report_dropped(
         let SessionWrite::Enqueue(batch) = write else {
             continue;
         };
-        for SessionTarget { session, .. } in batch
-            .targets
-            .iter()
-            .filter(|target| full_queues.remove(&target.session.fence.session))
-        {
+        for SessionTarget { session, .. } in &batch.targets {
+            if !full_queues.remove(&session.fence.session) {
+                continue;
+            }
             session_queue::record_overflow(sql, session.fence.session)?;
             if !session.has_warned.swap(true, Ordering::Relaxed) {
                 log::warn!(
@@ -295,11 +256,7 @@ fn is_within_quota(occupancy: &Occupancy, bytes: usize, limits: &Limits) -> bool
         2
     };
     let capacity = quota::capacity(limits) / 4 * quarters;
-    let owner = occupancy.owner;
-    occupancy.total_bytes + bytes <= capacity
-        && owner.may_hold(
-            occupancy.owner_bytes + bytes,
-            occupancy.total_bytes,
-            capacity,
-        )
+    let total = occupancy.total_bytes;
+    let own = occupancy.owner_bytes + bytes;
+    total + bytes <= capacity && occupancy.owner.may_hold(own, total, capacity)
 }

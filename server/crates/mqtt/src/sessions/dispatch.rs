@@ -6,7 +6,7 @@
 use super::super::filter::NO_LOCAL;
 use super::super::queue::{QueueEntry, SharedGroup};
 use super::super::quota;
-use super::super::session::{MESSAGE_COST, is_live_only};
+use super::super::session::{LiveSession, MESSAGE_COST, is_live_only};
 use super::Mqtt;
 use super::buffer::{EnqueueBatch, SessionWrite};
 use super::commit::commit;
@@ -23,6 +23,7 @@ use hubbub_hub::{
 };
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::mqtt::sessions;
@@ -50,11 +51,9 @@ impl PublishHook for Mqtt {
         let mut offline_count = 0;
         let mut any_connected = false;
         for SessionTarget { session, .. } in
-            targets.extract_if(.., |target| is_durable && target.route().group.is_none())
+            targets.extract_if(.., |target| is_durable && target.route.group.is_none())
         {
-            let is_local = self
-                .connected_session_by_id(session.key, session.fence.session)
-                .is_some();
+            let is_local = self.connection_of(&session).is_some();
             offline_count += u64::from(!is_local && !self.is_connected_to_peer(&session));
             any_connected |= is_local || session.connected_server.is_some();
         }
@@ -75,44 +74,27 @@ impl PublishHook for Mqtt {
         if !self.has_targets.load(Ordering::Acquire) || !ungrouped && audience.groups.is_empty() {
             return;
         }
-        let hubbub_hub::MessageBatch {
-            channel,
-            first_seq,
-            first_id,
-            items,
-            ..
-        } = *batch;
-        if items.first().is_some_and(|item| {
-            MessageAttributes::from_headers(item.headers).is_transient(first_seq)
-        }) {
+        if let Some(first) = batch.items.first()
+            && MessageAttributes::from_headers(first.headers).is_transient(batch.first_seq)
+        {
             return;
         }
 
         // A group's last local member may have disconnected while the batch was in transit. In that
         // case, queue the batch for an offline member.
-        let skip_group = |target: &SessionTarget, group: &str| {
-            !audience.has_group(group)
-                || self
-                    .server
-                    .hub
-                    .channels
-                    .interest(&target.route().pattern)
-                    .groups
-                    .contains_key(group)
+        let channels = &self.server.hub.channels;
+        let skip_group = |pattern: &Pattern, group: &str| {
+            !audience.has_group(group) || channels.interest(pattern).groups.contains_key(group)
         };
+        let targets = self.select_targets(batch.channel, ungrouped, skip_group, turn);
         let batch = AcceptedBatch {
-            channel,
-            first_id,
-            items,
+            channel: batch.channel,
+            first_id: batch.first_id,
+            items: batch.items,
             publisher: None,
             receipt: None,
         };
-        self.dispatch(
-            &batch,
-            self.select_targets(channel, ungrouped, skip_group, turn),
-            None,
-            turn,
-        );
+        self.dispatch(&batch, targets, None, turn);
     }
 }
 
@@ -141,12 +123,9 @@ impl CommitHook for Mqtt {
                 self.can_receive(target, batch.channel) && !self.is_suppressed_echo(batch, target)
             });
             if !targets.is_empty() {
-                writes.push(SessionWrite::Enqueue(EnqueueBatch::new(
-                    batch.channel,
-                    &queueable_messages(batch),
-                    targets,
-                    None,
-                )));
+                let messages = queueable_messages(batch);
+                let batch = EnqueueBatch::new(batch.channel, &messages, targets, None);
+                writes.push(SessionWrite::Enqueue(batch));
             }
         };
         for job in jobs {
@@ -173,10 +152,9 @@ impl Mqtt {
         // The index's version may be ahead of the database's, because the index has just been
         // refreshed or the database has lost commits.
         for row in sessions::changed_after(transaction, indexed.min(stored))? {
-            let Some(key) = SessionKey::parse(&row.identity.key) else {
-                continue;
-            };
-            unindexed.put(key, Some(Arc::new(self.decode_session(key, row, turn))));
+            if let Some(key) = SessionKey::parse(&row.identity.key) {
+                unindexed.put(key, Some(Arc::new(self.decode_session(key, row, turn))));
+            }
         }
         Ok(unindexed)
     }
@@ -190,31 +168,28 @@ impl Mqtt {
         &self,
         channel: &str,
         include_ungrouped: bool,
-        skip_group: impl Fn(&SessionTarget, &str) -> bool,
+        skip_group: impl Fn(&Pattern, &str) -> bool,
         turn: &mut TurnContext,
     ) -> Vec<SessionTarget> {
         if is_live_only(channel) {
             return Vec::new();
         }
-        let matching = self.index.read().matching(channel);
+        let mut matching = self.index.read().matching(channel);
         turn.consume_budget(MESSAGE_COST / 4 * matching.len());
+        matching.retain(|target| self.can_receive(target, channel));
 
         let mut targets = Vec::new();
         let mut groups = HashMap::<Arc<str>, Option<SessionTarget>>::new();
-        for mut target in matching
-            .into_iter()
-            .filter(|target| self.can_receive(target, channel))
-        {
-            let route = target.route();
+        for mut target in matching {
+            let route = &target.route;
             let Some(name) = &route.group else {
                 if include_ungrouped {
                     targets.push(target);
                 }
                 continue;
             };
-            let group =
-                self.server
-                    .queue_group_name(Some(&target.session.login), &route.pattern, name);
+            let login = Some(&*target.session.login);
+            let group = self.server.queue_group_name(login, &route.pattern, name);
             target.group = Some(Box::new(SharedGroup {
                 name: Box::from(&*group),
                 filter: route.filter.text.clone(),
@@ -222,15 +197,10 @@ impl Mqtt {
             let chosen = groups
                 .entry(group.clone())
                 .or_insert_with(|| Some(target.clone()));
-            let rank = |candidate: &SessionTarget| {
-                (
-                    candidate.session.disconnected_ms.unwrap_or(i64::MAX),
-                    candidate.session.fence.token,
-                )
-            };
-            if let Some(best) = chosen {
-                *chosen = (!skip_group(&target, &group))
-                    .then(|| std::cmp::max_by_key(best.clone(), target, rank));
+            if let Some(best) = chosen.take()
+                && !skip_group(&target.route.pattern, &group)
+            {
+                *chosen = Some(std::cmp::max_by_key(best, target, recency));
             }
         }
         targets.extend(groups.into_values().flatten());
@@ -246,12 +216,8 @@ impl Mqtt {
         turn: &mut TurnContext,
     ) -> Vec<SessionTarget> {
         let channels = &self.server.hub.channels;
-        self.select_targets(
-            channel,
-            include_ungrouped,
-            |target, group| channels.member_count(&target.route().pattern, group) > 0,
-            turn,
-        )
+        let has_member = |pattern: &Pattern, group: &str| channels.member_count(pattern, group) > 0;
+        self.select_targets(channel, include_ungrouped, has_member, turn)
     }
 
     /// Queues a batch for the most recently disconnected member of `group`, if there is one.
@@ -276,31 +242,24 @@ impl Mqtt {
     /// Returns `true` if `channel` has a shared subscription whose members are all offline.
     ///
     /// Such a group's copy of a durable message is queued in a separate, later commit.
-    pub(in super::super) fn has_offline_group(
-        &self,
-        channel: &str,
-        turn: &mut TurnContext,
-    ) -> bool {
-        !self
-            .select_targets_for_accepted(channel, false, turn)
-            .is_empty()
+    pub(crate) fn has_offline_group(&self, channel: &str, turn: &mut TurnContext) -> bool {
+        let targets = self.select_targets_for_accepted(channel, false, turn);
+        !targets.is_empty()
     }
 
     /// Returns `true` if the target's session has read permission for `channel` and may receive
     /// it through the target's pattern.
     fn can_receive(&self, target: &SessionTarget, channel: &str) -> bool {
         let access = &self.server.access;
-        access.matches(
-            Some(&target.session.login),
-            &target.route().pattern,
-            channel,
-        ) && access.can_see(Some(&target.session.login), SubjectKind::Channel, channel)
+        let login = Some(&*target.session.login);
+        access.matches(login, &target.route.pattern, channel)
+            && access.can_see(login, SubjectKind::Channel, channel)
     }
 
     /// Returns `true` if the target has No Local set and published the batch itself.
     fn is_suppressed_echo(&self, batch: &AcceptedBatch<'_>, target: &SessionTarget) -> bool {
         batch.publisher.is_some_and(|client| {
-            target.route().filter.has_option(NO_LOCAL)
+            target.route.filter.has_option(NO_LOCAL)
                 && self
                     .connected_session(target.session.key)
                     .is_some_and(|session| session.client.key == client.key)
@@ -342,10 +301,8 @@ impl Mqtt {
         let mut connected = Vec::new();
 
         targets.retain(|target| {
-            let stored = &target.session;
-            let filter = &target.route().filter;
-            let Some(session) = self.connected_session_by_id(stored.key, stored.fence.session)
-            else {
+            let filter = &target.route.filter;
+            let Some(session) = self.connection_of(&target.session) else {
                 return true;
             };
             let is_echo = self.is_suppressed_echo(batch, target);
@@ -367,10 +324,8 @@ impl Mqtt {
             false
         });
 
-        let offline_count = targets
-            .iter()
-            .filter(|target| !self.is_connected_to_peer(&target.session))
-            .count();
+        let is_offline = |it: &&SessionTarget| !self.is_connected_to_peer(&it.session);
+        let offline_count = targets.iter().filter(is_offline).count();
         // Copies that were sent immediately are usually acknowledged before they need to be stored.
         let must_store =
             !targets.is_empty() || connected.iter().any(|session| session.has_send_backlog());
@@ -383,49 +338,38 @@ impl Mqtt {
         let capacity = quota::capacity(&self.server.hub.limits);
         turn.congested |= buffered > capacity / 16;
         if buffered > capacity / 2 || !memory::may_hold(buffered) {
-            let error = ProtocolError::new(
-                Code::Storage,
-                "the database cannot keep up with persistent sessions",
-            );
-            self.log_loss(
-                targets.first().map_or("", |target| &target.session.name),
-                &error,
-                turn,
-            );
+            let message = "the database cannot keep up with persistent sessions";
+            let client = targets.first().map_or("", |target| &target.session.name);
+            self.log_loss(client, &ProtocolError::new(Code::Storage, message), turn);
             return 0;
         }
 
-        turn.consume_budget(
-            messages
-                .iter()
-                .map(|(.., item)| MESSAGE_COST / 4 + item.payload.len())
-                .sum(),
-        );
+        for (.., item) in &messages {
+            turn.consume_budget(MESSAGE_COST / 4 + item.payload.len());
+        }
         let is_urgent = hold.is_some() || offline_count < targets.len();
         // Once a packet ID is stored, retransmissions of its message are ignored. The in-memory
         // copies must therefore be committed no later than the ID.
         for session in &connected {
             session.save_all(turn);
         }
-        let packet_ids = packet_ids().map(PacketIds::claim);
-        let write = SessionWrite::Enqueue(EnqueueBatch {
-            packet_ids,
-            ..EnqueueBatch::new(batch.channel, &messages, targets, hold)
-        });
-        self.buffer.push(
-            write,
-            turn.now.instant + if is_urgent { Duration::ZERO } else { LINGER },
-        );
+        let mut write = EnqueueBatch::new(batch.channel, &messages, targets, hold);
+        write.packet_ids = packet_ids().map(PacketIds::claim);
+        let at = turn.now.instant + if is_urgent { Duration::ZERO } else { LINGER };
+        self.buffer.push(SessionWrite::Enqueue(write), at);
         offline_count as u64
+    }
+
+    /// Returns the connection that a stored session has on this server.
+    fn connection_of(&self, stored: &StoredSession) -> Option<Arc<LiveSession>> {
+        self.connected_session_by_id(stored.key, stored.fence.session)
     }
 
     /// Returns `true` if the session is connected to another server that this one can currently
     /// reach.
     pub(super) fn is_connected_to_peer(&self, session: &StoredSession) -> bool {
-        session
-            .connected_server
-            .as_ref()
-            .is_some_and(|server_id| self.server.cluster.peers.is_linked(server_id))
+        let server_id = session.connected_server.as_ref();
+        server_id.is_some_and(|server_id| self.server.cluster.peers.is_linked(server_id))
     }
 
     /// Subscribes `proxy`, a session's placeholder client, to the session's patterns. Peers that do
@@ -436,25 +380,23 @@ impl Mqtt {
         targets: impl IntoIterator<Item = SessionTarget>,
         turn: &mut TurnContext,
     ) {
-        for target in targets
-            .into_iter()
-            .filter(|target| target.route().group.is_none())
-        {
+        let channels = &self.server.hub.channels;
+        for target in targets.into_iter().filter(|it| it.route.group.is_none()) {
             turn.consume_budget(MESSAGE_COST);
-            let number = target.route().filter.number;
-            let pattern = target.route().pattern.clone();
             let subscription = ClientSubscription {
-                number,
+                number: target.route.filter.number,
                 handler: Some(Arc::new(Discard)),
-                ..ClientSubscription::new(pattern)
+                ..ClientSubscription::new(target.route.pattern.clone())
             };
-            let _ = self
-                .server
-                .hub
-                .channels
-                .subscribe(proxy, subscription, usize::MAX, turn.now);
+            let _ = channels.subscribe(proxy, subscription, usize::MAX, turn.now);
         }
     }
+}
+
+/// Ranks the members of a group by when they were last connected.
+fn recency(SessionTarget { session, .. }: &SessionTarget) -> (i64, i64) {
+    let disconnected_ms = session.disconnected_ms.unwrap_or(i64::MAX);
+    (disconnected_ms, session.fence.token)
 }
 
 /// Returns `true` if `job` appended durable messages.
@@ -468,14 +410,14 @@ fn has_batches(job: &dyn WriteOp) -> bool {
 fn queueable_messages<'a>(
     batch: &AcceptedBatch<'a>,
 ) -> Vec<(MessageId, MessageAttributes, &'a Item<'a>)> {
-    let all = batch.items.iter().enumerate().map(|(n, item)| {
-        (
-            batch.first_id.offset_by(n),
-            MessageAttributes::from_headers(item.headers),
-            item,
-        )
-    });
-    all.filter(|(_, attrs, _)| attrs.qos > 0).collect()
+    let mut messages = Vec::new();
+    for (index, item) in batch.items.iter().enumerate() {
+        let attrs = MessageAttributes::from_headers(item.headers);
+        if attrs.qos > 0 {
+            messages.push((batch.first_id.offset_by(index), attrs, item));
+        }
+    }
+    messages
 }
 
 /// The handler of a placeholder client, which discards all messages. The session receives them

@@ -43,11 +43,8 @@ impl AckHold {
     /// Creates an independent hold on the same batch. Returns `None` if this one has been released
     /// or has failed.
     pub(crate) fn fork(&self) -> Option<AckHold> {
-        self.0
-            .waiter
-            .lock()
-            .as_ref()
-            .map(|waiter| AckHold::new(waiter, self.0.deadline))
+        let waiter = self.0.waiter.lock();
+        Some(AckHold::new(waiter.as_ref()?, self.0.deadline))
     }
 
     /// Releases the hold, because the copy has been committed or acknowledged, or need not be

@@ -3,7 +3,7 @@
 //! The server that accepts a message uses it to find the sessions that must receive the message.
 
 use super::record::SessionKey;
-use crate::filter::{ParsedFilter, TopicFilter};
+use crate::filter::TopicFilter;
 use crate::queue::SharedGroup;
 use crate::quota::TenantBytes;
 use hubbub_hub::quota::Tenant;
@@ -61,53 +61,29 @@ pub(crate) struct StoredSession {
 impl StoredSession {
     /// Returns the bytes charged for this session.
     pub(crate) fn bytes(&self) -> usize {
-        let filters: usize = self
-            .subscriptions
-            .read()
-            .values()
-            .map(StoredSubscription::bytes)
-            .sum();
+        let subscriptions = self.subscriptions.read();
+        let filters: usize = subscriptions.values().map(StoredSubscription::bytes).sum();
         SESSION_BYTES + self.extra_bytes + filters
     }
 
     pub(crate) fn filters(&self) -> Vec<TopicFilter> {
-        self.subscriptions
-            .read()
-            .values()
-            .map(|subscription| subscription.filter.clone())
-            .collect()
+        let subscriptions = self.subscriptions.read();
+        subscriptions.values().map(|it| it.filter.clone()).collect()
     }
 
     /// Returns a [`SessionTarget`] for each pattern of the session's QoS 1 and 2 subscriptions.
     pub(crate) fn targets(self: &Arc<Self>) -> Vec<SessionTarget> {
-        self.subscriptions
-            .read()
-            .values()
-            .flat_map(|subscription| subscription.targets(self))
-            .collect()
+        let all = self.subscriptions.read();
+        all.values().flat_map(|it| it.targets(self)).collect()
     }
 
     /// Returns `true` if `row` differs from this session only in its subscriptions.
     pub(crate) fn has_same_state(&self, row: &sessions::SessionRow) -> bool {
-        let MqttIdentity {
-            connected_server,
-            expiry_s,
-            extra_bytes,
-            ..
-        } = &row.identity;
-        (
-            self.fence,
-            self.disconnected_ms,
-            self.connected_server.as_deref(),
-            self.expiry_s,
-            self.extra_bytes,
-        ) == (
-            row.fence,
-            row.disconnected_ms,
-            connected_server.as_deref(),
-            *expiry_s,
-            *extra_bytes,
-        )
+        self.fence == row.fence
+            && self.disconnected_ms == row.disconnected_ms
+            && self.connected_server.as_deref() == row.identity.connected_server.as_deref()
+            && self.expiry_s == row.identity.expiry_s
+            && self.extra_bytes == row.identity.extra_bytes
     }
 
     /// Converts the session to a row, filling in only the fields that an index needs.
@@ -144,20 +120,16 @@ impl StoredSubscription {
     pub(crate) fn new(row: sessions::SubscriptionRow) -> StoredSubscription {
         let filter = TopicFilter::from(row);
         let mut routes = Vec::new();
-        if let Some(Ok(ParsedFilter {
-            group,
-            pattern,
-            parent,
-        })) = (filter.qos() > 0).then(|| filter.parse())
+        if filter.qos() > 0
+            && let Ok(parsed) = filter.parse()
         {
-            let route = |pattern| {
+            routes.extend(parsed.patterns().map(|pattern| {
                 Arc::new(StoredPattern {
                     filter: filter.clone(),
-                    pattern,
-                    group: group.clone(),
+                    pattern: pattern.clone(),
+                    group: parsed.group.clone(),
                 })
-            };
-            routes.extend([pattern].into_iter().chain(parent).map(route));
+            }));
         }
         StoredSubscription { filter, routes }
     }
@@ -191,16 +163,12 @@ pub(crate) struct StoredPattern {
 #[derive(Clone)]
 pub(crate) struct SessionTarget {
     pub session: Arc<StoredSession>,
-    route: Arc<StoredPattern>,
+    pub route: Arc<StoredPattern>,
     /// The shared subscription for which this target was chosen as the receiving member, if any.
     pub group: Option<Box<SharedGroup>>,
 }
 
 impl SessionTarget {
-    pub(crate) fn route(&self) -> &StoredPattern {
-        &self.route
-    }
-
     fn key(&self) -> (SessionId, u64) {
         (self.session.fence.session, self.route.filter.number)
     }
@@ -215,8 +183,8 @@ pub(crate) struct SessionIndex {
     pub usage: TenantBytes,
     /// The number of sessions per tenant.
     pub counts: TenantBytes,
-    /// The number of connected sessions, by server ID.
-    sessions_per_server: HashMap<Arc<str>, usize>,
+    /// The number of connected sessions, by server ID. No number is 0.
+    pub sessions_per_server: HashMap<Arc<str>, usize>,
     /// The table version up to which all changes have been applied.
     version: i64,
     /// The sessions that peers have sent (*pushed*) to this server because it failed to refresh its
@@ -245,14 +213,6 @@ impl SessionIndex {
         self.sessions.values().cloned().collect()
     }
 
-    /// Returns the ID of each server that has connected sessions, with their count.
-    pub(crate) fn sessions_per_server(&self) -> Vec<(Arc<str>, usize)> {
-        self.sessions_per_server
-            .iter()
-            .map(|(server_id, count)| (server_id.clone(), *count))
-            .collect()
-    }
-
     /// Returns whether the index has any subscription for which messages are queued.
     pub(crate) fn has_targets(&self) -> bool {
         !self.tree.is_empty() || self.pushed.is_some()
@@ -264,7 +224,7 @@ impl SessionIndex {
         self.tree.for_each_match(channel, &mut |node| {
             found.extend(node.targets.read().values().cloned())
         });
-        found.retain(|target| !target.route().filter.excludes(channel));
+        found.retain(|target| !target.route.filter.excludes(channel));
         if let Some(pushed) = &self.pushed {
             pushed.overlay(channel, &mut found);
         }
@@ -277,13 +237,10 @@ impl SessionIndex {
     /// with current ones.
     pub(crate) fn overlay(&self, channel: &str, targets: &mut Vec<SessionTarget>) {
         targets.retain(|target| {
-            target.route().group.is_some() || self.get(target.session.key).is_none()
+            target.route.group.is_some() || self.get(target.session.key).is_none()
         });
-        targets.extend(
-            self.matching(channel)
-                .into_iter()
-                .filter(|target| target.route().group.is_none()),
-        );
+        let current = self.matching(channel).into_iter();
+        targets.extend(current.filter(|target| target.route.group.is_none()));
     }
 
     /// Returns the table version up to which all changes have been applied.
@@ -309,15 +266,11 @@ impl SessionIndex {
     /// Adds a session pushed by a peer, unless a newer version is known. It is visible only to
     /// [`SessionIndex::matching`].
     pub(crate) fn add_pushed(&mut self, session: Arc<StoredSession>) {
-        let existing = self
-            .pushed
-            .as_ref()
-            .and_then(|pushed| pushed.get(session.key));
-        let version = |session: &Arc<StoredSession>| session.version.load(Ordering::Relaxed);
-        if version(&session) > existing.map_or(self.version, version) {
-            self.pushed
-                .get_or_insert_default()
-                .put(session.key, Some(session));
+        let existing = self.pushed.as_ref().and_then(|it| it.get(session.key));
+        let known = existing.map_or(self.version, |it| it.version.load(Ordering::Relaxed));
+        if session.version.load(Ordering::Relaxed) > known {
+            let pushed = self.pushed.get_or_insert_default();
+            pushed.put(session.key, Some(session));
         }
     }
 
@@ -331,13 +284,11 @@ impl SessionIndex {
         if let Some(old) = &old {
             self.usage.remove(old.owner, old.bytes());
             self.counts.remove(old.owner, 1);
-            if let Some((server_id, count)) = old
-                .connected_server
-                .as_ref()
-                .and_then(|server_id| self.sessions_per_server.remove_entry(server_id))
+            if let Some(server_id) = &old.connected_server
+                && let Some(count) = self.sessions_per_server.get_mut(server_id)
             {
-                self.sessions_per_server
-                    .extend((count > 1).then(|| (server_id, count - 1)));
+                *count -= 1;
+                self.sessions_per_server.retain(|_, count| *count > 0);
             }
             for target in old.targets() {
                 self.remove_target(&target);
@@ -347,11 +298,8 @@ impl SessionIndex {
         if let Some(new) = new {
             self.usage.add(new.owner, new.bytes());
             self.counts.add(new.owner, 1);
-            if let Some(server_id) = &new.connected_server {
-                *self
-                    .sessions_per_server
-                    .entry(server_id.clone())
-                    .or_default() += 1;
+            if let Some(server_id) = new.connected_server.clone() {
+                *self.sessions_per_server.entry(server_id).or_default() += 1;
             }
             for target in new.targets() {
                 self.add_target(target);
@@ -370,10 +318,7 @@ impl SessionIndex {
         added: Vec<StoredSubscription>,
     ) {
         let mut subscriptions = session.subscriptions.write();
-        for old in removed
-            .iter()
-            .filter_map(|number| subscriptions.remove(number))
-        {
+        for old in removed.iter().filter_map(|it| subscriptions.remove(it)) {
             self.usage.remove(session.owner, old.bytes());
             for target in old.targets(session) {
                 self.remove_target(&target);
@@ -389,20 +334,18 @@ impl SessionIndex {
     }
 
     fn add_target(&mut self, target: SessionTarget) {
-        let pattern = &target.route().pattern;
-        let create = || PatternTargets {
-            pattern: pattern.clone(),
-            targets: RwLock::default(),
-        };
-        let node = self
-            .tree
-            .find(pattern)
-            .unwrap_or_else(|| self.tree.insert(create()));
+        let pattern = &target.route.pattern;
+        let node = self.tree.find(pattern).unwrap_or_else(|| {
+            self.tree.insert(PatternTargets {
+                pattern: pattern.clone(),
+                targets: RwLock::default(),
+            })
+        });
         node.targets.write().insert(target.key(), target);
     }
 
     fn remove_target(&mut self, target: &SessionTarget) {
-        let Some(node) = self.tree.find(&target.route().pattern) else {
+        let Some(node) = self.tree.find(&target.route.pattern) else {
             return;
         };
         let mut targets = node.targets.write();

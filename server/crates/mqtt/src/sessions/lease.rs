@@ -59,24 +59,22 @@ impl Mqtt {
     ///
     /// If the database fails or hangs, the lease is not enforced until the database recovers, so
     /// that live traffic continues.
-    pub(in super::super) fn await_index(self: &Arc<Self>, client: &Arc<Client>) -> bool {
+    pub(crate) fn await_index(self: &Arc<Self>, client: &Arc<Client>) -> bool {
         // Read the clock instead of using a cached time, because the process may have been
         // suspended before it read the socket.
-        let Some(expiry) = self
-            .index_expiry
-            .lock()
-            .filter(|expiry| *expiry <= clock::now())
-        else {
+        let expiry = *self.index_expiry.lock();
+        if expiry.is_none_or(|at| at > clock::now()) {
             return false;
-        };
+        }
         let this = self.clone();
         let pending = PendingCommand::new(client);
         let refreshed = self.buffer.sync();
         rt::spawn(async move {
             if rt::timeout_at(clock::now() + this.timeout(), refreshed).await != Some(Ok(())) {
-                this.index_expiry
-                    .lock()
-                    .take_if(|current| *current == expiry);
+                let mut current = this.index_expiry.lock();
+                if *current == expiry {
+                    *current = None;
+                }
             }
             drop(pending);
         });

@@ -27,7 +27,6 @@ mod timers;
 use self::buffer::WriteBuffer;
 use self::index::{SESSION_BYTES, SessionIndex, StoredSession};
 use self::record::{PendingWill, SessionKey, Will};
-use super::filter::TopicFilter;
 use super::queue::QueueEntry;
 use super::quota;
 use super::retained::RetainedStore;
@@ -45,7 +44,6 @@ use hubbub_store::repository::mqtt::session_queue;
 use hubbub_store::repository::mqtt::sessions::{
     self, AttachOutcome, AttachRequest, Fence, MqttIdentity, Mutation, SessionId,
 };
-use hubbub_store::{Error, Sql};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -145,7 +143,8 @@ impl Mqtt {
     pub async fn on_peers_connected(self: &Arc<Self>) {
         // Peers could not notify this server of session changes before it was connected to them.
         let _ = self.buffer.sync().await;
-        self.start_timers();
+        rt::spawn(timers::expire_sessions(self.server.engine.clone()));
+        rt::spawn(self.clone().publish_delayed_wills());
         rt::spawn(self.clone().run_redelivery());
     }
 
@@ -209,12 +208,10 @@ impl Mqtt {
 
         if let Some(old) = &old {
             // As in Mosquitto, a client that resumes its session does not trigger its will.
-            let will = old
-                .state
-                .lock()
-                .will
-                .take_if(|_| old.is_persistent() && !request.clean_start);
-            request.replaced = will.map(|will| (old.clone(), will));
+            if old.is_persistent() && !request.clean_start {
+                let will = old.state.lock().will.take();
+                request.replaced = will.map(|will| (old.clone(), will));
+            }
             self.close_taken_over(old, turn);
         }
         let was_persistent = stored.is_some() || old.is_some_and(|old| old.is_persistent());
@@ -243,20 +240,18 @@ impl Mqtt {
         self.opening.fetch_add(1, Ordering::Relaxed);
         let attached = self.attach(&request).await;
 
-        if let Some((old, will)) = request.replaced.take_if(|_| attached.is_err()) {
-            // Another connection attempt may have succeeded in the meantime.
-            if self.connected_session(old.key).is_none() {
-                let mut turn = server.writer.turn();
-                self.restore_will(&old, will, &mut turn);
-            }
+        // Another connection attempt may have succeeded in the meantime.
+        if attached.is_err()
+            && let Some((old, will)) = request.replaced.take()
+            && self.connected_session(old.key).is_none()
+        {
+            self.restore_will(&old, will, &mut server.writer.turn());
         }
 
-        let opened = attached.map(|mut attached| {
+        let opened = attached.map(|attached| {
             let mut turn = server.writer.turn();
-            if let Some(will) = attached
-                .will
-                .take()
-                .and_then(|will| serde_json::from_str(&will).ok())
+            if let Some(json) = &attached.will
+                && let Ok(will) = serde_json::from_str(json)
             {
                 drop(self.publish_will(will, None, &mut turn));
             }
@@ -266,7 +261,6 @@ impl Mqtt {
                 // handler found nothing to detach.
                 self.detach(&opened.session, &mut turn);
             }
-            drop(turn);
             opened
         });
         self.opening.fetch_sub(1, Ordering::Relaxed);
@@ -276,28 +270,17 @@ impl Mqtt {
         // previous connection closes that connection and commits the session's queue.
         server.engine.hints.broadcast(Hint::Sessions);
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
-        let current_token = self
-            .stored_session(opened.session.key)
-            .map(|stored| stored.fence.token);
-        if opened
-            .session
-            .fence
-            .is_some_and(|fence| Some(fence.token) < current_token)
-        {
-            return Err(ProtocolError::new(
-                Code::Storage,
-                "another connection has taken over this client ID",
-            ));
+        let Some(fence) = opened.session.fence else {
+            return Ok(opened);
+        };
+        let stored = self.stored_session(opened.session.key);
+        if stored.is_some_and(|stored| stored.fence.token > fence.token) {
+            let message = "another connection has taken over this client ID";
+            return Err(ProtocolError::new(Code::Storage, message));
         }
 
-        if let Some(fence) = opened.session.fence
-            && opened.is_resumed
-        {
-            let tenant = opened.session.client.tenant().id;
-            (opened.backlog, opened.position) = server
-                .store
-                .query(tenant, move |sql| read_queue(sql, fence, 0))
-                .await?;
+        if opened.is_resumed {
+            (opened.backlog, opened.position) = self.read_queue(&opened.session, fence, 0).await?;
         }
         Ok(opened)
     }
@@ -308,15 +291,9 @@ impl Mqtt {
         opened: OpenedSession,
         turn: &mut TurnContext,
     ) -> Arc<LiveSession> {
-        let OpenedSession {
-            session,
-            will,
-            backlog,
-            position,
-            ..
-        } = opened;
-        session.state.lock().will = will;
-        session.load_stored(backlog, position, turn);
+        let session = opened.session;
+        session.state.lock().will = opened.will;
+        session.load_stored(opened.backlog, opened.position, turn);
         session.register_filters(turn);
         if session.is_persistent() {
             // Peers may have queued more messages since the backlog was read.
@@ -325,11 +302,21 @@ impl Mqtt {
         session
     }
 
-    /// Detaches a closed connection from its session, unless another connection has taken it over.
-    pub(super) fn disconnect(&self, key: SessionKey, client: &Client, turn: &mut TurnContext) {
-        if let Some(session) = self
-            .connected_session(key)
-            .filter(|session| session.client.key == client.key)
+    /// Closes a client whose connection has ended, and detaches it from its session, unless another
+    /// connection has taken that over.
+    pub(super) fn disconnect(
+        &self,
+        key: SessionKey,
+        client: &Arc<Client>,
+        reason: &'static str,
+        turn: &mut TurnContext,
+    ) {
+        // Close first, so that the client does not receive its own will.
+        self.server
+            .hub
+            .close(client, CloseReason::Silent(reason), turn);
+        if let Some(session) = self.connected_session(key)
+            && session.client.key == client.key
         {
             self.detach(&session, turn);
         }
@@ -363,10 +350,8 @@ impl Mqtt {
         bytes: usize,
     ) -> Result<(), ProtocolError> {
         let capacity = quota::capacity(&self.server.hub.limits) / 2;
-        self.index
-            .read()
-            .usage
-            .check(owner, bytes, capacity, "persistent sessions")
+        let usage = &self.index.read().usage;
+        usage.check(owner, bytes, capacity, "persistent sessions")
     }
 
     fn connected_session(&self, key: SessionKey) -> Option<Arc<LiveSession>> {
@@ -412,30 +397,50 @@ impl Mqtt {
             let _ = self.buffer.sync().await;
             let stored = self.stored_session(*key);
             self.check_takeover(client, None, stored.as_deref())?;
-            let is_revoked = |old: &Arc<StoredSession>| {
-                self.server
-                    .access
-                    .check_not_revoked(&old.login.principal, clock::unix_ms())
-                    .is_err()
-            };
+            let is_revoked = stored
+                .as_ref()
+                .is_some_and(|old| self.is_revoked(old, clock::unix_ms()));
             let store = &self.server.store;
             let claim = AttachRequest {
                 identity: identity.clone(),
-                is_clean: request.clean_start || stored.as_ref().is_some_and(is_revoked),
+                is_clean: request.clean_start || is_revoked,
                 expected: stored.map(|old| old.fence),
                 discard_if_expired: store.may_expire(),
             };
-            if let Some(attached) = store
-                .transact(move |sql| sessions::attach(sql, &claim))
-                .await?
-            {
+            let attach = store.transact(move |sql| sessions::attach(sql, &claim));
+            if let Some(attached) = attach.await? {
                 return Ok(attached);
             }
         }
-        Err(ProtocolError::new(
-            Code::Storage,
-            "other connections keep taking over this client ID; try again",
-        ))
+        let message = "other connections keep taking over this client ID; try again";
+        Err(ProtocolError::new(Code::Storage, message))
+    }
+
+    /// Returns `true` if the principal of a session's last login is revoked or unknown.
+    fn is_revoked(&self, session: &StoredSession, now_ms: i64) -> bool {
+        let access = &self.server.access;
+        let principal = &session.login.principal;
+        access.check_not_revoked(principal, now_ms).is_err()
+    }
+
+    /// Starts reading the entries of a session's stored queue that follow the position `after`. The
+    /// future resolves to those that are not already in memory, and the last position.
+    fn read_queue(
+        &self,
+        session: &LiveSession,
+        fence: Fence,
+        after: i64,
+    ) -> impl Future<Output = Result<(Vec<QueueEntry>, i64), ProtocolError>> + use<> {
+        let tenant = session.client.tenant().id;
+        self.server.store.query(tenant, move |sql| {
+            let jobs = session_queue::read(sql, fence.session, after)?;
+            // A session's queue stores each job's position in `due_ms`.
+            let position = jobs.last().map_or(after, |job| job.due_ms);
+            let entries = jobs
+                .iter()
+                .filter_map(|job| record::decode(job, fence.token));
+            Ok((entries.collect(), position))
+        })
     }
 
     /// Creates the in-memory session, and closes any local connection that it replaces.
@@ -445,32 +450,20 @@ impl Mqtt {
         attached: AttachOutcome,
         turn: &mut TurnContext,
     ) -> OpenedSession {
-        let SessionRequest {
-            client,
-            key,
-            expiry_s,
-            will,
-            outbound,
-            replaced,
-            ..
-        } = request;
+        let key = request.key;
         let state = SessionState {
-            outbound: Some(outbound),
-            filters: attached
-                .subscriptions
-                .into_iter()
-                .map(TopicFilter::from)
-                .collect(),
+            outbound: Some(request.outbound),
+            filters: attached.subscriptions.into_iter().map(Into::into).collect(),
             unreleased_packet_ids: attached.received.into_iter().collect(),
-            expiry_s,
+            expiry_s: request.expiry_s,
             // The previous connection's will applies until `CONNACK` is sent.
-            will: replaced.map(|(_, will)| will),
+            will: request.replaced.map(|(_, will)| will),
             ..SessionState::default()
         };
         let session = Arc::new(LiveSession {
             key,
             server: self.server.clone(),
-            client,
+            client: request.client,
             fence: attached.fence,
             buffer: self.buffer.clone(),
             is_deferring: AtomicBool::new(false),
@@ -484,7 +477,7 @@ impl Mqtt {
         OpenedSession {
             session,
             is_resumed: attached.is_resumed,
-            will,
+            will: request.will,
             backlog: Vec::new(),
             position: 0,
         }
@@ -498,11 +491,9 @@ impl Mqtt {
         let owner = request.client.tenant();
         if old.is_some_and(|old| old.owner == owner) {
             // A client over quota may still resume its session, but may not add a large will.
-            let is_small = extra_bytes(request) <= SESSION_BYTES;
-            return if is_small {
-                Ok(())
-            } else {
-                self.check_session_quota(owner, extra_bytes(request))
+            return match extra_bytes(request) {
+                ..=SESSION_BYTES => Ok(()),
+                bytes => self.check_session_quota(owner, bytes),
             };
         }
         // An anonymous address has the same limit for persistent sessions as for connections. A
@@ -513,10 +504,8 @@ impl Mqtt {
         {
             return Err(exceeded("persistent sessions"));
         }
-        self.check_session_quota(
-            owner,
-            SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes()),
-        )
+        let bytes = SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes());
+        self.check_session_quota(owner, bytes)
     }
 
     /// Checks that a client may take over a session. Only a client whose access token has fewer
@@ -585,10 +574,8 @@ impl Mqtt {
         drop(state);
 
         let mut connected = self.connected.lock();
-        if connected
-            .get(&session.key)
-            .is_some_and(|current| Arc::ptr_eq(current, session))
-        {
+        let current = connected.get(&session.key);
+        if current.is_some_and(|current| Arc::ptr_eq(current, session)) {
             connected.remove(&session.key);
         }
         drop(connected);
@@ -621,18 +608,12 @@ impl Mqtt {
         let Some(fence) = session.fence else {
             return;
         };
-        let delayed = will
-            .take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0)
-            .map(|pending| {
-                (
-                    pending.will.delay_s,
-                    serde_json::to_string(&pending).expect("a will serializes to JSON"),
-                )
-            });
-        let detach = Mutation::Detach {
-            expiry_s,
-            will: delayed,
-        };
+        let delayed = will.take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0);
+        let will = delayed.map(|pending| {
+            let json = serde_json::to_string(&pending).expect("a will serializes to JSON");
+            (pending.will.delay_s, json)
+        });
+        let detach = Mutation::Detach { expiry_s, will };
         self.buffer
             .push_change(session.key, fence, detach, turn.now.instant);
     }
@@ -640,27 +621,6 @@ impl Mqtt {
 
 /// Returns the bytes that a session is charged for its client ID and its will.
 fn extra_bytes(request: &SessionRequest) -> usize {
-    request.client_id.len()
-        + request
-            .will
-            .as_ref()
-            .map_or(0, |will| will.message.byte_len())
-}
-
-/// Reads the entries of a session's stored queue that follow the position `after`. Returns those
-/// that are not already in memory, and the last position.
-fn read_queue(
-    sql: &mut dyn Sql,
-    fence: Fence,
-    after: i64,
-) -> Result<(Vec<QueueEntry>, i64), Error> {
-    let jobs = session_queue::read(sql, fence.session, after)?;
-    // A session's queue stores each job's position in `due_ms`.
-    let position = jobs.last().map_or(after, |job| job.due_ms);
-    Ok((
-        jobs.into_iter()
-            .filter_map(|job| record::decode(job, fence.token))
-            .collect(),
-        position,
-    ))
+    let will = request.will.as_ref();
+    request.client_id.len() + will.map_or(0, |will| will.message.byte_len())
 }

@@ -64,40 +64,30 @@ impl PacketIds {
     /// receipt.
     pub(crate) fn claim(&self) -> (Fence, Vec<Mutation>) {
         self.is_claimed.store(true, Ordering::Relaxed);
-        (
-            self.fence,
-            self.ids.iter().copied().map(Mutation::Receive).collect(),
-        )
+        let changes = self.ids.iter().copied().map(Mutation::Receive);
+        (self.fence, changes.collect())
     }
 }
 
 impl CommitCallback for PacketIds {
     fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
-        let PacketIds {
-            key,
-            fence,
-            buffer,
-            ids,
-            is_claimed,
-            is_v5,
-            publisher,
-        } = *self;
+        let publisher = self.publisher;
         if let Some(error) = failure {
             publisher.fail(error);
         }
 
-        let change = match (failure, is_claimed.into_inner()) {
+        let change = match (failure, self.is_claimed.into_inner()) {
             (None, false) => Mutation::Receive,
             // The commit was reported as failed, but may still have stored the IDs. A connected
             // MQTT 5 client receives an error code and reuses the IDs for new messages, so release
             // them. Other clients retransmit the same messages.
-            (Some(_), true) if is_v5 && publisher.client().outbox.is_open() => Mutation::Release,
+            (Some(_), true) if self.is_v5 && publisher.client().outbox.is_open() => {
+                Mutation::Release
+            }
             _ => return,
         };
-        let changes = ids.into_iter().map(change).collect();
-        buffer.push(
-            SessionWrite::Change(key, fence, changes, Some(publisher)),
-            clock::now(),
-        );
+        let changes = self.ids.into_iter().map(change).collect();
+        let write = SessionWrite::Change(self.key, self.fence, changes, Some(publisher));
+        self.buffer.push(write, clock::now());
     }
 }

@@ -23,14 +23,10 @@ pub(crate) struct SessionKey(u128);
 impl SessionKey {
     /// Derives the key of a client's session.
     pub(crate) fn new(account: &str, client_id: &str) -> SessionKey {
-        let hash = Sha256::new()
-            .chain_update(account.to_ascii_lowercase())
-            .chain_update("/")
-            .chain_update(client_id);
+        let hash = Sha256::digest(format!("{}/{client_id}", account.to_ascii_lowercase()));
         SessionKey(
-            hash.finalize()
-                .iter()
-                .fold(0, |key, byte| key << 8 | u128::from(*byte)),
+            hash.iter()
+                .fold(0, |key, &byte| key << 8 | u128::from(byte)),
         )
     }
 
@@ -146,12 +142,8 @@ impl<'a> SessionJob<'a> {
             principal: None,
             delivery,
             is_released: message.is_none(),
-            headers: message
-                .and_then(|message| message.headers.as_json())
-                .map(Cow::Borrowed),
-            reply: message
-                .and_then(|message| message.reply.as_deref())
-                .map(Cow::Borrowed),
+            headers: message.and_then(|it| it.headers.as_json()).map(Cow::from),
+            reply: message.and_then(|it| it.reply.as_deref()).map(Cow::from),
             token,
         };
         SessionJob {
@@ -165,31 +157,18 @@ impl<'a> SessionJob<'a> {
     /// Encodes a queue entry. `token` is the fencing token of the connection that has the entry in
     /// memory, if any.
     pub(crate) fn from_entry(entry: &'a QueueEntry, token: Option<i64>) -> SessionJob<'a> {
-        let content = entry
-            .message
-            .as_deref()
-            .map(|(channel, message)| (&**channel, message, message.to_bytes()));
-        SessionJob::new(
-            entry.id,
-            entry.delivery,
-            content,
-            entry.redelivery_group(),
-            token,
-        )
+        let message = entry.message.as_deref();
+        let content = message.map(|(channel, message)| (&**channel, message, message.to_bytes()));
+        let group = entry.redelivery_group();
+        SessionJob::new(entry.id, entry.delivery, content, group, token)
     }
 
     pub(crate) fn as_new_job(&self) -> NewJob<'_> {
-        let SessionJob {
-            key,
-            metadata,
-            channel,
-            payload,
-        } = self;
         NewJob {
-            key: Some(key),
-            channel: *channel,
-            metadata,
-            payload,
+            key: Some(&self.key),
+            channel: self.channel,
+            metadata: &self.metadata,
+            payload: &self.payload,
             ..NewJob::default()
         }
     }
@@ -203,17 +182,15 @@ pub(crate) fn job_key((message, subscription): EntryId) -> String {
 /// Returns the ID of a job's message, if it has one. See [`job_key`].
 pub(crate) fn message_id(job: &Job) -> Option<MessageId> {
     let (message, _) = job.key.as_deref()?.split_once('/')?;
-    message
-        .parse()
-        .ok()
-        .filter(|id| *id != MessageId::default())
+    let id: MessageId = message.parse().ok()?;
+    (id != MessageId::default()).then_some(id)
 }
 
 /// Decodes a job. Returns `None` if it is invalid.
 ///
 /// Also returns `None` if the job was stored by the connection with fencing token `token`, because
 /// that connection still has the message in memory.
-pub(crate) fn decode(job: Job, token: i64) -> Option<QueueEntry> {
+pub(crate) fn decode(job: &Job, token: i64) -> Option<QueueEntry> {
     let metadata: JobMetadata<'_> = serde_json::from_str(&job.metadata).ok()?;
     if metadata.token == Some(token) {
         return None;
@@ -222,7 +199,7 @@ pub(crate) fn decode(job: Job, token: i64) -> Option<QueueEntry> {
     let id = (message.parse().ok()?, subscription.parse().ok()?);
     Some(QueueEntry {
         id,
-        ..decode_entry(&job, metadata)?
+        ..decode_entry(job, metadata)?
     })
 }
 
@@ -235,30 +212,21 @@ pub(crate) fn decode_redelivery(job: &Job) -> Option<(QueueEntry, Principal)> {
 }
 
 fn decode_entry(job: &Job, metadata: JobMetadata<'_>) -> Option<QueueEntry> {
-    let JobMetadata {
-        group,
-        filter,
-        delivery,
-        is_released,
-        headers,
-        reply,
-        ..
-    } = metadata;
-    let group = group.map(|name| {
-        Box::new(SharedGroup {
-            name: name.into(),
-            filter: filter.unwrap_or_default().into(),
-        })
-    });
     let mut entry = QueueEntry {
-        delivery,
-        group,
-        is_released,
+        delivery: metadata.delivery,
+        is_released: metadata.is_released,
         is_stored: true,
         ..QueueEntry::default()
     };
-    if !is_released {
-        let message = ItemBuf::from_bytes(&job.payload, Headers::trusted(headers), reply);
+    if let Some(name) = metadata.group {
+        entry.group = Some(Box::new(SharedGroup {
+            name: name.into(),
+            filter: metadata.filter.unwrap_or_default().into(),
+        }));
+    }
+    if !entry.is_released {
+        let headers = Headers::trusted(metadata.headers);
+        let message = ItemBuf::from_bytes(&job.payload, headers, metadata.reply);
         entry.message = Some(Box::new((job.channel.clone()?, message.into_owned())));
     }
     Some(entry)

@@ -5,7 +5,7 @@
 //! session's messages move there in the transaction that deletes the session. The messages of other
 //! sessions go through the write-behind buffer.
 
-use super::super::filter::{ParsedFilter, TopicFilter};
+use super::super::filter::TopicFilter;
 use super::super::queue::{QueueEntry, SharedGroup};
 use super::super::quota;
 use super::super::session::{LiveSession, MESSAGE_COST};
@@ -86,10 +86,8 @@ impl Mqtt {
     /// Wakes this server's consumer of the redelivery queue, so that it checks for new jobs
     /// immediately.
     pub(super) fn wake_redelivery(&self) {
-        self.server
-            .engine
-            .hints
-            .notify_local(&Hint::NamedQueue(redeliveries::QUEUE.to_owned()));
+        let hint = Hint::NamedQueue(redeliveries::QUEUE.to_owned());
+        self.server.engine.hints.notify_local(&hint);
     }
 
     /// Consumes the redelivery queue until the server drains.
@@ -124,28 +122,27 @@ impl Mqtt {
             let mut failed = Vec::new();
             let mut abandoned = 0;
             for (job, outcome) in jobs.iter().zip(outcomes) {
-                let has_failed = match outcome {
-                    RedeliveryOutcome::Done => false,
-                    RedeliveryOutcome::Storing(failures) => failures.recv().await.is_ok(),
-                    RedeliveryOutcome::Unreachable => {
-                        abandoned += usize::from(job.attempts >= MAX_CLAIMS);
-                        job.attempts < MAX_CLAIMS
+                match outcome {
+                    RedeliveryOutcome::Storing(failures) if failures.recv().await.is_ok() => {
+                        failed.push(job.lease)
                     }
-                };
-                if has_failed {
-                    failed.push(job.lease);
-                } else {
-                    done.push(job.lease);
+                    RedeliveryOutcome::Done | RedeliveryOutcome::Storing(_) => done.push(job.lease),
+                    RedeliveryOutcome::Unreachable if job.attempts < MAX_CLAIMS => {
+                        failed.push(job.lease)
+                    }
+                    RedeliveryOutcome::Unreachable => {
+                        abandoned += 1;
+                        done.push(job.lease);
+                    }
                 }
             }
             self.log_dropped(abandoned, "no member is reachable");
 
             // If these writes fail, the claims on the jobs (their leases) expire, and the jobs are
             // claimed again.
-            let _ = engine
-                .store
-                .transact_without_fsync(move |sql| redeliveries::ack(sql, &done))
-                .await;
+            let store = &engine.store;
+            let ack = store.transact_without_fsync(move |sql| redeliveries::ack(sql, &done));
+            let _ = ack.await;
             let _ = consumer.nack(failed, RETRY_DELAY).await;
             if is_congested {
                 rt::sleep(BACKPRESSURE_DELAY).await;
@@ -162,16 +159,14 @@ impl Mqtt {
             return RedeliveryOutcome::Done;
         };
         let (channel, mut message) = *content;
-        let attrs = MessageAttributes::from_headers(message.headers.as_json());
+        let attrs = MessageAttributes::of(&message);
         if attrs.expires_ms <= turn.now.unix_ms {
             return RedeliveryOutcome::Done;
         }
 
         // Count an attempt only if the message was actually sent.
-        let attempts = attrs
-            .attempts
-            .unwrap_or(0)
-            .saturating_add(u8::from(entry.delivery.packet_id != 0));
+        let was_sent = entry.delivery.packet_id != 0;
+        let attempts = attrs.attempts.unwrap_or(0).saturating_add(was_sent.into());
         if attempts >= MAX_SHARED_ATTEMPTS {
             self.log_dropped(1, "too many members failed to acknowledge it");
             return RedeliveryOutcome::Done;
@@ -181,14 +176,13 @@ impl Mqtt {
         // Try the original group name first. If permissions have changed, the members may have
         // moved to a group with a new name.
         let items = [message.item()];
-        let outcome = self
-            .deliver_to_group(job, &channel, &items, &group.name, turn)
-            .or_else(|| {
-                let name = self
-                    .current_group_name(&group, principal, &channel)
-                    .filter(|name| **name != *group.name)?;
-                self.deliver_to_group(job, &channel, &items, &name, turn)
-            });
+        let mut outcome = self.deliver_to_group(job, &channel, &items, &group.name, turn);
+        if outcome.is_none()
+            && let Some(name) = self.current_group_name(&group, principal, &channel)
+            && *name != *group.name
+        {
+            outcome = self.deliver_to_group(job, &channel, &items, &name, turn);
+        }
         match outcome {
             Some(outcome) => outcome,
             None if self.server.has_shared_database()
@@ -208,19 +202,12 @@ impl Mqtt {
         principal: Principal,
         channel: &str,
     ) -> Option<Arc<str>> {
-        let ParsedFilter {
-            group: name,
-            pattern,
-            parent,
-        } = TopicFilter::new(&group.filter, 0, 0).parse().ok()?;
-        let pattern = parent
-            .filter(|parent| parent.as_str() == channel)
-            .unwrap_or(pattern);
-        Some(self.server.queue_group_name(
-            Some(&self.server.access.login(principal)),
-            &pattern,
-            &name?,
-        ))
+        let parsed = TopicFilter::new(&group.filter, 0, 0).parse().ok()?;
+        let parent = parsed.parent.filter(|parent| parent.as_str() == channel);
+        let pattern = parent.unwrap_or(parsed.pattern);
+        let login = self.server.access.login(principal);
+        let name = parsed.group?;
+        Some(self.server.queue_group_name(Some(&login), &pattern, &name))
     }
 
     /// Delivers a message to a connected member, or else queues it for an offline one. Returns

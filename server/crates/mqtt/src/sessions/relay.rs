@@ -34,38 +34,27 @@ pub(super) const RELAY: Procedure<RelayRequest, bool> = Procedure::new("mqtt-rel
 impl Mqtt {
     /// Relays a batch that failed to commit. If a target session is connected to a peer, the
     /// messages are sent to that peer and the target is removed from the batch.
-    pub(super) fn relay(
-        &self,
-        EnqueueBatch {
-            channel,
-            messages,
-            targets,
-            hold,
-            ..
-        }: &mut EnqueueBatch,
-    ) {
-        targets.retain(|target| {
+    pub(super) fn relay(&self, batch: &mut EnqueueBatch) {
+        let rpc = &self.server.rpc;
+        batch.targets.retain(|target| {
             let session = &target.session;
-            let filter = &target.route().filter;
+            let filter = &target.route.filter;
             let peer = match &session.connected_server {
                 Some(peer) if self.is_connected_to_peer(session) => peer.clone(),
                 _ => return true,
             };
-            let entries = messages.iter().map(|(id, attrs, message)| {
+            let entries = batch.messages.iter().map(|(id, attrs, message)| {
                 QueueEntry::for_filter(*id, attrs, filter, target.group.clone())
-                    .with_message(channel, &message.item())
+                    .with_message(&batch.channel, &message.item())
             });
             let request = RelayRequest {
                 key: session.key.to_string(),
                 session: session.fence.session,
                 entries: entries.collect(),
-                is_publisher_waiting: hold.is_some(),
+                is_publisher_waiting: batch.hold.is_some(),
             };
-            let reply = self
-                .server
-                .rpc
-                .call(&RELAY, &request, &peer, self.timeout());
-            let hold = hold.as_ref().and_then(AckHold::fork);
+            let reply = rpc.call(&RELAY, &request, &peer, self.timeout());
+            let hold = batch.hold.as_ref().and_then(AckHold::fork);
             rt::spawn(async move {
                 if let (Some(true), Some(hold)) = (reply.await, hold) {
                     hold.release();
@@ -82,48 +71,37 @@ impl Mqtt {
         request: RelayRequest,
         turn: &mut TurnContext,
     ) -> impl Future<Output = bool> + use<> {
-        let RelayRequest {
-            key,
-            session: id,
-            entries,
-            is_publisher_waiting,
-        } = request;
         let (sender, failures) = async_channel::bounded(1);
         let now = turn.now.instant;
         let waiter = Arc::new(AckWaiter::Task(sender));
-        let hold = || is_publisher_waiting.then(|| AckHold::new(&waiter, now + self.timeout()));
+        let deadline = now + self.timeout();
 
-        if let Some(session) =
-            SessionKey::parse(&key).and_then(|key| self.connected_session_by_id(key, id))
+        if let Some(key) = SessionKey::parse(&request.key)
+            && let Some(session) = self.connected_session_by_id(key, request.session)
         {
             let mut state = session.state.lock();
-            for mut entry in entries {
-                entry.hold = hold();
+            for mut entry in request.entries {
+                if request.is_publisher_waiting {
+                    entry.hold = Some(AckHold::new(&waiter, deadline));
+                }
                 if let Some((channel, message)) = entry.message.take().as_deref() {
                     session.send_or_defer(&mut state, entry, channel, &message.item(), turn);
                 }
             }
-        } else if let Some(hold) = hold() {
+        } else if request.is_publisher_waiting {
             // The client has disconnected. Dropping the hold fails the publish, so the publisher
             // retransmits.
-            drop(hold);
+            drop(AckHold::new(&waiter, deadline));
         } else {
             // No publisher is waiting, so queue the messages. The fencing token 0 belongs to no
             // connection.
             let progress = QueueProgress {
-                add: entries,
+                add: request.entries,
                 ..QueueProgress::default()
             };
-            self.buffer.push(
-                SessionWrite::Progress(
-                    Fence {
-                        session: id,
-                        token: 0,
-                    },
-                    progress,
-                ),
-                now,
-            );
+            let session = request.session;
+            let write = SessionWrite::Progress(Fence { session, token: 0 }, progress);
+            self.buffer.push(write, now);
         }
         // The channel closes without a message if no hold fails.
         async move { failures.recv().await.is_err() }

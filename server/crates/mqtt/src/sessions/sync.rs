@@ -5,27 +5,26 @@
 
 use super::super::queue::QueueEntry;
 use super::super::session::MESSAGE_COST;
+use super::Mqtt;
 use super::buffer::{QueueProgress, Redelivery, SessionWrite};
 use super::commit::commit;
-use super::hold::AckHold;
 use super::index::{SessionIndex, SessionTarget, StoredSession, StoredSubscription};
 use super::lease::INDEX_LEASE;
 use super::record::SessionKey;
-use super::{Mqtt, read_queue};
 use crate::codec::encode::WireFormat;
 use crate::codec::message::output_format;
 use futures::future::select;
 use hubbub_engine::{Hint, POLL_INTERVAL, Poller, RefreshTrigger};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Login, Now, PendingCommand, TurnContext};
+use hubbub_hub::{Now, PendingCommand, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::Transaction;
-use hubbub_store::repository::FeedCursor;
-use hubbub_store::repository::mqtt::session_queue;
+use hubbub_store::repository::mqtt::session_queue::{self, SessionBacklog};
 use hubbub_store::repository::mqtt::sessions::{self, Mutation, SessionUpdate};
+use hubbub_store::repository::{FeedChanges, FeedCursor};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -61,11 +60,10 @@ impl Mqtt {
     /// Adds a session that a peer sent directly. Messages are dispatched to this copy until the
     /// next index refresh replaces it.
     pub(super) fn receive_session(&self, row: sessions::SessionRow, turn: &mut TurnContext) {
-        let Some(key) = SessionKey::parse(&row.identity.key) else {
-            return;
-        };
-        let session = Arc::new(self.decode_session(key, row, turn));
-        self.update_index(|index| index.add_pushed(session));
+        if let Some(key) = SessionKey::parse(&row.identity.key) {
+            let session = Arc::new(self.decode_session(key, row, turn));
+            self.update_index(|index| index.add_pushed(session));
+        }
     }
 
     fn update_index<T>(&self, update: impl FnOnce(&mut SessionIndex) -> T) -> T {
@@ -83,20 +81,16 @@ impl Mqtt {
         row: sessions::SessionRow,
         turn: &mut TurnContext,
     ) -> StoredSession {
-        let server = &self.server;
         let identity = row.identity;
         turn.consume_budget(2 * MESSAGE_COST * (1 + row.subscriptions.len()));
-        let subscriptions = row
-            .subscriptions
-            .into_iter()
-            .map(|row| (row.number, StoredSubscription::new(row)));
-        let login: Arc<Login> = server.access.login(identity.principal).into();
+        let rows = row.subscriptions.into_iter();
+        let subscriptions = rows.map(|row| (row.number, StoredSubscription::new(row)));
         StoredSession {
             key,
             fence: row.fence,
             version: AtomicI64::new(row.version),
             name: identity.name.into(),
-            login,
+            login: self.server.access.login(identity.principal).into(),
             owner: identity.owner,
             extra_bytes: identity.extra_bytes,
             connected_server: identity.connected_server.map(Arc::from),
@@ -107,6 +101,52 @@ impl Mqtt {
             was_valid: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
         }
+    }
+
+    /// Returns `true` if some of the `count` sessions that the index records as connected to a
+    /// server may have no connection.
+    fn has_orphans(&self, server_id: &Arc<str>, count: usize) -> bool {
+        if **server_id != *self.server.hub.origin {
+            return !self.server.cluster.peers.is_linked(server_id);
+        }
+        // The transaction that attached a session may have committed, but been reported as failed.
+        let connected = self.connected.lock();
+        let persistent = connected.values().filter(|it| it.is_persistent());
+        count > persistent.count() && self.opening.load(Ordering::Relaxed) == 0
+    }
+
+    /// Disconnects the clients whose stored queues have overflowed.
+    fn close_overflowed(&self, backlogs: &[SessionBacklog]) {
+        let mut turn = self.server.writer.turn();
+        for backlog in backlogs {
+            if let Some(key) = SessionKey::parse(&backlog.key)
+                && let Some(session) = self.connected_session_by_token(key, backlog.overflow_token)
+            {
+                turn.record_push(&session.client, session.client.outbox.overflow());
+            }
+        }
+    }
+
+    /// Loads the messages that were queued for connected sessions since their last load.
+    async fn load_backlogs(&self, backlogs: &[SessionBacklog]) -> Result<(), ProtocolError> {
+        let mut reads = Vec::new();
+        for backlog in backlogs {
+            if let Some(key) = SessionKey::parse(&backlog.key)
+                && let Some(session) = self.connected_session(key)
+                && let Some(fence) = session.fence
+                && let Some(cursor) = session.cursor()
+                && cursor < backlog.last_position
+            {
+                let read = self.read_queue(&session, fence, cursor);
+                reads.push((read, session, backlog.last_position));
+            }
+        }
+        for (read, session, last_position) in reads {
+            let (entries, position) = read.await?;
+            let mut turn = self.server.writer.turn();
+            session.load_stored(entries, position.max(last_position), &mut turn);
+        }
+        Ok(())
     }
 }
 
@@ -191,7 +231,7 @@ impl SessionSync {
     /// Commits the buffer if it is due or `is_forced`.
     async fn commit_buffer(&mut self, is_forced: bool) {
         let mqtt = self.mqtt.clone();
-        let engine = &mqtt.server.engine;
+        let store = &mqtt.server.store;
         let mut transactions = mqtt.buffer.take_writes((!is_forced).then(clock::now));
         while let Some(writes) = transactions.pop_front() {
             // Writes for connected sessions skip the fsync. They still survive a process crash,
@@ -216,7 +256,6 @@ impl SessionSync {
             let shared = writes.clone();
             let hub = mqtt.server.hub.clone();
             let work = move |sql: &mut dyn Transaction| commit(sql, &shared.lock(), &hub.limits);
-            let store = &engine.store;
             let result = if needs_fsync {
                 store.transact(work).await
             } else {
@@ -228,10 +267,8 @@ impl SessionSync {
             match result {
                 Ok(stale_tokens) => self.on_committed(writes, &stale_tokens),
                 Err(error) => {
-                    return self.on_commit_failed(
-                        writes.into_iter().chain(transactions.into_iter().flatten()),
-                        &error,
-                    );
+                    let remaining = transactions.into_iter().flatten();
+                    return self.on_commit_failed(writes.into_iter().chain(remaining), &error);
                 }
             }
         }
@@ -239,34 +276,28 @@ impl SessionSync {
 
     fn on_committed(&mut self, writes: Vec<SessionWrite>, stale_tokens: &HashSet<i64>) {
         let mut should_notify_peers = false;
-        let writer = self.mqtt.server.writer.clone();
-        let mut turn = writer.turn();
+        let mqtt = &self.mqtt;
+        let mut turn = mqtt.server.writer.turn();
         for write in writes {
             match write {
                 SessionWrite::Enqueue(batch) => {
-                    if batch
+                    let is_skipped = batch
                         .packet_ids
-                        .is_none_or(|(fence, _)| !stale_tokens.contains(&fence.token))
-                    {
-                        batch.hold.inspect(AckHold::release);
+                        .is_some_and(|(fence, _)| stale_tokens.contains(&fence.token));
+                    if !is_skipped && let Some(hold) = batch.hold {
+                        hold.release();
                     }
-                    should_notify_peers |= batch
-                        .targets
-                        .iter()
-                        .any(|target| target.session.connected_server.is_some());
+                    let mut targets = batch.targets.iter();
+                    should_notify_peers |= targets.any(|it| it.session.connected_server.is_some());
                 }
                 SessionWrite::Progress(_, progress) => {
                     progress.add.iter().for_each(QueueEntry::release_hold)
                 }
-                SessionWrite::Redeliver(Redelivery {
-                    entries, dropped, ..
-                }) => {
-                    entries.iter().for_each(QueueEntry::release_hold);
-                    self.mqtt.log_dropped(
-                        dropped.into_inner(),
-                        "the quota for queued messages is exhausted",
-                    );
-                    self.mqtt.wake_redelivery();
+                SessionWrite::Redeliver(redelivery) => {
+                    redelivery.entries.iter().for_each(QueueEntry::release_hold);
+                    let dropped = redelivery.dropped.into_inner();
+                    mqtt.log_dropped(dropped, "the quota for queued messages is exhausted");
+                    mqtt.wake_redelivery();
                 }
                 SessionWrite::Change(key, fence, changes, pending) => {
                     if stale_tokens.contains(&fence.token) {
@@ -283,10 +314,9 @@ impl SessionSync {
             }
         }
 
-        let server = &self.mqtt.server;
         drop(turn);
         if should_notify_peers {
-            server.engine.hints.broadcast(Hint::Sessions);
+            mqtt.server.engine.hints.broadcast(Hint::Sessions);
         }
     }
 
@@ -301,7 +331,8 @@ impl SessionSync {
     ) {
         let mqtt = &self.mqtt;
         let mut turn = mqtt.server.writer.turn();
-        let retries = writes.filter_map(|mut write| {
+        let mut retries = Vec::new();
+        for mut write in writes {
             let should_retry = match &mut write {
                 SessionWrite::Enqueue(batch) => {
                     mqtt.relay(batch);
@@ -327,9 +358,10 @@ impl SessionSync {
                 }
                 SessionWrite::Change(.., None) => true,
             };
-            should_retry.then_some(write)
-        });
-        let retries: Vec<_> = retries.collect();
+            if should_retry {
+                retries.push(write);
+            }
+        }
         self.is_failing = !retries.is_empty();
         mqtt.buffer.retry(retries, clock::now() + POLL_INTERVAL);
     }
@@ -339,11 +371,8 @@ impl SessionSync {
         if !self.unconfirmed.is_empty() && !self.is_stale {
             let mqtt = self.mqtt.clone();
             let pending = std::mem::take(&mut self.unconfirmed);
-            let changed: Vec<_> = self
-                .changed
-                .drain()
-                .filter_map(|key| mqtt.stored_session(key))
-                .collect();
+            let keys = self.changed.drain();
+            let changed: Vec<_> = keys.filter_map(|key| mqtt.stored_session(key)).collect();
             rt::spawn(async move {
                 mqtt.await_peers(&changed).await;
                 drop(pending);
@@ -367,122 +396,86 @@ impl SessionSync {
         let mqtt = self.mqtt.clone();
         let server = &mqtt.server;
         let since = self.cursor;
-        let origin = mqtt.server.hub.origin.clone();
-        let expiry = server
-            .has_shared_database()
-            .then(|| clock::now() + INDEX_LEASE);
+        let origin = server.hub.origin.clone();
+        let expiry = clock::now() + INDEX_LEASE;
+        let is_shared = server.has_shared_database();
         let read = server.store.query(Tenant::default().id, move |sql| {
-            Ok((
-                sessions::changes(sql, since)?,
-                session_queue::backlogs(sql, &origin)?,
-            ))
+            let changes = sessions::changes(sql, since)?;
+            Ok((changes, session_queue::backlogs(sql, &origin)?))
         });
-        let (changes, backlogs) = read
-            .await
-            .inspect_err(|error| self.reject_subscriptions(error))?;
+        let result = read.await;
+        if let Err(error) = &result {
+            self.reject_subscriptions(error);
+        }
+        let (changes, backlogs) = result?;
 
-        let mut turn = server.writer.turn();
-        let present: HashSet<_> = changes
-            .rows
-            .iter()
-            .filter_map(|row| SessionKey::parse(&row.session.identity.key))
-            .collect();
-        let deleted: Vec<SessionKey> = if changes.is_snapshot {
-            mqtt.index
-                .read()
-                .all()
-                .iter()
-                .map(|session| session.key)
-                .collect()
-        } else {
-            changes
-                .deleted
-                .iter()
-                .filter_map(|key| SessionKey::parse(key))
-                .collect()
-        };
-        for key in deleted.into_iter().filter(|key| !present.contains(key)) {
-            self.apply(key, None, changes.cursor.version, &mut turn);
+        self.apply_changes(changes).await;
+        *mqtt.index_expiry.lock() = is_shared.then_some(expiry);
+        mqtt.close_overflowed(&backlogs);
+        mqtt.load_backlogs(&backlogs).await
+    }
+
+    /// Applies the deleted and changed sessions to the index, and advances the cursor.
+    async fn apply_changes(&mut self, changes: FeedChanges<SessionUpdate>) {
+        let mqtt = self.mqtt.clone();
+        let version = changes.cursor.version;
+        let mut turn = mqtt.server.writer.turn();
+        for key in self.deleted_keys(&changes) {
+            self.apply(key, None, version, &mut turn);
             turn.yield_if_needed().await;
         }
-        for SessionUpdate {
-            session: mut row,
-            unsubscribed,
-        } in changes.rows
-        {
-            let Some(key) = SessionKey::parse(&row.identity.key) else {
-                continue;
-            };
-            match (mqtt.stored_session(key), unsubscribed) {
-                (Some(cached), Some(unsubscribed)) if cached.has_same_state(&row) => {
-                    self.update_subscriptions(&cached, unsubscribed, row, &mut turn);
-                }
-                (Some(cached), None)
-                    if !changes.is_snapshot
-                        && cached.version.load(Ordering::Relaxed) == row.version => {}
-                (cached, unsubscribed) => {
-                    if let Some((cached, unsubscribed)) = cached.zip(unsubscribed) {
-                        let mut filters = cached.filters();
-                        let unsubscribed = HashSet::<u64>::from_iter(unsubscribed);
-                        filters.retain(|filter| !unsubscribed.contains(&filter.number));
-                        // If two subscriptions have the same number, the later one wins.
-                        row.subscriptions = filters
-                            .iter()
-                            .map(Into::into)
-                            .chain(row.subscriptions)
-                            .collect();
-                    }
-                    let stored = self.decode_with_proxy(key, row, &mut turn);
-                    self.apply(key, Some(stored), changes.cursor.version, &mut turn);
-                }
-            }
+        for update in changes.rows {
+            self.apply_update(update, version, changes.is_snapshot, &mut turn);
             turn.yield_if_needed().await;
         }
-
         self.cursor = changes.cursor;
-        mqtt.update_index(|index| index.advance(changes.cursor.version, changes.is_snapshot));
-        *mqtt.index_expiry.lock() = expiry;
+        mqtt.update_index(|index| index.advance(version, changes.is_snapshot));
+    }
 
-        // Disconnect the clients whose durable queues have overflowed.
-        for backlog in &backlogs {
-            if let Some(key) = SessionKey::parse(&backlog.key)
-                && let Some(session) = mqtt.connected_session_by_token(key, backlog.overflow_token)
-            {
-                turn.record_push(&session.client, session.client.outbox.overflow());
+    /// Returns the keys of the sessions that no longer exist after `changes`.
+    fn deleted_keys(&self, changes: &FeedChanges<SessionUpdate>) -> Vec<SessionKey> {
+        let mut keys = Vec::from_iter(changes.deleted.iter().flat_map(|it| SessionKey::parse(it)));
+        if changes.is_snapshot {
+            keys = Vec::from_iter(self.mqtt.index.read().all().iter().map(|it| it.key));
+        }
+        let present = changes.rows.iter().map(|row| &row.session.identity.key);
+        let present: HashSet<_> = present.flat_map(|it| SessionKey::parse(it)).collect();
+        keys.retain(|key| !present.contains(key));
+        keys
+    }
+
+    /// Applies one new or changed session, which was read at the table version `version`.
+    fn apply_update(
+        &mut self,
+        update: SessionUpdate,
+        version: i64,
+        is_snapshot: bool,
+        turn: &mut TurnContext,
+    ) {
+        let mut row = update.session;
+        let Some(key) = SessionKey::parse(&row.identity.key) else {
+            return;
+        };
+        match (self.mqtt.stored_session(key), update.unsubscribed) {
+            (Some(cached), Some(unsubscribed)) if cached.has_same_state(&row) => {
+                return self.update_subscriptions(&cached, unsubscribed, row, turn);
             }
+            // The row lacks the unchanged subscriptions. Of two with one number, the later wins.
+            (Some(cached), Some(unsubscribed)) => {
+                let mut kept = cached.filters();
+                let unsubscribed = HashSet::<u64>::from_iter(unsubscribed);
+                kept.retain(|filter| !unsubscribed.contains(&filter.number));
+                row.subscriptions.splice(..0, kept.iter().map(Into::into));
+            }
+            (Some(cached), None)
+                if !is_snapshot && cached.version.load(Ordering::Relaxed) == row.version =>
+            {
+                return;
+            }
+            _ => {}
         }
-        drop(turn);
-
-        // Read the messages that were queued for connected sessions since their last load.
-        let queue_reads = backlogs.into_iter().filter_map(|backlog| {
-            let last_queued = backlog.last_position;
-            let session = mqtt.connected_session(SessionKey::parse(&backlog.key)?)?;
-            let cursor = session
-                .state
-                .lock()
-                .outbound
-                .as_ref()?
-                .cursor
-                .filter(|cursor| *cursor < last_queued)?;
-            let fence = session.fence?;
-            let tenant = session.client.tenant().id;
-            Some((
-                server
-                    .store
-                    .query(tenant, move |sql| read_queue(sql, fence, cursor)),
-                session,
-                last_queued,
-            ))
-        });
-        for (read, session, last_queued) in queue_reads.collect::<Vec<_>>() {
-            let (entries, position) = read.await?;
-            session.load_stored(
-                entries,
-                position.max(last_queued),
-                &mut server.writer.turn(),
-            );
-        }
-        Ok(())
+        let stored = self.decode_with_proxy(key, row, turn);
+        self.apply(key, Some(stored), version, turn);
     }
 
     /// Applies a row that contains only a session's changed subscriptions. `removed` holds the
@@ -495,30 +488,17 @@ impl SessionSync {
         turn: &mut TurnContext,
     ) {
         // A changed subscription is removed and then added again.
-        removed.extend(
-            row.subscriptions
-                .iter()
-                .map(|subscription| subscription.number),
-        );
+        removed.extend(row.subscriptions.iter().map(|it| it.number));
         turn.consume_budget(2 * MESSAGE_COST * removed.len());
-        let new: Vec<_> = row
-            .subscriptions
-            .into_iter()
-            .map(StoredSubscription::new)
-            .collect();
+        let new = Vec::from_iter(row.subscriptions.into_iter().map(StoredSubscription::new));
+        let mqtt = &self.mqtt;
         if let Some(proxy) = &session.proxy {
             for number in &removed {
-                self.mqtt
-                    .server
-                    .hub
-                    .channels
-                    .unsubscribe_number(proxy, *number);
+                mqtt.server.hub.channels.unsubscribe_number(proxy, *number);
             }
-            self.mqtt
-                .subscribe_proxy(proxy, new.iter().flat_map(|new| new.targets(session)), turn);
+            mqtt.subscribe_proxy(proxy, new.iter().flat_map(|new| new.targets(session)), turn);
         }
-        self.mqtt
-            .update_index(|index| index.replace_subscriptions(session, &removed, new));
+        mqtt.update_index(|index| index.replace_subscriptions(session, &removed, new));
         session.version.store(row.version, Ordering::Relaxed);
     }
 
@@ -534,11 +514,9 @@ impl SessionSync {
         if !self.mqtt.server.has_shared_database()
             && let Ok(name) = ClientName::parse(&stored.name)
         {
-            let proxy = self.mqtt.server.hub.clients.detached(
-                name,
-                output_format(WireFormat::default()),
-                turn.now,
-            );
+            let format = output_format(WireFormat::default());
+            let clients = &self.mqtt.server.hub.clients;
+            let proxy = clients.detached(name, format, turn.now);
             proxy.set_login(stored.login.clone());
             stored.proxy = Some(proxy);
         }
@@ -566,29 +544,21 @@ impl SessionSync {
             }
             self.check_principal(new, turn.now);
         }
-        if let Some(proxy) = old.as_ref().and_then(|old| old.proxy.as_ref()) {
-            for subscription in proxy
-                .mark_closed()
-                .iter()
-                .flat_map(|closed| &closed.subscriptions)
-            {
+        if let Some(proxy) = old.as_ref().and_then(|old| old.proxy.as_ref())
+            && let Some(closed) = proxy.mark_closed()
+        {
+            let channels = &mqtt.server.hub.channels;
+            for subscription in &closed.subscriptions {
                 turn.consume_budget(MESSAGE_COST);
-                mqtt.server
-                    .hub
-                    .channels
-                    .remove_subscription(proxy, subscription);
+                channels.remove_subscription(proxy, subscription);
             }
         }
 
         let id = new.as_ref().map(|new| new.fence.session);
-        let has_shared_subscription = |old: Arc<StoredSession>| {
-            old.targets()
-                .iter()
-                .any(|target| target.route().group.is_some())
-        };
-        if old
-            .filter(|old| Some(old.fence.session) != id)
-            .is_some_and(has_shared_subscription)
+        // Deleting a session queues the messages of its shared subscriptions for redelivery.
+        if let Some(old) = old
+            && Some(old.fence.session) != id
+            && old.targets().iter().any(|it| it.route.group.is_some())
         {
             mqtt.wake_redelivery();
         }
@@ -630,10 +600,8 @@ impl SessionSync {
         session.state.lock().will = None;
         // If the principal was revoked, report that as the close reason.
         self.mqtt.server.enforce_acl(&session.client, turn);
-        let error = ProtocolError::new(
-            Code::NameTaken,
-            "the session was taken over by another connection, or deleted",
-        );
+        let message = "the session was taken over by another connection, or deleted";
+        let error = ProtocolError::new(Code::NameTaken, message);
         self.mqtt.close(&session.client, error, turn);
         self.mqtt.detach(&session, turn);
     }
@@ -641,23 +609,20 @@ impl SessionSync {
     /// Deletes the sessions whose principal was revoked.
     async fn check_principals(&mut self) {
         let acl_version = Some(self.mqtt.server.access.acl_version(None));
-        let sessions = if std::mem::replace(&mut self.acl_version, acl_version) == acl_version {
-            let due = self
-                .unverified_principals
-                .iter()
-                .filter(|(_, since)| clock::since(**since) >= GRACE_PERIOD)
-                .map(|(key, _)| *key);
-            let due: Vec<SessionKey> = due.collect();
-            let sessions: Vec<_> = due
-                .iter()
-                .filter_map(|key| self.mqtt.stored_session(*key))
-                .collect();
-            self.unverified_principals
-                .retain(|key, _| self.mqtt.stored_session(*key).is_some());
-            sessions
+        let mut sessions = Vec::new();
+        if self.acl_version == acl_version {
+            let mqtt = &self.mqtt;
+            let unverified = &mut self.unverified_principals;
+            unverified.retain(|key, _| mqtt.stored_session(*key).is_some());
+            for (key, since) in unverified {
+                if clock::since(*since) >= GRACE_PERIOD {
+                    sessions.extend(mqtt.stored_session(*key));
+                }
+            }
         } else {
-            self.mqtt.index.read().all()
-        };
+            self.acl_version = acl_version;
+            sessions = self.mqtt.index.read().all();
+        }
 
         for chunk in sessions.chunks(500) {
             let now = Now::read();
@@ -668,29 +633,21 @@ impl SessionSync {
         }
     }
 
+    /// Deletes a session whose principal is revoked. If this server has never known the principal,
+    /// it first waits for [`GRACE_PERIOD`].
     fn check_principal(&mut self, session: &StoredSession, now: Now) {
-        if self
-            .mqtt
-            .server
-            .access
-            .check_not_revoked(&session.login.principal, now.unix_ms)
-            .is_ok()
-        {
+        let unverified = &mut self.unverified_principals;
+        if !self.mqtt.is_revoked(session, now.unix_ms) {
             session.was_valid.store(true, Ordering::Relaxed);
-        } else if session.was_valid.load(Ordering::Relaxed)
-            || clock::since(
-                *self
-                    .unverified_principals
-                    .entry(session.key)
-                    .or_insert(now.instant),
-            ) >= GRACE_PERIOD
-        {
-            let buffer = &self.mqtt.buffer;
-            buffer.push_change(session.key, session.fence, Mutation::Delete, now.instant);
-        } else {
+            unverified.remove(&session.key);
             return;
         }
-        self.unverified_principals.remove(&session.key);
+        let since = *unverified.entry(session.key).or_insert(now.instant);
+        if session.was_valid.load(Ordering::Relaxed) || clock::since(since) >= GRACE_PERIOD {
+            unverified.remove(&session.key);
+            let buffer = &self.mqtt.buffer;
+            buffer.push_change(session.key, session.fence, Mutation::Delete, now.instant);
+        }
     }
 
     /// Detaches the sessions whose server has disappeared, which starts their expiry timers. If
@@ -698,39 +655,14 @@ impl SessionSync {
     fn detach_orphans(&mut self) {
         let mqtt = &self.mqtt;
         let now = clock::now();
-        let own_id = &mqtt.server.hub.origin;
-        let peers = &mqtt.server.cluster.peers;
-        let sessions_per_server = mqtt.index.read().sessions_per_server();
-        // This server can also have orphaned sessions, if the transaction that attached one
-        // committed but was reported as failed.
-        let is_missing = |(server_id, count): &(Arc<str>, usize)| {
-            if **server_id != **own_id {
-                return !peers.is_linked(server_id);
-            }
-            let connected = mqtt
-                .connected
-                .lock()
-                .values()
-                .filter(|session| session.fence.is_some())
-                .count();
-            *count > connected && mqtt.opening.load(Ordering::Relaxed) == 0
-        };
-
-        let with_missing_since = |(server_id, _): (Arc<str>, usize)| {
-            let since = self.missing_servers.get(&server_id).copied().unwrap_or(now);
-            (server_id, since)
-        };
-        self.missing_servers = sessions_per_server
-            .into_iter()
-            .filter(is_missing)
-            .map(with_missing_since)
-            .collect();
-        if self.is_failing
-            || self
-                .missing_servers
-                .values()
-                .all(|since| now - *since < GRACE_PERIOD)
-        {
+        let mut counts = mqtt.index.read().sessions_per_server.clone();
+        counts.retain(|server_id, count| mqtt.has_orphans(server_id, *count));
+        let missing = &mut self.missing_servers;
+        missing.retain(|server_id, _| counts.contains_key(server_id));
+        for server_id in counts.into_keys() {
+            missing.entry(server_id).or_insert(now);
+        }
+        if self.is_failing || missing.values().all(|since| now - *since < GRACE_PERIOD) {
             return;
         }
 
@@ -739,10 +671,9 @@ impl SessionSync {
             let since = session
                 .connected_server
                 .as_ref()
-                .and_then(|server_id| self.missing_servers.get(server_id));
-            let is_local = mqtt
-                .connected_session(session.key)
-                .is_some_and(|local| local.fence == Some(session.fence));
+                .and_then(|id| missing.get(id));
+            let local = mqtt.connected_session(session.key);
+            let is_local = local.is_some_and(|local| local.fence == Some(session.fence));
             if since.is_some_and(|since| now - *since >= GRACE_PERIOD) && !is_local {
                 let detach = Mutation::Detach {
                     expiry_s: session.expiry_s.max(GRACE_PERIOD.as_secs() as u32),
@@ -752,7 +683,6 @@ impl SessionSync {
                     .push_change(session.key, session.fence, detach, now);
             }
         }
-        self.missing_servers
-            .retain(|_, since| now - *since < GRACE_PERIOD);
+        missing.retain(|_, since| now - *since < GRACE_PERIOD);
     }
 }

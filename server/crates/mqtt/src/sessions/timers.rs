@@ -3,13 +3,12 @@
 //! Each timer is a job in a durable queue, so any server can claim it.
 
 use super::Mqtt;
-use super::record::{PendingWill, Will};
+use super::record::PendingWill;
 use crate::codec::message::{self, MessageAttributes};
 use futures::future::join_all;
 use hubbub_core::{Caller, PublishFuture};
 use hubbub_engine::{Engine, Hint};
 use hubbub_hub::TurnContext;
-use hubbub_runtime::rt;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::mqtt::sessions;
@@ -28,12 +27,8 @@ pub(super) const CLAIM_LIMITS: ClaimLimits = ClaimLimits {
 };
 
 impl Mqtt {
-    pub(super) fn start_timers(self: &Arc<Self>) {
-        rt::spawn(expire_sessions(self.server.engine.clone()));
-        rt::spawn(self.clone().publish_delayed_wills());
-    }
-
-    async fn publish_delayed_wills(self: Arc<Self>) {
+    /// Publishes the wills whose delay has passed, until the server drains.
+    pub(super) async fn publish_delayed_wills(self: Arc<Self>) {
         let engine = &self.server.engine;
         let writer = &self.server.writer;
         let consumer = engine.queue(sessions::WILLS).consumer();
@@ -42,9 +37,8 @@ impl Mqtt {
             // While draining, the connections to other servers may already be closed, so let
             // another server publish these wills.
             if writer.hub.is_draining() {
-                let _ = consumer
-                    .nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO)
-                    .await;
+                let leases = jobs.iter().map(|job| job.lease).collect();
+                let _ = consumer.nack(leases, Duration::ZERO).await;
                 return;
             }
 
@@ -75,47 +69,46 @@ impl Mqtt {
         timer: Option<Lease>,
         turn: &mut TurnContext,
     ) -> Option<PublishFuture> {
-        let PendingWill {
-            will,
-            name,
-            principal,
-            ip,
-            owner,
-        } = pending;
-        let Will {
-            channel,
-            mut message,
-            expiry_s,
-            ..
-        } = *will;
+        let name = pending.name.clone();
+        let published = self.try_publish_will(pending, timer, turn);
+        if let Err(error) = &published {
+            self.log_loss(&name, error, turn);
+        }
+        published.ok()
+    }
+
+    fn try_publish_will(
+        &self,
+        pending: PendingWill,
+        timer: Option<Lease>,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture, ProtocolError> {
         let server = &self.server;
         let now_ms = turn.now.unix_ms;
-        message::set_expiry(&mut message, expiry_s, now_ms);
-        let is_retained = MessageAttributes::from_headers(message.headers.as_json()).retain;
+        let channel = &pending.will.channel;
+        let mut message = pending.will.message;
+        message::set_expiry(&mut message, pending.will.expiry_s, now_ms);
+        let is_retained = MessageAttributes::of(&message).retain;
 
-        let publish = || -> Result<PublishFuture, ProtocolError> {
-            let login = Arc::new(server.access.login(principal));
-            server.access.validate_login(&login, ip, now_ms)?;
-            let caller =
-                Caller::deferred(ClientName::parse(&name)?, login, &server.access, now_ms)?;
-            if is_retained {
-                self.retained.check(owner, &channel, &message)?;
-            }
-            let mut will = server.authorize_message(&caller, &channel, &message, turn.now)?;
-            will.job = timer;
-            server.publish_message(will, turn)
-        };
-        let receipt = publish()
-            .inspect_err(|error| self.log_loss(&name, error, turn))
-            .ok()?;
+        let login = Arc::new(server.access.login(pending.principal));
+        server.access.validate_login(&login, pending.ip, now_ms)?;
+        let name = ClientName::parse(&pending.name)?;
+        let caller = Caller::deferred(name, login, &server.access, now_ms)?;
         if is_retained {
-            self.retained.set(owner, &channel, message);
+            self.retained.check(pending.owner, channel, &message)?;
         }
-        Some(receipt)
+        let mut will = server.authorize_message(&caller, channel, &message, turn.now)?;
+        will.job = timer;
+        let published = server.publish_message(will, turn)?;
+        if is_retained {
+            self.retained.set(pending.owner, channel, message);
+        }
+        Ok(published)
     }
 }
 
-async fn expire_sessions(engine: Engine) {
+/// Deletes the sessions whose expiry interval has passed. Never returns.
+pub(super) async fn expire_sessions(engine: Engine) {
     let consumer = engine.queue(sessions::EXPIRIES).expiry_consumer();
     loop {
         let jobs = consumer.claim(CLAIM_LIMITS).await;
@@ -126,9 +119,8 @@ async fn expire_sessions(engine: Engine) {
         if expire.await.is_ok() {
             engine.hints.broadcast(Hint::Sessions);
             // Deleting a session makes its delayed will due immediately.
-            engine
-                .hints
-                .notify_local(&Hint::NamedQueue(sessions::WILLS.to_owned()));
+            let hint = Hint::NamedQueue(sessions::WILLS.to_owned());
+            engine.hints.notify_local(&hint);
         }
     }
 }
@@ -141,6 +133,7 @@ mod tests {
     use hubbub_hub::Hub;
     use hubbub_net::writer::Writer;
     use hubbub_persistence::Store;
+    use hubbub_runtime::rt;
     use hubbub_store::Sqlite;
     use hubbub_store::repository::mqtt::sessions::{AttachRequest, MqttIdentity, Mutation};
 
