@@ -315,10 +315,8 @@ impl Hours {
         }
         let index = bounds.partition_point(|bound_ms| *bound_ms <= at_ms);
         let start_ms = index.checked_sub(1).map_or(i64::MIN, |index| bounds[index]);
-        (
-            index % 2 == 1,
-            start_ms..*bounds.get(index).unwrap_or(&i64::MAX),
-        )
+        let end_ms = *bounds.get(index).unwrap_or(&i64::MAX);
+        (index % 2 == 1, start_ms..end_ms)
     }
 
     /// Returns `true` if any part of `period` is inside the hours.
@@ -351,14 +349,8 @@ impl fmt::Display for Hours {
                 });
             write!(f, "{} ", runs.collect::<Vec<_>>().join(","))?;
         }
-        write!(
-            f,
-            "{:02}:{:02}-{:02}:{:02}",
-            start / 60,
-            start % 60,
-            end / 60,
-            end % 60
-        )
+        write!(f, "{:02}:{:02}-", start / 60, start % 60)?;
+        write!(f, "{:02}:{:02}", end / 60, end % 60)
     }
 }
 
@@ -389,12 +381,11 @@ impl Filter {
 
     /// Returns whether `at_ms` is inside the filter's hours, and the Unix time at which that changes.
     pub fn is_open(&self, at_ms: i64) -> (bool, i64) {
-        self.hours
-            .as_ref()
-            .map_or((true, i64::MAX), |(hours, zone)| {
-                let (is_inside, period) = hours.period_at(zone, at_ms);
-                (is_inside, period.end)
-            })
+        let Some((hours, zone)) = &self.hours else {
+            return (true, i64::MAX);
+        };
+        let (is_inside, period) = hours.period_at(zone, at_ms);
+        (is_inside, period.end)
     }
 
     /// Returns the Unix time until which quiet hours hold back a notification with this priority.

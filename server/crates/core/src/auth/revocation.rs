@@ -12,8 +12,7 @@ use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{
-    DeliveryService, DeliveryTable, Destination, Wakeups, enqueue_report, hand_over,
-    respond_permission,
+    DeliveryService, DeliveryTable, Destination, Notice, Wakeups, hand_over, respond_permission,
 };
 use hubbub_persistence::acl;
 use hubbub_shared::names::{Pattern, fold_case};
@@ -83,12 +82,12 @@ pub(super) fn write(
 
     let wakeups = &mut consequences.wakeups;
     for (person, text) in report.notices {
-        enqueue_report(sql, &table, &[person], &text, None, wakeups)?;
+        Notice::new(&text, None).send(sql, &table, &[person], wakeups)?;
     }
     if !report.for_admins.is_empty() {
         let admins = comparison.after().cache().admin_ids();
         let text = to_message(report.headline, &report.for_admins);
-        enqueue_report(sql, &table, &admins, &text, None, wakeups)?;
+        Notice::new(&text, None).send(sql, &table, &admins, wakeups)?;
     }
 
     let mut warnings = report.warnings;

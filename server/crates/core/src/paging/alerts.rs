@@ -3,11 +3,10 @@
 //! `alert` is a convenience: it composes a message with the `alert` header, publishes it, and
 //! replies with the alert's new state.
 
+use super::timers::{HubMessage, alert_item};
 use super::{arguments, lists, timers};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, optional_pattern};
-use crate::publish::effects::AlertAuthor;
 use crate::publish::parse_headers;
-use crate::publish::single::SingleMessage;
 use crate::publish::submission::PublishFuture;
 use futures::future::try_join_all;
 use hubbub_hub::TurnContext;
@@ -50,6 +49,12 @@ enum AlertRef {
 }
 
 impl AlertRef {
+    /// Refers to an alert by a key as a user has entered it.
+    fn key(channel: &str, key: &str) -> AlertRef {
+        AlertRef::Key(channel.to_owned(), normalize_key(key).into_owned())
+    }
+
+    /// Reads the occurrence, if it exists.
     fn find(&self, sql: &mut dyn Sql) -> SqlResult<Option<Alert>> {
         match self {
             Self::Id(id) => alerts::get(sql, *id),
@@ -103,8 +108,9 @@ pub(super) fn describe(
     retries: &HashMap<AlertId, i64>,
     max_text_bytes: usize,
 ) -> AlertInfo {
-    let text = transition::payload(alert).to_text();
+    let text = alert.payload().to_text();
     let end = text.floor_char_boundary(max_text_bytes);
+    let ellipsis = if end < text.len() { "…" } else { "" };
     let silence = match alert.resolved_ms {
         Some(_) => None,
         None => table.silence(&alert.channel, clock::unix_ms()),
@@ -128,13 +134,10 @@ pub(super) fn describe(
         _ => None,
     };
     let now_ms = clock::unix_ms();
-    let policy = table
-        .policies
-        .select(&alert.channel, alert.priority, now_ms);
-    let last_step_ms = policy
-        .and_then(|it| it.steps.last())
-        .map(|it| it.after_s as i64 * 1000);
-    let can_escalate = alert.resolved_ms.is_none()
+    let policy = table.policy_of(alert, now_ms);
+    let last_step = policy.and_then(|it| it.steps.last());
+    let last_step_ms = last_step.map(|it| it.after_s as i64 * 1000);
+    let can_escalate = alert.is_unresolved()
         && silence.is_none()
         && last_step_ms > Some(elapsed_ms(alert, now_ms).unwrap_or(0));
     AlertInfo {
@@ -142,14 +145,8 @@ pub(super) fn describe(
         channel: alert.channel.clone(),
         key: alert.key.clone(),
         state: alert.state(),
-        title: Headers::trusted(alert.headers.as_deref())
-            .get("title")
-            .map(Into::into),
-        text: format!(
-            "{}{}",
-            &text[..end],
-            if end < text.len() { "…" } else { "" }
-        ),
+        title: alert.headers().get("title").map(Into::into),
+        text: format!("{}{ellipsis}", &text[..end]),
         priority: alert.priority,
         count: alert.open_count,
         opened_by: alert.opened_by.clone(),
@@ -180,10 +177,8 @@ pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
     } else {
         arguments::channel(&call.command())?
     };
-    match call
-        .command()
-        .choice("action", &["open", "ack", "escalate", "resolve"])?
-    {
+    let actions = ["open", "ack", "escalate", "resolve"];
+    match call.command().choice("action", &actions)? {
         Some("open") => open(call, channel).await,
         Some("ack") => change(call, channel, AlertState::Acked).await,
         Some("escalate") => escalate(call, channel).await,
@@ -193,7 +188,6 @@ pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// Lists alerts, or shows one with its timeline.
 pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
-    let caller = &call.caller;
     let command = &call.command();
     let pattern = optional_pattern(command, "match")?;
     let states: &[bool] = match command.choice("state", &["unresolved", "resolved", "all"])? {
@@ -203,19 +197,17 @@ pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let selector = match (command.number("alert_id")?, command.text("key")?, &pattern) {
         (Some(id), ..) => Some(AlertRef::Id(id as AlertId)),
-        (None, Some(key), Some(channel)) if !channel.has_wildcards() => Some(AlertRef::Key(
-            channel.to_string(),
-            normalize_key(&key).into_owned(),
-        )),
+        (None, Some(key), Some(channel)) if !channel.has_wildcards() => {
+            Some(AlertRef::key(channel.as_str(), &key))
+        }
         (None, Some(_), _) => {
-            return Err(ProtocolError::bad_argument(
-                "a key requires one channel, as in: alerts ops db1-disk",
-            ));
+            let message = "a key requires one channel, as in: alerts ops db1-disk";
+            return Err(ProtocolError::bad_argument(message));
         }
         (None, None, _) => None,
     };
 
-    let max_bytes = lists::max_bytes(caller)?;
+    let max_bytes = lists::max_bytes(&call.caller)?;
     let read = call.query(move |sql, call| {
         let mut alerts = snapshot(sql, |sql| match &selector {
             Some(selector) => show(sql, call, selector).map(Vec::from_iter),
@@ -228,13 +220,13 @@ pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 fn show(sql: &mut dyn Sql, call: &OwnedCall, selector: &AlertRef) -> SqlResult<Option<AlertInfo>> {
-    let is_visible = |alert: &Alert| {
-        call.may(Permission::Read, &alert.channel) || call.may(Permission::Write, &alert.channel)
+    let Some(alert) = selector.find(sql)? else {
+        return Ok(None);
     };
-    let alert = selector.find(sql)?.filter(is_visible);
-    alert
-        .map(|alert| describe_fully(sql, call, &alert))
-        .transpose()
+    if !call.may(Permission::Read, &alert.channel) && !call.may(Permission::Write, &alert.channel) {
+        return Ok(None);
+    }
+    describe_fully(sql, call, &alert).map(Some)
 }
 
 /// Lists the readable alerts. `states` holds, for each kind to list, whether it is resolved.
@@ -310,13 +302,9 @@ async fn find_authorized(
     }
 
     let key = command.text("key")?.or(command.text("text")?);
-    let selector = match (command.number("alert_id")?, key) {
-        (Some(id), _) => Some(AlertRef::Id(id as AlertId)),
-        (None, Some(key)) => Some(AlertRef::Key(
-            channel.clone(),
-            normalize_key(key.trim()).into_owned(),
-        )),
-        (None, None) => None,
+    let selector = match command.number("alert_id")? {
+        Some(id) => Some(AlertRef::Id(id as AlertId)),
+        None => key.map(|key| AlertRef::key(&channel, key.trim())),
     };
 
     let find = call.query(move |sql, call| {
@@ -384,14 +372,12 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         }));
     }
     call.server.delivery.wake(wakeups);
-    call.audit(
-        &format!("alert/{}/{}", alert.channel, alert.id),
-        "escalated",
-    );
+    let object = format!("alert/{}/{}", alert.channel, alert.id);
+    call.audit(&object, "escalated");
 
     // Its timer would reopen an acknowledged alert too, but not in time for the reply.
     let reopening = timers::reopening(&alert);
-    let published = call.turn(|turn| call.server.publish_timer_message(reopening, turn))?;
+    let published = call.turn(|turn| call.server.publish_hub_message(reopening, turn))?;
     call.commit(published).await?;
     reply_with(&call, AlertRef::Id(alert.id), 0, |_| true).await
 }
@@ -405,43 +391,32 @@ pub(crate) async fn resolve_all(call: &Arc<OwnedCall>, ids: &[AlertId]) -> Resul
     for ids in ids.chunks(BATCH).map(<[_]>::to_vec) {
         let alerts = call.query(move |sql, _| alerts::load(sql, &ids)).await?;
         let published: Result<Vec<_>> = call.turn(|turn| {
-            let resolve = |alert| resolve_for_deletion(call, alert, turn);
-            alerts.iter().map(resolve).collect()
+            let messages = alerts.iter().map(|it| resolution_for_deletion(call, it));
+            messages
+                .map(|it| call.server.publish_hub_message(it, turn))
+                .collect()
         });
         try_join_all(published?).await?;
     }
     Ok(())
 }
 
-fn resolve_for_deletion(
-    call: &OwnedCall,
-    alert: &Alert,
-    turn: &mut TurnContext,
-) -> Result<PublishFuture> {
-    let mut headers = Headers::default();
-    headers.set(header::STATE, AlertState::Resolved.as_str());
-    headers.set(header::KEY, &alert.key);
+/// Returns the message that resolves an alert because the caller deletes its channel.
+fn resolution_for_deletion(call: &OwnedCall, alert: &Alert) -> HubMessage {
     let mut title = "the channel is being deleted".to_owned();
-    if let Some(own) = Headers::trusted(alert.headers.as_deref()).get("title") {
+    let mut item = alert_item(AlertState::Resolved, format!("Resolved, because {title}"));
+    if let Some(own) = alert.headers().get("title") {
         title += &format!(": {own}");
     }
-    headers.set("title", &title);
-    let message = ItemBuf::text("Resolved, because the channel is being deleted", headers);
+    item.headers.set(header::KEY, &alert.key);
+    item.headers.set("title", &title);
 
     let reload = transition::reloader(alert);
-    let author = AlertAuthor {
-        tenant: None,
-        actor: Some(call.caller.actor()),
-        precondition: Some(Arc::new(move |sql| {
-            Ok(reload(sql)?.is_some_and(|alert| alert.resolved_ms.is_none()))
-        })),
-    };
-    let server = &call.server;
-    let channel = server.hub.channels.open(&alert.channel, turn.now)?;
-    let from = ClientName::hub();
-    let mut message = SingleMessage::new(channel, &from, message.item());
-    message.author = author;
-    server.publish_message(message, turn)
+    let mut message = HubMessage::new(&alert.channel, item, move |sql| {
+        Ok(reload(sql)?.is_some_and(|alert| alert.is_unresolved()))
+    });
+    message.author.actor = Some(call.caller.actor());
+    message
 }
 
 /// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
@@ -534,6 +509,12 @@ async fn reply_with(
     Ok(Reply::Alert(Box::new(read.await?.ok_or_else(deleted)?)))
 }
 
+/// Returns the text of a message in which `by` acknowledges or resolves an alert.
+pub(super) fn change_text(alert: &Alert, state: AlertState, by: &str) -> String {
+    let prefix = transition::change_prefix(state);
+    format!("{prefix}{by}: {}", alert.payload().to_text())
+}
+
 /// An acknowledgment or a resolution that has been authorized.
 #[derive(Clone)]
 pub(super) struct AlertChange {
@@ -557,48 +538,27 @@ impl Server {
         change: AlertChange,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
-        let AlertChange {
-            tenant,
-            state,
-            ack_for_s,
-            from,
-            by,
-        } = change;
-        let mut headers = Headers::default();
-        headers.set(header::STATE, state.as_str());
-        headers.set(header::KEY, &alert.key);
-        if let Some(seconds) = ack_for_s {
-            headers.set(header::ACK_FOR, &format!("{seconds}s"));
-        }
-
         // In clients, this message replaces the one that opened the alert, so it repeats the text.
-        let text = format!(
-            "{}{}: {}",
-            transition::change_prefix(state),
-            by.name,
-            transition::payload(alert).to_text()
-        );
-        let message = ItemBuf::text(text, headers);
-
+        let text = change_text(alert, change.state, &change.by.name);
+        let mut item = alert_item(change.state, text);
+        item.headers.set(header::KEY, &alert.key);
+        if let Some(seconds) = change.ack_for_s {
+            item.headers.set(header::ACK_FOR, &format!("{seconds}s"));
+        }
         self.quotas
-            .charge(tenant, 0, message.byte_len(), turn.now.instant);
+            .charge(change.tenant, 0, item.byte_len(), turn.now.instant);
 
         let reload = transition::reloader(alert);
-        let has_effect = move |current: AlertState| match current {
-            AlertState::Open => true,
-            AlertState::Acked => state == AlertState::Resolved || ack_for_s.is_some(),
-            AlertState::Resolved => false,
-        };
-        let author = AlertAuthor {
-            tenant: Some(tenant),
-            actor: Some(by),
-            precondition: Some(Arc::new(move |sql| {
-                Ok(reload(sql)?.is_some_and(|alert| has_effect(alert.state())))
-            })),
-        };
-        let channel = self.hub.channels.open(&alert.channel, turn.now)?;
-        let mut message = SingleMessage::new(channel, &from, message.item());
-        message.author = author;
-        self.publish_message(message, turn)
+        let changes_acked = change.state == AlertState::Resolved || change.ack_for_s.is_some();
+        let mut message =
+            HubMessage::new(&alert.channel, item, move |sql| {
+                let state = reload(sql)?.map(|alert| alert.state());
+                Ok(state == Some(AlertState::Open)
+                    || state == Some(AlertState::Acked) && changes_acked)
+            });
+        message.from = change.from;
+        message.author.tenant = Some(change.tenant);
+        message.author.actor = Some(change.by);
+        self.publish_hub_message(message, turn)
     }
 }

@@ -10,7 +10,6 @@ use hubbub_shared::message::notification::parse_priority;
 use hubbub_shared::names::{is_system_channel, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
-use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ALERT_TIME;
 use std::ops::RangeInclusive;
@@ -32,20 +31,21 @@ pub(super) fn parse_seconds(
     text: &str,
     range: RangeInclusive<Duration>,
 ) -> Result<u64> {
-    match duration::parse(text) {
-        Ok(time) if range.contains(&time) && time.subsec_nanos() == 0 => Ok(time.as_secs()),
-        _ => Err(ProtocolError::bad_argument(format!(
-            "{name} must be a duration in whole seconds from {} to {}, such as {}, not {}",
-            format_seconds(range.start().as_secs()),
-            format_seconds(range.end().as_secs()),
-            if range.start().as_secs() <= 90 {
-                "90s or 15m"
-            } else {
-                "12h or 1w"
-            },
-            quote(text)
-        ))),
+    if let Ok(time) = duration::parse(text)
+        && range.contains(&time)
+        && time.subsec_nanos() == 0
+    {
+        return Ok(time.as_secs());
     }
+    let [min, max] = [range.start(), range.end()].map(|it| format_seconds(it.as_secs()));
+    let example = match range.start().as_secs() {
+        ..=90 => "90s or 15m",
+        _ => "12h or 1w",
+    };
+    Err(ProtocolError::bad_argument(format!(
+        "{name} must be a duration in whole seconds from {min} to {max}, such as {example}, not {}",
+        quote(text)
+    )))
 }
 
 /// Parses an optional time in `zone` into milliseconds since the Unix epoch. The default is `now_ms`.
@@ -65,20 +65,15 @@ pub(super) fn end_ms(command: &Command<'_>, zone: &Zone, start_ms: i64) -> Resul
 
 /// Applies the arguments `priority`, `hours` and `tz` to `old`. This may read files.
 pub(super) fn filter(command: &Command<'_>, old: &Filter) -> Result<Filter> {
-    let old = old.conditions();
-    let hours = command.text("hours")?.map(String::from).or(old.hours);
-    let tz = command.text("tz")?.map(String::from).or(old.tz);
-    let (hours, tz) = if hours.as_deref() == Some(OFF) {
-        (None, None)
-    } else {
-        (hours, tz)
-    };
-    let priority = priority(command)?.or(old.priority);
-    Filter::try_from(Conditions {
-        priority,
-        hours,
-        tz,
-    })
+    let mut new = old.conditions();
+    new.hours = command.text("hours")?.map(String::from).or(new.hours);
+    new.tz = command.text("tz")?.map(String::from).or(new.tz);
+    if new.hours.as_deref() == Some(OFF) {
+        new.hours = None;
+        new.tz = None;
+    }
+    new.priority = priority(command)?.or(new.priority);
+    Filter::try_from(new)
 }
 
 /// Parses the `dry_run` argument. An action that cannot preview its effect must not ignore it.

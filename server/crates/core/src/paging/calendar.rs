@@ -1,7 +1,6 @@
 //! The `calendar` command, and the iCalendar feed (RFC 5545) of the rotations behind its secret URL.
 
 use super::arguments::no_such_account;
-use super::lists;
 use super::rotations::find_rotation;
 use crate::context::{OwnedCall, Result, Server};
 use chrono::DateTime;
@@ -16,7 +15,7 @@ use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CALENDAR_EVENTS, MAX_CALENDAR_TURNS};
 use hubbub_shared::protocol::oncall::CalendarReply;
-use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::repository::{self, calendars, lock_hub};
 use icalendar::{Calendar, Component, Event, EventLike};
 use std::sync::Arc;
@@ -44,15 +43,15 @@ pub(crate) async fn calendar(call: Arc<OwnedCall>) -> Result<Reply> {
     let object = format!("calendar/{key}");
 
     if !is_create {
-        if !call
-            .transact(move |sql, _| calendars::delete(sql, &key))
-            .await?
-        {
-            let missing = ProtocolError::bad_argument("you have no calendar feed");
-            return Ok(Reply::Done(lists::nothing_deleted(missing)));
+        let delete = call.transact(move |sql, _| calendars::delete(sql, &key));
+        if !delete.await? {
+            let warning = "you have no calendar feed".to_owned();
+            return Ok(Reply::Done(Done::unchanged(warning)));
         }
         call.audit(&object, "deleted");
-        return Ok(Reply::Done(lists::deleted("your calendar feed", false)));
+        return Ok(Reply::Done(Done::new(
+            "deleted your calendar feed".to_owned(),
+        )));
     }
 
     let new = random_secret()?;
@@ -69,10 +68,8 @@ pub(crate) async fn calendar(call: Arc<OwnedCall>) -> Result<Reply> {
     if is_new {
         call.audit(&object, "created");
     }
-    let url = format!(
-        "{}/v1/calendar/{secret}.ics",
-        call.server.delivery.sender.hub_url()
-    );
+    let hub_url = call.server.delivery.sender.hub_url();
+    let url = format!("{hub_url}/v1/calendar/{secret}.ics");
     Ok(Reply::Calendar(CalendarReply { url }))
 }
 
@@ -130,14 +127,12 @@ impl CalendarFeed {
         calendar.name("On call");
         for rotation in rotations {
             let turns_ms = rotation.schedule().0.every_s as i64 * 1000 * MAX_CALENDAR_TURNS as i64;
-            for shift in
-                rotation.shifts(self.now_ms - PAST_MS..self.now_ms + FUTURE_MS.min(turns_ms))
-            {
-                let Some(on_call) = shift
-                    .person
-                    .filter(|id| person.as_ref().is_none_or(|it| it == *id))
-                else {
-                    continue;
+            let key = fold_case(&rotation.name);
+            let period = self.now_ms - PAST_MS..self.now_ms + FUTURE_MS.min(turns_ms);
+            for shift in rotation.shifts(period) {
+                let on_call = match shift.person {
+                    Some(id) if person.as_ref().is_none_or(|it| it == id) => id,
+                    _ => continue,
                 };
                 if calendar.len() >= MAX_CALENDAR_EVENTS {
                     let message = format!(
@@ -149,11 +144,7 @@ impl CalendarFeed {
                 visibility.redact_names([&mut name]);
                 calendar.push(
                     Event::new()
-                        .uid(&format!(
-                            "{}-{}@hubbub",
-                            fold_case(&rotation.name),
-                            shift.period.start
-                        ))
+                        .uid(&format!("{key}-{}@hubbub", shift.period.start))
                         .timestamp(time(self.now_ms))
                         .summary(&format!("{name} on call for {}", rotation.name))
                         .starts(time(shift.period.start))

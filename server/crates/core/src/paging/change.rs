@@ -9,7 +9,6 @@ use super::oncall::reduction_warning;
 use super::policy_warnings::policy_warnings;
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_notify::{Target, new_signing_secret};
-use hubbub_paging::delivery::coverage::Coverage;
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups, hand_over};
 use hubbub_paging::oncall::policy::{Policy, Recipient};
@@ -99,16 +98,13 @@ pub(super) async fn change<T: Send + 'static>(
     });
 
     let (value, (old_table, table), observations, now_ms, effects) = write.await?;
-    let (audit_entries, wakeups) = effects;
+    let (audit_entries, mut wakeups) = effects;
     for (object, change) in &audit_entries {
         call.audit(object, change);
     }
     if !audit_entries.is_empty() {
         call.server.delivery.propagate().await;
-        call.server
-            .engine
-            .queue(alerts::TIMER_QUEUE)
-            .wake_consumers();
+        wakeups.add_queue(alerts::TIMER_QUEUE);
     }
     call.server.delivery.wake(wakeups);
 
@@ -120,9 +116,8 @@ pub(super) async fn change<T: Send + 'static>(
         let before = Forecast::new(&old_table, access, &observations, now_ms);
         let forecast = Forecast::new(&table, access, &observations, now_ms);
         let reduction = reduction_warning(access, call.caller.login.clone(), &before, &forecast);
-        let [old, new] = [&*old_table, &table].map(|table| Coverage::new(table, access));
         let mut warnings = Vec::from_iter(reduction);
-        warnings.extend(policy_warnings(&old, &new, &forecast, now_ms));
+        warnings.extend(policy_warnings(&old_table, &table, &forecast, now_ms));
         Changed {
             value,
             warning: lists::warning(&warnings),
@@ -151,10 +146,22 @@ impl Draft<'_> {
         }
     }
 
+    /// Returns the part of `limit` that the caller may use. The last tenth is reserved for admins.
+    pub(super) fn share_of(&self, limit: usize) -> usize {
+        limit / 10 * if self.call.is_admin() { 10 } else { 9 }
+    }
+
+    /// Returns the reply to the deletion of `what`, or to its dry run.
+    pub(super) fn deleted(&self, what: &str) -> Done {
+        if self.is_dry_run {
+            return Done::new(format!("would delete {what}"));
+        }
+        Done::new(format!("deleted {what}"))
+    }
+
     /// Fails with `too-many` unless the hub has room for `count` more destinations.
     pub(super) fn reserve(&self, count: usize) -> Result<()> {
-        // The last tenth of the capacity is reserved for admins.
-        let capacity = MAX_DESTINATIONS / 10 * if self.call.is_admin() { 10 } else { 9 };
+        let capacity = self.share_of(MAX_DESTINATIONS);
         if count == 0 || self.table.destinations().count() + count <= capacity {
             return Ok(());
         }
@@ -175,11 +182,7 @@ impl Draft<'_> {
             Some(old) if old.definition == definition => return Ok(old.id),
             Some(old) if self.is_dry_run => old.id,
             Some(old) => destinations::update(self.sql, old.id, &definition).map(|()| old.id)?,
-            None if self.is_dry_run => self
-                .table
-                .destinations()
-                .last()
-                .map_or(1, |last| last.id + 1),
+            None if self.is_dry_run => self.table.destinations().last().map_or(0, |it| it.id) + 1,
             None => {
                 self.keys.store(self.sql)?;
                 destinations::create(self.sql, &definition)?
@@ -278,11 +281,8 @@ impl Draft<'_> {
 
     /// Like [`Draft::audit`], for a change that `verb` describes.
     pub(super) fn audit_destination(&mut self, verb: &str, destination: &Destination) {
-        let Definition {
-            conditions,
-            after_s,
-            ..
-        } = &destination.definition;
+        let after_s = destination.definition.after_s;
+        let conditions = &destination.definition.conditions;
         let (noun, origin) = match (destination.source(), destination.person()) {
             (Some(source), _) => ("route", format!(" from {source}")),
             (None, Some(person)) => ("contact", format!(" for {person} after {after_s}s")),

@@ -7,8 +7,7 @@ use crate::context::{OwnedCall, Result, SqlResult, validate_short_text};
 use hubbub_auth::{digest, random_secret};
 use hubbub_hub::Principal;
 use hubbub_notify::OutboundKind;
-use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, SigningKeys, enqueue_report};
-use hubbub_paging::time::Filter;
+use hubbub_paging::delivery::{DeliveryTable, Destination, Notice, Purpose, SigningKeys};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::fold_case;
@@ -71,37 +70,27 @@ pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Reply> {
 /// Lists the caller's contact methods. An admin sees everybody's.
 pub(crate) async fn contacts(call: Arc<OwnedCall>) -> Result<Reply> {
     require_account(&call)?;
-    let is_everybody = call.is_admin() && !call.command().has("person");
-    let person = if is_everybody {
-        None
-    } else {
-        Some(person(&call)?.0)
-    };
+    let mut only = None;
+    if !call.is_admin() || call.command().has("person") {
+        only = Some(person(&call)?.0);
+    }
 
     let max_bytes = lists::max_bytes(&call.caller)?;
     let read = call.query(move |sql, call| {
         let delivery = &call.server.delivery;
         let table = delivery.current_table(sql)?;
-        let is_listed = |name: &str| person.as_deref().is_none_or(|person| person == name);
-        let listed = table
-            .destinations()
-            .filter(|it| it.person().is_some_and(is_listed));
-        let ids: Vec<_> = listed
-            .map(|contact| contact.id)
-            .take(lists::READ_ROWS)
-            .collect();
+        let is_listed = |name: &str| only.as_deref().is_none_or(|only| only == name);
+        let all = table.destinations();
+        let listed = all.filter(|it| it.person().is_some_and(is_listed));
+        let ids: Vec<_> = listed.map(|it| it.id).take(lists::READ_ROWS).collect();
 
         let mut contacts = describe(sql, &table, &ids)?;
         contacts.sort_by(|a, b| (&a.person, a.after_s).cmp(&(&b.person, b.after_s)));
+        let available = delivery.sender.self_service_kinds(&table.providers);
         Ok(ContactsReply {
             truncated: lists::truncate(&mut contacts, max_bytes),
             contacts,
-            available: delivery
-                .sender
-                .self_service_kinds(&table.providers)
-                .into_iter()
-                .map(Into::into)
-                .collect(),
+            available: available.into_iter().map(Into::into).collect(),
         })
     });
     read.await.map(Reply::Contacts)
@@ -156,16 +145,15 @@ fn person(call: &OwnedCall) -> Result<(Box<str>, u64)> {
 fn find(call: &OwnedCall, table: &DeliveryTable) -> Result<Option<Arc<Destination>>> {
     if let Some(id) = arguments::id(&call.command(), "target") {
         let named = call.command().text("person")?;
-        let may_manage = |name: &str| {
-            (call.is_admin() || call.is_own_account(name))
-                && named
-                    .as_ref()
-                    .is_none_or(|named| named.eq_ignore_ascii_case(name))
-        };
         let contact = table.get(id as DestinationId);
-        return Ok(contact
-            .filter(|it| it.person().is_some_and(may_manage))
-            .cloned());
+        let Some(name) = contact.and_then(|it| it.person()) else {
+            return Ok(None);
+        };
+        let may_manage = call.is_admin() || call.is_own_account(name);
+        if !may_manage || named.is_some_and(|named| !named.eq_ignore_ascii_case(name)) {
+            return Ok(None);
+        }
+        return Ok(contact.cloned());
     }
     let (person, _) = person(call)?;
     let fingerprint = targets::parse(&call.command().required("target")?)?.fingerprint();
@@ -232,10 +220,11 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     };
     let person = definition.person.clone().unwrap_or_default();
 
-    let old_filter = old
-        .as_ref()
-        .map_or_else(Filter::default, |old| old.filter.clone());
-    definition.conditions = to_json(&arguments::filter(command, &old_filter)?);
+    let old_filter = old.as_ref().map(|old| old.filter.clone());
+    definition.conditions = to_json(&arguments::filter(
+        command,
+        &old_filter.unwrap_or_default(),
+    )?);
     if let Some(text) = command.text("after")? {
         definition.after_s =
             arguments::parse_seconds("after", &text, Duration::ZERO..=MAX_FIRST_PAGE_DELAY)?;
@@ -253,10 +242,8 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
         definition.token = call.caller.principal().token().map(str::to_owned);
         // A browser that somebody else has logged in to must not receive the previous person's
         // messages.
-        let same = draft
-            .table
-            .destinations()
-            .filter(|it| it.definition.fingerprint == definition.fingerprint);
+        let all = draft.table.destinations();
+        let same = all.filter(|it| it.definition.fingerprint == definition.fingerprint);
         for other in Vec::from_iter(same.filter(|it| it.person() != Some(&person)).cloned()) {
             draft.delete_destination(&other)?;
         }
@@ -282,15 +269,7 @@ fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> SqlResult
         contact.describe(),
         by_other(draft.call.caller.principal(), &account)
     );
-    enqueue_report(
-        draft.sql,
-        &draft.table,
-        &[account],
-        &text,
-        Some(id),
-        &mut draft.wakeups,
-    )?;
-    Ok(())
+    Notice::new(&text, Some(id)).send(draft.sql, &draft.table, &[account], &mut draft.wakeups)
 }
 
 /// Checks that the caller may add the command's target, and returns its definition.
@@ -343,14 +322,10 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
     let id = contact.id;
     let account = call.caller.principal().namespace();
     let address = &contact.definition.fingerprint;
-    if !call
-        .server
-        .verification_quota
-        .consume(&account, 1, clock::now())
-        || !call
-            .server
-            .address_verification_quota
-            .consume(address, 1, clock::now())
+    let server = &call.server;
+    let now = clock::now();
+    if !server.verification_quota.consume(&account, 1, now)
+        || !server.address_verification_quota.consume(address, 1, now)
     {
         let message = format!(
             "an account gets at most {MAX_VERIFICATION_CODES_PER_HOUR} codes per hour, and an address \
@@ -401,20 +376,18 @@ fn verify(draft: &mut Draft<'_>) -> SqlResult<Verification> {
     if let Some(entered) = draft.call.command().text("code")?
         && !contact.definition.is_verified
     {
-        let problem = match destinations::attempt_code(draft.sql, id, MAX_VERIFICATION_ATTEMPTS)? {
-            Some(code) if code == entered.replace(' ', "") => None,
-            Some(_) => Some("that is not the latest code; enter its six digits".to_owned()),
-            None => Some(format!(
+        let Some(code) = destinations::attempt_code(draft.sql, id, MAX_VERIFICATION_ATTEMPTS)?
+        else {
+            return Ok(Verification::WrongCode(format!(
                 "the code has expired or had too many attempts; get a new one with contact verify {id}"
-            )),
+            )));
         };
-        if let Some(problem) = problem {
-            return Ok(Verification::WrongCode(problem));
+        if code != entered.replace(' ', "") {
+            let message = "that is not the latest code; enter its six digits";
+            return Ok(Verification::WrongCode(message.to_owned()));
         }
-        let definition = Definition {
-            is_verified: true,
-            ..contact.definition.clone()
-        };
+        let mut definition = contact.definition.clone();
+        definition.is_verified = true;
         draft.put_destination(Some(id), definition)?;
     }
     Ok(Verification::Done(Box::new(reply(draft, id)?)))
@@ -425,7 +398,7 @@ fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
         return Ok(lists::nothing_deleted(no_such_contact()));
     };
     draft.delete_destination(&contact)?;
-    Ok(lists::deleted(&contact.to_string(), draft.is_dry_run))
+    Ok(draft.deleted(&contact.to_string()))
 }
 
 /// Tests one verified contact method, or all of a person's.
@@ -443,12 +416,8 @@ async fn test(call: &Arc<OwnedCall>, table: &DeliveryTable) -> Result<Reply> {
     }
 
     let account = call.caller.principal().namespace();
-    if !call.is_admin()
-        && !call
-            .server
-            .contact_test_quota
-            .consume(&account, 1, clock::now())
-    {
+    let quota = &call.server.contact_test_quota;
+    if !call.is_admin() && !quota.consume(&account, 1, clock::now()) {
         let message = format!("an account may run {MAX_CONTACT_TESTS_PER_HOUR} tests per hour");
         return Err(ProtocolError::new(Code::RateLimited, message));
     }

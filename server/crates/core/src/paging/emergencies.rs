@@ -3,7 +3,7 @@
 //!
 //! A timer that is left alone fires again when its lease expires, which is the polling interval.
 
-use super::timers::TimerMessage;
+use super::timers::HubMessage;
 use crate::context::{Result, Server};
 use futures::{StreamExt, stream};
 use hubbub_hub::quota::Tenant;
@@ -24,7 +24,7 @@ impl Server {
     pub(super) async fn handle_emergency_timers(
         self: Arc<Self>,
         timers: Vec<Job>,
-    ) -> Result<Vec<TimerMessage>> {
+    ) -> Result<Vec<HubMessage>> {
         let handled = stream::iter(timers)
             .for_each_concurrent(CONCURRENCY, |job| self.handle_emergency_timer(job));
         handled.await;
@@ -42,24 +42,16 @@ impl Server {
         let Ok(timer) = serde_json::from_str::<EmergencyTimer>(&job.metadata) else {
             return Ok(true);
         };
-        let EmergencyTimer {
-            tag,
-            alert,
-            destination,
-            ack_token,
-            receipt,
-        } = timer;
+        let destination = timer.destination;
 
         let service = self.delivery.clone();
         let read = self.store.query(Tenant::default().id, move |sql| {
             let now_ms = repository::now_ms(sql)?;
             let table = service.current_table(sql)?;
-            let should_ring = alerts::get(sql, alert)?.is_some_and(|alert| {
-                let coverage = Coverage::new(&table, &service.access);
-                let paged = coverage.paged(&alert.channel, alert.priority, now_ms);
+            let should_ring = alerts::get(sql, timer.alert)?.is_some_and(|alert| {
                 alert.state() == AlertState::Open
                     && table.silenced_until(&alert.channel, now_ms).is_none()
-                    && paged.iter().any(|it| it.id == destination)
+                    && Coverage::new(&table, &service.access).pages(&alert, destination, now_ms)
             });
             Ok((should_ring, now_ms))
         });
@@ -70,8 +62,10 @@ impl Server {
         let request = rt::unblock(move || {
             let sender = &service.sender;
             let providers = &service.table().providers;
-            match receipt {
-                _ if !should_ring => sender.cancel_emergency(providers, &tag).map(|()| true),
+            match timer.receipt {
+                _ if !should_ring => sender
+                    .cancel_emergency(providers, &timer.tag)
+                    .map(|()| true),
                 Some(receipt) => sender.is_acknowledged(providers, &receipt),
                 None => Ok(false),
             }
@@ -83,7 +77,7 @@ impl Server {
 
         if should_ring
             && has_stopped
-            && let Some(token) = ack_token
+            && let Some(token) = timer.ack_token
             && let Some(link) = self.find_link(&token, Tenant::default().id).await?
             && link.pending().next().is_some()
         {

@@ -45,16 +45,6 @@ pub(super) fn warning(sentences: &[String]) -> Option<String> {
     (!sentences.is_empty()).then(|| sentences.join("; "))
 }
 
-/// Returns the reply to a deletion, or to its preview.
-pub(super) fn deleted(what: &str, is_dry_run: bool) -> Done {
-    let verb = if is_dry_run {
-        "would delete"
-    } else {
-        "deleted"
-    };
-    Done::new(format!("{verb} {what}"))
-}
-
 /// Returns the reply to the deletion of something that is `missing`, which may be a repetition.
 pub(super) fn nothing_deleted(missing: ProtocolError) -> Done {
     Done::unchanged(missing.message.into_owned())

@@ -4,7 +4,7 @@ use super::{arguments, lists};
 use crate::auth::ownership::{already_owned, outranks};
 use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use crate::translate::TOPICS;
-use hubbub_auth::{AccessControl, Visibility, new_ping_key};
+use hubbub_auth::{AccessControl, new_ping_key};
 use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Login, Principal};
 use hubbub_paging::alerts::schedule::CronSchedule;
@@ -45,10 +45,8 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 pub(crate) async fn monitor(call: Arc<OwnedCall>) -> Result<Reply> {
-    match call
-        .command()
-        .choice("action", &["add", "regenerate", "delete"])?
-    {
+    let actions = ["add", "regenerate", "delete"];
+    match call.command().choice("action", &actions)? {
         Some("add") => add(call).await,
         Some("regenerate") => regenerate(call).await,
         _ => delete(call).await,
@@ -57,23 +55,18 @@ pub(crate) async fn monitor(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// Lists the monitors of the channels that the caller may read.
 pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
-    let OwnedCall { server, caller, .. } = &*call;
-    let patterns = match call.command().text("match")? {
+    let mut patterns = Vec::new();
+    match call.command().text("match")? {
         Some(text) if text.contains('/') => {
-            let literal = Pattern::parse(&text).ok();
-            literal
-                .into_iter()
-                .chain([TOPICS.pattern(&text)?])
-                .collect()
+            patterns.extend(Pattern::parse(&text));
+            patterns.push(TOPICS.pattern(&text)?);
         }
-        _ => Vec::from_iter(optional_pattern(&call.command(), "match")?),
-    };
-    let has_runs = patterns
-        .last()
-        .is_some_and(|pattern| !pattern.has_wildcards());
+        _ => patterns.extend(optional_pattern(&call.command(), "match")?),
+    }
+    let has_runs = patterns.last().is_some_and(|it| !it.has_wildcards());
 
-    let visibility = Visibility::new(&server.access, caller.login.clone());
-    let max_bytes = lists::max_bytes(caller)?;
+    let visibility = call.visibility();
+    let max_bytes = lists::max_bytes(&call.caller)?;
     let read = call.query(move |sql, _| {
         let channels: Vec<String> = monitors::channels(sql)?
             .into_iter()
@@ -279,20 +272,18 @@ fn write(
         // Adding the same monitor again, as configuration management does, must not reset its clock.
         let is_same_schedule = (&existing.every_s, &existing.cron, &existing.tz)
             == (&requested.every_s, &requested.cron, &requested.tz);
-        let monitor = Monitor {
+        let mut monitor = Monitor {
             counts_activity: counts_activity.unwrap_or(existing.counts_activity),
             every_s: requested.every_s,
             cron: requested.cron.clone(),
             tz: requested.tz.clone(),
             grace_s: requested.grace_s,
             priority: requested.priority,
-            armed_ms: if is_same_schedule {
-                existing.armed_ms
-            } else {
-                now_ms
-            },
             ..existing.clone()
         };
+        if !is_same_schedule {
+            monitor.armed_ms = now_ms;
+        }
         check_owner(call, existing, monitor != *existing)?;
         monitors::update(sql, &monitor)?;
         monitor
@@ -307,11 +298,10 @@ fn write(
         let is_team = server.effects.is_team_channel(channel);
         make_durable(sql, &server.hub, channel, tenant, is_team)?;
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
-        let alert = alerts::latest(sql, &requested.channel, HEARTBEAT_KEY)?;
         let monitor = Monitor {
             created_ms: now_ms,
             armed_ms: now_ms,
-            is_down: alert.is_some_and(|alert| alert.resolved_ms.is_none()),
+            is_down: alerts::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some(),
             ..requested.clone()
         };
         monitors::create(sql, &monitor)?;
@@ -341,12 +331,11 @@ fn reply(
     let hub_url = server.delivery.sender.hub_url();
     let slug = utf8_percent_encode(&monitor.channel, RESERVED);
     let table = server.delivery.table();
+    let paged = Coverage::new(&table, access).paged(&monitor.channel, monitor.priority, now_ms);
     Ok(MonitorReply {
         created,
         ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),
-        targets: Coverage::new(&table, access)
-            .paged(&monitor.channel, monitor.priority, now_ms)
-            .len() as u64,
+        targets: paged.len() as u64,
         monitor: describe(monitor, &liveness::outages(sql)?, false, now_ms),
     })
 }
@@ -361,10 +350,8 @@ async fn regenerate(call: Arc<OwnedCall>) -> Result<Reply> {
         reply(sql, call, monitor, false)
     });
     let reply = write.await?;
-    call.audit(
-        &format!("monitor/{}", reply.monitor.channel),
-        "new ping URL",
-    );
+    let object = format!("monitor/{}", reply.monitor.channel);
+    call.audit(&object, "new ping URL");
     Ok(Reply::Monitor(Box::new(reply)))
 }
 

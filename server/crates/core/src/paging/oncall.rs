@@ -30,10 +30,8 @@ pub(crate) async fn policies(call: Arc<OwnedCall>) -> Result<Reply> {
     let list = view(&call, move |viewer| {
         let all = viewer.coverage.table.policies.iter();
         let describe = |policy| viewer.policy(policy, None, None, viewer.now_ms);
-        let mut policies = all
-            .filter(|it| viewer.may_see_policy(it))
-            .map(describe)
-            .collect();
+        let visible = all.filter(|it| viewer.may_see_policy(it));
+        let mut policies = visible.map(describe).collect();
         Ok(PoliciesReply {
             truncated: lists::truncate(&mut policies, max_bytes),
             policies,
@@ -52,10 +50,8 @@ pub(crate) async fn oncall(call: Arc<OwnedCall>) -> Result<Reply> {
     let priority = arguments::priority(command)?;
     let max_bytes = lists::max_bytes(&call.caller)? / 3;
 
-    let mut reply = view(&call, move |viewer| {
-        describe(viewer, channel.as_deref(), priority)
-    })
-    .await?;
+    let read = view(&call, move |it| describe(it, channel.as_deref(), priority));
+    let mut reply = read.await?;
     reply.truncated = lists::truncate(&mut reply.policies, max_bytes)
         | lists::truncate(&mut reply.rotations, max_bytes)
         | lists::truncate(&mut reply.problems, max_bytes);
@@ -137,9 +133,7 @@ pub(crate) fn reduction_warning(
     let mut visible =
         reductions.filter(|problem| may_see_channel(access, login.as_deref(), &problem.channel));
     let listed = visible.by_ref().take(MAX_WARNINGS);
-    let mut lines: Vec<_> = listed
-        .map(|problem| redact(problem, &visibility).to_string())
-        .collect();
+    let mut lines = Vec::from_iter(listed.map(|it| redact(it, &visibility).to_string()));
     if visible.next().is_some() {
         lines.push("the oncall command lists more".to_owned());
     }
@@ -192,7 +186,7 @@ impl<'a> Viewer<'a> {
         coverage.failing.extend(observations.failing.keys());
         Ok(Viewer {
             call,
-            visibility: Visibility::new(access, call.caller.login.clone()),
+            visibility: call.visibility(),
             coverage,
             observations,
             now_ms,
@@ -219,11 +213,7 @@ impl<'a> Viewer<'a> {
         let steps = steps.iter().map(|step| StepInfo {
             after_s: step.after_s,
             starts_s: step.starts_s,
-            recipients: step
-                .reaches
-                .iter()
-                .map(|reach| self.recipient(reach))
-                .collect(),
+            recipients: step.reaches.iter().map(|it| self.recipient(it)).collect(),
         });
         PolicyInfo {
             name: policy.name.clone(),
@@ -232,7 +222,7 @@ impl<'a> Viewer<'a> {
             repeat_s: policy.repeat_s,
             ack_timeout_s: policy.ack_timeout_s,
             steps: steps.collect(),
-            unused: is_shadowed(&self.coverage, policy, self.now_ms),
+            unused: is_shadowed(self.coverage.table, policy, self.now_ms),
         }
     }
 
@@ -263,13 +253,10 @@ impl<'a> Viewer<'a> {
             end: lists::time(it.period.end),
             keeps_hours: it.keeps_hours,
         });
+        let policies = &self.coverage.table.policies;
         RotationInfo {
             name: rotation.name.clone(),
-            people: schedule
-                .people
-                .iter()
-                .map(|person| self.name(person))
-                .collect(),
+            people: schedule.people.iter().map(|it| self.name(it)).collect(),
             every_s: schedule.every_s,
             from: schedule.from.to_string(),
             tz: schedule.zone.name().to_owned(),
@@ -277,12 +264,7 @@ impl<'a> Viewer<'a> {
             applies_at: (applies_ms > self.now_ms).then(|| lists::time(applies_ms)),
             shifts: shifts.collect(),
             overrides: overrides.collect(),
-            unused: self
-                .coverage
-                .table
-                .policies
-                .user_of(&rotation.name)
-                .is_none(),
+            unused: policies.user_of(&rotation.name).is_none(),
         }
     }
 
@@ -297,9 +279,7 @@ impl<'a> Viewer<'a> {
                 && self.may_see(&problem.channel)
         };
         let visible = forecast.problems().filter(is_visible);
-        visible
-            .map(|problem| redact(problem, &self.visibility))
-            .collect()
+        visible.map(|it| redact(it, &self.visibility)).collect()
     }
 
     fn may_see(&self, pattern: &str) -> bool {
@@ -311,11 +291,8 @@ impl<'a> Viewer<'a> {
     }
 
     fn channels<'p>(&self, policy: &'p Policy) -> impl Iterator<Item = &'p str> {
-        policy
-            .channels
-            .iter()
-            .map(Pattern::as_str)
-            .filter(|pattern| self.may_see(pattern))
+        let patterns = policy.channels.iter().map(Pattern::as_str);
+        patterns.filter(|pattern| self.may_see(pattern))
     }
 
     fn name(&self, account: &AccountId) -> String {
@@ -346,13 +323,10 @@ impl<'a> Viewer<'a> {
             }
             other => (other.to_string(), None),
         };
-        let methods = reach
-            .methods
-            .iter()
-            .map(|(destination, starts_s)| MethodInfo {
-                kind: destination.target.kind().to_owned(),
-                starts_s: *starts_s,
-            });
+        let methods = reach.methods.iter().map(|(method, starts_s)| MethodInfo {
+            kind: method.target.kind().to_owned(),
+            starts_s: *starts_s,
+        });
         RecipientInfo {
             recipient,
             person: reach.person.as_ref().map(|account| self.name(account)),

@@ -117,12 +117,10 @@ impl Server {
         let owner = require_owner(&monitor)?;
         let (id, _) = token_id_and_hash(&secret);
         self.acl.record_use(&id, clock::unix_ms(), || {
+            let channel = self.public_name(channel);
             Some(SecretName {
                 owner: owner.to_string(),
-                text: format!(
-                    "ping URL that {owner} created for {}",
-                    self.public_name(channel)
-                ),
+                text: format!("ping URL that {owner} created for {channel}"),
             })
         });
         Ok(Some(owner))
@@ -201,15 +199,14 @@ impl Server {
     async fn load_monitor(&self, channel: &str, tenant: u64) -> Result<Option<Monitor>> {
         let channel = channel.to_owned();
         self.require_shared_database()?;
-        self.store
+        let store = &self.store;
+        store
             .query(tenant, move |sql| monitors::get(sql, &channel))
             .await
     }
 }
 
 fn require_owner(monitor: &Monitor) -> Result<Principal> {
-    monitor
-        .owner
-        .clone()
-        .ok_or_else(|| ProtocolError::new(Code::Internal, "the monitor's owner is corrupt"))
+    let owner = monitor.owner.clone();
+    owner.ok_or_else(|| ProtocolError::new(Code::Internal, "the monitor's owner is corrupt"))
 }

@@ -82,10 +82,10 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
     let table = &changed.table;
     let viewer = Viewer::new(call, table, &changed.observations, changed.now_ms)?;
     let policy = find_policy(table, &name)?;
-    let channel = preview
-        .channel
-        .as_deref()
-        .map_or_else(|| viewer.sample_channel(policy), example_channel);
+    let channel = match &preview.channel {
+        Some(pattern) => example_channel(pattern),
+        None => viewer.sample_channel(policy),
+    };
     let priority = preview.priority.unwrap_or(policy.typical_priority());
     let at_ms = preview_ms.unwrap_or(changed.now_ms);
     let followed = table.policies.select(&channel, priority, at_ms);
@@ -142,12 +142,10 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<(Vec<String>, Vec<String>)> {
 
     for (index, definition) in (1..).zip(new_targets) {
         let id = draft.put_destination(None, definition)?;
-        let recipients = policy
-            .steps
-            .iter_mut()
-            .flat_map(|step| &mut step.recipients);
-        for placeholder in recipients.filter(|it| **it == Recipient::Target(-index)) {
-            *placeholder = Recipient::Target(id);
+        for recipient in policy.steps.iter_mut().flat_map(|it| &mut it.recipients) {
+            if *recipient == Recipient::Target(-index) {
+                *recipient = Recipient::Target(id);
+            }
         }
     }
 
@@ -182,10 +180,8 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<(Vec<String>, Vec<String>)> {
 fn parse_options(command: &Command<'_>, policy: &mut Policy) -> Result<()> {
     let channels = arguments::list(command, "channels")?;
     if !channels.is_empty() {
-        policy.channels = channels
-            .iter()
-            .map(|text| Pattern::parse(text))
-            .collect::<Result<_>>()?;
+        let patterns = channels.iter().map(|text| Pattern::parse(text));
+        policy.channels = patterns.collect::<Result<_>>()?;
     }
     policy.filter = arguments::filter(command, &policy.filter)?;
     policy.repeat_s = match command.text("repeat")?.as_deref() {
@@ -203,21 +199,16 @@ fn parse_options(command: &Command<'_>, policy: &mut Policy) -> Result<()> {
 
 /// Checks the rules that concern a policy as a whole.
 fn check(policy: &Policy) -> Result<()> {
-    let Policy {
-        channels,
-        filter,
-        steps,
-        ..
-    } = policy;
+    let channels = &policy.channels;
+    let steps = &policy.steps;
     let is_default = policy.name == DEFAULT_POLICY;
     let is_reserved =
         |pattern: &Pattern| is_system_channel(pattern.as_str()) && pattern.as_str() != HUB_ALERTS;
 
-    let problem = if is_default
-        && (!channels.is_empty()
-            || filter.has_hours()
-            || filter.min_priority() > DEFAULT_ALERT_PRIORITY)
-    {
+    let is_filtered =
+        policy.filter.has_hours() || policy.filter.min_priority() > DEFAULT_ALERT_PRIORITY;
+
+    let problem = if is_default && (!channels.is_empty() || is_filtered) {
         "the default policy covers all channels at all hours, from priority high or lower; give a narrower policy another name".to_owned()
     } else if !is_default && channels.is_empty() || steps.is_empty() {
         "a policy needs channels, as in channels=ops.*, and at least one step, such as rotation:ops"
@@ -277,9 +268,8 @@ impl StepParser<'_, '_> {
     fn parse_recipient(&mut self, text: &str) -> Result<Recipient> {
         let Draft { call, table, .. } = self.draft;
         let rotation = |name: &str| find_rotation(table, name).map(|it| it.name.clone());
-        let mut stored = table
-            .destinations()
-            .filter(|it| it.purpose == Purpose::PolicyTarget);
+        let all = table.destinations();
+        let mut stored = all.filter(|it| it.purpose == Purpose::PolicyTarget);
         match text.split_once(':') {
             None if text == "admins" => Ok(Recipient::Admins),
             Some(("person", name)) => arguments::person(call, name).map(Recipient::Person),
@@ -309,20 +299,18 @@ impl StepParser<'_, '_> {
                 ))
             }
             _ => {
-                let definition = self
-                    .draft
-                    .define(text, &targets::parse_outside(call, text)?);
-                let is_same = |other: &Definition| other.fingerprint == definition.fingerprint;
+                let target = targets::parse_outside(call, text)?;
                 if let Some(found) = stored.find(|it| it.definition.target == text) {
                     return Ok(Recipient::Target(found.id));
                 }
-                let index = self
-                    .new_targets
+                let new = self.draft.define(text, &target);
+                let pending = &mut self.new_targets;
+                let known = pending
                     .iter()
-                    .position(is_same)
-                    .unwrap_or(self.new_targets.len());
-                if index == self.new_targets.len() {
-                    self.new_targets.push(definition);
+                    .position(|it| it.fingerprint == new.fingerprint);
+                let index = known.unwrap_or(pending.len());
+                if known.is_none() {
+                    pending.push(new);
                 }
                 Ok(Recipient::Target(-1 - index as DestinationId))
             }
@@ -332,12 +320,9 @@ impl StepParser<'_, '_> {
 
 /// Returns a policy's parts as the command takes them, with outside targets masked.
 fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String); 5] {
-    let or_none = |text: String| {
-        if text.is_empty() {
-            "none".to_owned()
-        } else {
-            text
-        }
+    let or_none = |text: String| match &*text {
+        "" => "none".to_owned(),
+        _ => text,
     };
     let recipient = |recipient: &Recipient| match recipient {
         Recipient::Target(id) if let Some(stored) = table.get(*id) => stored.target.masked(),
@@ -372,7 +357,7 @@ fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
         return Ok(lists::nothing_deleted(missing));
     }
     draft.put_policy(&name, None, "deleted")?;
-    Ok(lists::deleted(&format!("policy {name}"), draft.is_dry_run))
+    Ok(draft.deleted(&format!("policy {name}")))
 }
 
 /// Tests a policy's outside targets.

@@ -1,22 +1,21 @@
 //! Warns of a change that moves alerts to another policy, or leaves a policy or a rotation unused.
 
-use hubbub_paging::delivery::coverage::Coverage;
+use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::delivery::forecast::{Forecast, followed_policies, is_shadowed};
 use hubbub_paging::oncall::policy::Policy;
 use hubbub_shared::encoding::text::oncall::{unused_policy, unused_rotation};
-use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::oncall::Impact;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Says where the alerts go that a changed policy no longer covers, and which policies and rotations
 /// the change leaves unused. `forecast` is that of `new`.
 pub(super) fn policy_warnings(
-    old: &Coverage<'_>,
-    new: &Coverage<'_>,
+    old: &DeliveryTable,
+    new: &DeliveryTable,
     forecast: &Forecast,
     now_ms: i64,
 ) -> Vec<String> {
-    let [before, after] = [old, new].map(|it| &it.table.policies);
+    let [before, after] = [old, new].map(|it| &it.policies);
     let mut warnings = Vec::new();
     if before.iter().eq(after.iter()) {
         return warnings;
@@ -30,7 +29,7 @@ pub(super) fn policy_warnings(
             warnings.push(unused_policy(&policy.name));
         }
     }
-    for name in new.table.rotations.values().map(|it| &it.name) {
+    for name in new.rotations.values().map(|it| &it.name) {
         if before.user_of(name).is_some() && after.user_of(name).is_none() {
             warnings.push(unused_rotation(name));
         }
@@ -40,26 +39,21 @@ pub(super) fn policy_warnings(
 
 /// Returns a sentence for each policy that takes over alerts from the `old` version of `policy`.
 fn describe_narrowing(
-    old: &Coverage<'_>,
-    new: &Coverage<'_>,
+    old: &DeliveryTable,
+    new: &DeliveryTable,
     policy: &Policy,
     forecast: &Forecast,
     now_ms: i64,
 ) -> Vec<String> {
     let name = &policy.name;
-    let mut patterns = Vec::from_iter(policy.channels.iter().map(Pattern::as_str));
-    if patterns.is_empty() {
-        patterns.push(">");
-    }
     let mut moved = BTreeMap::<_, BTreeSet<_>>::new();
-    for pattern in patterns {
+    for pattern in policy.patterns() {
         for [before, after] in followed_policies([old, new], pattern, now_ms) {
             let successor = after.map(|it| &it.name);
             if before == Some(policy) && successor != Some(name) {
-                let place = if pattern == ">" {
-                    "any channel"
-                } else {
-                    pattern
+                let place = match pattern {
+                    ">" => "any channel",
+                    _ => pattern,
                 };
                 moved.entry(successor).or_default().insert(place);
             }
@@ -81,7 +75,7 @@ fn describe_narrowing(
             problems.find(|it| it.policy == *successor && it.impact == Impact::NobodyPaged)
         {
             sentence += &format!(", and {gap}");
-        } else if new.table.policies.get(successor) == Some(&Policy::default()) {
+        } else if new.policies.get(successor) == Some(&Policy::default()) {
             sentence += ", which pages the admins";
         }
         sentences.push(sentence);

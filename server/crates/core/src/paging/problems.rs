@@ -6,8 +6,9 @@
 //!
 //! The priority of each is that of its [`Consequence`].
 
+use super::alerts::change_text;
 use super::providers;
-use super::timers::TimerMessage;
+use super::timers::{HubMessage, alert_item};
 use crate::context::{Result, Server, SqlResult};
 use crate::publish::submission::PublishFuture;
 use crate::schedules::scheduler::Rejection;
@@ -20,12 +21,10 @@ use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, watchdog};
 use hubbub_paging::oncall::policy::Policy;
 use hubbub_paging::time::{DAY_MS, Zone};
 use hubbub_persistence::acl::{self, SecretName};
+use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, URGENT_PRIORITY};
-use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::{
-    ClientName, HUB_ALERTS, HUB_DISPLAY_NAME, display_name, fold_case, quote,
-};
+use hubbub_shared::names::{HUB_ALERTS, HUB_DISPLAY_NAME, display_name, fold_case, quote};
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
@@ -34,7 +33,6 @@ use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::{certificates, destinations, liveness, peers, redundancy, usage};
 use hubbub_store::{DiskSpace, Sql};
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// The header that identifies the state of a problem that was last published.
@@ -129,7 +127,7 @@ pub(super) struct Inspection<'a> {
 
 impl Inspection<'_> {
     /// Returns the messages that open, update and resolve the hub's own alerts.
-    pub(super) fn alert_messages(&self, sql: &mut dyn Sql) -> SqlResult<Vec<TimerMessage>> {
+    pub(super) fn alert_messages(&self, sql: &mut dyn Sql) -> SqlResult<Vec<HubMessage>> {
         let unresolved = alerts::unresolved_in(sql, HUB_ALERTS, MAX_ALERTS)?;
         let problems = self.problems(sql, &unresolved)?;
 
@@ -152,7 +150,7 @@ impl Inspection<'_> {
             let prefix = format!("{REJECTED_SECRET}:{}:", name.owner.replace(' ', "-"));
             if keys.iter().filter(|key| key.starts_with(&prefix)).count() < MAX_REJECTED_SECRETS {
                 keys.push(format!("{prefix}{id}"));
-                messages.push(rejected_secret(format!("{prefix}{id}"), id, &name.text));
+                messages.push(rejected_secret(&format!("{prefix}{id}"), id, &name.text));
             }
         }
         Ok(messages)
@@ -187,10 +185,8 @@ impl Inspection<'_> {
                 let Some(destination) = self.table.get(id) else {
                     continue;
                 };
-                let recipient = destination
-                    .person()
-                    .map_or(format!("target:{id}"), Into::into);
-                let consequence = if gaps.contains(&recipient) {
+                let target = format!("target:{id}");
+                let consequence = if gaps.contains(destination.person().unwrap_or(&target)) {
                     Consequence::Imminent(priority)
                 } else {
                     Consequence::Minor
@@ -201,9 +197,8 @@ impl Inspection<'_> {
         }
         for kind in providers::with_failed_test(sql, self.table)? {
             let provider = providers::display_name(&kind);
-            lines.push(format!(
-                "everything sent by {provider}, whose test has failed"
-            ));
+            let line = format!("everything sent by {provider}, whose test has failed");
+            lines.push(line);
             let name = format!("provider {kind} (failed test)");
             members.push(Affected::new(&name, Consequence::Minor));
         }
@@ -251,7 +246,7 @@ impl Inspection<'_> {
             }
             Purpose::PolicyTarget => {
                 let mut policies = self.table.policies.iter();
-                let policy = policies.find(|it| it.targets().any(|id| id == destination.id));
+                let policy = policies.find(|it| it.uses_target(destination.id));
                 let name = policy.map_or("", |it| &it.name);
                 format!("the {noun} in the escalation policy {name}")
             }
@@ -283,12 +278,7 @@ impl Inspection<'_> {
     /// policy reaches none of them.
     fn coverage_gaps(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let is_stored = |name: &str| self.table.policies.get(name) != Some(&Policy::default());
-        if !self
-            .table
-            .policies
-            .iter()
-            .any(|policy| is_stored(&policy.name))
-        {
+        if !self.table.policies.iter().any(|it| is_stored(&it.name)) {
             return Ok(None);
         }
         let access = &self.server.access;
@@ -335,9 +325,7 @@ impl Inspection<'_> {
         if channels.is_empty() {
             return Ok(None);
         }
-        let names = channels
-            .iter()
-            .map(|(name, _)| self.server.public_name(name));
+        let names = channels.iter().map(|(it, _)| self.server.public_name(it));
         let unpaged = alerts::unpaged(sql, since_ms, MAX_ALERT_MEMBERS)?;
         Ok(Problem::group(
             "unpaged-alerts",
@@ -351,17 +339,12 @@ impl Inspection<'_> {
     }
 
     fn failing_watchdog(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
-        let route = watchdog::failing_route(sql, self.table, self.now_ms)?;
-        Ok(route.map(|_| Problem {
-            key: "watchdog".to_owned(),
-            title: "Pings to the watchdog fail".to_owned(),
-            text: "The outside service that watches the hub does not hear from it, so nobody may \
-                   notice if the hub fails. The error is under \"Routes\". Check the address in \
-                   the server's setting \"watchdog\"."
-                .to_owned(),
-            consequence: Consequence::Minor,
-            members: Vec::new(),
-        }))
+        let title = "Pings to the watchdog fail";
+        let text = "The outside service that watches the hub does not hear from it, so nobody may \
+                    notice if the hub fails. The error is under \"Routes\". Check the address in \
+                    the server's setting \"watchdog\".";
+        let is_failing = watchdog::is_failing(sql, self.table, self.now_ms)?;
+        Ok(is_failing.then(|| Problem::new("watchdog", title, text, Consequence::Minor)))
     }
 
     fn low_disk(&self, unresolved: &[Alert]) -> Option<Problem> {
@@ -378,18 +361,14 @@ impl Inspection<'_> {
         if unresolved.iter().any(|alert| alert.key == DISK_KEY) {
             threshold += threshold / 2;
         }
-        (available < threshold).then(|| Problem {
-            key: DISK_KEY.to_owned(),
-            title: "The hub is running out of disk space".to_owned(),
-            text: format!(
-                "Its disk has {} of {} MiB left. When it is full, the hub cannot save messages, and \
-                 soon after that no alerts. Free some space.",
-                available >> 20,
-                total >> 20
-            ),
-            consequence,
-            members: Vec::new(),
-        })
+        let title = "The hub is running out of disk space";
+        let text = format!(
+            "Its disk has {} of {} MiB left. When it is full, the hub cannot save messages, and \
+             soon after that no alerts. Free some space.",
+            available >> 20,
+            total >> 20
+        );
+        (available < threshold).then(|| Problem::new(DISK_KEY, title, &text, consequence))
     }
 
     fn expiring_certificate(&self) -> Option<Problem> {
@@ -407,18 +386,15 @@ impl Inspection<'_> {
         };
 
         let name = &self.server.hub.name;
-        Some(Problem {
-            key: format!("certificate@{name}"),
-            title: format!("The TLS certificate of the server {name} {state}"),
-            text: format!(
-                "Browsers, phones and scripts cannot connect from {}. Replace the certificate's files, \
-                 which needs no restart. If the hub gets its own certificate, run `hubbubd status` on \
-                 the server to see why that fails.",
-                self.readable_time(end_ms)
-            ),
-            consequence,
-            members: Vec::new(),
-        })
+        let key = format!("certificate@{name}");
+        let title = format!("The TLS certificate of the server {name} {state}");
+        let text = format!(
+            "Browsers, phones and scripts cannot connect from {}. Replace the certificate's files, \
+             which needs no restart. If the hub gets its own certificate, run `hubbubd status` on \
+             the server to see why that fails.",
+            self.readable_time(end_ms)
+        );
+        Some(Problem::new(&key, &title, &text, consequence))
     }
 
     /// Returns `true` if an alert is about an event of the last day, or about another server that is
@@ -429,8 +405,7 @@ impl Inspection<'_> {
             return Ok(self.now_ms - alert.opened_ms < DAY_MS);
         }
         if alert.key.starts_with(REJECTED_SECRET) {
-            let headers = Headers::trusted(alert.headers.as_deref());
-            return acl::is_being_rejected(sql, &headers.get(SECRET).unwrap_or_default());
+            return acl::is_being_rejected(sql, &alert.headers().get(SECRET).unwrap_or_default());
         }
         match alert.key.split_once('@') {
             Some((_, name)) if name != self.server.hub.name => {
@@ -448,44 +423,34 @@ impl Server {
     /// # Errors
     /// `storage` or `too-many` if the alert cannot be committed.
     pub(crate) async fn report_rejected_schedule(&self, rejection: &Rejection) -> Result<()> {
-        let Rejection {
-            sender,
-            channel,
-            reason,
-            alert_priority,
-            ..
-        } = rejection;
-        let channel = if self.access.is_private(channel) {
+        let Rejection { sender, reason, .. } = rejection;
+        let channel = if self.access.is_private(&rejection.channel) {
             PRIVATE_CHANNEL.to_owned()
         } else {
-            quote(channel)
+            quote(&rejection.channel)
         };
-        let problem = Problem {
-            key: match sender {
-                Some(sender @ Principal::Account(..)) => format!("{REJECTED_SCHEDULES}:{sender}"),
-                Some(_) => REJECTED_SCHEDULES.to_owned(),
-                None => format!("{REJECTED_SCHEDULES}-corrupt"),
-            },
-            title: match sender {
-                Some(sender) => format!("A message that {sender} scheduled was not published"),
-                None => "A scheduled message was not published".to_owned(),
-            },
-            text: format!(
-                "A message to {channel} was dropped when it was due, because {reason}. Tell whoever \
-                 expects it. The server's log lists any others."
-            ),
-            consequence: alert_priority.map_or(Consequence::Minor, Consequence::Lost),
-            members: Vec::new(),
+        let key = match sender {
+            Some(sender @ Principal::Account(..)) => format!("{REJECTED_SCHEDULES}:{sender}"),
+            Some(_) => REJECTED_SCHEDULES.to_owned(),
+            None => format!("{REJECTED_SCHEDULES}-corrupt"),
         };
-        let key = problem.key.clone();
-        let priority = problem.consequence.priority();
-        let report = TimerMessage {
-            precondition: Arc::new(move |sql| {
-                let latest = alerts::latest(sql, HUB_ALERTS, &key)?;
-                Ok(latest.is_none_or(|it| it.resolved_ms.is_some() || it.priority < priority))
-            }),
-            ..message(&problem.key, None, problem.opening(None))
+        let title = match sender {
+            Some(sender) => format!("A message that {sender} scheduled was not published"),
+            None => "A scheduled message was not published".to_owned(),
         };
+        let text = format!(
+            "A message to {channel} was dropped when it was due, because {reason}. Tell whoever \
+             expects it. The server's log lists any others."
+        );
+        let priority = rejection.alert_priority;
+        let consequence = priority.map_or(Consequence::Minor, Consequence::Lost);
+        let mut item = Problem::new(&key, &title, &text, consequence).opening(None);
+        item.headers.set(header::KEY, &key);
+
+        let report = HubMessage::new(HUB_ALERTS, item, move |sql| {
+            let current = alerts::unresolved(sql, HUB_ALERTS, &key)?;
+            Ok(current.is_none_or(|alert| alert.priority < consequence.priority()))
+        });
         let commit = self.publish_hub_alert(report).await?;
         commit.await.map(drop)
     }
@@ -494,9 +459,9 @@ impl Server {
     ///
     /// # Errors
     /// `too-many` if the server has no memory or channels left.
-    pub(super) async fn publish_hub_alert(&self, message: TimerMessage) -> Result<PublishFuture> {
+    pub(super) async fn publish_hub_alert(&self, message: HubMessage) -> Result<PublishFuture> {
         let mut turn = self.writer.turn();
-        let published = self.publish_timer_message(message, &mut turn);
+        let published = self.publish_hub_message(message, &mut turn);
         turn.finish().await;
         published
     }
@@ -513,37 +478,31 @@ impl Server {
 
 /// Returns the message that reports a rejected secret. It is published once, until the rejections have
 /// paused for a day.
-fn rejected_secret(key: String, id: &str, name: &str) -> TimerMessage {
-    let problem = Problem {
-        key,
-        title: format!("The {name} is being turned away"),
-        text: format!(
-            "The {name} no longer works, but a script or a device still uses it, so its messages do \
-             not arrive. If it is yours, connect it again. This alert ends a day after the last attempt, \
-             or when you resolve it."
-        ),
-        consequence: Consequence::Lost(DEFAULT_ALERT_PRIORITY),
-        members: Vec::new(),
-    };
-    let mut opening = problem.opening(None);
-    opening.headers.set(SECRET, id);
+fn rejected_secret(key: &str, id: &str, name: &str) -> HubMessage {
+    let title = format!("The {name} is being turned away");
+    let text = format!(
+        "The {name} no longer works, but a script or a device still uses it, so its messages do \
+         not arrive. If it is yours, connect it again. This alert ends a day after the last attempt, \
+         or when you resolve it."
+    );
+    let consequence = Consequence::Lost(DEFAULT_ALERT_PRIORITY);
+    let mut item = Problem::new(key, &title, &text, consequence).opening(None);
+    item.headers.set(SECRET, id);
+    item.headers.set(header::KEY, key);
     let id = id.to_owned();
-    TimerMessage {
-        precondition: Arc::new(move |sql| acl::mark_rejection_reported(sql, &id)),
-        ..message(&problem.key, None, opening)
-    }
+    HubMessage::new(HUB_ALERTS, item, move |sql| {
+        acl::mark_rejection_reported(sql, &id)
+    })
 }
 
 fn failing_renewal(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
-    Ok(certificates::current_error(sql)?.map(|error| Problem {
-        key: "certificate-renewal".to_owned(),
-        title: "The hub cannot get a new TLS certificate".to_owned(),
-        text: format!(
+    Ok(certificates::current_error(sql)?.map(|error| {
+        let title = "The hub cannot get a new TLS certificate";
+        let text = format!(
             "The hub {error}.\n\nRun `hubbubd status` on the server to see the latest error."
-        ),
-        // If the old certificate runs out, a more urgent alert opens.
-        consequence: Consequence::Minor,
-        members: Vec::new(),
+        );
+        // If the old certificate expires, a more urgent alert opens.
+        Problem::new("certificate-renewal", title, &text, Consequence::Minor)
     }))
 }
 
@@ -553,9 +512,7 @@ fn lost_redundancy(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         redundancy::REPLICA => "the database's replica".to_owned(),
         name => format!("the server {name}, which is down or cannot reach the database"),
     });
-    let members = lost
-        .iter()
-        .map(|name| Affected::new(name, Consequence::Minor));
+    let members = lost.iter().map(|it| Affected::new(it, Consequence::Minor));
     Ok(Problem::group(
         REDUNDANCY_KEY,
         "The hub has lost redundancy",
@@ -617,6 +574,17 @@ impl Affected {
 }
 
 impl Problem {
+    /// Creates a problem that is not a group.
+    fn new(key: &str, title: &str, text: &str, consequence: Consequence) -> Problem {
+        Problem {
+            key: key.to_owned(),
+            title: title.to_owned(),
+            text: text.to_owned(),
+            consequence,
+            members: Vec::new(),
+        }
+    }
+
     /// Returns the problem that `members` have, unless there are none. Its text lists `lines`.
     fn group(
         key: &str,
@@ -631,13 +599,11 @@ impl Problem {
             text += &format!("\n- and {} more", lines.len() - MAX_LISTED);
         }
         let consequences = members.iter().map(|member| member.consequence);
-        Some(Problem {
-            key: key.to_owned(),
-            title: title.to_owned(),
-            text: format!("{introduction}\n- {text}\n\n{advice}"),
-            consequence: consequences.max_by_key(|it| it.priority())?,
-            members,
-        })
+        let worst = consequences.max_by_key(|it| it.priority())?;
+        let text = format!("{introduction}\n- {text}\n\n{advice}");
+        let mut problem = Problem::new(key, title, &text, worst);
+        problem.members = members;
+        Some(problem)
     }
 
     /// Returns the message that opens the problem's alert, or updates the unresolved `alert`.
@@ -659,7 +625,7 @@ impl Problem {
         }
         let worst = self.consequence.priority();
         let was_as_bad = |alert: &&Alert| {
-            let headers = Headers::trusted(alert.headers.as_deref());
+            let headers = alert.headers();
             headers.get(WORST).and_then(|text| text.parse().ok()) >= Some(worst)
         };
         let priority = match (alert.filter(was_as_bad), news) {
@@ -688,40 +654,28 @@ fn unix_ms(time: &str) -> i64 {
 }
 
 fn revision(alert: &Alert) -> Option<String> {
-    let headers = Headers::trusted(alert.headers.as_deref());
-    headers.get(REVISION).map(Into::into)
+    alert.headers().get(REVISION).map(Into::into)
 }
 
 fn resolution(alert: &Alert) -> ItemBuf<'static> {
-    let prefix = transition::change_prefix(AlertState::Resolved);
-    let text = format!(
-        "{prefix}{HUB_DISPLAY_NAME}: {}",
-        transition::payload(alert).to_text()
-    );
+    let text = change_text(alert, AlertState::Resolved, HUB_DISPLAY_NAME);
     item(AlertState::Resolved, 2, &text)
 }
 
 fn item(state: AlertState, priority: u8, text: &str) -> ItemBuf<'static> {
-    let mut headers = Headers::default();
-    headers.set(header::STATE, state.as_str());
-    headers.set("priority", &priority.to_string());
-    ItemBuf::text(text.to_owned(), headers)
+    let mut item = alert_item(state, text.to_owned());
+    item.headers.set("priority", &priority.to_string());
+    item
 }
 
 /// Returns a message that is published only if the unresolved alert with this key is still `seen`,
 /// so that of several servers, only the first has an effect.
-fn message(key: &str, seen: Option<&Alert>, mut message: ItemBuf<'static>) -> TimerMessage {
+fn message(key: &str, seen: Option<&Alert>, mut message: ItemBuf<'static>) -> HubMessage {
     message.headers.set(header::KEY, key);
     let key = key.to_owned();
     let seen = seen.map(|alert| (alert.id, revision(alert)));
-    TimerMessage {
-        channel: HUB_ALERTS.to_owned(),
-        from: ClientName::hub(),
-        message,
-        precondition: Arc::new(move |sql| {
-            let latest = alerts::latest(sql, HUB_ALERTS, &key)?;
-            let unresolved = latest.filter(|alert| alert.resolved_ms.is_none());
-            Ok(unresolved.map(|alert| (alert.id, revision(&alert))) == seen)
-        }),
-    }
+    HubMessage::new(HUB_ALERTS, message, move |sql| {
+        let current = alerts::unresolved(sql, HUB_ALERTS, &key)?;
+        Ok(current.map(|alert| (alert.id, revision(&alert))) == seen)
+    })
 }

@@ -160,12 +160,11 @@ pub(super) async fn watch(server: Arc<Server>) {
                 if outage.destinations.is_empty() {
                     continue;
                 }
-                let _ = store
-                    .transact_without_fsync(move |sql| {
-                        lock_hub(sql)?;
-                        destinations::record_recovery(sql, &outage.destinations, at_ms)
-                    })
-                    .await;
+                let record = store.transact_without_fsync(move |sql| {
+                    lock_hub(sql)?;
+                    destinations::record_recovery(sql, &outage.destinations, at_ms)
+                });
+                let _ = record.await;
             } else if outage.provider.kind == "mail" && (now_ms - probed_ms).abs() >= pause_ms {
                 probed_ms = now_ms;
                 probe_mail(&server, outage.provider).await;
@@ -268,7 +267,9 @@ fn delete(draft: &mut Draft<'_>, kind: &str) -> SqlResult<Done> {
         let targets = pluralize(count, "target");
         format!("{targets} will receive nothing until the provider is set again")
     });
-    Ok(lists::deleted(&format!("provider {kind}"), draft.is_dry_run).with_warning(warning))
+    Ok(draft
+        .deleted(&format!("provider {kind}"))
+        .with_warning(warning))
 }
 
 /// Sends a test notification through a provider, and records the response.

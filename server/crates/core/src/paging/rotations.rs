@@ -238,18 +238,14 @@ fn parse_schedule(call: &OwnedCall, old: Option<&RotationSchedule>) -> Result<Ro
 }
 
 fn summarize(schedule: &RotationSchedule) -> [(&'static str, String); 5] {
+    let hours = schedule.hours.map(|hours| hours.to_string());
     let names: Vec<_> = schedule.people.iter().map(|person| &*person.name).collect();
     [
         ("people", names.join(" ")),
         ("every", format_shift_length(schedule.every_s)),
         ("the hand-over", schedule.from.to_string()),
         ("tz", schedule.zone.name().to_owned()),
-        (
-            "hours",
-            schedule
-                .hours
-                .map_or(arguments::OFF.to_owned(), |hours| hours.to_string()),
-        ),
+        ("hours", hours.unwrap_or(arguments::OFF.to_owned())),
     ]
 }
 
@@ -259,11 +255,8 @@ fn find_for_override(draft: &Draft<'_>) -> Result<Rotation> {
     let name = call.command().required("name")?;
     let rotation = find_rotation(&draft.table, &name)?;
     let own = call.caller.principal().account();
-    if !call.is_admin()
-        && !rotation
-            .participants(draft.now_ms)
-            .any(|person| Some(person) == own)
-    {
+    let mut participants = rotation.participants(draft.now_ms);
+    if !call.is_admin() && !participants.any(|person| Some(person) == own) {
         let message = format!("only the people of rotation {name} and admins can override it");
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
@@ -275,17 +268,13 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     let command = &call.command();
     let now_ms = draft.now_ms;
     let mut rotation = find_for_override(draft)?;
-    let person = match (
-        &arguments::list(command, "people")?[..],
-        call.caller.principal().account(),
-    ) {
+    let own = call.caller.principal().account();
+    let person = match (&arguments::list(command, "people")?[..], own) {
         ([name], _) => arguments::person(call, name)?,
         ([], Some(own)) => own.clone(),
         _ => {
-            return Err(ProtocolError::bad_argument(
-                "name one person, as in rotation override ops dan for=2d",
-            )
-            .into());
+            let message = "name one person, as in rotation override ops dan for=2d";
+            return Err(ProtocolError::bad_argument(message).into());
         }
     };
     let zone = match command.text("tz")? {
@@ -308,8 +297,7 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
         let message = "the override would already be over; give a later time, as in from=\"Fri 18:00\" for=2d";
         return Err(ProtocolError::bad_argument(message).into());
     }
-    // The last tenth is reserved for admins.
-    let limit = MAX_ROTATION_ITEMS / 10 * if call.is_admin() { 10 } else { 9 };
+    let limit = draft.share_of(MAX_ROTATION_ITEMS);
     if rotation.overrides(now_ms).count() >= limit {
         let message =
             format!("a rotation may have {limit} overrides; remove some with rotation cancel");
@@ -369,8 +357,5 @@ fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
         return Err(ProtocolError::new(Code::NotAllowed, message).into());
     }
     draft.put_rotation(&name, None, "deleted")?;
-    Ok(lists::deleted(
-        &format!("rotation {name}"),
-        draft.is_dry_run,
-    ))
+    Ok(draft.deleted(&format!("rotation {name}")))
 }

@@ -39,17 +39,12 @@ pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
     let max_bytes = lists::max_bytes(&call.caller)?;
     let read = call.query(move |sql, call| {
         let table = call.server.delivery.current_table(sql)?;
-        let is_listed = |source: &Pattern| {
-            filter
-                .as_ref()
-                .is_none_or(|filter| overlap(filter.as_str(), source.as_str()).is_some())
-        };
-        let ids: Vec<_> = table
-            .destinations()
-            .filter(|route| route.source().is_some_and(is_listed))
-            .map(|route| route.id)
-            .take(lists::READ_ROWS)
-            .collect();
+        let filter = filter.as_ref().map(Pattern::as_str);
+        let is_listed =
+            |source: &Pattern| filter.is_none_or(|it| overlap(it, source.as_str()).is_some());
+        let all = table.destinations();
+        let listed = all.filter(|route| route.source().is_some_and(is_listed));
+        let ids: Vec<_> = listed.map(|it| it.id).take(lists::READ_ROWS).collect();
         let mut routes = describe(sql, &table, &ids)?;
         let truncated = lists::truncate(&mut routes, max_bytes);
         Ok(RoutesReply { routes, truncated })
@@ -62,20 +57,13 @@ fn find(call: &OwnedCall, table: &DeliveryTable) -> Result<Arc<Destination>> {
     let command = &call.command();
     let source = command.text("source")?;
     let id = command.number("route_id")?.map(|id| id as DestinationId);
-    let found = match (
-        id.or_else(|| source.as_deref()?.parse().ok()),
-        &source,
-        command.text("target")?,
-    ) {
-        (_, Some(source), Some(target)) => find_by_address(
-            table,
-            &parse_source(source)?,
-            &targets::parse(&target)?.fingerprint(),
-        ),
-        (Some(id), ..) => table
-            .get(id)
-            .filter(|route| route.source().is_some())
-            .cloned(),
+    let id = id.or_else(|| source.as_deref()?.parse().ok());
+    let found = match (id, &source, command.text("target")?) {
+        (_, Some(source), Some(target)) => {
+            let source = parse_source(source)?;
+            find_by_address(table, &source, &targets::parse(&target)?.fingerprint())
+        }
+        (Some(id), ..) => table.get(id).filter(|it| it.source().is_some()).cloned(),
         _ => {
             let message = "expected a route's id, such as 12, or its source and target";
             return Err(ProtocolError::bad_argument(message));
@@ -195,12 +183,8 @@ fn check_route(call: &OwnedCall, source: &Pattern, target: &str) -> Result<()> {
             format!("{source} cannot have routes, because its messages are personal or not stored");
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
-    if source.has_wildcards()
-        && call
-            .server
-            .access
-            .may_read_some_channels(call.login(), name)
-    {
+    let access = &call.server.access;
+    if source.has_wildcards() && access.may_read_some_channels(call.login(), name) {
         return Ok(());
     }
     call.authorize(Permission::Read, name)

@@ -100,10 +100,8 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
 
 /// Returns a value that changes with the routes, the contact methods, the policies and the permissions.
 fn configuration_version(server: &Server) -> impl Copy + Eq + use<> {
-    (
-        server.delivery.table().version,
-        server.access.rules_version(),
-    )
+    let table = server.delivery.table();
+    (table.version, server.access.rules_version())
 }
 
 /// Makes the open alerts, except the hub's own, plan their pages again after any change of the
@@ -291,13 +289,13 @@ impl OutageDetector {
             return;
         }
         self.streak += 1;
-        let needed = if self.is_down {
-            RECOVERY_CHECKS
-        } else {
+        let needed = if is_outage {
             OUTAGE_CHECKS
+        } else {
+            RECOVERY_CHECKS
         };
         if self.streak == needed {
-            self.is_down = !self.is_down;
+            self.is_down = is_outage;
             self.streak = 0;
             let _ = self.notices.try_send(self.notice());
         }

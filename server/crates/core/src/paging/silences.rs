@@ -198,10 +198,8 @@ async fn notify(call: &Arc<OwnedCall>, change: &Change) {
     call.audit(&format!("silence/{}", change.pattern), &clauses.join("; "));
 
     call.server.delivery.propagate().await;
-    call.server
-        .engine
-        .queue(alerts::TIMER_QUEUE)
-        .wake_consumers();
+    let timers = call.server.engine.queue(alerts::TIMER_QUEUE);
+    timers.wake_consumers();
     if let Some(new) = &change.new {
         return announce(call, new.clone(), false).await;
     }
@@ -213,8 +211,7 @@ async fn notify(call: &Arc<OwnedCall>, change: &Change) {
 fn reply(call: &OwnedCall, change: &Change) -> Reply {
     let mut warnings = Vec::new();
     for mut old in change.overruled(call).cloned() {
-        let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
-        visibility.redact_names([&mut old.author]);
+        call.visibility().redact_names([&mut old.author]);
         warnings.push(describe_ended(&old));
     }
     if let Some(new) = &change.new {

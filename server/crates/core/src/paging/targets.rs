@@ -49,9 +49,8 @@ pub(super) fn check(call: &OwnedCall, target: &Target) -> Result<()> {
         Network::Public
     };
     let delivery = &call.server.delivery;
-    let checked = delivery
-        .sender
-        .check(target, &delivery.table().providers, network);
+    let providers = &delivery.table().providers;
+    let checked = delivery.sender.check(target, providers, network);
     checked.map_err(|error| ProtocolError::bad_argument(error.0))
 }
 
@@ -71,9 +70,8 @@ pub(super) fn status(
     table: &DeliveryTable,
     stored: &StoredDestination,
 ) -> SqlResult<TargetStatus> {
-    let StoredDestination {
-        definition, status, ..
-    } = stored;
+    let definition = &stored.definition;
+    let status = &stored.status;
     let destination = table.get(stored.id);
     let missing_provider = destination.and_then(|it| table.providers.check(&it.target).err());
     Ok(TargetStatus {
@@ -140,11 +138,8 @@ async fn charge_paid(call: &OwnedCall, targets: &[Arc<Destination>]) -> Result<(
     let charge_hub = move |sql: &mut dyn Transaction| {
         providers::charge_tests(sql, count, MAX_HUB_PAID_TESTS_PER_DAY)
     };
-    let (payer, limit) = if !call.is_admin()
-        && !server
-            .paid_test_quota
-            .consume(&account, count, clock::now())
-    {
+    let quota = &server.paid_test_quota;
+    let (payer, limit) = if !call.is_admin() && !quota.consume(&account, count, clock::now()) {
         ("an account", MAX_PAID_TESTS_PER_DAY)
     } else if !server.store.transact(charge_hub).await? {
         ("the hub", MAX_HUB_PAID_TESTS_PER_DAY)
@@ -226,9 +221,8 @@ pub(super) async fn send_now(
 /// Runs [`resend`] for one destination, and returns the command's reply.
 pub(super) async fn retry(call: &Arc<OwnedCall>, destination: &Destination) -> Result<Reply> {
     let waiting = resend(call, vec![destination.id]).await?;
-    Ok(text_reply(format!(
-        "retrying {destination}: {waiting} waiting"
-    )))
+    let text = format!("retrying {destination}: {waiting} waiting");
+    Ok(text_reply(text))
 }
 
 /// Sends the waiting deliveries of destinations now, along with the open alerts that they have failed

@@ -1,7 +1,7 @@
 //! Tasks that claim the due timers of alerts and monitors, that ring open clients, and that show that
 //! the hub is available. They run on every server.
 
-use super::timers::TimerMessage;
+use super::timers::HubMessage;
 use crate::context::{Result, Server};
 use futures::future::join_all;
 use hubbub_hub::Now;
@@ -32,9 +32,7 @@ const RING_INTERVAL: Duration = Duration::from_millis(500);
 /// Starts the tasks. Call this after the server has connected to its peers.
 pub(crate) async fn start(server: &Arc<Server>) {
     let servers = server.cluster.list(&server.hub, Now::read());
-    let is_alone = servers
-        .iter()
-        .all(|peer| peer.is_self || peer.state != "alive");
+    let is_alone = servers.iter().all(|it| it.is_self || it.state != "alive");
     // If this fails, the outage lasts until the next stamp.
     let _ = stamp(server, is_alone).await;
     set_available(server, true);
@@ -59,7 +57,7 @@ fn spawn_consumer<F>(
     queue: &'static str,
     handle: fn(Arc<Server>, Vec<Job>) -> F,
 ) where
-    F: Future<Output = Result<Vec<TimerMessage>>> + Send + 'static,
+    F: Future<Output = Result<Vec<HubMessage>>> + Send + 'static,
 {
     let server = server.clone();
     rt::spawn(async move {
@@ -71,7 +69,7 @@ fn spawn_consumer<F>(
             let mut turn = server.writer.turn();
             let mut receipts = Vec::new();
             for message in messages {
-                receipts.extend(server.publish_timer_message(message, &mut turn));
+                receipts.extend(server.publish_hub_message(message, &mut turn));
             }
             turn.finish().await;
             join_all(receipts).await;
@@ -129,9 +127,8 @@ async fn stamp(server: &Server, was_down: bool) -> Result<()> {
     let store = &server.store;
     let is_needed = store.query(Tenant::default().id, |sql| liveness::is_needed(sql));
     if is_needed.await? {
-        store
-            .transact_without_fsync(move |sql| liveness::stamp(sql, was_down))
-            .await?;
+        let write = store.transact_without_fsync(move |sql| liveness::stamp(sql, was_down));
+        write.await?;
     }
     Ok(())
 }

@@ -3,37 +3,64 @@
 //! A first transaction handles the timers that need no message. Each of the others stays leased
 //! until the transaction of its message, which checks the state again and sets the timer anew.
 
-use crate::context::{Result, Server};
-use crate::publish::effects::{AlertAuthor, Precondition};
+use crate::context::{Result, Server, SqlResult};
+use crate::publish::effects::AlertAuthor;
 use crate::publish::single::SingleMessage;
 use crate::publish::submission::PublishFuture;
 use hubbub_hub::TurnContext;
 use hubbub_paging::alerts::escalation::{Pager, expiry_ms};
 use hubbub_paging::alerts::monitor::{self, Step};
 use hubbub_paging::alerts::transition;
-use hubbub_paging::delivery::hand_over::{self, Announcer};
-use hubbub_paging::delivery::{Wakeups, reminder};
+use hubbub_paging::delivery::{Wakeups, hand_over, reminder};
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_SENDER};
-use hubbub_store::Urgency;
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::monitors::{self, Monitor};
 use hubbub_store::repository::queue::{self, Job};
 use hubbub_store::repository::{self, liveness, lock_hub};
+use hubbub_store::{Transaction, Urgency};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long one batch of alert timers may occupy the database. The rest return to their queue.
 const TIME_BUDGET: Duration = Duration::from_millis(20);
 
-/// A message that the hub publishes because a timer has fired.
-pub(super) struct TimerMessage {
-    pub channel: String,
+/// A message that the hub composes in order to change an alert.
+pub(super) struct HubMessage {
+    channel: String,
+    item: ItemBuf<'static>,
     pub from: ClientName,
-    pub message: ItemBuf<'static>,
-    pub precondition: Precondition,
+    pub author: AlertAuthor,
+}
+
+impl HubMessage {
+    /// Creates a message from the hub, which is charged to nobody. It is published only if
+    /// `precondition` returns `true` in its transaction.
+    pub(super) fn new(
+        channel: &str,
+        item: ItemBuf<'static>,
+        precondition: impl Fn(&mut dyn Transaction) -> SqlResult<bool> + Send + Sync + 'static,
+    ) -> HubMessage {
+        HubMessage {
+            channel: channel.to_owned(),
+            item,
+            from: ClientName::hub(),
+            author: AlertAuthor {
+                tenant: None,
+                actor: None,
+                precondition: Some(Arc::new(precondition)),
+            },
+        }
+    }
+}
+
+/// Returns a text message that requests `state` for an alert.
+pub(super) fn alert_item(state: AlertState, text: String) -> ItemBuf<'static> {
+    let mut headers = Headers::default();
+    headers.set(header::STATE, state.as_str());
+    ItemBuf::text(text, headers)
 }
 
 impl Server {
@@ -44,7 +71,7 @@ impl Server {
     pub(super) async fn handle_alert_timers(
         self: Arc<Self>,
         timers: Vec<Job>,
-    ) -> Result<Vec<TimerMessage>> {
+    ) -> Result<Vec<HubMessage>> {
         let store = &self.store;
         let delivery = self.delivery.clone();
         let may_expire = store.may_expire();
@@ -58,24 +85,18 @@ impl Server {
             }
             let table = delivery.current_table(sql)?;
             let mut wakeups = Wakeups::default();
-            let now_ms = repository::now_ms(sql)?;
-            let mut announcer = Announcer {
-                sql,
-                table: &table,
-                access: &delivery.access,
-                now_ms,
-                wakeups: &mut wakeups,
-            };
+            let mut pager = Pager::new(sql, &delivery, &table, &mut wakeups)?;
+            let now_ms = pager.now_ms;
             for name in rotations {
-                announcer.advance(name)?;
+                pager.advance_rotation(name)?;
             }
 
             let mut messages = Vec::new();
             let started = clock::now();
-            for timer in timers
-                .iter()
-                .filter(|it| hand_over::rotation_of(it).is_none())
-            {
+            for timer in &timers {
+                if hand_over::rotation_of(timer).is_some() {
+                    continue;
+                }
                 if clock::since(started) > TIME_BUDGET {
                     queue::release(sql, &[timer.lease])?;
                     continue;
@@ -90,11 +111,12 @@ impl Server {
                         alerts::delete(sql, &[alert.id])?;
                     }
                     Some(mut alert) => {
+                        let mut pager = Pager::new(sql, &delivery, &table, &mut wakeups)?;
                         if reminder::due_ms(&alert).is_some_and(|due_ms| due_ms <= now_ms) {
-                            reminder::send(sql, &table, &delivery.access, &alert, &mut wakeups)?;
+                            reminder::send(&mut pager, &alert)?;
                             alert.reminded_ms = Some(now_ms);
                         }
-                        Pager::new(sql, &delivery, &table, &mut wakeups)?.advance(&mut alert)?;
+                        pager.advance(&mut alert)?;
                     }
                 }
             }
@@ -111,7 +133,7 @@ impl Server {
     pub(super) async fn handle_monitor_timers(
         self: Arc<Self>,
         timers: Vec<Job>,
-    ) -> Result<Vec<TimerMessage>> {
+    ) -> Result<Vec<HubMessage>> {
         // Pings are being rejected. The timers fire again when their leases expire.
         if self.store.is_replica_down() {
             return Ok(Vec::new());
@@ -144,71 +166,54 @@ impl Server {
         handle.await
     }
 
-    /// Publishes a timer's message. If that fails, the timer fires again when its lease expires.
-    pub(super) fn publish_timer_message(
+    /// Publishes a message like [`Server::publish_message`]. Also fails with `too-many` if the server
+    /// has no room for its channel.
+    pub(super) fn publish_hub_message(
         &self,
-        TimerMessage {
-            channel,
-            from,
-            message,
-            precondition,
-        }: TimerMessage,
+        message: HubMessage,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
-        let channel = self.hub.channels.open(&channel, turn.now)?;
-        let mut message = SingleMessage::new(channel, &from, message.item());
-        message.author = AlertAuthor {
-            tenant: None,
-            actor: None,
-            precondition: Some(precondition),
-        };
-        self.publish_message(message, turn)
+        let channel = self.hub.channels.open(&message.channel, turn.now)?;
+        let mut single = SingleMessage::new(channel, &message.from, message.item.item());
+        single.author = message.author;
+        self.publish_message(single, turn)
     }
 }
 
 /// Returns the message that reopens an alert whose acknowledgment has expired, or that announces
 /// its deferred news.
-pub(super) fn reopening(alert: &Alert) -> TimerMessage {
+pub(super) fn reopening(alert: &Alert) -> HubMessage {
     let mut headers = Headers::trusted(alert.headers.clone());
     headers.set(header::STATE, AlertState::Open.as_str());
 
+    let item = ItemBuf {
+        payload: alert.payload().to_buf(),
+        headers,
+        reply: None,
+    };
+
+    // If the precondition fails because the state has changed, that change has set the timer anew.
     let reload = transition::reloader(alert);
-    TimerMessage {
-        channel: alert.channel.clone(),
-        from: if alert.sender == HUB_SENDER {
-            ClientName::hub()
-        } else {
-            ClientName::parse(&alert.sender).unwrap_or_else(|_| ClientName::relay())
-        },
-        message: ItemBuf {
-            payload: transition::payload(alert).to_buf(),
-            headers,
-            reply: None,
-        },
-        // A change of state has also set the timer. Otherwise it fires when its lease expires.
-        precondition: Arc::new(move |sql| {
-            let now_ms = repository::now_ms(sql)?;
-            Ok(reload(sql)?.is_some_and(|alert| transition::is_reopening_due(&alert, now_ms)))
-        }),
+    let mut message = HubMessage::new(&alert.channel, item, move |sql| {
+        let now_ms = repository::now_ms(sql)?;
+        Ok(reload(sql)?.is_some_and(|alert| transition::is_reopening_due(&alert, now_ms)))
+    });
+    if alert.sender != HUB_SENDER {
+        message.from = ClientName::parse(&alert.sender).unwrap_or_else(|_| ClientName::relay());
     }
+    message
 }
 
 /// Returns the message that carries out a monitor's `step`.
-fn monitor_message(monitor: &Monitor, step: Step) -> TimerMessage {
+fn monitor_message(monitor: &Monitor, step: Step) -> HubMessage {
+    let recovery = if monitor.counts_activity {
+        "Resolved: messages are arriving again"
+    } else {
+        "Resolved: the job has reported a success"
+    };
     let (state, condition, priority, text) = match &step {
         Step::Open(text) => (AlertState::Open, "down", monitor.priority, text.clone()),
-        _ if monitor.counts_activity => (
-            AlertState::Resolved,
-            "up",
-            2,
-            "Resolved: messages are arriving again".to_owned(),
-        ),
-        _ => (
-            AlertState::Resolved,
-            "up",
-            2,
-            "Resolved: the job has reported a success".to_owned(),
-        ),
+        _ => (AlertState::Resolved, "up", 2, recovery.to_owned()),
     };
     let mut headers = Headers::default();
     headers.set("title", &format!("{} is {condition}", monitor.channel));
@@ -217,27 +222,23 @@ fn monitor_message(monitor: &Monitor, step: Step) -> TimerMessage {
     headers.set(header::KEY, header::HEARTBEAT_KEY);
 
     let channel = monitor.channel.clone();
-    TimerMessage {
-        channel: channel.clone(),
-        // The text of a failure comes from whoever has reported it.
-        from: if monitor.failure.is_some() {
-            ClientName::relay()
-        } else {
-            ClientName::hub()
-        },
-        message: ItemBuf::text(text, headers),
-        precondition: Arc::new(move |sql| {
-            let Some(mut monitor) = monitors::get(sql, &channel)? else {
-                return Ok(false);
-            };
-            let now_ms = repository::now_ms(sql)?;
-            let is_current = monitor::next_step(&monitor, now_ms) == step;
-            if is_current {
-                monitor::complete(&mut monitor, &step, now_ms);
-                monitors::update(sql, &monitor)?;
-            }
-            monitor::set_timer(sql, &monitor, now_ms)?;
-            Ok(is_current)
-        }),
+    let item = ItemBuf::text(text, headers);
+    let mut message = HubMessage::new(&monitor.channel, item, move |sql| {
+        let Some(mut monitor) = monitors::get(sql, &channel)? else {
+            return Ok(false);
+        };
+        let now_ms = repository::now_ms(sql)?;
+        let is_current = monitor::next_step(&monitor, now_ms) == step;
+        if is_current {
+            monitor::complete(&mut monitor, &step, now_ms);
+            monitors::update(sql, &monitor)?;
+        }
+        monitor::set_timer(sql, &monitor, now_ms)?;
+        Ok(is_current)
+    });
+    // The text of a failure is the job's output, which must not appear to come from the hub.
+    if monitor.failure.is_some() {
+        message.from = ClientName::relay();
     }
+    message
 }

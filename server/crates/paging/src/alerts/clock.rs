@@ -9,11 +9,8 @@ use hubbub_store::repository::alerts::Alert;
 /// started.
 pub fn elapsed_ms(alert: &Alert, now_ms: i64) -> Option<i64> {
     let elapsed_ms = alert.acked_ms.unwrap_or(now_ms) - alert.paging_since_ms?;
-    Some(
-        elapsed_ms
-            .min(alert.paused_after_ms.unwrap_or(i64::MAX))
-            .max(0),
-    )
+    let limit_ms = alert.paused_after_ms.unwrap_or(i64::MAX);
+    Some(elapsed_ms.min(limit_ms).max(0))
 }
 
 /// Lets the clock run on from the reading `elapsed_ms`.

@@ -14,7 +14,6 @@ use crate::oncall::policy::Policy;
 use hubbub_auth::AccessControl;
 use hubbub_engine::Envelope;
 use hubbub_hub::Item;
-use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::conversation::PageEvent;
@@ -25,8 +24,8 @@ use hubbub_store::repository::alerts::{self, Alert, NewDelivery, PageSummary, TI
 use hubbub_store::repository::destinations::{self, MAX_PAGE_PAUSE};
 use hubbub_store::repository::queue::{self, Job, NewJob};
 use hubbub_store::repository::{self, liveness, monitors};
-use hubbub_store::{Error, Sql};
-use std::collections::{BTreeSet, HashMap};
+use hubbub_store::{Error, Transaction};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -53,9 +52,9 @@ const FOLLOW_UP_PRIORITY: &str = "2";
 
 /// A transaction that holds the hub lock, and the state that it needs to create notifications.
 pub struct Pager<'a> {
-    pub sql: &'a mut dyn Sql,
+    pub sql: &'a mut dyn Transaction,
     pub table: &'a DeliveryTable,
-    pub access: &'a AccessControl,
+    pub access: &'a Arc<AccessControl>,
     /// The database time, in milliseconds since the Unix epoch.
     pub now_ms: i64,
     pub wakeups: &'a mut Wakeups,
@@ -81,11 +80,9 @@ impl Plan {
 
     fn page_at(&mut self, status: PagingStatus, at_ms: i64) {
         let rank = |(status, at_ms): (PagingStatus, i64)| (status != PagingStatus::Active, at_ms);
-        if self
-            .page
-            .is_none_or(|next| rank((status, at_ms)) < rank(next))
-        {
-            self.page = Some((status, at_ms));
+        let page = (status, at_ms);
+        if self.page.is_none_or(|next| rank(page) < rank(next)) {
+            self.page = Some(page);
         }
         self.wake_at(at_ms);
     }
@@ -109,9 +106,8 @@ impl Plan {
 /// Why a notification is created now.
 #[derive(Clone, Copy)]
 enum Context<'a> {
-    Due,
-    /// The step before this page's reaches nobody.
-    Early,
+    /// A page is due. It `is_early` if the step before its own reaches nobody.
+    Page { is_early: bool },
     /// This message, by this author, has acknowledged or resolved the alert.
     FollowUp(MessageId, &'a str),
 }
@@ -131,7 +127,7 @@ struct Round {
 impl<'a> Pager<'a> {
     /// Creates a pager. `table` must be current in the transaction `sql`.
     pub fn new(
-        sql: &'a mut dyn Sql,
+        sql: &'a mut dyn Transaction,
         service: &'a DeliveryService,
         table: &'a DeliveryTable,
         wakeups: &'a mut Wakeups,
@@ -178,8 +174,7 @@ impl<'a> Pager<'a> {
     /// Returns the reading of an alert's [`clock`] at which its next step starts, among those that
     /// reach somebody.
     fn next_step_ms(&mut self, alert: &Alert) -> Result<Option<i64>, Error> {
-        let policies = &self.table.policies;
-        let Some(policy) = policies.select(&alert.channel, alert.priority, self.now_ms) else {
+        let Some(policy) = self.table.policy_of(alert, self.now_ms) else {
             return Ok(None);
         };
         let elapsed_ms = clock::elapsed_ms(alert, self.now_ms).unwrap_or(0);
@@ -188,8 +183,7 @@ impl<'a> Pager<'a> {
             pages: alerts::page_summaries(self.sql, alert)?,
             ..Round::default()
         };
-        let mut coverage = Coverage::new(self.table, self.access);
-        let steps = self.cover(&mut coverage, policy, alert, &round)?;
+        let steps = self.cover(policy, alert, &round)?;
         let reaching = steps.iter().filter(|step| step.reaches_anybody());
         let starts = reaching.map(|step| step.starts_s as i64 * 1000);
         Ok(starts.filter(|start_ms| *start_ms > elapsed_ms).min())
@@ -200,7 +194,7 @@ impl<'a> Pager<'a> {
     ///
     /// An acknowledgment expires, so the step starts once the alert has been reopened.
     pub fn escalate(&mut self, seen: &Alert, by: &str) -> Result<bool, Error> {
-        let current = alerts::get(self.sql, seen.id)?.filter(|alert| alert.resolved_ms.is_none());
+        let current = alerts::get(self.sql, seen.id)?.filter(Alert::is_unresolved);
         let (Some(mut alert), Some(step_ms)) = (current, self.next_step_ms(seen)?) else {
             return Ok(false);
         };
@@ -248,10 +242,9 @@ impl<'a> Pager<'a> {
 
             let delivery = NewDelivery {
                 round: alert.round,
-                step: if reason == DeliveryReason::Acked {
-                    ACKED_STEP
-                } else {
-                    RESOLVED_STEP
+                step: match reason {
+                    DeliveryReason::Acked => ACKED_STEP,
+                    _ => RESOLVED_STEP,
                 },
                 reason,
                 ..paged
@@ -303,9 +296,7 @@ impl<'a> Pager<'a> {
         }
         plan.timer_ms = table.next_silence_ms(&alert.channel, now_ms);
 
-        let policy = table
-            .policies
-            .select(&alert.channel, alert.priority, now_ms);
+        let policy = table.policy_of(alert, now_ms);
         let stored_clock = (alert.paging_since_ms, alert.paused_after_ms);
         let is_new_policy = match policy {
             Some(policy) => self.follow(alert, policy)?,
@@ -329,9 +320,8 @@ impl<'a> Pager<'a> {
             plan,
         };
 
-        let mut coverage = Coverage::new(table, self.access);
         if let Some(policy) = policy {
-            let steps = self.cover(&mut coverage, policy, alert, &round)?;
+            let steps = self.cover(policy, alert, &round)?;
             round.since_ms += self.missed_ms(alert, &steps, round.since_ms);
             clock::set(alert, now_ms - round.since_ms, now_ms);
             if paged_destinations(&steps).next().is_none() {
@@ -351,17 +341,15 @@ impl<'a> Pager<'a> {
         if is_new_policy || stored_clock != (alert.paging_since_ms, alert.paused_after_ms) {
             alerts::update(self.sql, alert)?;
         }
-        let change_ms = coverage.next_change_ms(policy, &alert.channel, now_ms);
+        let change_ms = table.next_change_ms(policy, &alert.channel, now_ms);
         if change_ms < i64::MAX {
             round.plan.wake_at(change_ms);
         }
         self.forward(alert, &mut round)?;
 
-        let pages = round
-            .people
-            .into_iter()
-            .map(|person| (person, page_event(alert)));
-        self.wakeups.pages.extend(pages);
+        for person in round.people {
+            self.wakeups.pages.push((person, page_event(alert)));
+        }
         Ok(round.plan)
     }
 
@@ -436,20 +424,18 @@ impl<'a> Pager<'a> {
     /// shortly before the round began, or if the limit of paid pages holds back its first one.
     fn cover(
         &mut self,
-        coverage: &mut Coverage<'a>,
         policy: &'a Policy,
         alert: &Alert,
         round: &Round,
     ) -> Result<Vec<StepCoverage<'a>>, Error> {
+        let mut coverage = Coverage::new(self.table, self.access);
         let steps = coverage.steps(policy, &alert.channel, alert.priority, self.now_ms);
         let ids: Vec<_> = paged_destinations(&steps).map(|it| it.id).collect();
         if ids.is_empty() {
             return Ok(steps);
         }
         let since_ms = round.since_ms - MAX_PAGE_PAUSE.as_millis() as i64;
-        coverage
-            .failing
-            .extend(destinations::failing(self.sql, &ids, since_ms)?);
+        coverage.failing = HashSet::from_iter(destinations::failing(self.sql, &ids, since_ms)?);
         let key = alert_job_key(alert.id, DeliveryReason::Opened);
         let soon_ms = self.now_ms + MIN_PAID_PAGE_INTERVAL.as_millis() as i64;
         for paid in paged_destinations(&steps).filter(|it| it.target.is_paid()) {
@@ -494,7 +480,8 @@ impl<'a> Pager<'a> {
                 round.plan.page_at(PagingStatus::Active, due_ms);
             } else {
                 let is_early = now_ms < round.since_ms + step.after_s as i64 * 1000;
-                is_news |= self.page_first(alert, &page, is_early, round)?;
+                let context = Context::Page { is_early };
+                is_news |= self.page_first(alert, &page, context, round)?;
             }
             // An address that was paged early is not dropped when the reason for that ends.
             if let Some(pages) = round.pages.get_mut(fingerprint)
@@ -510,9 +497,8 @@ impl<'a> Pager<'a> {
             round.plan.wake_at(destination.filter.is_open(now_ms).1);
         }
         if let Some(until_ms) = reach.quiet_until_ms {
-            round
-                .plan
-                .page_at(PagingStatus::QuietHours, until_ms.max(start_ms));
+            let due_ms = until_ms.max(start_ms);
+            round.plan.page_at(PagingStatus::QuietHours, due_ms);
         }
 
         let name = reach.person.as_ref().map(|account| account.name.clone());
@@ -527,10 +513,11 @@ impl<'a> Pager<'a> {
                 round.plan.wake_at(start_ms);
                 return Ok(());
             }
+            let recipient = name
+                .as_deref()
+                .map_or(reach.recipient.to_string(), Into::into);
             let skip = Skip {
-                recipient: name
-                    .clone()
-                    .map_or_else(|| reach.recipient.to_string(), Into::into),
+                recipient,
                 obstacle,
                 round: alert.round,
                 at_ms: now_ms,
@@ -550,25 +537,18 @@ impl<'a> Pager<'a> {
         &mut self,
         alert: &Alert,
         page: &NewDelivery,
-        is_early: bool,
+        context: Context<'_>,
         round: &mut Round,
     ) -> Result<bool, Error> {
         let now_ms = self.now_ms;
-        let context = if is_early {
-            Context::Early
-        } else {
-            Context::Due
-        };
         let is_first = self.enqueue(alert, page, context)?;
-        let pages = round
-            .pages
-            .entry(page.fingerprint.clone())
-            .or_insert(PageSummary {
-                count: 1,
-                first_ms: now_ms,
-                last_ms: now_ms,
-                last_step: page.step,
-            });
+        let entry = round.pages.entry(page.fingerprint.clone());
+        let pages = entry.or_insert(PageSummary {
+            count: 1,
+            first_ms: now_ms,
+            last_ms: now_ms,
+            last_step: page.step,
+        });
         if is_first {
             pages.last_ms = now_ms;
         }
@@ -593,16 +573,14 @@ impl<'a> Pager<'a> {
             reason: DeliveryReason::Repeated,
             ..first
         };
-        self.enqueue(alert, &repeat, Context::Due)
+        self.enqueue(alert, &repeat, Context::Page { is_early: false })
     }
 
     /// Sends an alert once per round to the routes of its channel and to those who follow it, unless
     /// its policy has paged them.
     fn forward(&mut self, alert: &Alert, round: &mut Round) -> Result<(), Error> {
-        for destination in self
-            .table
-            .subscribers(&alert.channel, self.access, self.now_ms)
-        {
+        let table = self.table;
+        for destination in table.subscribers(&alert.channel, self.access, self.now_ms) {
             if !destination.forwards_everything(&alert.channel) {
                 continue;
             }
@@ -611,11 +589,11 @@ impl<'a> Pager<'a> {
             // A page to the same address may have withheld the text of a private channel.
             let is_withheld = |it: &Arc<Destination>| {
                 it.definition.fingerprint == *fingerprint
-                    && self.table.withholds(it, &alert.channel, self.access)
+                    && table.withholds(it, &alert.channel, self.access)
             };
             let is_paged = round.pages.contains_key(fingerprint)
                 && !(self.access.is_private(&alert.channel)
-                    && self.table.destinations().any(is_withheld));
+                    && table.destinations().any(is_withheld));
             if alert.priority < filter.min_priority() || is_paged {
                 continue;
             }
@@ -628,7 +606,7 @@ impl<'a> Pager<'a> {
                 fingerprint: format!("forward {fingerprint}"),
                 ..new_page(alert, destination, None, 0)
             };
-            self.enqueue(alert, &delivery, Context::Due)?;
+            self.enqueue(alert, &delivery, Context::Page { is_early: false })?;
         }
         Ok(())
     }
@@ -648,35 +626,28 @@ impl<'a> Pager<'a> {
         let Some(record) = alerts::add_delivery(self.sql, delivery)? else {
             return Ok(false);
         };
-        let NewDelivery {
-            destination,
-            step,
-            reason,
-            ..
-        } = *delivery;
+        let destination = delivery.destination;
+        let reason = delivery.reason;
 
         // The new job replaces one that is still being retried.
-        if let Some(replaced) = queue::get(self.sql, destination, &alert_job_key(alert.id, reason))?
-        {
+        let key = alert_job_key(alert.id, reason);
+        if let Some(replaced) = queue::get(self.sql, destination, &key)? {
             self.cancel_record(&replaced, Some(record))?;
         }
 
-        let mut headers = Headers::trusted(alert.headers.as_deref());
+        let mut headers = alert.headers();
         if !reason.is_page() {
             headers.set("priority", FOLLOW_UP_PRIORITY);
         }
         let item = Item {
             headers: headers.as_json(),
-            ..Item::new(transition::payload(alert))
+            ..Item::new(alert.payload())
         };
         let changed_ms = alert.resolved_ms.or(alert.acked_ms);
+        let at_ms = changed_ms.unwrap_or(alert.opened_ms);
         let job = DeliveryJob {
-            message: Envelope::unsequenced(
-                id,
-                changed_ms.unwrap_or(alert.opened_ms),
-                &alert.sender,
-            ),
-            notification_id: match (delivery.round, step) {
+            message: Envelope::unsequenced(id, at_ms, &alert.sender),
+            notification_id: match (delivery.round, delivery.step) {
                 (_, ..0) | (0, 0) => format!("msg_{id}"),
                 (round, step) => format!("msg_{id}_{round}_{step}"),
             },
@@ -688,7 +659,7 @@ impl<'a> Pager<'a> {
                 is_forwarded: delivery.policy.is_none(),
                 count: alert.open_count,
                 by: by.map(str::to_owned),
-                is_early: matches!(context, Context::Early),
+                is_early: matches!(context, Context::Page { is_early: true }),
             }),
             more: 0,
         }
@@ -728,10 +699,8 @@ fn next_repeat_ms(policy: &Policy, pages: &PageSummary, now_ms: i64) -> i64 {
         return now_ms;
     }
     let growing_ms = (pages.last_ms - pages.first_ms).clamp(MIN_REPEAT_MS, MAX_REPEAT_MS);
-    pages.last_ms
-        + policy
-            .repeat_s
-            .map_or(growing_ms, |seconds| seconds as i64 * 1000)
+    let fixed_ms = policy.repeat_s.map(|seconds| seconds as i64 * 1000);
+    pages.last_ms + fixed_ms.unwrap_or(growing_ms)
 }
 
 /// Describes the first page to a destination. Its `step` is the configured delay in seconds.
@@ -758,10 +727,7 @@ fn new_page(
 }
 
 fn page_event(alert: &Alert) -> PageEvent {
-    let headers = Headers::trusted(alert.headers.as_deref());
-    let text = headers
-        .get("title")
-        .unwrap_or_else(|| transition::payload(alert).to_text());
+    let text = transition::summary(alert);
     PageEvent {
         alert_id: alert.id as u64,
         channel: alert.channel.clone(),

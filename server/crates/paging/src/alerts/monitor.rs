@@ -94,18 +94,17 @@ pub(super) fn rearm(
 /// Corrects the times that a clock that was ahead has left in the future, and excuses an overdue run
 /// if one of the hub's `outages` explains it.
 pub fn catch_up(monitor: &mut Monitor, outages: &[Range<i64>], now_ms: i64) {
-    let max_early_ms = if monitor.cron.is_some() {
-        MAX_JITTER_MS
-    } else {
-        0
+    let max_early_ms = match monitor.cron {
+        Some(_) => MAX_JITTER_MS,
+        None => 0,
     };
     if monitor.armed_ms > now_ms + max_early_ms {
         monitor.armed_ms = now_ms;
     }
     monitor.success_ms = monitor.success_ms.map(|at_ms| at_ms.min(now_ms));
-    monitor
-        .excused_ms
-        .take_if(|until_ms| *until_ms > now_ms + MAX_JITTER_MS);
+    if monitor.excused_ms > Some(now_ms + MAX_JITTER_MS) {
+        monitor.excused_ms = None;
+    }
     for run in &mut monitor.runs {
         run.at_ms = run.at_ms.min(now_ms);
     }
@@ -239,11 +238,9 @@ pub fn complete(monitor: &mut Monitor, step: &Step, now_ms: i64) {
 
 /// Returns when a monitor opens its alert unless a message arrives, or `None` while it is down.
 pub fn deadline_ms(monitor: &Monitor) -> Option<i64> {
-    let expected_ms = expected_ms(monitor)
-        .into_iter()
-        .chain(started_ms(monitor))
-        .min()?;
-    (!monitor.is_down).then(|| expected_ms + grace_ms(monitor))
+    let times = [expected_ms(monitor), started_ms(monitor)];
+    let earliest_ms = times.into_iter().flatten().min()?;
+    (!monitor.is_down).then(|| earliest_ms + grace_ms(monitor))
 }
 
 /// Returns the state that lists show.
@@ -337,10 +334,8 @@ fn record(monitor: &mut Monitor, source: Source, item: &Item<'_>, now_ms: i64) -
 }
 
 fn running(monitor: &Monitor) -> impl Iterator<Item = &Run> {
-    monitor
-        .runs
-        .iter()
-        .filter(|run| run.status == RunStatus::Running)
+    let runs = monitor.runs.iter();
+    runs.filter(|run| run.status == RunStatus::Running)
 }
 
 /// Returns when the oldest run in progress started.
@@ -399,12 +394,10 @@ fn add_run(monitor: &mut Monitor, at_ms: i64, status: RunStatus, id: Option<&str
         id: id.map(str::to_owned),
     });
     let finished = monitor.runs.len() - running(monitor).count();
-    let oldest = monitor
-        .runs
-        .extract_if(.., |run| run.status != RunStatus::Running);
-    oldest
-        .take(finished.saturating_sub(MAX_FINISHED_RUNS))
-        .for_each(drop);
+    let excess = finished.saturating_sub(MAX_FINISHED_RUNS);
+    let runs = &mut monitor.runs;
+    let oldest = runs.extract_if(.., |run| run.status != RunStatus::Running);
+    oldest.take(excess).for_each(drop);
 }
 
 fn wake(sql: &mut dyn Sql, monitor: &Monitor, wakeups: &mut Wakeups) -> Result<(), Error> {

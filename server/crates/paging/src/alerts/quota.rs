@@ -31,8 +31,7 @@ pub fn check(
     let Some(message) = describe_excess(usage, tenant) else {
         return Ok(());
     };
-    if alerts::latest(sql, channel, &key_of(item))?.is_some_and(|alert| alert.resolved_ms.is_none())
-    {
+    if alerts::unresolved(sql, channel, &key_of(item))?.is_some() {
         return Ok(());
     }
 

@@ -13,7 +13,7 @@ use hubbub_shared::duration;
 use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::notification::{URGENT_PRIORITY, parse_priority, shorten};
+use hubbub_shared::message::notification::{URGENT_PRIORITY, shorten};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::HUB_ALERTS;
 use hubbub_shared::protocol::delivery::DeliveryReason;
@@ -77,12 +77,9 @@ pub fn normalize_key(key: &str) -> Cow<'_, str> {
 /// Returns the key of the alert that a message is about.
 pub fn key_of(item: &Item<'_>) -> String {
     let headers = Headers::trusted(item.headers);
-    match headers
-        .get(header::KEY)
-        .filter(|key| !key.trim().is_empty())
-    {
-        Some(key) => normalize_key(&key).into_owned(),
-        None => {
+    match headers.get(header::KEY) {
+        Some(key) if !key.trim().is_empty() => normalize_key(&key).into_owned(),
+        _ => {
             let title = headers.get("title").unwrap_or_default();
             digest(&[&title, &item.payload.to_text()])[..12].to_owned()
         }
@@ -103,18 +100,16 @@ pub fn apply<'a>(pager: &mut Pager<'_>, message: &AlertMessage<'a>) -> Result<It
     item.headers.set(header::KEY, &key);
 
     let mut alert = alerts::latest(pager.sql, message.channel, &key)?;
-    let is_unresolved = |alert: &Alert| alert.resolved_ms.is_none();
     let mut members = alert
         .as_ref()
-        .map(|alert| alert.members.clone())
-        .unwrap_or_default();
+        .map_or(String::new(), |it| it.members.clone());
     let (is_firing, has_new_member) = update_group(&mut members, message, &mut item, pager.now_ms);
-    if is_firing && !alert.as_ref().is_some_and(is_unresolved) {
+    if is_firing && !alert.as_ref().is_some_and(Alert::is_unresolved) {
         alert = Some(new_alert(message, key.clone(), pager.now_ms));
     }
 
     let mut has_changed = false;
-    if let Some(alert) = alert.as_mut().filter(|alert| is_unresolved(alert)) {
+    if let Some(alert) = alert.as_mut().filter(|alert| alert.is_unresolved()) {
         alert.members = members;
         if is_firing {
             has_changed = open(pager, alert, message, &mut item, has_new_member)?;
@@ -165,10 +160,8 @@ pub fn is_combined(headers: Option<&str>) -> bool {
 pub fn audit_entry(channel: &str, headers: &Headers<'_>) -> Option<(String, String)> {
     let id = headers.get(header::ID)?;
     let has_changed = headers.get(header::DUPLICATE).is_none();
-    let change = match (
-        AlertState::from_headers(headers.as_json())?,
-        ack_duration(headers),
-    ) {
+    let state = AlertState::from_headers(headers.as_json())?;
+    let change = match (state, ack_duration(headers)) {
         (AlertState::Acked, Some(time)) => format!("acked for {}s", time.as_secs()),
         (AlertState::Acked, None) if has_changed => "acked".to_owned(),
         (AlertState::Resolved, _) if has_changed => "resolved".to_owned(),
@@ -177,25 +170,20 @@ pub fn audit_entry(channel: &str, headers: &Headers<'_>) -> Option<(String, Stri
     Some((format!("alert/{channel}/{id}"), change))
 }
 
-/// Returns the payload that an alert's row stores.
-pub fn payload(alert: &Alert) -> Payload<'_> {
-    if alert.is_json {
-        Payload::Json(&alert.payload)
-    } else {
-        Payload::Text(&alert.payload)
+/// Returns an alert's title, or else its text.
+pub(super) fn summary(alert: &Alert) -> String {
+    match alert.headers().get("title") {
+        Some(title) => title.into_owned(),
+        None => alert.payload().to_text().into_owned(),
     }
 }
 
-/// Returns the start of an alert's title, or else of the first line of its text.
+/// Returns the start of the first line of an alert's title, or else of its text, or else its key.
 pub fn headline(alert: &Alert) -> String {
-    let headers = Headers::trusted(alert.headers.as_deref());
-    let title = headers.get("title");
-    let text = title.unwrap_or_else(|| payload(alert).to_text());
-    first_line(if text.trim().is_empty() {
-        &alert.key
-    } else {
-        &text
-    })
+    match summary(alert) {
+        text if text.trim().is_empty() => first_line(&alert.key),
+        text => first_line(&text),
+    }
 }
 
 /// Returns a function that tells whether a name is that of a firing member of an alert's group.
@@ -206,7 +194,7 @@ pub fn membership(alert: Option<&Alert>) -> impl Fn(&str) -> bool + use<> {
 
 /// Returns `true` if an alert has passed through so many hubs that it pages nobody.
 pub fn is_looping(alert: &Alert) -> bool {
-    job::hops(&Headers::trusted(alert.headers.as_deref())) >= MAX_HOPS
+    job::hops(&alert.headers()) >= MAX_HOPS
 }
 
 /// Returns the approximate size in bytes of a message in which the hub repeats an alert.
@@ -308,8 +296,7 @@ fn show_state(
     let headers = &mut item.headers;
     headers.set(header::STATE, state.as_str());
     if let Some(alert) = alert {
-        let title = Headers::trusted(alert.headers.as_deref()).remove("title");
-        if let Some(title) = title
+        if let Some(title) = alert.headers().remove("title")
             && headers.get("title").is_none()
         {
             headers.set("title", &title);
@@ -324,17 +311,14 @@ fn show_state(
 
     let by = alert.and_then(|alert| alert.resolved_by.as_deref().or(alert.acked_by.as_deref()));
     let change = format!("{}{}", change_prefix(state), by.unwrap_or(message.author));
-    let problem = alert
-        .map(|alert| payload(alert).to_text())
-        .unwrap_or_default();
+    let problem = alert.map(|it| it.payload().to_text()).unwrap_or_default();
     let text = item.payload.get().to_text();
     let has_no_text =
         text.trim().is_empty() || message.state.default_text(key).as_deref() == Some(&*text);
     if has_no_text && alert.is_some() {
         item.payload = Payload::Text(&format!("{change}: {problem}")).to_buf();
     } else if !text.starts_with(&format!("{change}: ")) {
-        let line = problem.lines().next().unwrap_or_default();
-        let line = &line[..line.floor_char_boundary(MAX_HEADLINE_BYTES)];
+        let line = cut(problem.lines().next().unwrap_or(""), MAX_HEADLINE_BYTES);
         let title = match headers.get("title") {
             Some(title) => format!("{change}: {title}"),
             None if text.contains(line) => change,
@@ -351,10 +335,7 @@ fn show_state(
 
 /// Returns the priority that a message with these headers gives its alert.
 pub fn requested_priority(headers: &Headers<'_>) -> u8 {
-    let priority = headers
-        .get("priority")
-        .and_then(|text| parse_priority(&text));
-    priority.unwrap_or(DEFAULT_ALERT_PRIORITY)
+    job::stated_priority(headers).unwrap_or(DEFAULT_ALERT_PRIORITY)
 }
 
 /// Opens, reopens or updates an alert. Returns `true` if it pages.
@@ -379,7 +360,7 @@ fn open(
     // giving it a hop count that stops it here or at a later hub.
     let has_new_reporter = is_report && add_reporter(alert, message.tenant);
     let hops = job::hops(headers);
-    let stored_hops = job::hops(&Headers::trusted(alert.headers.as_deref()));
+    let stored_hops = job::hops(&alert.headers());
     let has_fewer_hops = hops < stored_hops;
 
     let priority = requested_priority(headers);
@@ -446,11 +427,7 @@ fn open(
 /// has become urgent, or its first step now reaches further destinations.
 fn is_awakening(pager: &Pager<'_>, alert: &Alert) -> bool {
     let coverage = Coverage::new(pager.table, pager.access);
-    let Some(policy) = pager
-        .table
-        .policies
-        .select(&alert.channel, alert.priority, pager.now_ms)
-    else {
+    let Some(policy) = pager.table.policy_of(alert, pager.now_ms) else {
         return false;
     };
     let count = |priority| {
@@ -496,8 +473,7 @@ fn acknowledge(
 /// Returns the acknowledgment timeout of an alert's policy. The hub's own alerts have one only if
 /// their policy names their channel.
 fn ack_timeout_ms(pager: &Pager<'_>, alert: &Alert) -> Option<i64> {
-    let policies = &pager.table.policies;
-    let policy = policies.select(&alert.channel, alert.priority, pager.now_ms)?;
+    let policy = pager.table.policy_of(alert, pager.now_ms)?;
     if alert.channel == HUB_ALERTS && policy.channels.is_empty() {
         return None;
     }
@@ -557,11 +533,8 @@ fn with_recovery_title(alert: &Alert, resolution: &AlertMessage<'_>) -> Alert {
     if let Some(title) = recovery.get("title")
         && (resolution.tenant.is_none() || recovery.get(header::MEMBERS).is_some())
     {
-        let mut headers = Headers::trusted(alert.headers.as_deref());
-        headers.set(
-            "title",
-            &title[..title.floor_char_boundary(MAX_SHORT_TEXT_BYTES)],
-        );
+        let mut headers = alert.headers();
+        headers.set("title", cut(&title, MAX_SHORT_TEXT_BYTES));
         shown.headers = headers.as_json().map(str::to_owned);
     }
     shown
@@ -585,6 +558,11 @@ fn add_reporter(alert: &mut Alert, tenant: Option<Tenant>) -> bool {
         alert.reporters.push(reporter);
     }
     is_first
+}
+
+/// Returns the longest prefix of `text` that has at most `max_bytes`.
+fn cut(text: &str, max_bytes: usize) -> &str {
+    &text[..text.floor_char_boundary(max_bytes)]
 }
 
 fn is_stored_as_json(payload: Payload<'_>) -> bool {
@@ -614,10 +592,7 @@ fn store_content(alert: &mut Alert, payload: Payload<'_>, headers: &Headers<'_>)
             return;
         }
         if !is_small && ESSENTIAL_HEADERS.contains(&name) {
-            stored.append(
-                name,
-                &value[..value.floor_char_boundary(MAX_SHORT_TEXT_BYTES)],
-            );
+            stored.append(name, cut(&value, MAX_SHORT_TEXT_BYTES));
         } else if stored.byte_len() + name.len() + value.len() <= MAX_STORED_BYTES {
             stored.append(name, &value);
         }

@@ -5,11 +5,12 @@
 
 use super::DeliveryTable;
 use super::destination::{Destination, authorize_person};
-use crate::oncall::policy::{Policy, PolicyStep, Recipient};
+use crate::oncall::policy::{Policy, Recipient};
 use hubbub_auth::AccessControl;
 use hubbub_hub::AccountId;
 use hubbub_shared::names::{HUB_ALERTS, fold_case};
 use hubbub_shared::protocol::oncall::Obstacle;
+use hubbub_store::repository::alerts::Alert;
 use hubbub_store::repository::destinations::DestinationId;
 use std::cell::OnceCell;
 use std::collections::HashSet;
@@ -89,18 +90,13 @@ impl<'a> Coverage<'a> {
         at_ms: i64,
     ) -> Vec<StepCoverage<'a>> {
         let mut steps: Vec<StepCoverage<'a>> = Vec::new();
-        for PolicyStep {
-            after_s,
-            recipients,
-        } in &policy.steps
-        {
+        for step in &policy.steps {
             let skipped = steps.last().filter(|previous| !previous.reaches_anybody());
-            let reaches = recipients
-                .iter()
-                .flat_map(|it| self.resolve(it, channel, priority, at_ms));
+            let recipients = step.recipients.iter();
+            let reaches = recipients.flat_map(|it| self.resolve(it, channel, priority, at_ms));
             steps.push(StepCoverage {
-                after_s: *after_s,
-                starts_s: skipped.map_or(*after_s, |previous| previous.starts_s),
+                after_s: step.after_s,
+                starts_s: skipped.map_or(step.after_s, |previous| previous.starts_s),
                 reaches: reaches.collect(),
             });
         }
@@ -121,13 +117,11 @@ impl<'a> Coverage<'a> {
     /// Returns the destinations that an alert's policy may page at `at_ms`, in any step and whichever
     /// of them fail. Each appears once.
     pub fn paged(&self, channel: &str, priority: u8, at_ms: i64) -> Vec<&'a Destination> {
-        let policy = self.table.policies.select(channel, priority, at_ms);
-        let steps = policy.map(|policy| self.steps(policy, channel, priority, at_ms));
-        let mut reaches: Vec<_> = steps
-            .into_iter()
-            .flatten()
-            .flat_map(|step| step.reaches)
-            .collect();
+        let mut reaches = Vec::new();
+        if let Some(policy) = self.table.policies.select(channel, priority, at_ms) {
+            let steps = self.steps(policy, channel, priority, at_ms);
+            reaches.extend(steps.into_iter().flat_map(|step| step.reaches));
+        }
         if channel == HUB_ALERTS {
             reaches.extend(self.resolve(&Recipient::Admins, channel, priority, at_ms));
         }
@@ -137,6 +131,12 @@ impl<'a> Coverage<'a> {
             .map(|(destination, _)| destination)
             .filter(|it| seen.insert(it.id))
             .collect()
+    }
+
+    /// Returns `true` if [`Coverage::paged`] includes `destination` for `alert`.
+    pub fn pages(&self, alert: &Alert, destination: DestinationId, at_ms: i64) -> bool {
+        let paged = self.paged(&alert.channel, alert.priority, at_ms);
+        paged.iter().any(|it| it.id == destination)
     }
 
     /// Returns the destinations that [`Coverage::paged`] or a route send an alert to. Each address
@@ -150,19 +150,6 @@ impl<'a> Coverage<'a> {
         all.extend(routes);
         all.retain(|destination| seen.insert(destination.definition.fingerprint.clone()));
         all
-    }
-
-    /// Returns when the policy of a channel's alerts, or somebody on call in it, may next change.
-    pub fn next_change_ms(&self, policy: Option<&Policy>, channel: &str, at_ms: i64) -> i64 {
-        let policies = self.table.policies.iter();
-        let hours = policies
-            .filter(|other| other.filter.has_hours() && other.matching_pattern(channel).is_some())
-            .map(|other| other.filter.is_open(at_ms).1);
-        let recipients = policy.into_iter().flat_map(Policy::recipients);
-        let hand_overs = recipients
-            .filter_map(|recipient| self.table.rotation(recipient.rotation()?))
-            .map(|rotation| rotation.shift_at(at_ms).period.end);
-        hours.chain(hand_overs).min().unwrap_or(i64::MAX)
     }
 
     fn resolve(
@@ -240,9 +227,8 @@ impl<'a> Coverage<'a> {
             } else {
                 let after_s = destination.definition.after_s;
                 let has_to_wait = first_working_s.is_some_and(|first_s| first_s < after_s);
-                reach
-                    .methods
-                    .push((destination, if has_to_wait { after_s } else { 0 }));
+                let delay_s = if has_to_wait { after_s } else { 0 };
+                reach.methods.push((destination, delay_s));
                 if !self.is_failing(destination) {
                     first_working_s.get_or_insert(after_s);
                 }

@@ -49,21 +49,16 @@ impl Destination {
     pub fn parse(stored: StoredDestination) -> Result<Destination, ProtocolError> {
         let definition = stored.definition;
         let corrupt = |error: serde_json::Error| ProtocolError::bad_argument(error.to_string());
+        let author = definition.author.account();
+        let fully = stored.followed.iter().filter(|it| it.1 == NotifyLevel::All);
         let purpose = match (&definition.source, &definition.person) {
             (Some(source), _) => Purpose::Route(Pattern::parse(source)?),
-            (None, Some(person)) => {
-                let author = &definition.author;
-                Purpose::ContactMethod {
-                    person: person.as_str().into(),
-                    is_own: author
-                        .account()
-                        .is_some_and(|id| id.name.eq_ignore_ascii_case(person)),
-                    followed: parse_patterns(stored.followed.iter()),
-                    followed_fully: parse_patterns(
-                        (stored.followed.iter()).filter(|(_, level)| *level == NotifyLevel::All),
-                    ),
-                }
-            }
+            (None, Some(person)) => Purpose::ContactMethod {
+                person: person.as_str().into(),
+                is_own: author.is_some_and(|id| id.name.eq_ignore_ascii_case(person)),
+                followed: parse_patterns(stored.followed.iter()),
+                followed_fully: parse_patterns(fully),
+            },
             (None, None) => Purpose::PolicyTarget,
         };
         Ok(Destination {
@@ -263,12 +258,10 @@ pub(super) fn authorize_person(
         number: 0,
         principal,
     };
-    match channel {
-        Some(name)
-            if !access.allows(Some(&login), Permission::Read, SubjectKind::Channel, name) =>
-        {
-            Err(Obstacle::CannotRead)
-        }
-        _ => Ok(()),
+    if let Some(name) = channel
+        && !access.allows(Some(&login), Permission::Read, SubjectKind::Channel, name)
+    {
+        return Err(Obstacle::CannotRead);
     }
+    Ok(())
 }

@@ -52,10 +52,8 @@ impl EmergencyTimer {
         let is_ringing = earlier.is_some();
         let earlier = earlier.and_then(|job| serde_json::from_str::<Self>(&job.metadata).ok());
         let sending_ms = (SEND_TIMEOUT + LEASE_DURATION).as_millis() as i64;
-        earlier
-            .as_ref()
-            .unwrap_or(self)
-            .set(sql, now_ms + sending_ms)?;
+        let timer = earlier.as_ref().unwrap_or(self);
+        timer.set(sql, now_ms + sending_ms)?;
         Ok(Emergency {
             tag: self.tag.clone(),
             is_ringing,

@@ -74,7 +74,7 @@ pub struct DirectMessage {
 }
 
 /// A direct message from the hub.
-pub(super) struct Report<'a> {
+pub struct Notice<'a> {
     /// The message replaces an unread one with the same key.
     pub key: String,
     pub text: &'a str,
@@ -169,10 +169,10 @@ pub fn enqueue_messages(
     }
 
     for ((destination, _), batch) in batches {
-        let jobs: Vec<_> = batch
+        let jobs = batch
             .iter()
-            .map(|pending| pending.delivery.encode(Some(channel), pending.item.item()))
-            .collect();
+            .map(|it| it.delivery.encode(Some(channel), it.item.item()));
+        let jobs = Vec::from_iter(jobs);
         write(transaction, destination, &jobs, wakeups)?;
     }
     Ok(())
@@ -207,14 +207,10 @@ pub fn enqueue_direct(
             more: 0,
         };
         // Whoever adds a contact method chooses its target, and must not learn what two others write.
-        let is_own = matches!(
-            destination.purpose,
-            Purpose::ContactMethod { is_own: true, .. }
-        );
-        let payload = if !message.is_confidential || is_own {
-            message.payload.get()
-        } else {
-            Payload::Text(WITHHELD_TEXT)
+        let payload = match destination.purpose {
+            Purpose::ContactMethod { is_own: true, .. } => message.payload.get(),
+            _ if message.is_confidential => Payload::Text(WITHHELD_TEXT),
+            _ => message.payload.get(),
         };
         let channel = stored.map(|stored| &*stored.channel);
         let item = fit(&direct_item(payload, message.is_quiet), destination);
@@ -224,67 +220,60 @@ pub fn enqueue_direct(
     Ok(())
 }
 
-/// Sends a direct message from the hub to the inboxes and devices of `recipients`, except through
-/// the destination `failing`. It replaces an unread report about that destination, or with the same text.
-pub fn enqueue_report(
-    sql: &mut dyn Transaction,
-    table: &DeliveryTable,
-    recipients: &[AccountId],
-    text: &str,
-    failing: Option<DestinationId>,
-    wakeups: &mut Wakeups,
-) -> Result<(), Error> {
-    let key = failing.map_or_else(|| digest(&[text]), |id| format!("route-{id}"));
-    let report = Report {
-        key,
-        text,
-        except: failing,
-        is_quiet: false,
-    };
-    enqueue_from_hub(sql, table, recipients, &report, wakeups)
-}
-
-/// Sends a `report` to the inboxes and devices of `recipients`.
-pub(super) fn enqueue_from_hub(
-    sql: &mut dyn Transaction,
-    table: &DeliveryTable,
-    recipients: &[AccountId],
-    report: &Report<'_>,
-    wakeups: &mut Wakeups,
-) -> Result<(), Error> {
-    let Report { key, text, .. } = report;
-    let at_ms = repository::now_ms(sql)?;
-    let envelope = inbox::OfflineEnvelope {
-        from: HUB_SENDER.to_owned(),
-        at_ms,
-        stored: None,
-    };
-    let item = direct_item(Payload::Text(text), report.is_quiet);
-    let stored = (envelope, item.to_message());
-    for account in recipients {
-        let name = fold_case(&account.name);
-        let Some(queue) = inbox::open(sql, &name, account.serial)? else {
-            continue;
-        };
-        let hub = Tenant::default().id;
-        if inbox::usage(sql, queue, hub)?.conversation_messages < MAX_UNREAD_REPORTS {
-            inbox::push(sql, queue, hub, Some(key), &stored)?;
-            wakeups.hints.insert(Hint::Inbox(name.to_string()));
+impl<'a> Notice<'a> {
+    /// Creates a notice that replaces an unread one about the same destination, or else with the
+    /// same text. It is not sent through the destination that it is `about`.
+    pub fn new(text: &'a str, about: Option<DestinationId>) -> Notice<'a> {
+        Notice {
+            key: about.map_or_else(|| digest(&[text]), |id| format!("route-{id}")),
+            text,
+            except: about,
+            is_quiet: false,
         }
-
-        let message = DirectMessage {
-            to: name,
-            from: HUB_SENDER.to_owned(),
-            notification_id: format!("msg_{}", digest(&[key, &at_ms.to_string()])),
-            at_ms,
-            payload: Payload::Text(text).to_buf(),
-            is_confidential: false,
-            stored: None,
-            is_quiet: report.is_quiet,
-        };
-        enqueue_direct(sql, table, &message, report.except, wakeups)?;
     }
-    Ok(())
+
+    /// Adds the notice to the inboxes of `recipients`, and enqueues it for their contact methods.
+    pub fn send(
+        &self,
+        sql: &mut dyn Transaction,
+        table: &DeliveryTable,
+        recipients: &[AccountId],
+        wakeups: &mut Wakeups,
+    ) -> Result<(), Error> {
+        let Notice { key, text, .. } = self;
+        let at_ms = repository::now_ms(sql)?;
+        let envelope = inbox::OfflineEnvelope {
+            from: HUB_SENDER.to_owned(),
+            at_ms,
+            stored: None,
+        };
+        let item = direct_item(Payload::Text(text), self.is_quiet);
+        let stored = (envelope, item.to_message());
+        for account in recipients {
+            let name = fold_case(&account.name);
+            let Some(queue) = inbox::open(sql, &name, account.serial)? else {
+                continue;
+            };
+            let hub = Tenant::default().id;
+            if inbox::usage(sql, queue, hub)?.conversation_messages < MAX_UNREAD_REPORTS {
+                inbox::push(sql, queue, hub, Some(key), &stored)?;
+                wakeups.hints.insert(Hint::Inbox(name.to_string()));
+            }
+
+            let message = DirectMessage {
+                to: name,
+                from: HUB_SENDER.to_owned(),
+                notification_id: format!("msg_{}", digest(&[key, &at_ms.to_string()])),
+                at_ms,
+                payload: Payload::Text(text).to_buf(),
+                is_confidential: false,
+                stored: None,
+                is_quiet: self.is_quiet,
+            };
+            enqueue_direct(sql, table, &message, self.except, wakeups)?;
+        }
+        Ok(())
+    }
 }
 
 fn direct_item(payload: Payload<'_>, is_quiet: bool) -> Item<'_> {
@@ -292,20 +281,6 @@ fn direct_item(payload: Payload<'_>, is_quiet: bool) -> Item<'_> {
         headers: is_quiet.then_some(r#"{"priority":"2"}"#),
         ..Item::new(payload)
     }
-}
-
-/// Enqueues a test of a contact method. `at_ms` is the time in milliseconds since the Unix epoch.
-pub(super) fn enqueue_test(
-    sql: &mut dyn Transaction,
-    contact: &Destination,
-    text: &str,
-    at_ms: i64,
-    wakeups: &mut Wakeups,
-) -> Result<(), Error> {
-    let id = format!("test_{}", digest(&[text, &at_ms.to_string()]));
-    let delivery = DeliveryJob::from_hub(id, JobSubject::Test, at_ms);
-    let job = delivery.encode(None, Item::new(Payload::Text(text)));
-    write(sql, contact.id, &[job], wakeups)
 }
 
 /// Enqueues the deliveries of new messages in the direct conversation `channel`.
@@ -375,9 +350,7 @@ fn fit<'a>(item: &Item<'a>, destination: &Destination) -> ItemBuf<'a> {
     if destination.is_for_program() {
         return item.to_borrowed_message();
     }
-    let headers = item
-        .headers
-        .filter(|json| json.len() <= MAX_DISPLAYED_BYTES);
+    let headers = item.headers.filter(|it| it.len() <= MAX_DISPLAYED_BYTES);
     ItemBuf {
         payload: fit_payload(item.payload),
         headers: Headers::trusted(headers),
@@ -395,7 +368,8 @@ pub fn fit_payload(payload: Payload<'_>) -> PayloadBuf<'_> {
     }
 }
 
-fn write(
+/// Adds jobs to a destination's queue.
+pub(super) fn write(
     transaction: &mut dyn Transaction,
     destination: DestinationId,
     jobs: &[EncodedDelivery<'_>],

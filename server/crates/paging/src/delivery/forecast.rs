@@ -116,21 +116,16 @@ impl Forecast {
 
     /// Returns for how long a problem has at least the impact of `cause`.
     fn duration_ms(&self, cause: &Cause) -> i64 {
-        let impacts = [
-            Impact::RecipientSkipped,
-            Impact::StepSkipped,
-            Impact::NobodyPaged,
-        ];
-        let worse = impacts
-            .into_iter()
-            .filter(|impact| *impact >= cause.impact.0);
-        let find = |impact| {
-            self.problems.get(&Cause {
-                impact: Reverse(impact),
-                ..cause.clone()
-            })
-        };
-        worse.filter_map(find).map(|extent| extent.total_ms).sum()
+        use Impact::{NobodyPaged, RecipientSkipped, StepSkipped};
+        let mut total_ms = 0;
+        let mut key = cause.clone();
+        for impact in [RecipientSkipped, StepSkipped, NobodyPaged] {
+            key.impact = Reverse(impact);
+            if impact >= cause.impact.0 {
+                total_ms += self.problems.get(&key).map_or(0, |extent| extent.total_ms);
+            }
+        }
+        total_ms
     }
 
     fn describe(&self, cause: &Cause, Extent { channel, first, .. }: &Extent) -> CoverageProblem {
@@ -150,32 +145,25 @@ impl Forecast {
 
     /// Adds the problems that a policy has in one channel or pattern.
     fn examine(&mut self, coverage: &Coverage<'_>, policy: &Policy, pattern: &str) {
+        let table = coverage.table;
         let channel = &example_channel(pattern);
         let end_ms = self.now_ms + HORIZON_MS;
         let mut at_ms = self.now_ms;
         while at_ms < end_ms {
-            let mut period = at_ms
-                ..coverage
-                    .next_change_ms(Some(policy), channel, at_ms)
-                    .min(end_ms);
-            let applies = |priority: &u8| {
-                let selected = coverage.table.policies.select(channel, *priority, at_ms);
+            let change_ms = table.next_change_ms(Some(policy), channel, at_ms);
+            let mut period = at_ms..change_ms.min(end_ms);
+            let priority = [DEFAULT_ALERT_PRIORITY, 5, 3, 2, 1].into_iter().find(|it| {
+                let selected = table.policies.select(channel, *it, at_ms);
                 selected.is_some_and(|selected| selected.name == policy.name)
-            };
-            let priority = [DEFAULT_ALERT_PRIORITY, 5, 3, 2, 1]
-                .into_iter()
-                .find(applies);
+            });
             let steps = priority.map_or_else(Vec::new, |priority| {
                 coverage.steps(policy, channel, priority, at_ms)
             });
             for reach in steps.iter().flat_map(|step| &step.reaches) {
-                let closing = reach
-                    .methods
-                    .iter()
-                    .map(|(it, _)| it.filter.is_open(at_ms).1);
-                period.end = closing
-                    .chain(reach.quiet_until_ms)
-                    .fold(period.end, i64::min);
+                period.end = period.end.min(reach.quiet_until_ms.unwrap_or(i64::MAX));
+                for (destination, _) in &reach.methods {
+                    period.end = period.end.min(destination.filter.is_open(at_ms).1);
+                }
             }
             at_ms = period.end;
 
@@ -206,32 +194,30 @@ pub fn example_channel(pattern: &str) -> String {
 
 /// Returns `true` if other policies take all alerts of `policy`, at all times. The default one still
 /// has the hub's own.
-pub fn is_shadowed(coverage: &Coverage<'_>, policy: &Policy, now_ms: i64) -> bool {
+pub fn is_shadowed(table: &DeliveryTable, policy: &Policy, now_ms: i64) -> bool {
     let is_followed = |pattern: &Pattern| {
-        followed_policies([coverage], pattern.as_str(), now_ms).any(|[it]| it == Some(policy))
+        followed_policies([table], pattern.as_str(), now_ms).any(|[it]| it == Some(policy))
     };
     policy.name != DEFAULT_POLICY && !policy.channels.iter().any(is_followed)
 }
 
 /// Iterates over sample alerts in the channels of `pattern`, of all priorities and at all times of the
-/// week from `now_ms`. Each item has the policy that one of them follows in each of the `coverages`.
+/// week from `now_ms`. Each item has the policy that one of them follows in each of the `tables`.
 pub fn followed_policies<'a, const N: usize>(
-    coverages: [&'a Coverage<'a>; N],
+    tables: [&'a DeliveryTable; N],
     pattern: &str,
     now_ms: i64,
 ) -> impl Iterator<Item = [Option<&'a Policy>; N]> {
     let channels = [pattern, &pattern.replace('>', "*")].map(example_channel);
     let samples = channels.into_iter().flat_map(move |channel| {
         successors(Some((channel, now_ms)), move |(channel, at_ms)| {
-            let changes = coverages.map(|it| it.next_change_ms(None, channel, *at_ms));
+            let changes = tables.map(|it| it.next_change_ms(None, channel, *at_ms));
             let next_ms = changes.into_iter().min()?;
             (next_ms < now_ms + WEEK_MS).then(|| (channel.clone(), next_ms))
         })
     });
     samples.flat_map(move |(channel, at_ms)| {
-        (1..=5).map(move |priority| {
-            coverages.map(|it| it.table.policies.select(&channel, priority, at_ms))
-        })
+        (1..=5).map(move |priority| tables.map(|it| it.policies.select(&channel, priority, at_ms)))
     })
 }
 
@@ -258,11 +244,9 @@ fn causes(policy: &Policy, steps: &[StepCoverage<'_>], channel: &str) -> BTreeSe
                 Some(obstacle) => obstacle,
                 None => continue,
             };
-            let is_anonymous = is_admins && obstacle == Obstacle::NoContactMethod;
-            let person = if is_anonymous {
-                None
-            } else {
-                reach.person.as_ref()
+            let person = match obstacle {
+                Obstacle::NoContactMethod if is_admins => None,
+                _ => reach.person.as_ref(),
             };
             causes.insert(Cause {
                 impact: Reverse(impact),
@@ -288,10 +272,7 @@ fn sample_channels(
     monitored: &HashSet<String>,
     now_ms: i64,
 ) -> Vec<String> {
-    let mut patterns: Vec<String> = policy.channels.iter().map(Pattern::to_string).collect();
-    if patterns.is_empty() {
-        patterns.push(">".to_owned());
-    }
+    let mut patterns = Vec::from_iter(policy.patterns().into_iter().map(str::to_owned));
     let people = people_of(coverage.table, policy, now_ms);
     if people.is_empty() {
         return patterns;
@@ -309,10 +290,8 @@ fn sample_channels(
         }
     }
     let grantees = people.iter().map(|person| fold_case(&person.name));
-    for rule in grantees
-        .chain([EVERYONE.into()])
-        .flat_map(|name| cache.rules_of(&name))
-    {
+    let grantees = grantees.chain([EVERYONE.into()]);
+    for rule in grantees.flat_map(|name| cache.rules_of(&name)) {
         let subject = &rule.subject;
         if subject.kind == SubjectKind::Channel
             && !subject.is_push_topics()
@@ -329,10 +308,10 @@ fn sample_channels(
     restricted.retain(|pattern| !patterns.contains(pattern));
     let is_unreadable = |pattern: &String| {
         let channel = example_channel(pattern);
-        let check = |person| authorize_person(person, Some(&channel), coverage.access, now_ms);
-        people
-            .iter()
-            .any(|person| check(person) == Err(Obstacle::CannotRead))
+        people.iter().any(|person| {
+            authorize_person(person, Some(&channel), coverage.access, now_ms)
+                == Err(Obstacle::CannotRead)
+        })
     };
     let restricted = restricted.into_iter().filter(is_unreadable);
     patterns.extend(restricted.take(MAX_RESTRICTED_CHANNELS));

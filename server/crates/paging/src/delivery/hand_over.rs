@@ -5,21 +5,22 @@
 //! anew in the transaction that announces more. It may therefore fire at any time and on any server.
 
 use super::destination::authorize_person;
-use super::enqueue::{enqueue_report, enqueue_test};
-use super::{DeliveryTable, Destination, Wakeups};
+use super::job::{DeliveryJob, JobSubject};
+use super::{Destination, Notice, enqueue};
+use crate::alerts::escalation::Pager;
 use crate::alerts::transition;
 use crate::oncall::rotation::Rotation;
 use crate::time::DAY_MS;
-use hubbub_auth::{AccessControl, Visibility};
-use hubbub_hub::AccountId;
+use hubbub_auth::{Visibility, digest};
+use hubbub_hub::{AccountId, Item};
+use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::names::{display_name, fold_case};
 use hubbub_store::repository::alerts::{self, Alert, TIMER_QUEUE};
 use hubbub_store::repository::queue::{self, Job, NewJob};
-use hubbub_store::{Error, Sql, Transaction};
+use hubbub_store::{Error, Sql};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::sync::Arc;
 
 /// How long before a hand-over the next person is tested. A test expires after as long.
 pub(super) const LEAD_MS: i64 = 3_600_000;
@@ -49,16 +50,6 @@ struct Announced {
     sent_ms: i64,
 }
 
-/// A transaction that holds the hub lock, and the state that it needs to announce hand-overs.
-pub struct Announcer<'a> {
-    pub sql: &'a mut dyn Transaction,
-    pub table: &'a DeliveryTable,
-    pub access: &'a Arc<AccessControl>,
-    /// The database time.
-    pub now_ms: i64,
-    pub wakeups: &'a mut Wakeups,
-}
-
 /// Returns the case-folded name of a timer's rotation, or `None` for the timer of an alert.
 pub fn rotation_of(timer: &Job) -> Option<&str> {
     timer.key.as_deref()?.strip_prefix(KEY_PREFIX)
@@ -71,10 +62,11 @@ pub fn expedite(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
     set_timer(sql, name, &announced, None)
 }
 
-impl Announcer<'_> {
+/// Hand-overs.
+impl Pager<'_> {
     /// Sends what is due for the rotation with this case-folded name, and sets its timer to the next
     /// event. Deletes the timer if the rotation no longer exists, or no policy uses it.
-    pub fn advance(&mut self, name: &str) -> Result<(), Error> {
+    pub fn advance_rotation(&mut self, name: &str) -> Result<(), Error> {
         let now_ms = self.now_ms;
         let (Some(rotation), Some(_)) =
             (self.table.rotation(name), self.table.policies.user_of(name))
@@ -86,19 +78,14 @@ impl Announcer<'_> {
         if pause.contains(&now_ms) {
             return set_timer(self.sql, name, &announced, Some(pause.end));
         }
-        announced
-            .tested
-            .retain(|(_, at_ms)| (0..LEAD_MS).contains(&(now_ms - at_ms)));
+        let tested = &mut announced.tested;
+        tested.retain(|(_, at_ms)| (0..LEAD_MS).contains(&(now_ms - at_ms)));
 
         // During a long outage, others may have had their turns.
         let mut previous = announced.person.as_ref();
         let missed = announced.until_ms.max(now_ms - HORIZON_MS)..now_ms - MAX_DELAY_MS;
         let is_late = !missed.is_empty();
-        if is_late
-            && rotation
-                .shifts(missed)
-                .any(|shift| shift.person != previous)
-        {
+        if is_late && rotation.shifts(missed).any(|it| it.person != previous) {
             previous = None;
         }
         // While nobody is on call, the turn lasts if the same person is next.
@@ -215,7 +202,7 @@ impl Announcer<'_> {
 
     fn report(&mut self, person: &AccountId, text: &str) -> Result<(), Error> {
         let recipients = std::slice::from_ref(person);
-        enqueue_report(self.sql, self.table, recipients, text, None, self.wakeups)
+        Notice::new(text, None).send(self.sql, self.table, recipients, self.wakeups)
     }
 
     /// Formats a time in the zone of `reader`, or else in that of the rotation.
@@ -247,10 +234,13 @@ impl Announcer<'_> {
             rotation.name,
             self.time_for(person, rotation, start_ms)
         );
+        let id = format!("test_{}", digest(&[&text, &self.now_ms.to_string()]));
+        let delivery = DeliveryJob::from_hub(id, JobSubject::Test, self.now_ms);
+        let jobs = [delivery.encode(None, Item::new(Payload::Text(&text)))];
         // Quiet hours that end before the shift only delay the test.
         for contact in self.table.contacts_of(&fold_case(&person.name)) {
             if is_tested(contact, self.now_ms) || is_tested(contact, start_ms - 1) {
-                enqueue_test(self.sql, contact, &text, self.now_ms, self.wakeups)?;
+                enqueue::write(self.sql, contact.id, &jobs, self.wakeups)?;
             }
         }
         Ok(())
@@ -260,11 +250,8 @@ impl Announcer<'_> {
 /// Returns `true` if a contact method may be sent a test at `at_ms`: it costs nothing, and is outside
 /// its quiet hours.
 pub(super) fn is_tested(contact: &Destination, at_ms: i64) -> bool {
-    !contact.target.is_paid()
-        && contact
-            .filter
-            .quiet_until(DEFAULT_PRIORITY, at_ms)
-            .is_none()
+    let quiet_until = contact.filter.quiet_until(DEFAULT_PRIORITY, at_ms);
+    !contact.target.is_paid() && quiet_until.is_none()
 }
 
 fn load(sql: &mut dyn Sql, name: &str) -> Result<Announced, Error> {

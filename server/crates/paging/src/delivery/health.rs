@@ -38,9 +38,8 @@ pub fn check_progress(
     now_ms: i64,
 ) -> Result<PagingHealth, Error> {
     if quota::is_exhausted(sql, Tenant::default())? {
-        return Ok(Err(
-            "the hub has too many unresolved alerts to open another",
-        ));
+        let reason = "the hub has too many unresolved alerts to open another";
+        return Ok(Err(reason));
     }
     let before_ms = now_ms - OVERDUE_MS;
     for timers in [alerts::TIMER_QUEUE, monitors::TIMER_QUEUE] {
@@ -55,9 +54,8 @@ pub fn check_progress(
     let mut unpaged = alerts::unpaged_channels(sql, before_ms)?;
     unpaged.retain(|(channel, priority)| !is_heard(channel, *priority));
     if !unpaged.is_empty() && !is_heard(HUB_ALERTS, DEFAULT_ALERT_PRIORITY) {
-        return Ok(Err(
-            "an alert pages nobody, and no admin has a contact method",
-        ));
+        let reason = "an alert pages nobody, and no admin has a contact method";
+        return Ok(Err(reason));
     }
 
     for (channel, priority, id) in alerts::overdue_pages(sql, before_ms)? {
@@ -79,10 +77,7 @@ pub async fn send_notice(service: &Arc<DeliveryService>, message: ItemBuf<'stati
         return;
     }
     let notified = Coverage::new(&table, &service.access).notified(HUB_ALERTS, 5, now_ms);
-    let targets: Vec<_> = notified
-        .iter()
-        .filter_map(|it| table.get(it.id).cloned())
-        .collect();
+    let targets = Vec::from_iter(notified.iter().filter_map(|it| table.get(it.id).cloned()));
 
     let notice = OutboundMessage {
         id: format!("notice_{now_ms}"),

@@ -64,11 +64,7 @@ pub struct AlertNotice {
 impl DeliveryJob {
     /// Creates the delivery of a notification that the hub makes up at `at_ms`, in milliseconds since
     /// the Unix epoch. No channel has its message.
-    pub(crate) fn from_hub(
-        notification_id: String,
-        subject: JobSubject,
-        at_ms: i64,
-    ) -> DeliveryJob {
+    pub(crate) fn from_hub(notification_id: String, subject: JobSubject, at_ms: i64) -> Self {
         DeliveryJob {
             message: Envelope::unsequenced(MessageId::default(), at_ms, HUB_SENDER),
             notification_id,
@@ -169,12 +165,14 @@ pub(crate) fn paged_alert(key: &str) -> Option<AlertId> {
     key.strip_prefix(PAGE_KEY_PREFIX)?.parse().ok()
 }
 
+/// Returns the priority in a message's headers, if they have a valid one.
+pub(crate) fn stated_priority(headers: &Headers<'_>) -> Option<u8> {
+    parse_priority(&headers.get("priority")?)
+}
+
 /// Returns the priority in a message's headers, or the default priority.
 pub(crate) fn priority(headers: &Headers<'_>) -> u8 {
-    headers
-        .get("priority")
-        .and_then(|text| parse_priority(&text))
-        .unwrap_or(DEFAULT_PRIORITY)
+    stated_priority(headers).unwrap_or(DEFAULT_PRIORITY)
 }
 
 /// Returns the number of routes that a message has passed through.

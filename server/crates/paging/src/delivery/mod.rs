@@ -23,8 +23,7 @@ pub mod watchdog;
 
 pub use destination::{Destination, Purpose};
 pub use enqueue::{
-    DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
-    fit_payload,
+    DirectMessage, Notice, enqueue_direct, enqueue_messages, enqueue_stored_direct, fit_payload,
 };
 pub use responders::{Skip, ack_denial, respond_permission};
 pub use table::{DeliveryTable, SigningKeys};
@@ -197,9 +196,8 @@ impl DeliveryService {
         if summary.targets > 0 && items.iter().any(is_sent) {
             return summary.targets.into();
         }
-        usize::from(
-            self.has_people.load(Ordering::Relaxed) && self.mentions_anyone(&channel.name, items),
-        )
+        let has_people = self.has_people.load(Ordering::Relaxed);
+        usize::from(has_people && self.mentions_anyone(&channel.name, items))
     }
 
     /// Makes one attempt to send a notification. Blocks for up to [`hubbub_notify::SEND_TIMEOUT`].
@@ -272,11 +270,10 @@ impl DeliveryService {
 
         let version = generation.wrapping_add(self.access.rules_version());
         let cached = RouteSummary::unpack(channel.route_summary.load(Ordering::Relaxed));
-        Some(if cached.version == version {
-            cached
-        } else {
-            self.summarize(channel, version)
-        })
+        if cached.version == version {
+            return Some(cached);
+        }
+        Some(self.summarize(channel, version))
     }
 
     #[cold]
@@ -292,9 +289,8 @@ impl DeliveryService {
             targets: subscribers.len().try_into().unwrap_or(u16::MAX),
             min_priority: priorities.min().unwrap_or(u8::MAX),
         };
-        channel
-            .route_summary
-            .store(summary.pack(), Ordering::Relaxed);
+        let cache = &channel.route_summary;
+        cache.store(summary.pack(), Ordering::Relaxed);
         summary
     }
 }

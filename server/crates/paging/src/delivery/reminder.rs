@@ -1,17 +1,16 @@
 //! Reminds people once a day of the alerts that they have acknowledged, and that are still unresolved.
 
 use super::destination::authorize_person;
-use super::enqueue::{Report, enqueue_from_hub};
-use super::{DeliveryTable, Wakeups};
+use super::{DeliveryTable, Notice};
+use crate::alerts::escalation::Pager;
 use crate::alerts::transition;
 use crate::time::DAY_MS;
 use hubbub_auth::AccessControl;
 use hubbub_hub::AccountId;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::names::{HUB_ALERTS, display_name};
+use hubbub_store::Error;
 use hubbub_store::repository::alerts::{self, Alert};
-use hubbub_store::repository::now_ms;
-use hubbub_store::{Error, Transaction};
 use std::time::Duration;
 
 /// The number of alerts that a reminder names.
@@ -27,19 +26,13 @@ pub fn due_ms(alert: &Alert) -> Option<i64> {
     Some(alert.acked_ms?.max(alert.reminded_ms.unwrap_or(0)) + DAY_MS)
 }
 
-/// Sends one reminder of `alert` and of the others that the same author has acknowledged. Requires
-/// the hub lock.
-pub fn send(
-    sql: &mut dyn Transaction,
-    table: &DeliveryTable,
-    access: &AccessControl,
-    alert: &Alert,
-    wakeups: &mut Wakeups,
-) -> Result<(), Error> {
-    let now_ms = now_ms(sql)?;
+/// Sends one reminder of `alert` and of the others that the same author has acknowledged.
+pub fn send(pager: &mut Pager<'_>, alert: &Alert) -> Result<(), Error> {
+    let Pager { table, access, .. } = *pager;
+    let now_ms = pager.now_ms;
     let author = alert.acked_by.as_deref().unwrap_or_default();
-    let ids = alerts::mark_reminded(sql, author)?;
-    let acked = alerts::load(sql, &ids)?;
+    let ids = alerts::mark_reminded(pager.sql, author)?;
+    let acked = alerts::load(pager.sql, &ids)?;
     for person in recipients(alert, table, access) {
         let readable = acked.iter().rev().filter(|alert| {
             authorize_person(&person, Some(&alert.channel), access, now_ms).is_ok()
@@ -58,13 +51,13 @@ pub fn send(
             display_name(author),
             lines.join("\n- ")
         );
-        let report = Report {
+        let notice = Notice {
             key: format!("reminder-{author}"),
             text: &text,
             except: None,
             is_quiet: true,
         };
-        enqueue_from_hub(sql, table, &[person], &report, wakeups)?;
+        notice.send(pager.sql, table, &[person], pager.wakeups)?;
     }
     Ok(())
 }
@@ -81,10 +74,7 @@ fn recipients(alert: &Alert, table: &DeliveryTable, access: &AccessControl) -> V
 
 fn describe(alert: &Alert, now_ms: i64) -> String {
     let age = Duration::from_millis(now_ms.abs_diff(alert.opened_ms));
-    format!(
-        "{} ({}), open for {}",
-        transition::headline(alert),
-        alert.channel,
-        approximate_duration(age)
-    )
+    let age = approximate_duration(age);
+    let headline = transition::headline(alert);
+    format!("{headline} ({}), open for {age}", alert.channel)
 }

@@ -86,11 +86,8 @@ pub fn ack_denial(
         && let Some(name) = login.and_then(Login::account)
     {
         // Earlier pages were for a deleted account of the same name.
-        let reused_ms = access
-            .cache()
-            .account(name)
-            .and_then(|it| it.name_reused_ms);
-        let since_ms = reused_ms.unwrap_or(0);
+        let reused_ms = access.cache().account(name).map(|it| it.name_reused_ms);
+        let since_ms = reused_ms.flatten().unwrap_or(0);
         let has_rung =
             |skip: &Skip| skip.recipient == *name && skip.rings() && skip.at_ms > since_ms;
         if Skip::all(alert).iter().any(has_rung)

@@ -13,6 +13,7 @@ use hubbub_auth::records::{Account, Role};
 use hubbub_hub::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, Provider, Providers, VapidKey};
 use hubbub_shared::names::{Pattern, fold_case};
+use hubbub_store::repository::alerts::Alert;
 use hubbub_store::repository::destinations::{self, DestinationId, StoredDestination};
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::repository::{oncall, providers};
@@ -94,10 +95,7 @@ impl DeliveryTable {
     }
 
     /// Reads a table. Only the destinations that have changed since `previous` are read, if that is known.
-    pub(super) fn load(
-        sql: &mut dyn Sql,
-        previous: &DeliveryTable,
-    ) -> Result<DeliveryTable, Error> {
+    pub(super) fn load(sql: &mut dyn Sql, previous: &DeliveryTable) -> Result<Self, Error> {
         // Read the version first. If the rows are newer, the next refresh reads them again.
         let version = destinations::version(sql)?;
         let mut table = DeliveryTable {
@@ -224,10 +222,7 @@ impl DeliveryTable {
 
     fn index_wildcards(&mut self) {
         let mut tree = PatternTree::default();
-        let patterns = self
-            .by_pattern
-            .keys()
-            .filter(|key| key.contains(['*', '>']));
+        let patterns = self.by_pattern.keys().filter(|it| it.contains(['*', '>']));
         for pattern in patterns.flat_map(|key| Pattern::parse(key)) {
             tree.insert(Wildcard(pattern));
         }
@@ -282,6 +277,25 @@ impl DeliveryTable {
         self.rotations.get(&fold_case(name))
     }
 
+    /// Returns the policy that `alert` follows at `at_ms`; see [`Policies::select`].
+    pub fn policy_of(&self, alert: &Alert, at_ms: i64) -> Option<&Policy> {
+        self.policies.select(&alert.channel, alert.priority, at_ms)
+    }
+
+    /// Returns the first time after `at_ms` at which the alerts of `channel` may change their policy,
+    /// or a rotation of `policy` hands over. Returns `i64::MAX` if there is none.
+    pub(crate) fn next_change_ms(&self, policy: Option<&Policy>, channel: &str, at_ms: i64) -> i64 {
+        let policies = self.policies.iter();
+        let hours = policies
+            .filter(|other| other.filter.has_hours() && other.matching_pattern(channel).is_some())
+            .map(|other| other.filter.is_open(at_ms).1);
+        let recipients = policy.into_iter().flat_map(Policy::recipients);
+        let hand_overs = recipients
+            .filter_map(|recipient| self.rotation(recipient.rotation()?))
+            .map(|rotation| rotation.shift_at(at_ms).period.end);
+        hours.chain(hand_overs).min().unwrap_or(i64::MAX)
+    }
+
     /// Returns the destinations that may forward a channel's messages at `now_ms`, regardless of their
     /// conditions. Routes come first, because a contact method with the same address skips what its
     /// person has read.
@@ -332,22 +346,23 @@ impl DeliveryTable {
 
     /// Returns the silence that ends last among those that cover `channel` at `now_ms`.
     pub fn silence(&self, channel: &str, now_ms: i64) -> Option<&Silence> {
-        self.silences(now_ms)
-            .filter(|(pattern, silence)| {
-                silence.has_begun(now_ms) && self.private.matches(pattern, channel)
-            })
-            .map(|(_, silence)| silence)
+        self.silences_of(channel, now_ms)
+            .filter(|silence| silence.has_begun(now_ms))
             .max_by_key(|silence| silence.until_ms)
     }
 
     /// Returns when the next planned silence of `channel` begins after `now_ms`.
     pub(crate) fn next_silence_ms(&self, channel: &str, now_ms: i64) -> Option<i64> {
+        let all = self.silences_of(channel, now_ms);
+        let planned = all.filter(|silence| !silence.has_begun(now_ms));
+        planned.map(|silence| silence.since_ms).min()
+    }
+
+    /// Iterates over the current and planned silences that cover `channel`.
+    fn silences_of<'a>(&'a self, channel: &str, now_ms: i64) -> impl Iterator<Item = &'a Silence> {
         self.silences(now_ms)
-            .filter(|(pattern, silence)| {
-                !silence.has_begun(now_ms) && self.private.matches(pattern, channel)
-            })
-            .map(|(_, silence)| silence.since_ms)
-            .min()
+            .filter(move |(pattern, _)| self.private.matches(pattern, channel))
+            .map(|(_, silence)| silence)
     }
 
     /// Returns when that [silence](Self::silence) ends, in milliseconds since the Unix epoch.

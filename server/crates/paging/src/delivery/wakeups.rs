@@ -34,10 +34,8 @@ impl Wakeups {
 
     /// Returns the number of destinations that have received new jobs.
     pub fn destination_count(&self) -> u64 {
-        self.destinations
-            .values()
-            .filter(|jobs| jobs.bytes > 0)
-            .count() as u64
+        let jobs = self.destinations.values();
+        jobs.filter(|jobs| jobs.bytes > 0).count() as u64
     }
 
     /// Records that the named queue has a new or earlier job.

@@ -9,7 +9,7 @@ use super::wakeups::Wakeups;
 use hubbub_hub::{Item, Principal};
 use hubbub_notify::{Invalid, Target, new_signing_secret};
 use hubbub_shared::encoding::Payload;
-use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
+use hubbub_store::repository::destinations::{self, Definition, StoredDestination};
 use hubbub_store::repository::queue::{self, Job, NewJob};
 use hubbub_store::{Error, Sql, repository};
 use std::fmt;
@@ -118,10 +118,13 @@ impl Watchdog {
 
     fn find(&self, sql: &mut dyn Sql) -> Result<Option<StoredDestination>, Error> {
         let routes = destinations::with_fingerprint(sql, &self.0.fingerprint)?;
-        Ok(routes
-            .into_iter()
-            .find(|route| route.definition.source.as_deref() == Some(SOURCE)))
+        Ok(routes.into_iter().find(is_watchdog))
     }
+}
+
+/// Returns `true` for the route to an outside monitor.
+fn is_watchdog(route: &StoredDestination) -> bool {
+    route.definition.source.as_deref() == Some(SOURCE)
 }
 
 /// Deletes the routes to other monitors than `current`, which remain from an earlier configuration.
@@ -130,34 +133,23 @@ pub fn delete_other_routes(sql: &mut dyn Sql, current: Option<&Watchdog>) -> Res
     let is_current = |route: &Definition| current.is_some_and(|own| own.0.target == route.target);
     let others: Vec<_> = destinations::added_by(sql, &Principal::Operator)?
         .iter()
-        .filter(|route| {
-            route.definition.source.as_deref() == Some(SOURCE) && !is_current(&route.definition)
-        })
+        .filter(|route| is_watchdog(route) && !is_current(&route.definition))
         .map(|route| route.id)
         .collect();
     destinations::delete(sql, &others)
 }
 
-/// Returns the id of a watchdog's route whose pings have been failing for two minutes at `now_ms`,
+/// Returns `true` if the pings on a watchdog's route have been failing for two minutes at `now_ms`,
 /// in milliseconds since the Unix epoch.
-pub fn failing_route(
-    sql: &mut dyn Sql,
-    table: &DeliveryTable,
-    now_ms: i64,
-) -> Result<Option<DestinationId>, Error> {
-    let ids: Vec<_> = table
-        .subscribed_to(SOURCE)
-        .iter()
-        .map(|route| route.id)
-        .collect();
+pub fn is_failing(sql: &mut dyn Sql, table: &DeliveryTable, now_ms: i64) -> Result<bool, Error> {
+    let ids = Vec::from_iter(table.subscribed_to(SOURCE).iter().map(|route| route.id));
     if ids.is_empty() {
-        return Ok(None);
+        return Ok(false);
     }
-    let failing = destinations::load(sql, &ids)?.into_iter().find(|route| {
+    Ok(destinations::load(sql, &ids)?.iter().any(|route| {
         let since_ms = route.status.success_ms.unwrap_or(route.created_ms);
         route.status.is_failing && now_ms.abs_diff(since_ms) >= MAX_FAILURE_MS
-    });
-    Ok(failing.map(|route| route.id))
+    }))
 }
 
 /// Returns `true` for a ping that has waited for too long to prove anything.

@@ -73,6 +73,14 @@ impl Default for Policy {
 }
 
 impl Policy {
+    /// Returns the policy's patterns. That of the default policy is `>`.
+    pub fn patterns(&self) -> Vec<&str> {
+        match &self.channels[..] {
+            [] => vec![">"],
+            channels => channels.iter().map(Pattern::as_str).collect(),
+        }
+    }
+
     /// Iterates over the recipients of all steps.
     pub fn recipients(&self) -> impl Iterator<Item = &Recipient> {
         self.steps.iter().flat_map(|step| &step.recipients)
@@ -110,10 +118,7 @@ impl Policy {
 
     /// Returns the policy's most specific pattern that matches `channel`.
     pub fn matching_pattern(&self, channel: &str) -> Option<&Pattern> {
-        let matching = self
-            .channels
-            .iter()
-            .filter(|pattern| pattern.matches(channel));
+        let matching = self.channels.iter().filter(|it| it.matches(channel));
         matching.max_by_key(|pattern| specificity(pattern))
     }
 }
@@ -195,13 +200,14 @@ impl Policies {
         let candidates = self.named.iter().filter_map(|policy| {
             let Policy { filter, name, .. } = policy;
             let pattern = policy.matching_pattern(channel)?;
+            let lowest = filter.min_priority();
             let rank = (
                 specificity(pattern),
-                filter.min_priority(),
+                lowest,
                 filter.has_hours(),
                 Reverse(name),
             );
-            (priority >= filter.min_priority() && filter.is_open(at_ms).0).then_some((rank, policy))
+            (priority >= lowest && filter.is_open(at_ms).0).then_some((rank, policy))
         });
         let best = candidates.max_by(|(rank, _), (other, _)| rank.cmp(other));
         let has_default = priority >= self.default.filter.min_priority() || channel == HUB_ALERTS;

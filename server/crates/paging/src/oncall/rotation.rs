@@ -304,9 +304,7 @@ impl Rotation {
 
     /// Iterates over the people of the schedule at `now_ms` and of a pending edit.
     pub fn participants(&self, now_ms: i64) -> impl Iterator<Item = &AccountId> {
-        let current = self
-            .versions
-            .partition_point(|version| version.applies_ms <= now_ms);
+        let current = self.versions.partition_point(|it| it.applies_ms <= now_ms);
         let versions = &self.versions[current.saturating_sub(1)..];
         versions.iter().flat_map(|version| &version.schedule.people)
     }
@@ -351,16 +349,7 @@ impl Rotation {
             return None;
         }
 
-        let mut ended = self.overrides.len() - self.overrides(now_ms).count();
-        self.overrides.retain(|old| {
-            let limit_ms = if ended > MAX_HISTORY {
-                now_ms
-            } else {
-                now_ms - HISTORY_MS
-            };
-            ended -= usize::from(old.period.end <= limit_ms);
-            old.period.end > limit_ms
-        });
+        self.forget_overrides(now_ms);
         self.last_override_id += 1;
         self.overrides.push(Override {
             id: self.last_override_id,
@@ -369,6 +358,17 @@ impl Rotation {
             keeps_hours,
         });
         self.overrides.last()
+    }
+
+    /// Removes the ended overrides that exceed [`HISTORY_MS`] or [`MAX_HISTORY`].
+    fn forget_overrides(&mut self, now_ms: i64) {
+        let mut ended = self.overrides.len() - self.overrides(now_ms).count();
+        self.overrides.retain(|old| {
+            let retention_ms = if ended > MAX_HISTORY { 0 } else { HISTORY_MS };
+            let is_kept = old.period.end > now_ms - retention_ms;
+            ended -= usize::from(!is_kept);
+            is_kept
+        });
     }
 
     /// Removes an override. Returns `false` if there is none with this id.
@@ -456,13 +456,10 @@ impl Rotation {
     /// Returns the version at `at_ms`, unless the rotation has not begun, and the period of that.
     fn version_at(&self, at_ms: i64) -> (Option<&Version>, Range<i64>) {
         let count = self.versions.partition_point(|it| it.applies_ms <= at_ms);
-        let version = self.versions[..count].last();
-        let start_ms = version.map_or(i64::MIN, |it| it.applies_ms);
-        let end_ms = self
-            .versions
-            .get(count)
-            .map_or(i64::MAX, |it| it.applies_ms);
-        (version, start_ms..end_ms)
+        let (begun, pending) = self.versions.split_at(count);
+        let start_ms = begun.last().map_or(i64::MIN, |it| it.applies_ms);
+        let end_ms = pending.first().map_or(i64::MAX, |it| it.applies_ms);
+        (begun.last(), start_ms..end_ms)
     }
 
     /// Returns whether `at_ms` is inside the hours, if there are any, and a period in which that stays so.

@@ -5,6 +5,8 @@
 
 use super::queue::{self, NewJob, QueueId};
 use crate::{Error, FromRow, Row, Sql, SqlExt};
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::principal::Principal;
@@ -93,6 +95,25 @@ impl Alert {
             (Some(_), _) => AlertState::Resolved,
             (None, Some(_)) => AlertState::Acked,
             (None, None) => AlertState::Open,
+        }
+    }
+
+    /// Returns `true` if the alert is open or acknowledged.
+    pub fn is_unresolved(&self) -> bool {
+        self.resolved_ms.is_none()
+    }
+
+    /// Returns the stored headers of the latest `open` message.
+    pub fn headers(&self) -> Headers<'_> {
+        Headers::trusted(self.headers.as_deref())
+    }
+
+    /// Returns the stored payload of the latest `open` message.
+    pub fn payload(&self) -> Payload<'_> {
+        if self.is_json {
+            Payload::Json(&self.payload)
+        } else {
+            Payload::Text(&self.payload)
         }
     }
 }
@@ -215,6 +236,11 @@ pub fn get(sql: &mut dyn Sql, id: AlertId) -> Result<Option<Alert>, Error> {
 pub fn latest(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Alert>, Error> {
     let select = select!("channel = $1 AND key = $2 ORDER BY id DESC LIMIT 1");
     sql.query_opt(select, &[&channel, &key])
+}
+
+/// Returns the open or acknowledged occurrence of an alert.
+pub fn unresolved(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Alert>, Error> {
+    Ok(latest(sql, channel, key)?.filter(Alert::is_unresolved))
 }
 
 /// Returns the open occurrence that has followed a resolved one.

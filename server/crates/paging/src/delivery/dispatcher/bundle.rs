@@ -66,10 +66,9 @@ pub(super) fn admit(
     bucket.charge(Duration::from_millis(cost_ms as u64), now_ms);
     let left_ms = now_ms + capacity_ms(priority) - bucket.full_at;
     let (competitors, senders) = destinations::count_due_pages(sql, destination.id, priority)?;
-    let owner = if senders <= MAX_SENDERS {
-        job.owner.as_deref()
-    } else {
-        None
+    let owner = match senders {
+        ..=MAX_SENDERS => job.owner.as_deref(),
+        _ => None,
     };
 
     if left_ms >= 0 {
@@ -123,10 +122,7 @@ fn admit_paid(
     let mut sent = destinations::paid_pages(sql, destination.id)?;
     sent.retain(|at_ms| (0..window_ms).contains(&(now_ms - at_ms)));
     let after_interval_ms = sent.last().map(|at_ms| at_ms + interval_ms);
-    let after_window_ms = sent
-        .iter()
-        .nth_back(limit - 1)
-        .map(|at_ms| at_ms + window_ms);
+    let after_window_ms = sent.iter().nth_back(limit - 1).map(|ms| ms + window_ms);
     if let Some(until_ms) = after_interval_ms.max(after_window_ms)
         && until_ms > now_ms
     {

@@ -16,12 +16,12 @@ use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_SENDER, overlap};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
-use hubbub_store::Error;
 use hubbub_store::repository::alerts::{self, Alert};
 use hubbub_store::repository::conversations;
 use hubbub_store::repository::destinations::{self, DestinationId, LEASE_DURATION};
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{self, ClaimOrder, Job};
+use hubbub_store::{Error, Sql};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,9 +45,12 @@ pub(super) struct Claimed {
 
 /// The result of [`claim`] for one destination.
 pub(super) struct Claim {
+    pub destination: DestinationId,
     pub jobs: Vec<Claimed>,
     /// Whether the destination may have more due jobs.
     pub has_more: bool,
+    /// The new state of the destination's buckets.
+    pub buckets: Buckets,
 }
 
 /// The disposition of a claimed job.
@@ -64,14 +67,11 @@ enum Decision {
 pub(super) fn claim(
     recorder: &mut Recorder<'_>,
     requests: &[(DestinationId, usize, Buckets)],
-) -> Result<Vec<(DestinationId, Claim, Buckets)>, Error> {
+) -> Result<Vec<Claim>, Error> {
     if requests.is_empty() {
         return Ok(Vec::new());
     }
-    let ids: Vec<_> = requests
-        .iter()
-        .map(|(destination, ..)| *destination)
-        .collect();
+    let ids: Vec<_> = requests.iter().map(|(id, ..)| *id).collect();
     let table = recorder.table;
     let active = destinations::active(recorder.sql, &ids)?;
 
@@ -84,21 +84,21 @@ pub(super) fn claim(
             _ => continue,
         };
         if destination.person().is_some() && !buckets.collapse(recorder.sql, id, recorder.now_ms)? {
-            let claim = Claim {
+            claims.push(Claim {
+                destination: id,
                 jobs: Vec::new(),
                 has_more: true,
-            };
-            claims.push((id, claim, buckets));
+                buckets,
+            });
         } else {
             ready.push((destination, buckets));
             queues.push((&**destination, max_jobs));
         }
     }
 
-    let leased = lease(recorder, &queues)?;
-    for ((destination, mut buckets), due) in ready.into_iter().zip(leased) {
-        let claim = check_jobs(recorder, destination, &due, &mut buckets)?;
-        claims.push((destination.id, claim, buckets));
+    let leased = lease(recorder.sql, &queues)?;
+    for ((destination, buckets), due) in ready.into_iter().zip(leased) {
+        claims.push(check_jobs(recorder, destination, &due, buckets)?);
     }
     Ok(claims)
 }
@@ -106,29 +106,16 @@ pub(super) fn claim(
 /// Leases up to the given number of jobs from each destination: those about alerts if any are due, and
 /// otherwise ordinary ones.
 fn lease(
-    recorder: &mut Recorder<'_>,
+    sql: &mut dyn Sql,
     destinations: &[(&Destination, usize)],
 ) -> Result<Vec<Vec<Job>>, Error> {
     let mut claim = |queues: Vec<_>, order| {
-        queue::claim_many(
-            recorder.sql,
-            &queues,
-            MAX_CLAIM_BYTES,
-            LEASE_DURATION,
-            order,
-        )
+        queue::claim_many(sql, &queues, MAX_CLAIM_BYTES, LEASE_DURATION, order)
     };
     // Pages that people read are leased one at a time, because each may bundle the others.
-    let queues = destinations.iter().map(|(destination, max_jobs)| {
-        (
-            destination.id,
-            if destination.can_bundle() {
-                1
-            } else {
-                *max_jobs
-            },
-        )
-    });
+    let queues = destinations
+        .iter()
+        .map(|&(it, max_jobs)| (it.id, if it.can_bundle() { 1 } else { max_jobs }));
     let mut leased = claim(queues.collect(), ClaimOrder::Priority)?;
 
     let (queues, slots): (_, Vec<_>) = std::iter::zip(destinations, &mut leased)
@@ -146,20 +133,21 @@ fn check_jobs(
     recorder: &mut Recorder<'_>,
     destination: &Arc<Destination>,
     due: &[Job],
-    buckets: &mut Buckets,
+    mut buckets: Buckets,
 ) -> Result<Claim, Error> {
     let table = recorder.table;
     let access = &recorder.service.access;
     let mut jobs = Vec::new();
     for job in due {
-        let (mut delivery, message) = match envelope::decode::<DeliveryJob>(job) {
+        let decoded = match envelope::decode::<DeliveryJob>(job) {
             Ok(decoded) => decoded,
             Err(error) => {
                 recorder.fail(&Attempt::new(destination, job, None), &error.message)?;
                 continue;
             }
         };
-        let mut attempt = Attempt::new(destination, job, Some((&delivery, &message)));
+        let mut attempt = Attempt::new(destination, job, Some(&decoded));
+        let (mut delivery, message) = decoded;
         if destination.definition.is_ended {
             recorder.fail(&attempt, "the target no longer exists")?;
             continue;
@@ -170,40 +158,45 @@ fn check_jobs(
             Decision::Send => decide(recorder, destination, job, &delivery, &message)?,
             decision => decision,
         };
-        if matches!(decision, Decision::Send) && attempt.is_page() && destination.can_bundle() {
+        match decision {
+            Decision::Send => {}
+            Decision::Postpone(delay) => {
+                queue::postpone(recorder.sql, &[job.lease], delay)?;
+                continue;
+            }
+            Decision::Cancel(reason) => {
+                recorder.cancel(&attempt, job.attempts - 1, reason.as_deref())?;
+                continue;
+            }
+        }
+        if attempt.is_page() && destination.can_bundle() {
             let Some(bundled) = bundle::admit(recorder, destination, job, attempt.priority)? else {
                 continue;
             };
             delivery.more = bundled.len() as u64;
             attempt.bundled = bundled.into();
         }
-        match decision {
-            Decision::Postpone(delay) => drop(queue::postpone(recorder.sql, &[job.lease], delay)?),
-            Decision::Cancel(reason) => {
-                recorder.cancel(&attempt, job.attempts - 1, reason.as_deref())?
-            }
-            Decision::Send => {
-                if destination.person().is_some() && job.attempts == 1 {
-                    buckets.charge(&delivery.subject, recorder.now_ms);
-                }
-                let mut notification = if let Some(channel) = &job.channel
-                    && table.withholds(destination, channel, access)
-                {
-                    withhold(to_notification(job, delivery, message, None))
-                } else {
-                    let token = ack_token(recorder, &attempt)?;
-                    to_notification(job, delivery, message, token)
-                };
-                mark_emergency(recorder, &mut attempt, &mut notification)?;
-                jobs.push(Claimed {
-                    attempt,
-                    notification,
-                });
-            }
+        if destination.person().is_some() && job.attempts == 1 {
+            buckets.charge(&delivery.subject, recorder.now_ms);
         }
+
+        let mut notification = if let Some(channel) = &job.channel
+            && table.withholds(destination, channel, access)
+        {
+            withhold(to_notification(job, delivery, message, None))
+        } else {
+            to_notification(job, delivery, message, ack_token(recorder, &attempt)?)
+        };
+        mark_emergency(recorder, &mut attempt, &mut notification)?;
+        jobs.push(Claimed {
+            attempt,
+            notification,
+        });
     }
     Ok(Claim {
+        destination: destination.id,
         jobs,
+        buckets,
         has_more: !due.is_empty(),
     })
 }
@@ -284,10 +277,8 @@ fn decide(
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
     if let Err(obstacle) = destination.authorize(channel, access, now_ms) {
         let recipient = destination.person().unwrap_or("the route");
-        return Ok(Decision::Cancel(Some(format!(
-            "{recipient} {}",
-            obstacle.predicate(recipient)
-        ))));
+        let reason = format!("{recipient} {}", obstacle.predicate(recipient));
+        return Ok(Decision::Cancel(Some(reason)));
     }
     let priority = job::priority(&message.headers);
     let silenced_until = channel.and_then(|channel| table.silenced_until(channel, now_ms));
@@ -316,9 +307,7 @@ fn decide(
         if let Some(alert) = &alert
             && notice.reason.is_page()
             && !notice.is_forwarded
-            && let paged =
-                Coverage::new(table, access).paged(&alert.channel, alert.priority, now_ms)
-            && !(paged.iter().any(|other| other.id == destination.id)
+            && !(Coverage::new(table, access).pages(alert, destination.id, now_ms)
                 && alerts::is_in_current_round(recorder.sql, notice.record)?)
         {
             let reason = "the escalation policy no longer pages this target";
@@ -362,12 +351,10 @@ fn decide_orphan(
         return Ok(Decision::Send);
     };
     let recipients = alerts::recipients(recorder.sql, alert.id)?;
-    let is_recipient = recipients
-        .iter()
-        .any(|paged| paged.destination == destination.id);
+    let is_recipient = recipients.iter().any(|it| it.destination == destination.id);
     if alerts::wants_follow_up(recorder.sql, alert.id, destination.id)? {
         Ok(Decision::Cancel(None))
-    } else if is_recipient && alert.resolved_ms.is_none() {
+    } else if is_recipient && alert.is_unresolved() {
         // That page is still waiting or was bundled, so it may get no resolution of its own.
         Ok(Decision::Postpone(RECHECK_INTERVAL))
     } else {
@@ -452,10 +439,8 @@ fn mark_emergency(
 /// Removes everything from a notification about an alert that comes from its private channel.
 fn withhold(mut notification: OutboundMessage) -> OutboundMessage {
     let mut headers = Headers::default();
-    headers.set(
-        "priority",
-        &job::priority(&notification.message.headers).to_string(),
-    );
+    let priority = job::priority(&notification.message.headers);
+    headers.set("priority", &priority.to_string());
     if let OutboundKind::Alert(alert) = &mut notification.kind {
         alert.key = alert.id.to_string();
         alert.by = None;
@@ -476,6 +461,7 @@ fn to_notification(
     ack_token: Option<String>,
 ) -> OutboundMessage {
     let channel = delivery.source(job).map(str::to_owned);
+    let is_stored = job.channel.is_some();
     let kind = match delivery.subject {
         JobSubject::Message => OutboundKind::Message,
         JobSubject::Mention => OutboundKind::Mention,
@@ -494,10 +480,7 @@ fn to_notification(
     };
     OutboundMessage {
         id: delivery.notification_id,
-        message_id: job
-            .channel
-            .as_ref()
-            .map(|_| delivery.message.id.to_string()),
+        message_id: is_stored.then(|| delivery.message.id.to_string()),
         channel,
         from: delivery.message.from,
         at_ms: delivery.message.at_ms,

@@ -74,7 +74,7 @@ struct Batch {
 }
 
 struct BatchOutput {
-    claims: Vec<(DestinationId, Claim, Buckets)>,
+    claims: Vec<Claim>,
     wakeups: Wakeups,
 }
 
@@ -103,9 +103,8 @@ impl Batch {
         let mut recorder = Recorder::new(sql, &table, cache)?;
         recorder.record(&self.attempts)?;
 
-        let claims = claim::claim(&mut recorder, &self.claims)?;
         Ok(BatchOutput {
-            claims,
+            claims: claim::claim(&mut recorder, &self.claims)?,
             wakeups: recorder.wakeups,
         })
     }
@@ -113,7 +112,6 @@ impl Batch {
 
 struct Dispatcher {
     service: Arc<DeliveryService>,
-    engine: Engine,
     max_backlog_bytes: usize,
     events: FuturesUnordered<BoxFuture<'static, DispatchEvent>>,
     scheduler: Scheduler<Claimed>,
@@ -143,10 +141,9 @@ pub async fn run(
     max_backlog_bytes: usize,
     stop: impl Future + Send + 'static,
 ) {
-    rt::spawn(purge_deleted_destinations(engine.clone()));
+    rt::spawn(purge_deleted_destinations(engine));
     let mut dispatcher = Dispatcher {
         service,
-        engine,
         max_backlog_bytes,
         events: FuturesUnordered::new(),
         scheduler: Scheduler::default(),
@@ -187,9 +184,8 @@ impl Dispatcher {
 
             // The poll is a periodic event. Only waiting jobs need an earlier look.
             let mut event = if self.scheduler.has_waiting() {
-                rt::timeout_at(now + PARALLEL_AFTER / 2, self.events.next())
-                    .await
-                    .flatten()
+                let deadline = now + PARALLEL_AFTER / 2;
+                rt::timeout_at(deadline, self.events.next()).await.flatten()
             } else {
                 self.events.next().await
             };
@@ -233,29 +229,28 @@ impl Dispatcher {
                 self.is_stopping = true;
                 self.add_event(rt::sleep(STOP_GRACE).map(|()| DispatchEvent::Abort));
             }
-            DispatchEvent::Abort => self
-                .pending
-                .released
-                .extend(std::mem::take(&mut self.leases)),
+            DispatchEvent::Abort => {
+                let leases = std::mem::take(&mut self.leases);
+                self.pending.released.extend(leases);
+            }
         }
     }
 
     fn await_wakeup(&mut self) {
         let wakeups = self.service.wakeups.1.clone();
-        self.add_event(
-            async move { DispatchEvent::Woken(wakeups.recv().await.unwrap_or_default()) },
-        );
+        let received = async move { wakeups.recv().await.unwrap_or_default() };
+        self.add_event(received.map(DispatchEvent::Woken));
     }
 
     /// Looks for retries that have become due, and for the jobs of other servers.
     fn poll_after(&mut self, delay: Duration) {
         let cache = self.service.clone();
-        let store = self.engine.store.clone();
         self.add_event(async move {
             rt::sleep(delay).await;
             if cache.table().is_empty() {
                 return DispatchEvent::Polled(Vec::new());
             }
+            let store = &cache.engine.store;
             let due = store.query(Tenant::default().id, |sql| destinations::with_due_jobs(sql));
             DispatchEvent::Polled(due.await.unwrap_or_default())
         });
@@ -288,12 +283,9 @@ impl Dispatcher {
         let table = self.service.table();
         let now = Now::read();
         self.scheduler.prune(now.instant);
-        self.buckets
-            .retain(|_, buckets| !buckets.are_full(now.unix_ms));
-        self.unmeasured
-            .retain(|destination, _| table.get(*destination).is_some());
-        self.failing
-            .retain(|destination| table.get(*destination).is_some());
+        self.buckets.retain(|_, it| !it.are_full(now.unix_ms));
+        self.unmeasured.retain(|id, _| table.get(*id).is_some());
+        self.failing.retain(|id| table.get(*id).is_some());
     }
 
     fn start_send(&mut self, Start { pool, job }: Start<Claimed>) {
@@ -363,10 +355,8 @@ impl Dispatcher {
         let batch = Arc::new(batch);
         let input = batch.clone();
         let cache = self.service.clone();
-        let commit = self
-            .engine
-            .store
-            .transact_without_fsync(move |sql| input.write(sql, &cache));
+        let store = &self.service.engine.store;
+        let commit = store.transact_without_fsync(move |sql| input.write(sql, &cache));
         self.add_event(commit.map(|result| DispatchEvent::Committed(batch, result)));
     }
 
@@ -376,9 +366,8 @@ impl Dispatcher {
         let Ok(output) = result else {
             // Keep the results, so that accepted jobs are not sent again. The poll finds the destinations
             // that were to be claimed.
-            self.pending
-                .attempts
-                .splice(..0, batch.attempts.iter().cloned());
+            let attempts = batch.attempts.iter().cloned();
+            self.pending.attempts.splice(..0, attempts);
             self.pending.released.extend(&batch.released);
             self.pending.refunds.extend(batch.refunds.iter().cloned());
             self.commit_at = now + POLL_INTERVAL / 2;
@@ -386,13 +375,12 @@ impl Dispatcher {
         };
 
         self.service.wake(output.wakeups);
-        for (destination, claim, buckets) in output.claims {
-            self.buckets.insert(destination, buckets);
+        for claim in output.claims {
+            let destination = claim.destination;
+            self.buckets.insert(destination, claim.buckets);
             if claim.has_more {
-                let is_urgent = claim
-                    .jobs
-                    .last()
-                    .is_some_and(|job| job.attempt.alert.is_some());
+                let last = claim.jobs.last();
+                let is_urgent = last.is_some_and(|job| job.attempt.alert.is_some());
                 self.mark_due(destination, is_urgent);
             }
             for job in claim.jobs {
@@ -410,20 +398,10 @@ impl Dispatcher {
             Some(_) => self.max_backlog_bytes.min(MAX_PERSON_BACKLOG_BYTES),
             None => self.max_backlog_bytes,
         };
-        let threshold = max_bytes / BACKLOG_CHECK_DIVISOR;
-        if self
-            .unmeasured
-            .get(&id)
-            .is_none_or(|bytes| *bytes <= threshold)
-        {
-            return;
-        }
-
-        if self.trimming.insert(id) {
+        let unmeasured = self.unmeasured.get(&id).copied().unwrap_or(0);
+        if unmeasured > max_bytes / BACKLOG_CHECK_DIVISOR && self.trimming.insert(id) {
             self.unmeasured.remove(&id);
-            let cache = self.service.clone();
-            let engine = self.engine.clone();
-            let trimmed = trim_backlog(cache, engine, destination, max_bytes);
+            let trimmed = trim_backlog(self.service.clone(), destination, max_bytes);
             // After an error, the next new jobs trigger another attempt.
             self.add_event(trimmed.map(move |_| DispatchEvent::Trimmed(id)));
         }
@@ -433,17 +411,15 @@ impl Dispatcher {
 /// Fails a destination's oldest jobs until the rest fit into `max_bytes`.
 async fn trim_backlog(
     cache: Arc<DeliveryService>,
-    engine: Engine,
     destination: Arc<Destination>,
     max_bytes: usize,
 ) -> Result<(), ProtocolError> {
-    let store = &engine.store;
+    let store = &cache.engine.store;
     let id = destination.id;
-    let excess = store
-        .query(Tenant::default().id, move |sql| {
-            destinations::excess_jobs(sql, id, max_bytes)
-        })
-        .await?;
+    let read = store.query(Tenant::default().id, move |sql| {
+        destinations::excess_jobs(sql, id, max_bytes)
+    });
+    let excess = read.await?;
 
     let evict = |jobs: &[i64]| {
         let cache = cache.clone();

@@ -4,7 +4,7 @@
 use super::bundle;
 use crate::delivery::destination::{Destination, Purpose};
 use crate::delivery::emergency::{self, EmergencyTimer};
-use crate::delivery::enqueue::enqueue_report;
+use crate::delivery::enqueue::Notice;
 use crate::delivery::job::{
     self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
 };
@@ -67,7 +67,7 @@ impl Attempt {
     pub(super) fn new(
         destination: &Arc<Destination>,
         job: &Job,
-        content: Option<(&DeliveryJob, &ItemBuf<'_>)>,
+        content: Option<&(DeliveryJob, ItemBuf<'_>)>,
     ) -> Attempt {
         Attempt {
             destination: destination.clone(),
@@ -184,14 +184,6 @@ impl<'a> Recorder<'a> {
         self.expedite_successor(attempt, notice)
     }
 
-    /// Returns the state of a notification's alert, or `None` if it was deleted with its channel.
-    pub(super) fn alert_state(
-        &mut self,
-        notice: &AlertNotice,
-    ) -> Result<Option<AlertState>, Error> {
-        Ok(alerts::get(self.sql, notice.alert)?.map(|alert| alert.state()))
-    }
-
     /// Makes a destination's job with this key the next of at least `priority`.
     pub(super) fn expedite(
         &mut self,
@@ -226,7 +218,7 @@ impl<'a> Recorder<'a> {
             envelope.failure = Some(failure.clone());
         });
         let has_channel = match &attempt.alert {
-            Some(notice) => self.alert_state(notice)?.is_some(),
+            Some(notice) => alerts::get(self.sql, notice.alert)?.is_some(),
             None => true,
         };
         if let Some(metadata) = dead_letter
@@ -257,10 +249,7 @@ impl<'a> Recorder<'a> {
 
         for job in queue::load(self.sql, jobs)? {
             let content = envelope::decode::<DeliveryJob>(&job).ok();
-            let content = content
-                .as_ref()
-                .map(|(delivery, message)| (delivery, message));
-            let attempt = Attempt::new(destination, &job, content);
+            let attempt = Attempt::new(destination, &job, content.as_ref());
             if !self.is_page_of_open_alert(&attempt)? {
                 self.fail(&attempt, REASON)?;
             }
@@ -293,11 +282,8 @@ impl<'a> Recorder<'a> {
         let must_arrive = self.is_page_of_open_alert(attempt)?;
         let is_overdue = Duration::from_millis(age_ms.max(0) as u64) + delay >= OVERDUE;
         // What a member only follows must not wake the admins.
-        let is_chat = attempt.destination.person().is_some()
-            && attempt
-                .alert
-                .as_ref()
-                .is_some_and(|notice| notice.is_forwarded);
+        let is_forwarded = attempt.alert.as_ref().is_some_and(|it| it.is_forwarded);
+        let is_chat = is_forwarded && attempt.destination.person().is_some();
         if must_arrive && !is_chat && (is_overdue || outcome.verdict == Verdict::Gone) {
             destinations::record_failed_page(self.sql, destination, attempt.priority)?;
         }
@@ -353,12 +339,8 @@ impl<'a> Recorder<'a> {
         if groups::lock_job(self.sql, attempt.lease)?.is_none() {
             return Ok(());
         }
-        alerts::update_delivery(
-            self.sql,
-            notice.record,
-            DeliveryState::Retrying,
-            Some(error),
-        )?;
+        let state = DeliveryState::Retrying;
+        alerts::update_delivery(self.sql, notice.record, state, Some(error))?;
 
         let pending = alerts::pending_notices(self.sql, notice.alert, attempt.destination.id)?;
         let mut later = pending.iter().filter(|other| other.record > notice.record);
@@ -371,7 +353,8 @@ impl<'a> Recorder<'a> {
     fn is_page_of_open_alert(&mut self, attempt: &Attempt) -> Result<bool, Error> {
         match &attempt.alert {
             Some(notice) if notice.reason.is_page() => {
-                Ok(self.alert_state(notice)? == Some(AlertState::Open))
+                let alert = alerts::get(self.sql, notice.alert)?;
+                Ok(alert.is_some_and(|alert| alert.state() == AlertState::Open))
             }
             _ => Ok(false),
         }
@@ -380,7 +363,7 @@ impl<'a> Recorder<'a> {
     /// Deletes a device whose subscription has expired, or disables any other destination.
     fn end_destination(&mut self, attempt: &Attempt, error: &str) -> Result<(), Error> {
         let id = attempt.destination.id;
-        let Some(definition) = self.definition(id)? else {
+        let Some(mut definition) = self.definition(id)? else {
             return Ok(());
         };
         let consequence = if definition.is_device {
@@ -394,10 +377,7 @@ impl<'a> Recorder<'a> {
             self.wakeups.add_queue(PURGE_QUEUE);
             return destinations::delete(self.sql, &[id]);
         }
-        let definition = Definition {
-            is_ended: true,
-            ..definition
-        };
+        definition.is_ended = true;
         destinations::update(self.sql, id, &definition)?;
         // The remaining jobs fail when they are claimed.
         destinations::retry_now(self.sql, id)
@@ -405,21 +385,18 @@ impl<'a> Recorder<'a> {
 
     /// Stores the new address of a target that has moved.
     fn move_destination(&mut self, id: DestinationId, target: &str) -> Result<(), Error> {
-        let (Some(definition), Ok(parsed)) = (self.definition(id)?, Target::parse(target)) else {
+        let (Some(mut definition), Ok(parsed)) = (self.definition(id)?, Target::parse(target))
+        else {
             return Ok(());
         };
-        let definition = Definition {
-            target: target.to_owned(),
-            fingerprint: parsed.fingerprint(),
-            ..definition
-        };
+        definition.target = target.to_owned();
+        definition.fingerprint = parsed.fingerprint();
         destinations::update(self.sql, id, &definition)
     }
 
     fn definition(&mut self, id: DestinationId) -> Result<Option<Definition>, Error> {
-        Ok(destinations::load(self.sql, &[id])?
-            .pop()
-            .map(|destination| destination.definition))
+        let stored = destinations::load(self.sql, &[id])?.pop();
+        Ok(stored.map(|destination| destination.definition))
     }
 
     /// Records the final state of a delivery, if it is about an alert.
@@ -446,10 +423,7 @@ impl<'a> Recorder<'a> {
             return Ok(());
         }
         let keys = queue::ack_keyed(self.sql, &attempt.bundled)?;
-        let alerts: Vec<_> = keys
-            .iter()
-            .filter_map(|key| job::paged_alert(key))
-            .collect();
+        let alerts = Vec::from_iter(keys.iter().filter_map(|key| job::paged_alert(key)));
         alerts::mark_bundled(self.sql, attempt.destination.id, &alerts)
     }
 
@@ -485,13 +459,7 @@ impl<'a> Recorder<'a> {
         };
         drop(cache);
 
-        enqueue_report(
-            self.sql,
-            self.table,
-            &recipients,
-            &text,
-            Some(destination.id),
-            &mut self.wakeups,
-        )
+        let notice = Notice::new(&text, Some(destination.id));
+        notice.send(self.sql, self.table, &recipients, &mut self.wakeups)
     }
 }
