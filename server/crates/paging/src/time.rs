@@ -1,7 +1,7 @@
 //! Time zones, weekly hours, and the times that people enter.
 //!
-//! A *Unix time* is in milliseconds since the Unix epoch. A [`LocalTime`] is what a clock on the wall
-//! shows, so a day always has 24 of its hours.
+//! A *Unix time* is in milliseconds since the Unix epoch. A [`LocalTime`] is a wall-clock time, in
+//! which every day has 24 hours.
 
 use hubbub_shared::duration::whole_months;
 use hubbub_shared::names::quote;

@@ -63,8 +63,8 @@ impl AlertRef {
     }
 }
 
-/// Describes an alert with its timeline. A caller who may only publish to the channel learns
-/// its state, but not its content or its recipients.
+/// Describes an alert with its timeline. If the caller may only publish to the channel, the content
+/// and the recipients are omitted.
 fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
     let table = call.server.delivery.table();
     let retries = alerts::next_retries(sql, &[alert.id])?;
@@ -343,7 +343,7 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     if call.command().value("for").is_some() {
         return Err(ProtocolError::bad_argument("for applies only to alert ack"));
     }
-    // A sender's token must not skip the steps' delays.
+    // Require read access, so that a token that may only publish cannot skip the steps' delays.
     call.authorize(Permission::Read, &channel)?;
     let alert = find_authorized(&call, channel, AlertState::Acked).await?;
     let table = call.server.delivery.table();
@@ -419,8 +419,9 @@ fn resolution_for_deletion(call: &OwnedCall, alert: &Alert) -> HubMessage {
     message
 }
 
-/// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
-/// permanent one, it can be repeated, which would otherwise evict the channel's history.
+/// Charges a caller without write access for the two messages of a snooze: the temporary
+/// acknowledgment and the reopening. Without this quota, repeated snoozes could evict the channel's
+/// history. Fails with `too-many`.
 fn charge_snooze(call: &OwnedCall, alert: &Alert) -> Result<()> {
     if call.may(respond_permission(&alert.channel), &alert.channel) {
         return Ok(());
@@ -435,8 +436,9 @@ fn charge_snooze(call: &OwnedCall, alert: &Alert) -> Result<()> {
     Err(ProtocolError::new(Code::TooMany, message))
 }
 
-/// Returns the alert of `channel` that `selector` names, or else its only unresolved one. To be
-/// acknowledged, it suffices that it is the only open one.
+/// Returns the alert of `channel` that `selector` names, or else its only unresolved one. An
+/// acknowledgment ignores the acknowledged alerts if there is an open one. Fails with
+/// `bad-argument` unless exactly one alert is found.
 fn find_to_change(
     sql: &mut dyn Sql,
     channel: &str,
@@ -475,7 +477,7 @@ async fn reply_after(
     let published = call.commit(published).await?;
     let message_id = published.map(|published| published.first_id.to_string());
     let receivers = published.map_or(0, |published| published.receivers);
-    // An open alert remembers the message that has last paged.
+    // An `open` message is a duplicate unless it has paged, in which case the alert stores its ID.
     let has_changed = move |alert: &Alert| {
         message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id)
     };

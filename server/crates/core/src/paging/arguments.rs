@@ -76,7 +76,8 @@ pub(super) fn filter(command: &Command<'_>, old: &Filter) -> Result<Filter> {
     Filter::try_from(new)
 }
 
-/// Parses the `dry_run` argument. An action that cannot preview its effect must not ignore it.
+/// Parses the `dry_run` argument. Fails with `bad-argument` if it is set, unless the action
+/// `is_supported`.
 pub(super) fn dry_run(command: &Command<'_>, is_supported: bool) -> Result<bool> {
     let is_dry_run = command.flag("dry_run")? == Some(true);
     if is_dry_run && !is_supported {

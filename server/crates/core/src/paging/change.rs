@@ -66,7 +66,7 @@ pub(super) async fn change<T: Send + 'static>(
 ) -> Result<Changed<T>> {
     // This also seeds the generator of webhook secrets, off the executor.
     let keys = rt::unblock(SigningKeys::generate).await;
-    // This leaves out the hub's own alerts, which wait for the next self-check.
+    // `>` does not match the channel of the hub's own alerts. The next self-check replans those.
     let ordinary_alerts = [Pattern::parse(">")?];
     let write = call.transact(move |sql, call| {
         lock_hub(sql)?;
@@ -87,7 +87,8 @@ pub(super) async fn change<T: Send + 'static>(
         };
         let value = work(&mut draft)?;
 
-        // After a member's change, the alerts catch up at a pace that members cannot force.
+        // Replanning all alerts is expensive, so only an admin's change triggers it at once. After
+        // a member's change, the self-check does it at a limited rate.
         if call.is_admin() && !draft.audit_entries.is_empty() {
             alerts::expedite_timers(draft.sql, &ordinary_alerts)?;
         }
@@ -201,7 +202,7 @@ impl Draft<'_> {
         Ok(id)
     }
 
-    /// Enables a destination again if it has ended.
+    /// Enables a destination that was disabled because its target was reported as gone.
     pub(super) fn enable(&mut self, destination: &Destination) -> SqlResult<()> {
         let mut definition = destination.definition.clone();
         definition.is_ended = false;

@@ -233,7 +233,7 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
         definition.label =
             Some(validate_short_text(&label, "a label")?).filter(|label| !label.is_empty());
     }
-    // An admin vouches for the addresses of others.
+    // An address that an admin adds for somebody else needs no verification code.
     definition.is_verified |= call.is_admin() && !call.is_own_account(&person);
     definition.is_ended = false;
 
@@ -259,7 +259,7 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     })
 }
 
-/// Tells `person` of a new contact method, in all other ways.
+/// Notifies `person` of a new contact method, through their inbox and their other contact methods.
 fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> SqlResult<()> {
     let account = arguments::account(draft.call, person)?;
     let contact = draft.table.get(id).ok_or_else(no_such_contact)?;

@@ -1,7 +1,9 @@
-//! Follows the emergency messages that ring on phones: an acknowledgment in the app acknowledges
-//! the page's alerts, and a message stops once its alert no longer pages its recipient.
+//! Polls Pushover's emergency messages, which ring until they are acknowledged. An acknowledgment
+//! in the app acknowledges the page's alerts. A message is canceled once its alert no longer pages
+//! its recipient.
 //!
-//! A timer that is left alone fires again when its lease expires, which is the polling interval.
+//! A timer that is not deleted fires again when its lease expires, so the lease duration is the
+//! polling interval.
 
 use super::timers::HubMessage;
 use crate::context::{Result, Server};
@@ -37,7 +39,8 @@ impl Server {
         }
     }
 
-    /// Polls or cancels the message of a timer. Returns `true` once it rings no more.
+    /// Polls or cancels the message of a timer. Returns `true` if the message has been acknowledged
+    /// or canceled, or has expired.
     async fn follow_emergency(&self, job: &Job) -> Result<bool> {
         let Ok(timer) = serde_json::from_str::<EmergencyTimer>(&job.metadata) else {
             return Ok(true);

@@ -1,8 +1,8 @@
 //! Acknowledgment links, which let the recipient of a page acknowledge it without logging in.
 //!
-//! A link's token names one occurrence of an alert and the destination that the page took, and is valid
-//! for as long as both exist. It stands for that occurrence and those that the page has counted, as far
-//! as the destination may still send their channels.
+//! A link's token identifies one occurrence of an alert and the destination of the page, and is
+//! valid for as long as both exist. It also covers the alerts that were bundled into the page.
+//! Alerts whose channel the destination may no longer receive are left out.
 
 use super::alerts::{AlertChange, describe};
 use crate::context::{Result, Server};
@@ -23,21 +23,21 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// The number of acknowledgments that are published in one turn.
 const BATCH: usize = 50;
-/// For how long after a resolution its link leads to the next occurrence without a login. A leaked
-/// link must not stand for all future ones.
+/// For how long after an alert's resolution its link gives access to the next occurrence without a
+/// login. The limit keeps a leaked link from covering all future occurrences.
 const SUCCESSION_MS: i64 = 900_000;
 
-/// What a valid link leads to.
+/// The alerts and the recipient of a valid link.
 pub struct AckLink {
-    /// The alert that the page has named, and then those that it has counted. It is never empty.
+    /// The alert of the page, followed by those that were bundled into it. It is never empty.
     pub alerts: Vec<LinkedAlert>,
     /// The account or the outside target that the link was sent to.
     pub recipient: String,
-    /// On whose behalf the link acknowledges. For an outside target, this is the operator.
+    /// The login with which the link acknowledges. For an outside target, this is the operator.
     login: Login,
 }
 
-/// One of the alerts that a link stands for.
+/// One of the alerts that a link covers.
 pub struct LinkedAlert {
     /// The alert, without its timeline.
     pub info: AlertInfo,

@@ -45,7 +45,8 @@ pub(super) fn warning(sentences: &[String]) -> Option<String> {
     (!sentences.is_empty()).then(|| sentences.join("; "))
 }
 
-/// Returns the reply to the deletion of something that is `missing`, which may be a repetition.
+/// Returns the reply to the deletion of something that does not exist. Deletions are idempotent, so
+/// this is a success that carries the message of `missing`.
 pub(super) fn nothing_deleted(missing: ProtocolError) -> Done {
     Done::unchanged(missing.message.into_owned())
 }

@@ -101,8 +101,9 @@ fn with_new_key(call: &OwnedCall, monitor: Monitor) -> Result<Monitor> {
     })
 }
 
-/// Checks that the caller is an admin or has created the monitor. If `is_change`, a script must have
-/// done so with its own token, unless it is a program's and that token has been deleted.
+/// Checks that the caller is an admin or has created the monitor. If `is_change` and the caller is
+/// a script, it must also use the token that created the monitor. An unrestricted login is exempt
+/// if that token no longer exists. Fails with `not-allowed`.
 fn check_owner(call: &OwnedCall, monitor: &Monitor, is_change: bool) -> Result<()> {
     let server = &call.server;
     let principal = call.caller.principal();
@@ -263,7 +264,8 @@ fn write(
 ) -> SqlResult<(MonitorReply, bool)> {
     let server = &call.server;
     call.authorize(Permission::Write, &requested.channel)?;
-    // A hub without monitors writes no stamps, which must not look like an outage to this one.
+    // A hub without monitors writes no liveness stamps. Write one now, so that the new monitor does
+    // not mistake that gap for an outage.
     let now_ms = liveness::stamp(sql, false)?;
     let existing = monitors::get(sql, &requested.channel)?;
 
@@ -403,7 +405,7 @@ fn describe(
     has_runs: bool,
     now_ms: i64,
 ) -> MonitorInfo {
-    // The timer will excuse the same run at its deadline.
+    // Show a run that an outage excuses as such, before the monitor's timer has stored that.
     monitor::excuse(&mut monitor, outages);
     let describe_run = |run: &Run| RunInfo {
         at: lists::time(run.at_ms),

@@ -193,7 +193,7 @@ impl<'a> Viewer<'a> {
         })
     }
 
-    /// Returns a channel that stands for the first visible one of a policy.
+    /// Returns an example of a channel that matches the policy's first visible pattern.
     pub(super) fn sample_channel(&self, policy: &Policy) -> String {
         example_channel(self.channels(policy).next().unwrap_or(">"))
     }

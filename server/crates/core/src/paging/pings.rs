@@ -108,7 +108,8 @@ impl Server {
         tenant: u64,
     ) -> Result<Option<Principal>> {
         let monitor = self.load_monitor(channel, tenant).await?;
-        // With the channel, a mistyped URL is not taken for one that has ended.
+        // The secret includes the channel, so that a valid key with a mistyped channel is not
+        // reported as a revoked ping URL.
         let secret = format!("{key}/{channel}");
         let Some(monitor) = monitor.filter(|it| constant_time_eq(&it.ping_key, key)) else {
             self.acl.record_rejection(&secret);
@@ -152,11 +153,12 @@ impl Server {
         }
     }
 
-    /// Publishes a ping with the permissions of `caller`, unless the request `has_key`. A key belongs
-    /// to the hub, and only shares the rate limit of the monitor's `owner`. The future resolves once
-    /// the ping is committed.
+    /// Publishes a ping with the permissions of `caller`, unless the request `has_key`. A ping with
+    /// a key has the operator's permissions, and is charged to the rate limit of the monitor's
+    /// `owner`. The future resolves once the ping is committed.
     ///
-    /// A job's output is not what its owner says, so the owner's pings come from [`ClientName::relay`].
+    /// The text of a ping is a job's output, and must not appear to be written by the owner. The
+    /// sender of the owner's pings is therefore [`ClientName::relay`].
     ///
     /// # Errors
     /// `not-allowed` if the sender may not write to the channel, `rate-limited` if the
@@ -189,7 +191,8 @@ impl Server {
         let mut ping = self.authorize_message(&sender, channel, message, turn.now)?;
         ping.from = &from;
         ping.is_durable = true;
-        // A note does not affect its monitor, so it must not use up the disk's reserve for pings.
+        // A `log` ping does not affect its monitor, so it must not use up the disk's reserve for
+        // pings.
         if message.headers.get(alert::HEARTBEAT).as_deref() != Some("log") {
             ping.source = Source::Ping;
         }

@@ -110,8 +110,8 @@ fn find_policy<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Policy> {
     })
 }
 
-/// Creates a policy, or changes what the command gives. Returns the changes, and the secrets of new
-/// webhooks.
+/// Creates a policy, or changes the options that the command specifies. Returns the changes, and
+/// the secrets of new webhooks.
 fn set(draft: &mut Draft<'_>) -> SqlResult<(Vec<String>, Vec<String>)> {
     let command = &draft.call.command();
     let name = command.required("name")?;
@@ -350,7 +350,7 @@ fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String);
     ]
 }
 
-/// Deletes a policy. The default one pages the admins again.
+/// Deletes a policy. The default policy is reset to paging the admins instead.
 fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
     let name = draft.call.command().required("name")?;
     if let Err(missing) = find_policy(&draft.table, &name) {

@@ -7,8 +7,8 @@ use hubbub_shared::encoding::text::oncall::{unused_policy, unused_rotation};
 use hubbub_shared::protocol::oncall::Impact;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Says where the alerts go that a changed policy no longer covers, and which policies and rotations
-/// the change leaves unused. `forecast` is that of `new`.
+/// Returns a warning for each policy that takes over alerts from a changed one, and for each policy
+/// or rotation that the change leaves unused. `forecast` is that of `new`.
 pub(super) fn policy_warnings(
     old: &DeliveryTable,
     new: &DeliveryTable,
@@ -69,7 +69,7 @@ fn describe_narrowing(
             continue;
         };
         let mut sentence = format!("{alerts} now follow policy {successor}");
-        // That problem need not be new, so comparing forecasts does not show it.
+        // The successor's gap may have existed before, in which case no other warning mentions it.
         let mut problems = forecast.problems();
         if let Some(gap) =
             problems.find(|it| it.policy == *successor && it.impact == Impact::NobodyPaged)

@@ -1,8 +1,8 @@
 //! The hub's own alerts, in the channel [`HUB_ALERTS`].
 //!
-//! They are level-triggered: every server periodically finds the current problems, and publishes
-//! whatever makes the channel's unresolved alerts match them. The alerts about rejected schedules
-//! and secrets are opened by that event instead, and end a day after it.
+//! They are level-triggered: every server periodically finds the current problems, and opens,
+//! updates or resolves alerts until the unresolved ones match them. The alerts about rejected
+//! schedules and secrets are opened by that event instead, and end a day after it.
 //!
 //! The priority of each is that of its [`Consequence`].
 
@@ -48,7 +48,7 @@ const MAX_LISTED: usize = 20;
 /// The start of the keys of the alerts about rejected schedules. Each account has its own alert, so
 /// that one cannot hide the rejections of another.
 const REJECTED_SCHEDULES: &str = "rejected-schedules";
-/// The start of the keys of the alerts about a token or a ping URL that has ended.
+/// The start of the keys of the alerts about a token or a ping URL that was revoked or has expired.
 const REJECTED_SECRET: &str = "rejected-secret";
 /// The number of those that may be unresolved for one owner, because a member can cause them.
 const MAX_REJECTED_SECRETS: usize = 10;
@@ -62,14 +62,14 @@ const LOW_DISK_BYTES: u64 = 2 << 30;
 /// that is shorter. ACME clients renew it when a third is left.
 const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 86_400);
 
-/// What follows from a problem, unless somebody acts.
+/// The severity of a problem.
 #[derive(Clone, Copy)]
 enum Consequence {
     /// An alert of this priority reaches nobody.
     Lost(u8),
     /// Within a day, an alert of this priority would reach nobody.
     Imminent(u8),
-    /// Somebody has the page, or nothing is lost for days.
+    /// Pages still reach somebody, or will for more than a day.
     Minor,
 }
 
@@ -83,7 +83,8 @@ impl Consequence {
         }
     }
 
-    /// Returns the priority of the hub's alert. Only a loss may override quiet hours.
+    /// Returns the priority of the hub's alert. Only [`Consequence::Lost`] can have priority 5,
+    /// which overrides quiet hours.
     fn priority(self) -> u8 {
         match self {
             Consequence::Lost(priority) => priority,
@@ -227,7 +228,8 @@ impl Inspection<'_> {
         Ok(names.map(|name| fold_case(&name).into()).collect())
     }
 
-    /// Quiet hours are intended, and an alert waits only until they end.
+    /// Returns the severity of a gap in coverage. Quiet hours are minor, because they are intended
+    /// and only delay a page.
     fn consequence(&self, gap: &CoverageProblem) -> Consequence {
         if gap.impact != Impact::NobodyPaged || gap.obstacle == Obstacle::QuietHours {
             return Consequence::Minor;
@@ -274,8 +276,8 @@ impl Inspection<'_> {
         gap.describe(&recipient, |at| self.readable_time(unix_ms(at)))
     }
 
-    /// Failing targets have their own alert. The admins cannot be told that the built-in default
-    /// policy reaches none of them.
+    /// Returns the problem that policies have gaps in the next two weeks. The built-in default
+    /// policy is left out, because it has a gap only if no admin can be notified.
     fn coverage_gaps(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         let is_stored = |name: &str| self.table.policies.get(name) != Some(&Policy::default());
         if !self.table.policies.iter().any(|it| is_stored(&it.name)) {
@@ -295,7 +297,8 @@ impl Inspection<'_> {
         for mut gap in gaps.take(MAX_ALERT_MEMBERS / 2) {
             gap.channel = self.server.public_name(&gap.channel).to_owned();
             lines.push(self.describe_gap(&gap));
-            // A gap that recurs, shrinks or moves to the next person's quiet hours is not news.
+            // The member's name omits the times, and for quiet hours the person. A gap that recurs,
+            // shrinks or moves to the next person's quiet hours therefore does not page again.
             let person = match gap.obstacle {
                 Obstacle::QuietHours => "",
                 _ => gap.person.as_deref().unwrap_or_default(),
@@ -397,9 +400,10 @@ impl Inspection<'_> {
         Some(Problem::new(&key, &title, &text, consequence))
     }
 
-    /// Returns `true` if an alert is about an event of the last day, or about another server that is
-    /// still running. The registry decides that, because servers that have lost their link would
-    /// disagree.
+    /// Returns `true` if an alert must stay unresolved although this server has not found its
+    /// problem: it is about an event of the last day, or about another server that is still
+    /// running. The database's registry says which are running, because servers that have lost
+    /// their link would disagree.
     fn persists_unseen(&self, sql: &mut dyn Sql, alert: &Alert) -> SqlResult<bool> {
         if alert.key.starts_with(REJECTED_SCHEDULES) {
             return Ok(self.now_ms - alert.opened_ms < DAY_MS);
@@ -551,9 +555,11 @@ fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
 }
 
 impl Affected {
-    /// Each alert that reaches nobody is news, even if the admins have heard of the cause.
+    /// Returns the member for an alert that reaches nobody. Each such alert is a member of its own,
+    /// so that it pages the admins even if they know of the cause.
     fn alert(alert: &Alert) -> Affected {
-        // One that is caught in a routing loop has paged at an earlier hub, and anybody can claim that.
+        // An alert in a routing loop is less severe: it has paged at an earlier hub, and any
+        // publisher can forge the hop count.
         let consequence = if transition::is_looping(alert) {
             Consequence::Imminent(alert.priority)
         } else {
@@ -608,8 +614,8 @@ impl Problem {
 
     /// Returns the message that opens the problem's alert, or updates the unresolved `alert`.
     ///
-    /// Each member is named with the highest priority that it has had, so that it is news when it gets
-    /// worse. What has been acknowledged does not lend its priority to a lesser member that joins.
+    /// A member's name includes the highest priority that it has had, so it counts as a new member
+    /// when it gets worse. An acknowledged alert reopens with the priority of its new members only.
     fn opening(&self, alert: Option<&Alert>) -> ItemBuf<'static> {
         let is_member = transition::membership(alert);
         let mut names = Vec::new();

@@ -134,12 +134,12 @@ struct Outage {
     destinations: Vec<DestinationId>,
     /// The time of the latest error, in milliseconds since the Unix epoch.
     failed_ms: i64,
-    /// When the provider has worked, if its latest attempt shows that.
+    /// The time of the provider's latest attempt, if that has succeeded.
     worked_ms: Option<i64>,
 }
 
-/// Notices when the outage of a provider has ended, until the server drains. Any success shows that
-/// for all who depend on the provider, and a mail relay is probed.
+/// Detects the end of providers' outages, until the server drains. One successful attempt marks all
+/// destinations of a provider as recovered. A mail relay is also probed.
 pub(super) async fn watch(server: Arc<Server>) {
     let mut probed_ms = 0;
     while !server.hub.is_draining() {
@@ -194,7 +194,7 @@ fn outages(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlResult<Vec<Outage>> {
     Ok(outages)
 }
 
-/// Records a passed test, if the mail relay would take a mail.
+/// Probes the mail relay without sending a mail, and records a passed test if that succeeds.
 async fn probe_mail(server: &Server, stored: StoredProvider) {
     let service = server.delivery.clone();
     if rt::unblock(move || service.sender.probe_mail(&service.table().providers)).await {
@@ -321,7 +321,7 @@ fn no_such_provider(kind: &str) -> ProtocolError {
     ))
 }
 
-/// Returns what people call a kind of provider.
+/// Returns the display name of a kind of provider.
 pub(super) fn display_name(kind: &str) -> &str {
     match kind {
         "mail" => "e-mail",

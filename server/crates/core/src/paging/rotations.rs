@@ -304,7 +304,7 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
 
-    // The past stays as it was.
+    // An override cannot change who was on call in the past.
     let start_ms = start_ms.max(now_ms);
     let Some(added) = rotation.add_override(person, start_ms..end_ms, keeps_hours, now_ms) else {
         return Ok(Vec::new());

@@ -24,7 +24,8 @@ use std::time::Duration;
 
 /// The pause between checks. A check that is still running fails once per interval.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Limits the share of the database's time that frequent changes of the configuration can claim.
+/// The pause after replanning the alerts, for each alert. It limits the database load that frequent
+/// changes of the configuration can cause.
 const PAUSE_PER_ALERT: Duration = Duration::from_millis(10);
 /// The number of consecutive failed checks that begin an outage. A restart of the database is over
 /// sooner.
@@ -80,7 +81,8 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
         let mut check = pin!(async {
             let result = check(&server, watchdog.clone(), is_suspicious).await;
             // A change may have solved a problem, so the hub's own alerts look for new recipients
-            // only after a check. They do so even if it has failed: when in doubt, page.
+            // only after a check. They do so even if the check has failed, because a needless page
+            // is better than a missed one.
             if current != applied && expedite_alerts(&server, HUB_ALERTS).await.is_ok() {
                 applied = current;
             }
@@ -222,7 +224,8 @@ async fn probe(server: &Server, is_suspicious: bool) -> Result<Option<DiskSpace>
             let id = queue::open(sql, "probe")?;
             queue::delete(sql, id)?;
         }
-        // By resolving the alert, an admin accepts the loss.
+        // If an admin has resolved the alert, the servers and replicas lost before then are
+        // forgotten.
         let alert = alerts::latest(sql, HUB_ALERTS, REDUNDANCY_KEY)?;
         let sighting = Sighting {
             own_name: &own_name,
@@ -246,7 +249,7 @@ struct OutageDetector {
     is_down: bool,
     /// The number of consecutive checks that contradict `is_down`.
     streak: u32,
-    /// Leads to a task that sends one notice at a time.
+    /// The queue of a task that sends one notice at a time.
     notices: async_channel::Sender<ItemBuf<'static>>,
 }
 

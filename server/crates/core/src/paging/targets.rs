@@ -1,5 +1,4 @@
-//! What routes, contact methods and the outside targets of policies have in common: their status,
-//! tests and retries.
+//! The status, tests and retries of routes, contact methods and the outside targets of policies.
 
 use super::change::change;
 use super::lists;
@@ -64,7 +63,7 @@ pub(super) fn parse_outside(call: &OwnedCall, text: &str) -> Result<Target> {
     check(call, &target).map(|()| target)
 }
 
-/// Describes how a destination's deliveries have fared.
+/// Returns a destination's state, backlog, latest success and latest error.
 pub(super) fn status(
     sql: &mut dyn Sql,
     table: &DeliveryTable,
@@ -213,7 +212,7 @@ pub(super) async fn send_now(
             }
         })
     });
-    // The responses are of use even if they cannot be stored.
+    // Return the responses even if they cannot be stored.
     let _ = record.await;
     Ok(results)
 }

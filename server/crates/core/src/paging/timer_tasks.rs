@@ -1,5 +1,5 @@
-//! Tasks that claim the due timers of alerts and monitors, that ring open clients, and that show that
-//! the hub is available. They run on every server.
+//! Tasks that claim the due timers of alerts and monitors, show pages in open clients, and write
+//! the liveness stamp. They run on every server.
 
 use super::timers::HubMessage;
 use crate::context::{Result, Server};
@@ -77,7 +77,8 @@ fn spawn_consumer<F>(
     });
 }
 
-/// Shows pages in people's open clients. Of those that come together, each person gets the worst.
+/// Shows pages in people's open clients. Of the pages within one [`RING_INTERVAL`], each person
+/// gets the one with the highest priority, with a count of the others.
 async fn ring_clients(server: Arc<Server>) {
     let pages = server.delivery.pages();
     while let Ok(first) = pages.recv().await {

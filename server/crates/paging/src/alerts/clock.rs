@@ -13,7 +13,7 @@ pub fn elapsed_ms(alert: &Alert, now_ms: i64) -> Option<i64> {
     Some(elapsed_ms.min(limit_ms).max(0))
 }
 
-/// Lets the clock run on from the reading `elapsed_ms`.
+/// Starts or resumes the clock at the reading `elapsed_ms`.
 pub(super) fn set(alert: &mut Alert, elapsed_ms: i64, now_ms: i64) {
     alert.paging_since_ms = Some(now_ms - elapsed_ms);
     alert.paused_after_ms = None;

@@ -38,7 +38,8 @@ const MIN_REPEAT_MS: i64 = 300_000;
 const MAX_REPEAT_MS: i64 = 3_600_000;
 /// An alert that returns to a policy this soon after its last page continues its escalation.
 const FLAPPING_MS: i64 = 3_600_000;
-/// An alert with at least this priority must page somebody, whatever its recipients filter out.
+/// From this priority on, an alert that all recipients filter out has the status "pages nobody"
+/// instead of "below priority".
 const MUST_PAGE_PRIORITY: u8 = 4;
 /// The steps under which follow-ups are recorded. Pages have non-negative steps.
 const ACKED_STEP: i64 = -1;
@@ -65,7 +66,8 @@ pub struct Pager<'a> {
 /// The next page and the next timer of an open alert, in milliseconds since the Unix epoch.
 #[derive(Default)]
 struct Plan {
-    /// The status with the time of the next page. A page that nothing holds prevails.
+    /// The status with the time of the next page. An active page takes precedence over one that a
+    /// silence or quiet hours delay.
     page: Option<(PagingStatus, i64)>,
     /// The time of the next event of any kind.
     timer_ms: Option<i64>,
@@ -119,7 +121,7 @@ struct Round {
     since_ms: i64,
     /// The pages of each address, by its fingerprint.
     pages: HashMap<String, PageSummary>,
-    /// The accounts that this call has paged or skipped, whose open clients ring.
+    /// The accounts that this call has paged or skipped. Their open clients show the page.
     people: BTreeSet<Box<str>>,
     plan: Plan,
 }
@@ -218,8 +220,8 @@ impl<'a> Pager<'a> {
 
     /// Notifies the recipients of an alert that the message `id` has acknowledged or resolved it.
     ///
-    /// Everyone whom a page has reached learns of the resolution, unless that costs money. An
-    /// acknowledgment goes only to routes. Pages that are still waiting are dropped.
+    /// A resolution goes to every destination that has received a page, except calls and text
+    /// messages. An acknowledgment goes only to routes. Pages that are still waiting are dropped.
     pub(super) fn follow_up(
         &mut self,
         alert: &Alert,
@@ -254,8 +256,9 @@ impl<'a> Pager<'a> {
         Ok(())
     }
 
-    /// Cancels the page that is waiting on a destination, now that its alert is no longer open. Returns
-    /// `true` if there is one that stays, because it is being sent or belongs to a program's record.
+    /// Cancels the page that is waiting on a destination, now that its alert is no longer open.
+    /// Returns `true` if a page remains, because it is being sent or the destination [wants every
+    /// page](Destination::keeps_record).
     fn withdraw_page(&mut self, alert: &Alert, destination: &Destination) -> Result<bool, Error> {
         let key = alert_job_key(alert.id, DeliveryReason::Opened);
         let Some(job) = queue::get(self.sql, destination.id, &key)? else {
@@ -325,7 +328,8 @@ impl<'a> Pager<'a> {
             round.since_ms += self.missed_ms(alert, &steps, round.since_ms);
             clock::set(alert, now_ms - round.since_ms, now_ms);
             if paged_destinations(&steps).next().is_none() {
-                // The wait for the first step gives a problem time to go away, whoever could be paged.
+                // Nobody can be paged, so the clock stops. It still runs until the first step,
+                // whose delay only gives the problem time to go away.
                 let first_ms = policy.steps[0].after_s as i64 * 1000;
                 alert.paused_after_ms = Some(first_ms.max(now_ms - round.since_ms));
             }
@@ -467,7 +471,8 @@ impl<'a> Pager<'a> {
         for (destination, starts_s) in &reach.methods {
             let fingerprint = &destination.definition.fingerprint;
             let mut due_ms = start_ms + *starts_s as i64 * 1000;
-            // Whoever escalates by hand asks for the next step, and not for the earlier ones again.
+            // A manual escalation advances the clock to the next step. That must not make the
+            // delayed contact methods of earlier steps due at once.
             if let Some(at_ms) = alert.escalated_ms
                 && (start_ms + 1..=now_ms).contains(&at_ms)
                 && !round.pages.contains_key(fingerprint)
@@ -483,7 +488,8 @@ impl<'a> Pager<'a> {
                 let context = Context::Page { is_early };
                 is_news |= self.page_first(alert, &page, context, round)?;
             }
-            // An address that was paged early is not dropped when the reason for that ends.
+            // An address that was paged early keeps getting repeats, even if the step before it
+            // becomes reachable again.
             if let Some(pages) = round.pages.get_mut(fingerprint)
                 && (due_ms <= now_ms || pages.last_step >= delay_s)
             {
@@ -602,7 +608,8 @@ impl<'a> Pager<'a> {
                 continue;
             }
             let delivery = NewDelivery {
-                // This leaves the address free for a later page.
+                // A distinct fingerprint keeps a later page to this address from counting as a
+                // duplicate.
                 fingerprint: format!("forward {fingerprint}"),
                 ..new_page(alert, destination, None, 0)
             };
@@ -667,7 +674,8 @@ impl<'a> Pager<'a> {
 
         self.wakeups
             .add_destination(destination, job.to_row().bytes(), true);
-        // A bundle tells the senders of alerts apart. No account has such a name.
+        // The job's owner identifies the alert's sender, because pages are bundled by sender. Its
+        // prefix cannot occur in the name of an account.
         let sender = match alert.key.as_str() {
             HEARTBEAT_KEY => {
                 monitors::get(self.sql, &alert.channel)?.map(|monitor| monitor.tenant.to_string())

@@ -183,7 +183,7 @@ impl Group {
         })
     }
 
-    /// Forgets what the senders have written, but not their members.
+    /// Removes the senders' titles, links and texts, but keeps their members.
     pub(super) fn erase_text(&mut self) {
         for Sender { content, .. } in &mut self.0 {
             *content = Content {
@@ -237,7 +237,9 @@ impl Sender {
         };
         let mut firing = Members::new();
         for (id, &start) in &report.firing {
-            // A replica's own reports arrive in order, so for it the member fires again.
+            // A resolved member that another replica reports as firing is a late report. From the
+            // replica that resolved it, it has fired again, because one replica's reports arrive in
+            // order.
             let is_late = start != 0
                 && self.resolved_by != report.sender
                 && self.resolved.get(id) >= Some(&start);

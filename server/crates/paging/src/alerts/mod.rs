@@ -48,7 +48,7 @@ pub fn make_durable(
     let mut metadata = channels::get(sql, channel)?.metadata;
 
     let team_share = is_team.then(|| TEAM_DISK_SHARE.to_owned());
-    // Somebody may have chosen that the channel has no retention.
+    // A permanent channel was configured by hand, so it does not get the team's retention.
     let is_team = is_team && !metadata.is_permanent;
     let tenant = if is_team { Tenant::default() } else { tenant };
     let rule = hub.channels.rule_retention(channel);
@@ -75,7 +75,7 @@ pub fn make_durable(
             bytes: Some(TEAM_HISTORY_BYTES.max(limits.history_bytes as u64)),
         }
     } else {
-        // The channel counts toward the share of its creator, whoever opens the first alert.
+        // The channel counts toward the disk share of its creator, not of the alert's sender.
         metadata.disk_share = metadata.tenant.and_then(Tenant::disk_share).or(team_share);
         let defaults = Limits::default();
         Retention {

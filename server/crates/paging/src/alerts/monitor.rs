@@ -27,7 +27,7 @@ const IDLE_MS: i64 = 86_400_000;
 /// How far from its due time a punctual job may report, because of clock skew and jitter.
 const MAX_JITTER_MS: i64 = 60_000;
 
-/// Where a message comes from, as far as a monitor cares.
+/// The origin of a message, which decides whether a monitor counts it as a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     /// A ping URL.
@@ -164,8 +164,8 @@ pub fn next_step(monitor: &Monitor, now_ms: i64) -> Step {
     }
 }
 
-/// Returns the text of the alert for a missed deadline. It has many readers, so it gives a duration,
-/// which is right in every time zone.
+/// Returns the text of the alert for a missed deadline. It gives a duration instead of a time,
+/// because its readers may be in different time zones.
 fn overdue_text(monitor: &Monitor, deadline_ms: i64) -> String {
     let since = |at_ms| approximate_duration(Duration::from_millis(deadline_ms.abs_diff(at_ms)));
     match (started_ms(monitor), monitor.success_ms) {
@@ -302,7 +302,8 @@ fn record(monitor: &mut Monitor, source: Source, item: &Item<'_>, now_ms: i64) -
     }
 
     match (headers.get(HEARTBEAT).as_deref(), source) {
-        // Whoever may write to the channel could also open the alert directly.
+        // A failure counts from any source, because its publisher could also open the alert
+        // directly.
         (Some("fail"), _) => {
             finish_run(monitor, id, RunStatus::Failure, now_ms);
             monitor.failure = reported_failure(item);
@@ -315,7 +316,8 @@ fn record(monitor: &mut Monitor, source: Source, item: &Item<'_>, now_ms: i64) -
         }
         (Some("success"), Source::Ping) => finish_run(monitor, id, RunStatus::Success, now_ms),
         (Some("success") | None, Source::Program) if monitor.counts_activity => {
-            // A device's every message would soon displace the gaps between them.
+            // Record only the first of consecutive successes, which would otherwise push the missed
+            // runs out of the history.
             if monitor.runs.last().map(|run| run.status) != Some(RunStatus::Success) {
                 add_run(monitor, now_ms, RunStatus::Success, None);
             }

@@ -47,7 +47,7 @@ pub fn check(
     Err(ProtocolError::new(Code::TooMany, message).into())
 }
 
-/// Returns `true` if only its reserve is left to `tenant`.
+/// Returns `true` if `tenant` has reached a limit, and can open alerts only from its reserve.
 pub fn is_exhausted(sql: &mut dyn Sql, tenant: Tenant) -> Result<bool, Error> {
     Ok(describe_excess(usage(sql, tenant)?, tenant).is_some())
 }

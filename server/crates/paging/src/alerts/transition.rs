@@ -42,7 +42,8 @@ const ESSENTIAL_HEADERS: [&str; 5] = [
 ];
 /// The longest part of an alert's text that serves as the title of a later message, in bytes.
 const MAX_HEADLINE_BYTES: usize = 150;
-/// The highest priority of a message that is not news. ntfy's apps make no sound for it.
+/// The highest priority of a message that pages nobody, such as a duplicate. ntfy's apps make no
+/// sound for it.
 const QUIET_PRIORITY: u8 = 2;
 /// The bounds of the interval at which a growing group pages. Within them, it is the alert's age.
 const MIN_NEWS_INTERVAL_MS: i64 = 30_000;
@@ -87,7 +88,7 @@ pub fn key_of(item: &Item<'_>) -> String {
 }
 
 /// Applies a message to its alert. Returns the message as it is published, which shows the alert's
-/// resulting state, and has a quiet priority unless it is news.
+/// resulting state, and has at most priority 2 unless it pages.
 pub fn apply<'a>(pager: &mut Pager<'_>, message: &AlertMessage<'a>) -> Result<ItemBuf<'a>, Error> {
     let mut item = message.item.to_borrowed_message();
     for name in [header::ID, header::COUNT, header::DUPLICATE] {
@@ -150,7 +151,8 @@ pub fn erase_group_text(alert: &mut Alert) {
     alert.members = group.encode();
 }
 
-/// Returns `true` if these headers belong to a text that any report about a group may be part of.
+/// Returns `true` if these headers mark a text that the hub has combined from the reports of a
+/// group's senders.
 pub fn is_combined(headers: Option<&str>) -> bool {
     Headers::trusted(headers).get(header::COMBINED).is_some()
 }
@@ -406,7 +408,8 @@ fn open(
             alert.acked_until_ms.is_some() && alert.acked_until_ms == alert.escalated_ms;
         (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
         pager.start_round(alert)?;
-        // Other news repeats the pages that were due, without postponing the later ones.
+        // In the other cases the escalation clock keeps running: the steps that have started page
+        // again, and the later ones keep their times.
         if is_acked && !is_escalated || is_awakening {
             clock::reset(alert);
         }
@@ -441,7 +444,8 @@ fn is_awakening(pager: &Pager<'_>, alert: &Alert) -> bool {
 }
 
 /// Acknowledges an alert. Returns `false` if it was acknowledged already; only the expiry of that
-/// acknowledgment can then be changed, and whoever changes it becomes its author.
+/// acknowledgment can then be changed, and the author of that change becomes the acknowledgment's
+/// author.
 fn acknowledge(
     pager: &mut Pager<'_>,
     alert: &mut Alert,
@@ -513,7 +517,8 @@ fn resolve(
     pager.advance(alert)?;
     if alert.key == header::HEARTBEAT_KEY {
         monitor::rearm(pager.sql, &alert.channel, pager.now_ms, pager.wakeups)?;
-        // It displaces the history of whoever has resolved it, or else of the monitor's owner.
+        // The resolved alert counts toward the limit of the tenant that has resolved it, or else of
+        // the monitor's owner.
         let owner = monitors::get(pager.sql, &alert.channel)?.map(|monitor| monitor.tenant);
         if let Some(tenant) = message.tenant.or(owner)
             && alert.tenant.is_none()

@@ -24,11 +24,12 @@ pub struct Coverage<'a> {
     admins: OnceCell<Vec<AccountId>>,
 }
 
-/// What one step of a policy does.
+/// The recipients of one step of a policy, and when it starts.
 pub struct StepCoverage<'a> {
     /// The configured delay, in seconds.
     pub after_s: u64,
-    /// The delay that applies, in seconds. After a step that reaches nobody, it is that step's.
+    /// The delay that applies, in seconds. If the previous step reaches nobody, this step starts in
+    /// its place.
     pub starts_s: u64,
     pub reaches: Vec<Reach<'a>>,
 }
@@ -42,7 +43,7 @@ pub struct Reach<'a> {
     pub methods: Vec<(&'a Destination, u64)>,
     /// Why no page arrives.
     pub obstacle: Option<Obstacle>,
-    /// When the first of the quiet hours end that keep a destination out of `methods`.
+    /// The earliest end of the quiet hours that exclude a destination from `methods`.
     pub quiet_until_ms: Option<i64>,
 }
 
@@ -114,8 +115,8 @@ impl<'a> Coverage<'a> {
         steps
     }
 
-    /// Returns the destinations that an alert's policy may page at `at_ms`, in any step and whichever
-    /// of them fail. Each appears once.
+    /// Returns the destinations that an alert's policy may page at `at_ms`, in any step, including
+    /// those that are failing. Each appears once.
     pub fn paged(&self, channel: &str, priority: u8, at_ms: i64) -> Vec<&'a Destination> {
         let mut reaches = Vec::new();
         if let Some(policy) = self.table.policies.select(channel, priority, at_ms) {

@@ -98,7 +98,7 @@ impl Destination {
         }
     }
 
-    /// Returns `true` if the destination is verified and has not ended.
+    /// Returns `true` if the destination is verified, and its target has not been reported as gone.
     pub fn is_enabled(&self) -> bool {
         self.definition.is_verified && !self.definition.is_ended
     }
@@ -151,14 +151,15 @@ impl Destination {
         self.definition.secret.is_some() && self.person().is_none()
     }
 
-    /// Returns `true` if one page can stand for others. A program wants each, and ntfy's app is woken
-    /// for one channel at a time.
+    /// Returns `true` if several pages may be bundled into one notification. That excludes webhooks
+    /// for programs, which need every page, and ntfy's app, whose notifications are for one
+    /// channel.
     pub(crate) fn can_bundle(&self) -> bool {
         !self.is_for_program() && !self.target.needs_channel()
     }
 
-    /// Returns `true` if the target keeps a record of alerts, and therefore wants a first page even if
-    /// the alert is over.
+    /// Returns `true` for a route to a program. It receives an alert's first page even if the alert
+    /// is no longer open, so that its record is complete.
     pub(crate) fn keeps_record(&self) -> bool {
         self.is_for_program() && self.source().is_some()
     }
@@ -204,9 +205,9 @@ impl Destination {
         Some(access.login(principal.without_credential()))
     }
 
-    /// Returns what an acknowledgment link signs besides the ids of its alert and its destination,
-    /// which are reused after a restore: the recipient, when the alert opened, in Unix milliseconds,
-    /// and the other alerts that its page has `counted`.
+    /// Returns the data that an acknowledgment link signs in addition to the ids of its alert and
+    /// its destination, which can be reused after a restore. It consists of the alert's opening
+    /// time in Unix milliseconds, the recipient, and the ids of the bundled alerts in `counted`.
     pub fn link_context(&self, opened_ms: i64, counted: &[i64]) -> String {
         let person = self.person().unwrap_or_default();
         let mut context = format!("{opened_ms}\n{person}\n{}", self.definition.fingerprint);

@@ -121,7 +121,7 @@ pub fn enqueue_messages(
             continue;
         };
         let names = mentions::candidates(item.payload);
-        // Strangers can push, and must not reach people that way.
+        // Anybody may publish to a push topic, so mentions in it notify nobody.
         let mentioned = if access.private.is_push_topic(channel) {
             Vec::new()
         } else {
@@ -206,7 +206,8 @@ pub fn enqueue_direct(
             subject: JobSubject::Direct,
             more: 0,
         };
-        // Whoever adds a contact method chooses its target, and must not learn what two others write.
+        // If somebody else has added the contact method, they may control its target, so it gets no
+        // confidential text.
         let payload = match destination.purpose {
             Purpose::ContactMethod { is_own: true, .. } => message.payload.get(),
             _ if message.is_confidential => Payload::Text(WITHHELD_TEXT),
@@ -333,8 +334,9 @@ pub(super) fn mentioned_contacts<'a>(
         .collect()
 }
 
-/// Returns `false` if a destination's target has no use for a message: an event that removes an earlier
-/// notification from ntfy's apps, or a binary UnifiedPush message that would wake the iOS app.
+/// Returns `false` if a message must not be sent to a destination's target: an event that removes
+/// an earlier notification from ntfy's apps, or a binary UnifiedPush message that would wake the
+/// iOS app.
 fn can_carry(destination: &Destination, item: &Item<'_>) -> bool {
     let headers = Headers::trusted(item.headers);
     let is_removal = matches!(

@@ -53,7 +53,7 @@ struct Extent {
     total_ms: i64,
 }
 
-/// What coverage depends on, besides the cached tables.
+/// The inputs of a [`Forecast`] that are not in the cached tables.
 pub struct Observations {
     /// The destinations whose latest attempt has failed, each with that error.
     pub failing: HashMap<DestinationId, Option<String>>,
@@ -62,7 +62,7 @@ pub struct Observations {
 }
 
 impl Observations {
-    /// Reads the current ones, for use with the private channels of `access`.
+    /// Reads the current observations, for use with the private channels of `access`.
     pub fn load(sql: &mut dyn Sql, access: &AccessControl) -> Result<Observations, Error> {
         let mut monitored = HashSet::new();
         if access.cache().private_channels().len() > 0 {
@@ -184,16 +184,16 @@ impl Forecast {
     }
 }
 
-/// Returns a channel that stands for those that a pattern matches. It is random, so that nobody can
-/// make it private, and long, so that a pattern with `*` does not take the place of one with `>`.
+/// Returns an example of a channel that a pattern matches. It is random, so that nobody can make it
+/// private, and long, so that a pattern with `*` does not take the place of one with `>`.
 pub fn example_channel(pattern: &str) -> String {
     static TOKEN: LazyLock<String> =
         LazyLock::new(|| digest(&[&random_secret().unwrap_or_default()])[..12].to_owned());
     pattern.replace('>', "*.*.*").replace('*', &TOKEN)
 }
 
-/// Returns `true` if other policies take all alerts of `policy`, at all times. The default one still
-/// has the hub's own.
+/// Returns `true` if other policies take all alerts of `policy`, at all times. The default policy
+/// is never shadowed, because it handles the hub's own alerts.
 pub fn is_shadowed(table: &DeliveryTable, policy: &Policy, now_ms: i64) -> bool {
     let is_followed = |pattern: &Pattern| {
         followed_policies([table], pattern.as_str(), now_ms).any(|[it]| it == Some(policy))
@@ -234,7 +234,8 @@ fn causes(policy: &Policy, steps: &[StepCoverage<'_>], channel: &str) -> BTreeSe
         for reach in &step.reaches {
             let is_admins = *reach.recipient == Recipient::Admins;
             let obstacle = match reach.obstacle {
-                // Hours and priorities are intended, and one admin is enough.
+                // Hours and priority filters are intended, so they are a problem only if nobody is
+                // paged. An unreachable admin is none if the step reaches somebody else.
                 Some(Obstacle::OffHours | Obstacle::QuietHours | Obstacle::BelowPriority)
                     if !is_gap =>
                 {

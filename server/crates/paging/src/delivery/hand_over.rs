@@ -37,12 +37,13 @@ const MAX_EXAMINED_ALERTS: usize = 500;
 /// The start of a timer's key. The rest is the case-folded name of its rotation.
 const KEY_PREFIX: &str = "rotation:";
 
-/// What has been announced: the metadata of a timer.
+/// The metadata of a rotation's timer, which records the notices and tests that have been sent.
 #[derive(Default, Serialize, Deserialize)]
 struct Announced {
-    /// Whose turn it is. A turn outlasts the pauses that weekly hours cause.
+    /// The person who was last announced as on call. A turn continues across the pauses that weekly
+    /// hours cause.
     person: Option<AccountId>,
-    /// Until when that was going to hold, at least.
+    /// The end of the shift or pause during which the timer last fired.
     until_ms: i64,
     /// The people who were tested within [`LEAD_MS`], and when.
     tested: Vec<(AccountId, i64)>,

@@ -27,10 +27,10 @@ const NOTICE_CONCURRENCY: usize = 8;
 pub type PagingHealth = Result<(), &'static str>;
 
 /// Checks that there is room for alerts, that no timer and no page is overdue at `now_ms`, and that
-/// somebody hears of each alert.
+/// somebody is notified of each alert.
 ///
-/// A page counts only if its alert has reached nobody and nothing holds it. Members can therefore not
-/// make the hub unhealthy with a broken device, unless they are on call.
+/// A page counts only if its alert has reached nobody and neither a silence nor a filter delays it.
+/// Members can therefore not make the hub unhealthy with a broken device, unless they are on call.
 pub fn check_progress(
     sql: &mut dyn Sql,
     table: &DeliveryTable,

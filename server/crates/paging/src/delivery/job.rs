@@ -62,8 +62,8 @@ pub struct AlertNotice {
 }
 
 impl DeliveryJob {
-    /// Creates the delivery of a notification that the hub makes up at `at_ms`, in milliseconds since
-    /// the Unix epoch. No channel has its message.
+    /// Creates the delivery of a notification that the hub generates at `at_ms`, in milliseconds
+    /// since the Unix epoch. No channel has its message.
     pub(crate) fn from_hub(notification_id: String, subject: JobSubject, at_ms: i64) -> Self {
         DeliveryJob {
             message: Envelope::unsequenced(MessageId::default(), at_ms, HUB_SENDER),

@@ -40,7 +40,8 @@ impl Skip {
         )
     }
 
-    /// Adds the skip to an alert, which the caller must store. Returns `false` if it is not news.
+    /// Adds the skip to an alert, which the caller must store. Returns `false` if it is already
+    /// recorded, or the list is full.
     pub(crate) fn record(self, alert: &mut Alert) -> bool {
         let mut skips = Skip::all(alert);
         // The timeline of a silenced alert still shows what has led up to the silence.

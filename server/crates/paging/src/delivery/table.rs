@@ -1,4 +1,4 @@
-//! An immutable snapshot of what decides deliveries, indexed for lookups: the destinations, the
+//! An immutable snapshot of the paging configuration, indexed for lookups: the destinations, the
 //! escalation policies, the rotations, the silences, the providers and the signing keys.
 //!
 //! A new snapshot reads only the destinations that have changed, and shares the others with the
@@ -26,7 +26,7 @@ use std::sync::Arc;
 const VAPID_KEY: &str = "vapid";
 const LINK_KEY: &str = "link";
 
-/// One version of the database.
+/// The paging configuration at one version of the database.
 #[derive(Clone, Default)]
 pub struct DeliveryTable {
     /// The value of [`destinations::version`] at which the table was read. `None` until the first read.
@@ -253,7 +253,7 @@ impl DeliveryTable {
         self.by_person.get(name).map_or(&[], |contacts| contacts)
     }
 
-    /// Returns the time zone of the person with this name, if their quiet hours reveal it.
+    /// Returns the time zone of the first contact method of this person that has hours.
     pub fn zone_of(&self, name: &str) -> Option<&Zone> {
         let mut contacts = self.contacts_of(&fold_case(name)).iter();
         contacts.find_map(|contact| contact.filter.zone())

@@ -152,7 +152,7 @@ pub fn is_failing(sql: &mut dyn Sql, table: &DeliveryTable, now_ms: i64) -> Resu
     }))
 }
 
-/// Returns `true` for a ping that has waited for too long to prove anything.
+/// Returns `true` for a ping that is older than the ping interval, and so must not be sent.
 pub(super) fn is_stale_ping(job: &Job, now_ms: i64) -> bool {
     job.channel.as_deref() == Some(SOURCE) && job.created_ms.abs_diff(now_ms) >= INTERVAL_MS
 }

@@ -39,17 +39,17 @@ pub struct PolicyStep {
     pub recipients: Vec<Recipient>,
 }
 
-/// Whom a step names.
+/// A recipient of a step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Recipient {
-    /// Whoever is an admin at the time.
+    /// All accounts that are admins at the time of the page.
     Admins,
     /// One account. A later account of the same name does not take its place.
     Person(AccountId),
-    /// Whoever is on call in the rotation with this name.
+    /// The person on call in the rotation with this name.
     OnCall(String),
-    /// Whoever is on call next in the rotation with this name, while somebody is on call.
+    /// The next person on call in the rotation with this name, while somebody is on call.
     NextOnCall(String),
     /// An outside target.
     Target(DestinationId),
@@ -182,7 +182,7 @@ impl Policies {
             .sort_by_cached_key(|policy| policy.name.to_ascii_lowercase());
     }
 
-    /// Removes the policy with this name. The default one pages the admins again.
+    /// Removes the policy with this name. The default policy is reset to paging the admins instead.
     pub fn remove(&mut self, name: &str) {
         if name.eq_ignore_ascii_case(DEFAULT_POLICY) {
             self.default = Policy::default();

@@ -33,7 +33,7 @@ pub struct RotationSchedule {
     pub hours: Option<Hours>,
 }
 
-/// A schedule with its place in time. It lasts until the next version applies.
+/// A schedule with the time from which it applies. It lasts until the next version applies.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Version {
     schedule: RotationSchedule,
@@ -101,7 +101,8 @@ impl Version {
         let RotationSchedule { every_s, from, .. } = self.schedule;
         match whole_months(every_s) {
             Some(months) if self.follows_calendar => {
-                // After an edit, `start` need not be on the right day. The nearest one stands for it.
+                // After an edit, `start` need not be on the right day. Use the nearest monthly
+                // hand-over instead.
                 let earliest = LocalTime(self.start.0 - 15 * DAY_MS);
                 let first =
                     earliest.month() + i64::from(from.in_month(earliest.month()) < earliest);
@@ -217,8 +218,9 @@ impl Rotation {
         }];
     }
 
-    /// Makes a rotation that Hubbub 0.3.0 has stored follow the calendar. Whoever was on call during
-    /// the upgrade, or else next, keeps that shift, and the order continues from there.
+    /// Makes a rotation that Hubbub 0.3.0 has stored follow the calendar. The person who was on
+    /// call during the upgrade, or else the next one, keeps that shift, and the order continues
+    /// from there.
     pub(crate) fn upgrade(&mut self) {
         let Some(mut at_ms) = self.upgraded_ms.take() else {
             return;
@@ -241,8 +243,8 @@ impl Rotation {
 
     /// Replaces the schedule from the next hand-over on, in place of any edit that is waiting for it.
     ///
-    /// The order continues after whoever has the current shift, so that adding or removing somebody
-    /// moves nobody else's turn. Only a new start date begins again with the first person.
+    /// The order continues after the person who has the current shift, so that adding or removing
+    /// somebody moves nobody else's turn. Only a new start date begins again with the first person.
     pub fn edit(&mut self, schedule: RotationSchedule, now_ms: i64) {
         self.versions.retain(|version| version.applies_ms <= now_ms);
         let Some(current) = self.versions.last() else {
@@ -319,7 +321,8 @@ impl Rotation {
     /// Puts `person` on call during `period`, and returns the override. Returns `None` if one
     /// override already does that.
     ///
-    /// `keeps_hours` is ignored if all of the period is outside the hours, so that no override is in vain.
+    /// `keeps_hours` is ignored if all of the period is outside the hours, because the override
+    /// would otherwise have no effect.
     pub fn add_override(
         &mut self,
         person: AccountId,
@@ -432,7 +435,8 @@ impl Rotation {
         version.shift_start_ms(number).min(period.end)
     }
 
-    /// Returns the first shift after `at_ms` of somebody other than whoever is on call then.
+    /// Returns the first shift after `at_ms` that belongs to another person than the one on call at
+    /// `at_ms`.
     pub fn next_shift(&self, at_ms: i64) -> Option<Shift<'_>> {
         let current = self.shift_at(at_ms);
         let substitutes = self.overrides(at_ms).map(|it| &it.person);
@@ -453,7 +457,8 @@ impl Rotation {
         successors(Some(self.shift_at(period.start)), next).filter(|shift| shift.person.is_some())
     }
 
-    /// Returns the version at `at_ms`, unless the rotation has not begun, and the period of that.
+    /// Returns the version at `at_ms`, or `None` if the rotation has not begun, and the period in
+    /// which that holds.
     fn version_at(&self, at_ms: i64) -> (Option<&Version>, Range<i64>) {
         let count = self.versions.partition_point(|it| it.applies_ms <= at_ms);
         let (begun, pending) = self.versions.split_at(count);

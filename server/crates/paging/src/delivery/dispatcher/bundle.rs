@@ -5,7 +5,7 @@
 //!
 //! Calls and text messages have a stricter limit instead, which no priority or wait overrides.
 //!
-//! The bundled pages stay in the queue until the page that counts them is accepted.
+//! The bundled pages stay in the queue until the notification that includes them is accepted.
 
 use super::recorder::Recorder;
 use crate::delivery::destination::Destination;
@@ -29,18 +29,19 @@ const SHARED_REFILL_MS: i64 = 500;
 /// The wait starts again when the destination fails, so that the retries of a storm do not multiply.
 const MAX_WAIT_MS: i64 = 30_000;
 
-/// Up to this many senders of one priority get bundles of their own, so that one's storm does not
-/// hide another's alert. More would ring too often.
+/// Up to this many senders of one priority get bundles of their own, so that one sender's storm
+/// does not hide another's alert. With more senders, all share one bundle.
 const MAX_SENDERS: usize = 4;
 
 /// Pages below this priority leave the last call or text message of a window to the others.
 const RESERVED_PRIORITY: u8 = 5;
 
-/// Takes a token for a page with this priority, which has been claimed from a destination's queue. Returns
-/// the other pages that it must count, because the tokens do not suffice for them.
+/// Takes a token for a page with this priority, which has been claimed from a destination's queue.
+/// Returns the other due pages that are bundled into it, because the tokens do not suffice for
+/// them.
 ///
-/// Returns `None` if there is no token. The page then waits in the queue, with the pages that it
-/// would count.
+/// Returns `None` if there is no token. The page then waits in the queue, with the pages that would
+/// be bundled into it.
 pub(super) fn admit(
     recorder: &mut Recorder<'_>,
     destination: &Destination,
@@ -75,7 +76,7 @@ pub(super) fn admit(
         destinations::set_bucket_full_ms(sql, destination.id, bucket.full_at)?;
     } else if !is_overdue(sql, destination, job, priority, owner, now_ms)? {
         queue::release(sql, &[job.lease])?;
-        // The waiting pages wake up together, so that the oldest can count the others.
+        // The waiting pages wake up together, so that the oldest can bundle the others.
         let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
         destinations::hold_pages(sql, destination.id, priority, owner, now_ms + wait_ms)?;
         return Ok(None);
@@ -93,7 +94,8 @@ pub(super) fn paged_alerts(sql: &mut dyn Sql, pages: &[Lease]) -> Result<Vec<Ale
     Ok(keys.iter().filter_map(|key| paged_alert(key)).collect())
 }
 
-/// Returns the charge for a destination's latest page, which has certainly not been sent.
+/// Removes a destination's latest call or text message from its rate limit. Call this only if that
+/// page has certainly not been sent.
 pub(super) fn refund(sql: &mut dyn Sql, destination: &Destination) -> Result<(), Error> {
     if !destination.target.is_paid() {
         return Ok(());
@@ -103,7 +105,7 @@ pub(super) fn refund(sql: &mut dyn Sql, destination: &Destination) -> Result<(),
     destinations::set_paid_pages(sql, destination.id, &sent)
 }
 
-/// Like [`admit`], with a sliding window. A page counts all that are due, whoever has sent them.
+/// Like [`admit`], with a sliding window. All due pages are bundled, regardless of their sender.
 fn admit_paid(
     sql: &mut dyn Sql,
     destination: &Destination,
@@ -142,7 +144,7 @@ fn admit_paid(
     destinations::hold_pages(sql, destination.id, priority, None, now_ms + interval_ms).map(Some)
 }
 
-/// Returns `true` if a page, or one that it would count, has waited for [`MAX_WAIT_MS`].
+/// Returns `true` if a page, or one that would be bundled into it, has waited for [`MAX_WAIT_MS`].
 fn is_overdue(
     sql: &mut dyn Sql,
     destination: &Destination,

@@ -303,7 +303,8 @@ fn decide(
         if is_obsolete {
             return Ok(Decision::Cancel(None));
         }
-        // Whoever has received a page also learns how the alert ended, even after a hand-over.
+        // Cancel a page whose recipient is no longer paged, as after a hand-over. A follow-up is
+        // still sent, so that the recipient of a page learns how the alert ended.
         if let Some(alert) = &alert
             && notice.reason.is_page()
             && !notice.is_forwarded
@@ -345,7 +346,7 @@ fn decide_orphan(
         return Ok(Decision::Postpone(remaining));
     }
 
-    // If the alert is back, its page must have the last word.
+    // If the alert has opened again, this resolution must not arrive after the new page.
     let channel = job.channel.as_deref().unwrap_or_default();
     let Some(alert) = alerts::latest(recorder.sql, channel, &notice.key)? else {
         return Ok(Decision::Send);
@@ -365,8 +366,8 @@ fn decide_orphan(
 /// Returns `true` if an earlier notification about any occurrence of the same alert is pending on
 /// the destination. They are sent one at a time and in order, so that the last shows the true state.
 ///
-/// A job lends its `priority` to the one that is first in line, which is retried at once, unless
-/// a follow-up waits for a page. Each expedites the next when it is done.
+/// The earliest pending job inherits `priority` and is retried at once, unless it is a page and
+/// `notice` is a follow-up. When a job is done, it makes the next one due.
 fn await_predecessor(
     recorder: &mut Recorder<'_>,
     destination: &Destination,
@@ -387,7 +388,7 @@ fn await_predecessor(
 }
 
 /// Returns the token of an acknowledgment link, if an attempt pages one person who may acknowledge
-/// its alert, or one of those that it counts. The token stands for exactly these alerts.
+/// its alert, or one of the alerts bundled into it. The token is valid for exactly these alerts.
 fn ack_token(recorder: &mut Recorder<'_>, attempt: &Attempt) -> Result<Option<String>, Error> {
     let access = &recorder.service.access;
     let destination = &attempt.destination;

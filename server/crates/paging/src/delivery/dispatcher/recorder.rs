@@ -55,7 +55,7 @@ pub(super) struct Attempt {
     pub is_test: bool,
     /// The priority of a page, from 1 to 5. It is 1 for a follow-up, and otherwise 0.
     pub priority: u8,
-    /// The other pages that this one counts.
+    /// The other pages that are bundled into this one.
     pub bundled: Arc<[Lease]>,
     /// Set if the page is sent as an emergency message.
     pub emergency: Option<Box<EmergencyTimer>>,
@@ -200,8 +200,8 @@ impl<'a> Recorder<'a> {
     /// Gives up on a job, and tells its person or the admins unless that has happened since the destination
     /// last worked.
     ///
-    /// The job of a route becomes a dead letter. What is addressed to a person does
-    /// not, because admins can read dead letters, and neither does a job of a deleted channel.
+    /// The job of a route becomes a dead letter, unless its alert was deleted with its channel.
+    /// Other jobs are deleted, because admins can read dead letters.
     pub(super) fn fail(&mut self, attempt: &Attempt, reason: &str) -> Result<(), Error> {
         let Some((metadata, _)) = groups::lock_job(self.sql, attempt.lease)? else {
             return Ok(());
@@ -281,7 +281,8 @@ impl<'a> Recorder<'a> {
         let delay = attempt.retry_delay(pause);
         let must_arrive = self.is_page_of_open_alert(attempt)?;
         let is_overdue = Duration::from_millis(age_ms.max(0) as u64) + delay >= OVERDUE;
-        // What a member only follows must not wake the admins.
+        // An alert that is only forwarded to a follower of its channel is not a page, so its
+        // failure does not alert the admins.
         let is_forwarded = attempt.alert.as_ref().is_some_and(|it| it.is_forwarded);
         let is_chat = is_forwarded && attempt.destination.person().is_some();
         if must_arrive && !is_chat && (is_overdue || outcome.verdict == Verdict::Gone) {
@@ -291,7 +292,8 @@ impl<'a> Recorder<'a> {
             self.record_failed_test(&attempt.destination)?;
         }
 
-        // Without its follow-up, the last that a target knows of an alert would be wrong.
+        // A follow-up is retried even after a rejection, or the target would keep showing the alert
+        // as open.
         let is_follow_up = attempt.alert.is_some() && !attempt.is_page();
         let is_worth_retrying = is_follow_up || matches!(outcome.verdict, Verdict::Retry(_));
         let is_expired = attempt.attempts >= MIN_ATTEMPTS && age_ms >= MIN_RETRY_PERIOD_MS;
@@ -306,8 +308,9 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Has the admins alerted if every tested contact method of the same person is failing. Those
-    /// that only priority 5 uses count only if there are no others.
+    /// Records failed pages, which alerts the admins, if every tested contact method of the same
+    /// person is failing. Methods that are restricted to priority 5 count only if there are no
+    /// others.
     fn record_failed_test(&mut self, contact: &Destination) -> Result<(), Error> {
         let contacts = self.table.contacts_of(contact.person().unwrap_or_default());
         let tested = contacts
@@ -325,7 +328,8 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    /// Returns a failed job to its queue, unless it `is_obsolete` or would hold up more recent news.
+    /// Returns a failed job to its queue, unless it `is_obsolete` or would delay a later
+    /// notification about its alert.
     fn retry(
         &mut self,
         attempt: &Attempt,
@@ -417,7 +421,7 @@ impl<'a> Recorder<'a> {
         self.expedite_successor(attempt, notice)
     }
 
-    /// Deletes the pages that an accepted page has counted.
+    /// Deletes the pages that were bundled into an accepted page.
     fn close_bundle(&mut self, attempt: &Attempt) -> Result<(), Error> {
         if attempt.bundled.is_empty() {
             return Ok(());
@@ -431,7 +435,7 @@ impl<'a> Recorder<'a> {
     fn expedite_successor(&mut self, attempt: &Attempt, notice: &AlertNotice) -> Result<(), Error> {
         let destination = attempt.destination.id;
         let pending = alerts::pending_notices(self.sql, notice.alert, destination)?;
-        // A page that is further back passes its priority on to the next in line.
+        // Also wake the last pending page, so that the jobs before it inherit its priority.
         let page = pending.iter().rfind(|other| other.reason.is_page());
         for next in pending.first().into_iter().chain(page) {
             let key = alert_job_key(next.alert, next.reason);
