@@ -1,6 +1,6 @@
 //! The client's error type.
 
-use hubbub_shared::{Fingerprint, ProtocolError};
+use hubbub_shared::{Code, Fingerprint, ProtocolError};
 use std::time::Duration;
 
 /// An error returned by a client operation.
@@ -77,6 +77,14 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns the hub's error code if the error is a rejection.
+    pub(crate) fn code(&self) -> Option<Code> {
+        match self {
+            Error::Rejected(error) => Some(error.code),
+            _ => None,
+        }
+    }
+
     pub(crate) fn connect(addr: &str, source: std::io::Error) -> Self {
         Error::Connect {
             addr: addr.to_owned(),

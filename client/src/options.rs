@@ -311,6 +311,15 @@ impl Options {
         self
     }
 
+    /// Returns the fallback token, if any, for a socket with these local and peer addresses.
+    pub(crate) fn fallback_token_for(
+        &self,
+        addrs: Option<(SocketAddr, SocketAddr)>,
+    ) -> Option<String> {
+        let (local, peer) = addrs?;
+        self.fallback_token.as_ref()?.0(local, peer)
+    }
+
     /// Returns the configured idle timeout, or the default derived from the heartbeat interval.
     pub(crate) fn effective_idle_timeout(&self) -> Option<Duration> {
         self.idle_timeout.or(self
@@ -327,11 +336,6 @@ impl Options {
     /// - [`Error::UntrustedCertificate`] if the server's certificate cannot be verified.
     /// - [`Error::BadArgument`] if there is no address, or an address has no port.
     pub async fn connect(self) -> Result<Client, Error> {
-        if self.servers.is_empty() {
-            return Err(Error::BadArgument(
-                "at least one server address is required, as HOST:PORT".into(),
-            ));
-        }
         if let Some(addr) = self.servers.iter().find(|addr| !has_port(addr)) {
             let message = format!(
                 "invalid address {}: expected HOST:PORT, such as {DEFAULT_CLIENT_ADDR}",

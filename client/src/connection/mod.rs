@@ -12,6 +12,7 @@ pub(crate) mod send_buffer;
 pub(crate) mod supervisor;
 
 use crate::client::ClientShared;
+use crate::connection::backoff::ConnectRound;
 use crate::connection::line::CommandLine;
 use crate::connection::login::{LoginIdentity, LoginSecret};
 use crate::connection::send_buffer::{AdoptionChange, SendBuffer};
@@ -130,29 +131,74 @@ async fn connect(addr: &str, options: &Options) -> Result<HubStream, Error> {
         return Ok(socket);
     }
     let unread = http::upgrade(&socket, addr).await?;
-    Ok(HubStream::WebSocket(Box::new(WebSocket::new(
-        socket, unread,
-    ))))
+    let websocket = WebSocket::new(socket, unread);
+    Ok(HubStream::WebSocket(Box::new(websocket)))
+}
+
+/// The settings shared by the connection attempts of one round.
+#[derive(Clone, Copy)]
+struct Dialer<'a> {
+    options: &'a Options,
+    identity: LoginIdentity<'a>,
+    round: ConnectRound,
+}
+
+impl Dialer<'_> {
+    /// Connects and performs the handshake within the round's timeout. `follow_redirects` allows
+    /// the server to redirect the client.
+    async fn establish(
+        self,
+        addr: &str,
+        follow_redirects: bool,
+    ) -> Result<Connection, ConnectFailure> {
+        let timeout = self.round.timeout;
+        let result = rt::timeout(timeout, self.connect_and_login(addr, follow_redirects)).await;
+        result
+            .unwrap_or_else(|| Err(Error::timeout(format!("connecting to {addr}"), timeout).into()))
+    }
+
+    /// Connects and sends `hello`, then logs in with the fallback token if that is needed or
+    /// preferred.
+    async fn connect_and_login(
+        self,
+        addr: &str,
+        follow_redirects: bool,
+    ) -> Result<Connection, ConnectFailure> {
+        let options = self.options;
+        let stream = connect(addr, options).await?;
+        let mut lines = LineBuffer::default();
+        let request = hello(self.identity, options, follow_redirects);
+        let (mut reply, early_events) =
+            handshake(addr, &stream, &mut lines, &request, options).await?;
+        let socket_addrs = stream.addrs();
+        let is_anonymous = self.identity.login.is_none() && reply.account.is_none();
+        if (reply.restricted || options.prefer_fallback_token && is_anonymous)
+            && let Some(token) = options.fallback_token_for(socket_addrs)
+        {
+            let identity = LoginIdentity {
+                login: Some(&LoginSecret::Token(token)),
+                ..self.identity
+            };
+            let request = hello(identity, options, /* follow_redirects */ false);
+            match handshake(addr, &stream, &mut lines, &request, options).await {
+                Ok((logged_in, _)) => reply = logged_in,
+                // The token was rejected, so stay anonymous.
+                Err(failure) if failure.error.code() == Some(Code::NotAllowed) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(Connection {
+            addr: addr.to_owned(),
+            socket_addrs,
+            hello: reply,
+            stream,
+            lines,
+            early_events,
+        })
+    }
 }
 
 impl Connection {
-    /// Connects and performs the handshake within `timeout`. `follow_redirects` allows the server
-    /// to redirect the client.
-    pub(crate) async fn establish(
-        addr: &str,
-        identity: LoginIdentity<'_>,
-        options: &Options,
-        follow_redirects: bool,
-        timeout: Duration,
-    ) -> Result<Self, ConnectFailure> {
-        rt::timeout(
-            timeout,
-            connect_and_login(addr, identity, options, follow_redirects),
-        )
-        .await
-        .unwrap_or_else(|| Err(Error::timeout(format!("connecting to {addr}"), timeout).into()))
-    }
-
     /// Drives the connection until it fails or the client is closed.
     pub(crate) async fn run(mut self, shared: &ClientShared) -> Disconnect {
         let received = AtomicU64::new(0);
@@ -197,85 +243,22 @@ impl Connection {
     }
 }
 
-/// Connects and sends `hello`, then logs in with the fallback token if that is needed or preferred.
-async fn connect_and_login(
-    addr: &str,
-    identity: LoginIdentity<'_>,
-    options: &Options,
-    follow_redirects: bool,
-) -> Result<Connection, ConnectFailure> {
-    let stream = connect(addr, options).await?;
-    let mut lines = LineBuffer::default();
-    let mut early_events = Vec::new();
-    let mut hello = handshake(
-        addr,
-        &stream,
-        &mut lines,
-        &mut early_events,
-        identity,
-        options,
-        follow_redirects,
-    )
-    .await?;
-
-    let socket_addrs = stream.addrs();
-    let is_anonymous = identity.login.is_none() && hello.account.is_none();
-    if (hello.restricted || options.prefer_fallback_token && is_anonymous)
-        && let Some(source) = &options.fallback_token
-        && let Some((local, peer)) = socket_addrs
-        && let Some(token) = source.0(local, peer)
-    {
-        let identity = LoginIdentity {
-            login: Some(&LoginSecret::Token(token)),
-            ..identity
-        };
-        match handshake(
-            addr,
-            &stream,
-            &mut lines,
-            &mut Vec::new(),
-            identity,
-            options,
-            /* follow_redirects */ false,
-        )
-        .await
-        {
-            Err(ConnectFailure {
-                error: Error::Rejected(error),
-                ..
-            }) if error.code == Code::NotAllowed => {} // The token was rejected, so stay anonymous.
-            reply => hello = reply?,
-        }
-    }
-    Ok(Connection {
-        addr: addr.to_owned(),
-        socket_addrs,
-        hello,
-        stream,
-        lines,
-        early_events,
-    })
-}
-
-/// Sends `hello` and reads the reply. Events that arrive first are appended to `early_events`.
+/// Sends the `hello` command `request`. Returns the reply, and the events that arrived before it.
 async fn handshake(
     addr: &str,
     mut stream: &HubStream,
     lines: &mut LineBuffer,
-    early_events: &mut Vec<Incoming>,
-    identity: LoginIdentity<'_>,
+    request: &[u8],
     options: &Options,
-    follow_redirects: bool,
-) -> Result<HelloReply, ConnectFailure> {
+) -> Result<(HelloReply, Vec<Incoming>), ConnectFailure> {
     let connect_error = |source: io::Error| Error::connect(addr, source);
-    let hello = hello(identity, options, follow_redirects);
-    stream.write_all(&hello).await.map_err(connect_error)?;
+    stream.write_all(request).await.map_err(connect_error)?;
     stream.flush().await.map_err(connect_error)?;
 
+    let mut early_events = Vec::new();
     let mut rejection = None;
     loop {
-        while let Some(range) = lines.next() {
-            let line = lines.get(range);
+        while let Some(line) = lines.next() {
             if is_ignorable(line) {
                 rejection = rejection.or(ProtocolError::from_closing_line(line));
                 continue;
@@ -290,9 +273,8 @@ async fn handshake(
                 let advice = format!(
                     "the server responded with HTTP and may be a proxy; use {scheme}{authority}"
                 );
-                return Err(
-                    connect_error(io::Error::new(io::ErrorKind::InvalidData, advice)).into(),
-                );
+                let error = io::Error::new(io::ErrorKind::InvalidData, advice);
+                return Err(connect_error(error).into());
             }
             let incoming = Incoming::parse(line).map_err(|error| {
                 Error::BadReply(format!("{addr} does not appear to be a hub: {error}"))
@@ -309,31 +291,20 @@ async fn handshake(
                     if matches!(stream, HubStream::Tls(_)) {
                         options.tls.add_cluster_fingerprints(&hello.fingerprints);
                     }
-                    return Ok(hello);
+                    return Ok((hello, early_events));
                 }
-                Incoming::Reply {
-                    re: _,
-                    result: Ok(_),
-                } => {}
-                Incoming::Reply {
-                    re: _,
-                    result: Err(error),
-                } => {
-                    let closing = if is_server_specific(&error) {
-                        rt::timeout(CLOSING_EVENT_TIMEOUT, read_closing_event(stream, lines))
-                            .await
-                            .flatten()
-                    } else {
-                        None
-                    };
+                Incoming::Reply { result, .. } => {
+                    let Err(error) = result else { continue };
+                    let mut closing = None;
+                    if is_server_specific(&error) {
+                        let event = read_closing_event(stream, lines);
+                        closing = rt::timeout(CLOSING_EVENT_TIMEOUT, event).await.flatten();
+                    }
                     return Err(ConnectFailure::rejected(error, closing, options));
                 }
                 Incoming::Event(ServerEvent::Closing(closing)) => {
-                    return Err(ConnectFailure::rejected(
-                        closing.error.clone(),
-                        Some(closing),
-                        options,
-                    ));
+                    let error = closing.error.clone();
+                    return Err(ConnectFailure::rejected(error, Some(closing), options));
                 }
                 other => early_events.push(other),
             }
@@ -343,9 +314,8 @@ async fn handshake(
                 return Err(ConnectFailure::rejected(error, None, options));
             }
             let message = "connection closed before the reply to hello";
-            return Err(
-                connect_error(io::Error::new(io::ErrorKind::UnexpectedEof, message)).into(),
-            );
+            let error = io::Error::new(io::ErrorKind::UnexpectedEof, message);
+            return Err(connect_error(error).into());
         }
     }
 }
@@ -359,10 +329,8 @@ pub(crate) fn is_server_specific(error: &ProtocolError) -> bool {
 /// Reads the closing event that follows a rejected `hello`.
 async fn read_closing_event(stream: &HubStream, lines: &mut LineBuffer) -> Option<Closing> {
     loop {
-        while let Some(range) = lines.next() {
-            if let Ok(Incoming::Event(ServerEvent::Closing(closing))) =
-                Incoming::parse(lines.get(range))
-            {
+        while let Some(line) = lines.next() {
+            if let Ok(Incoming::Event(ServerEvent::Closing(closing))) = Incoming::parse(line) {
                 return Some(closing);
             }
         }
@@ -381,8 +349,7 @@ async fn read_loop(
     received: &AtomicU64,
 ) -> Disconnect {
     loop {
-        while let Some(range) = lines.next() {
-            let line = lines.get(range);
+        while let Some(line) = lines.next() {
             if is_ignorable(line) {
                 continue;
             }
@@ -460,21 +427,16 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &ClientShared) -> Option<Disco
     if needs_login {
         return Some("the hub now requires a login".to_owned().into());
     }
-    let closing = effects.closing?;
-    let Closing {
-        error,
-        retry_ms,
-        mut alternate_servers,
-        ..
-    } = closing;
-    shared.options.apply_transport(&mut alternate_servers);
-    let reason = format!("{}: {}", error.code, error.message);
-    let revocation = Some(error).filter(|error| error.code == Code::NotAllowed);
+    let mut closing = effects.closing?;
+    shared
+        .options
+        .apply_transport(&mut closing.alternate_servers);
+    let error = closing.error;
     Some(Disconnect {
-        reason,
-        revocation,
-        retry_ms,
-        alternate_servers,
+        reason: format!("{}: {}", error.code, error.message),
+        revocation: (error.code == Code::NotAllowed).then_some(error),
+        retry_ms: closing.retry_ms,
+        alternate_servers: closing.alternate_servers,
     })
 }
 
@@ -483,10 +445,6 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &ClientShared) -> Option<Disco
 /// This is the case if the hub enabled access control after the client connected anonymously. The
 /// client detects this when an `access` notice revokes one of its permissions.
 fn needs_fallback_login(incoming: &Incoming, session: &ClientSession, options: &Options) -> bool {
-    let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs)
-    else {
-        return false;
-    };
     let Incoming::Event(ServerEvent::Notice(notice)) = incoming else {
         return false;
     };
@@ -495,7 +453,7 @@ fn needs_fallback_login(incoming: &Incoming, session: &ClientSession, options: &
         && options.reconnect
         && !session.hello().restricted
         && session.hello().account.is_none()
-        && source.0(local, peer).is_some()
+        && options.fallback_token_for(session.socket_addrs).is_some()
 }
 
 /// Applies backpressure while a lossless subscription's queue is full, sending keepalives to the
@@ -571,16 +529,12 @@ async fn detect_idle(shared: &ClientShared, received: &AtomicU64) -> Disconnect 
         rt::sleep(interval).await;
         if detector.check(received.load(Ordering::Relaxed)) {
             let id = shared.session.lock().next_id();
-            shared
-                .send_buffer
-                .send_now(|lines| lines.extend(CommandLine::new("ping").finish(Some(id))));
+            let ping = CommandLine::new("ping").finish(Some(id));
+            shared.send_buffer.send_now(|lines| lines.extend(ping));
         }
     }
-    format!(
-        "no data from the hub for {} s",
-        (interval * detector.idle_checks).as_secs_f64()
-    )
-    .into()
+    let seconds = (interval * detector.idle_checks).as_secs_f64();
+    format!("no data from the hub for {seconds} s").into()
 }
 
 /// Counts consecutive checks during which no data arrived.
@@ -634,25 +588,17 @@ struct LineBuffer {
 }
 
 impl LineBuffer {
-    /// Consumes the next complete line and returns its range, excluding the newline.
-    fn next(&mut self) -> Option<Range<usize>> {
-        let from = self.unread.start + self.scanned;
-        match memchr::memchr(b'\n', &self.buffer[from..self.unread.end]) {
-            Some(length) => {
-                let line = self.unread.start..from + length;
-                self.unread.start = line.end + 1;
-                self.scanned = 0;
-                Some(line)
-            }
-            None => {
-                self.scanned = self.unread.len();
-                None
-            }
-        }
-    }
-
-    fn get(&self, line: Range<usize>) -> &[u8] {
-        &self.buffer[line]
+    /// Consumes the next complete line and returns it, excluding the newline.
+    fn next(&mut self) -> Option<&[u8]> {
+        let Range { start, end } = self.unread;
+        let from = start + self.scanned;
+        let Some(length) = memchr::memchr(b'\n', &self.buffer[from..end]) else {
+            self.scanned = self.unread.len();
+            return None;
+        };
+        self.unread.start = from + length + 1;
+        self.scanned = 0;
+        Some(&self.buffer[start..from + length])
     }
 
     /// Performs one read. Returns 0 at the end of the stream.
@@ -719,8 +665,8 @@ mod tests {
         lines.buffer[lines.unread.end..][..bytes.len()].copy_from_slice(bytes);
         lines.unread.end += bytes.len();
         let mut found = Vec::new();
-        while let Some(range) = lines.next() {
-            found.push(String::from_utf8_lossy(lines.get(range)).into_owned());
+        while let Some(line) = lines.next() {
+            found.push(String::from_utf8_lossy(line).into_owned());
         }
         found
     }

@@ -5,7 +5,7 @@ use crate::client::ClientShared;
 use crate::connection::backoff::{ConnectRound, ReconnectSchedule};
 use crate::connection::login::LoginIdentity;
 use crate::connection::race::race;
-use crate::connection::{Connection, Disconnect, is_server_specific};
+use crate::connection::{Connection, Dialer, Disconnect, is_server_specific};
 use crate::error::Error;
 use crate::events::Event;
 use crate::options::Options;
@@ -22,75 +22,60 @@ pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
         name: options.name.as_deref(),
         login: options.login.as_ref(),
     };
-    let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
+    let dialer = Dialer {
+        options,
+        identity,
+        round,
+    };
     // Do not try the next address after an error such as a bad login. Either the other servers
     // would reject the login too, or it was intended for this particular server.
     let is_fatal = |error: &Error| match error {
         Error::Rejected(rejection) => !is_server_specific(rejection),
         _ => false,
     };
-    let result = race(
-        options.servers.iter().map(String::as_str),
-        round.stagger(),
-        attempt,
-        is_fatal,
-    )
-    .await;
+    let result = dialer.connect_any(&options.servers, is_fatal).await;
     result.map_err(select_error)
 }
 
-/// Connects to `addr`, following at most one redirect. Falls back to `addr` if no redirect target
-/// accepts the connection.
-async fn connect_with_redirect(
-    addr: &str,
-    identity: LoginIdentity<'_>,
-    options: &Options,
-    round: ConnectRound,
-) -> Result<Connection, Error> {
-    let redirect = match Connection::establish(
-        addr,
-        identity,
-        options,
-        options.follow_redirects,
-        round.timeout,
-    )
-    .await
-    {
-        Ok(connection) => return Ok(connection),
-        Err(failure) if options.follow_redirects && !failure.alternate_servers.is_empty() => {
-            failure
-        }
-        Err(failure) => return Err(failure.error),
-    };
+impl Dialer<'_> {
+    /// Races connection attempts to `addrs`, until one succeeds or fails with an error for which
+    /// `is_fatal` returns `true`.
+    async fn connect_any(
+        self,
+        addrs: &[String],
+        is_fatal: fn(&Error) -> bool,
+    ) -> Result<Connection, Vec<Error>> {
+        let attempt = |addr| self.connect_with_redirect(addr).boxed();
+        let candidates = addrs.iter().map(String::as_str);
+        race(candidates, self.round.stagger(), attempt, is_fatal).await
+    }
 
-    log::debug!(
-        "{addr} redirected the client to {}: {}",
-        redirect.alternate_servers.join(", "),
-        redirect.error
-    );
-    rt::sleep(Duration::from_millis(redirect.retry_ms).min(round.timeout)).await;
-
-    let mut targets: Vec<&str> = redirect
-        .alternate_servers
-        .iter()
-        .map(String::as_str)
-        .collect();
-    targets.retain(|other| *other != addr);
-    targets.push(addr);
-    let attempt = |addr| {
-        Connection::establish(
-            addr,
-            identity,
-            options,
-            /* follow_redirects */ false,
-            round.timeout,
-        )
-        .map_err(|failure| failure.error)
-        .boxed()
-    };
-    race(targets, round.stagger(), attempt, |_| false)
-        .await
-        .map_err(select_error)
+    /// Connects to `addr`, following at most one redirect. Falls back to `addr` if no redirect
+    /// target accepts the connection.
+    async fn connect_with_redirect(self, addr: &str) -> Result<Connection, Error> {
+        let follow_redirects = self.options.follow_redirects;
+        let redirect = match self.establish(addr, follow_redirects).await {
+            Ok(connection) => return Ok(connection),
+            Err(failure) if follow_redirects && !failure.alternate_servers.is_empty() => failure,
+            Err(failure) => return Err(failure.error),
+        };
+        let alternates = &redirect.alternate_servers;
+        log::debug!(
+            "{addr} redirected the client to {}: {}",
+            alternates.join(", "),
+            redirect.error
+        );
+        rt::sleep(Duration::from_millis(redirect.retry_ms).min(self.round.timeout)).await;
+        let mut targets: Vec<&str> = alternates.iter().map(String::as_str).collect();
+        targets.retain(|other| *other != addr);
+        targets.push(addr);
+        let attempt = |addr| {
+            let connecting = self.establish(addr, /* follow_redirects */ false);
+            connecting.map_err(|failure| failure.error).boxed()
+        };
+        let result = race(targets, self.round.stagger(), attempt, |_| false).await;
+        result.map_err(select_error)
+    }
 }
 
 /// Selects the error to report after all attempts have failed.
@@ -180,11 +165,8 @@ async fn reconnect(
             &options.servers,
             fastrand::f64(),
         );
-        (
-            session.requested_name().map(str::to_owned),
-            session.login.clone(),
-            order,
-        )
+        let name = session.requested_name().map(str::to_owned);
+        (name, session.login.clone(), order)
     };
     let redirected = addresses
         .first()
@@ -206,9 +188,12 @@ async fn reconnect(
                 name: name.as_deref(),
                 login: login.as_ref(),
             };
-            let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
-            let candidates = addresses.iter().map(String::as_str);
-            let failures = match race(candidates, round.stagger(), attempt, |_| false).await {
+            let dialer = Dialer {
+                options,
+                identity,
+                round,
+            };
+            let failures = match dialer.connect_any(&addresses, |_| false).await {
                 Ok(connection) => {
                     *rounds = schedule.total_rounds();
                     return Ok(connection);
@@ -257,8 +242,5 @@ fn login_rejection(error: &Error) -> Option<&ProtocolError> {
 }
 
 fn is_name_error(error: &Error) -> bool {
-    let Error::Rejected(rejection) = error else {
-        return false;
-    };
-    matches!(rejection.code, Code::NameTaken | Code::BadName)
+    matches!(error.code(), Some(Code::NameTaken | Code::BadName))
 }

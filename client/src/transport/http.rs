@@ -84,8 +84,7 @@ pub(crate) async fn upload(
 
         if login.is_none()
             && matches!(response.status, 401 | 403)
-            && let Some(source) = &options.fallback_token
-            && let Some(token) = addrs.and_then(|(local, peer)| (source.0)(local, peer))
+            && let Some(token) = options.fallback_token_for(addrs)
         {
             login = Some(LoginSecret::Token(token));
             continue;
@@ -256,10 +255,8 @@ fn parse(bytes: &[u8]) -> io::Result<Option<HttpResponse>> {
     };
 
     let fields = head.headers.iter().map(|field| {
-        (
-            field.name.into(),
-            String::from_utf8_lossy(field.value).into(),
-        )
+        let value = String::from_utf8_lossy(field.value);
+        (field.name.into(), value.into())
     });
     let response = HttpResponse {
         status: head.code.unwrap_or_default(),
