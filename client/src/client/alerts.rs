@@ -235,7 +235,7 @@ impl Client {
         op: &str,
         args: impl Serialize,
     ) -> Result<T, Error> {
-        let timeout = self.handle.shared.options.command_timeout;
+        let timeout = self.command_timeout();
         let mut rejection = None;
         let attempts = async {
             loop {

@@ -228,13 +228,9 @@ impl Client {
         content: &[u8],
     ) -> Result<Attachment, Error> {
         let addr = self.addr();
-        let options = &self.handle.shared.options;
-        let timeout = options.command_timeout;
-        let result = rt::timeout(
-            timeout,
-            http::upload(&addr, options, channel, name, content),
-        )
-        .await;
+        let timeout = self.command_timeout();
+        let upload = http::upload(&addr, self.options(), channel, name, content);
+        let result = rt::timeout(timeout, upload).await;
         result.unwrap_or_else(|| Err(Error::timeout("upload", timeout)))
     }
 
@@ -290,7 +286,7 @@ impl Client {
         }
 
         let line = CommandLine::with_args(op, &args)?;
-        let mut timeout = self.handle.shared.options.command_timeout;
+        let mut timeout = self.command_timeout();
         if known_op.is_some_and(|op| waits_for_target(op, &args)) {
             timeout = timeout.max(TARGET_TIMEOUT);
         }
@@ -354,27 +350,16 @@ impl Client {
     /// Waits until the client has finished retrying the messages that were sent with
     /// [`PublishBuilder::send_unacked`] and failed with a `storage` error.
     async fn wait_for_retries(&self) -> Result<(), Error> {
-        let ClientShared {
-            options,
-            send_buffer,
-            ..
-        } = &*self.handle.shared;
+        let retries = self.handle.shared.send_buffer.wait_for_retries();
         let result = self
-            .with_timeout(
-                options.command_timeout,
-                "flush",
-                send_buffer.wait_for_retries(),
-            )
+            .with_timeout(self.command_timeout(), "flush", retries)
             .await;
-        result.map_err(|error| {
-            match (
-                &error,
-                self.with_session(|session| session.oldest_adopted_error()),
-            ) {
-                (Error::Timeout { .. }, Some(rejection)) => Error::Rejected(rejection),
-                _ => error,
-            }
-        })
+        if let Err(Error::Timeout { .. }) = result
+            && let Some(rejection) = self.with_session(|session| session.oldest_adopted_error())
+        {
+            return Err(Error::Rejected(rejection));
+        }
+        result
     }
 
     /// Subscribes to the channels that match `patterns`.
@@ -461,15 +446,12 @@ impl Client {
         P: IntoIterator,
         P::Item: AsRef<str>,
     {
-        self.subscribe_inner(
-            parse_patterns(patterns)?,
-            Some(GroupMembership {
-                group: group.to_owned(),
-                config: None,
-            }),
-            None,
-        )
-        .await
+        let membership = GroupMembership {
+            group: group.to_owned(),
+            config: None,
+        };
+        self.subscribe_inner(parse_patterns(patterns)?, Some(membership), None)
+            .await
     }
 
     pub(crate) async fn subscribe_inner(
@@ -484,7 +466,7 @@ impl Client {
             ));
         }
 
-        let options = &self.handle.shared.options;
+        let options = self.options();
         let (sender, receiver) = queue(options.queue_capacity, options.queue_bytes);
         let (id, line) = self.with_session(|session| {
             // The hub allows one subscription per pattern and connection.
@@ -530,10 +512,7 @@ impl Client {
     }
 
     pub(crate) fn end_subscription(&self, id: u64) {
-        let shared = &self.handle.shared;
-        shared
-            .send_buffer
-            .send_now(|lines| shared.session.lock().unsubscribe(id, None, lines));
+        self.send_now(|session, lines| session.unsubscribe(id, None, lines));
     }
 
     /// Sends a direct message to the client or account named `NAME` or `NAME@SERVER`.
@@ -587,7 +566,7 @@ impl Client {
         service: &str,
         data: impl Serialize,
     ) -> Result<Box<RawValue>, Error> {
-        self.request_timeout(service, data, self.handle.shared.options.command_timeout)
+        self.request_timeout(service, data, self.command_timeout())
             .await
     }
 
@@ -608,15 +587,9 @@ impl Client {
             .text("service", service)
             .number("timeout_ms", timeout_ms);
         let line = self.with_idempotency_key(line.value("data", data)?);
-        match self
-            .exchange(
-                "request",
-                line,
-                CommandKind::Other,
-                timeout.saturating_add(TIMEOUT_GRACE),
-            )
-            .await
-        {
+        let limit = timeout.saturating_add(TIMEOUT_GRACE);
+        let reply = self.exchange("request", line, CommandKind::Other, limit);
+        match reply.await {
             Ok(reply) => Ok(parse_reply::<RequestReply>("request", &reply)?.data),
             Err(Error::Rejected(error)) if error.code == Code::Timeout => {
                 Err(Error::timeout(format!("request to {service}"), timeout))
@@ -646,23 +619,17 @@ impl Client {
             service: service.to_owned(),
             receiver,
         };
-        let timeout = self.handle.shared.options.command_timeout;
-        self.exchange(
-            "serve",
-            CommandLine::serve(service, description),
-            CommandKind::Serve(service.to_owned()),
-            timeout,
-        )
-        .await?;
+        let line = CommandLine::serve(service, description);
+        let kind = CommandKind::Serve(service.to_owned());
+        self.exchange("serve", line, kind, self.command_timeout())
+            .await?;
         Ok(requests)
     }
 
     pub(crate) fn end_service(&self, service: &str) {
-        self.send_now(|session| {
+        self.send_now(|session, lines| {
             if session.unserve(service, None) {
-                line::unserve(service, session.next_id())
-            } else {
-                Vec::new()
+                lines.extend(line::unserve(service, session.next_id()));
             }
         });
     }
@@ -720,13 +687,8 @@ impl Client {
 
     /// Sends a command and returns its reply as raw JSON.
     pub(crate) async fn call_raw(&self, op: &str, line: CommandLine) -> ReplyResult {
-        self.exchange(
-            op,
-            line,
-            CommandKind::Other,
-            self.handle.shared.options.command_timeout,
-        )
-        .await
+        self.exchange(op, line, CommandKind::Other, self.command_timeout())
+            .await
     }
 
     /// Sends a command and waits for its reply. If the command times out while it is being retried,
@@ -740,7 +702,8 @@ impl Client {
     ) -> ReplyResult {
         let shared = &self.handle.shared;
         let id = self.with_session(ClientSession::next_id);
-        let spec = CommandSpec::find(op);
+        let known_op = CommandSpec::find(op).map(|spec| spec.op);
+        let reconnects = shared.options.reconnect;
         let has_key = line.has_key();
         let line = Arc::new(line.finish(Some(id)));
         self.check_length(&line)?;
@@ -752,14 +715,8 @@ impl Client {
         let round_trip = async {
             let register = |unacked_before| {
                 if let Some((sender, kind)) = waiter.take() {
-                    let resend = spec.and_then(|spec| {
-                        Resend::new(
-                            spec.op,
-                            line.clone(),
-                            has_key,
-                            shared.options.reconnect,
-                            unacked_before,
-                        )
+                    let resend = known_op.and_then(|op| {
+                        Resend::new(op, line.clone(), has_key, reconnects, unacked_before)
                     });
                     shared.session.lock().add_pending(id, sender, kind, resend);
                 }
@@ -812,40 +769,31 @@ impl Client {
     ///
     /// `channel` is empty for commands other than `publish`.
     pub(crate) fn next_key(&self, channel: &str) -> Option<(&str, u64)> {
-        let ClientShared {
-            options,
-            key_prefix,
-            key_counters,
-            ..
-        } = &*self.handle.shared;
-        options
-            .reconnect
-            .then(|| (key_prefix.as_str(), key_counters.lock().next(channel)))
+        let shared = &self.handle.shared;
+        if !shared.options.reconnect {
+            return None;
+        }
+        Some((&shared.key_prefix, shared.key_counters.lock().next(channel)))
     }
 
     /// Queues an *unacked* command, which has no ID and gets no reply on success. Waits for space
     /// in the send buffer.
     pub(crate) async fn send_unacked(&self, line: Vec<u8>) -> Result<(), Error> {
         self.check_length(&line)?;
-        let shared = &self.handle.shared;
-        let timeout = shared.options.command_timeout;
-        self.with_timeout(
-            timeout,
-            "waiting for send buffer space",
-            shared
-                .send_buffer
-                .send(&line, /* is_unacked */ true, |_| ()),
-        )
-        .await
+        let send_buffer = &self.handle.shared.send_buffer;
+        let sent = send_buffer.send(&line, /* is_unacked */ true, |_| ());
+        let operation = "waiting for send buffer space";
+        self.with_timeout(self.command_timeout(), operation, sent)
+            .await
     }
 
-    /// Queues the lines returned by `build` without waiting. They are discarded if there is no
+    /// Queues the lines that `write` appends, without waiting. They are discarded if there is no
     /// connection.
-    pub(crate) fn send_now(&self, build: impl FnOnce(&mut ClientSession) -> Vec<u8>) {
+    pub(crate) fn send_now(&self, write: impl FnOnce(&mut ClientSession, &mut Vec<u8>)) {
         let shared = &self.handle.shared;
         shared
             .send_buffer
-            .send_now(|lines| lines.extend(build(&mut shared.session.lock())));
+            .send_now(|lines| write(&mut shared.session.lock(), lines));
     }
 
     /// Rejects an oversized line, which would make the hub close the connection.
@@ -860,6 +808,14 @@ impl Client {
             line.len() - 1
         );
         Err(Error::Rejected(ProtocolError::new(Code::TooLarge, message)))
+    }
+
+    fn options(&self) -> &Options {
+        &self.handle.shared.options
+    }
+
+    fn command_timeout(&self) -> Duration {
+        self.options().command_timeout
     }
 
     fn with_session<T>(&self, f: impl FnOnce(&mut ClientSession) -> T) -> T {

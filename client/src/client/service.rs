@@ -1,7 +1,7 @@
 //! Providing a service: receiving requests and responding to them.
 
 use crate::client::Client;
-use crate::connection::line::{self, CommandLine};
+use crate::connection::line::CommandLine;
 use crate::error::Error;
 use crate::queue::{QueueItem, QueueReceiver};
 use futures::Stream;
@@ -124,21 +124,15 @@ struct ResponseGuard {
 
 impl IncomingRequest {
     fn new(request: Request, client: &Client) -> Self {
-        let Request {
-            request_id,
-            service,
-            from,
-            data,
-        } = request;
         let responder = ResponseGuard {
             client: client.clone(),
-            request_id: request_id.clone(),
+            request_id: request.request_id.clone(),
         };
         IncomingRequest {
-            service,
-            from,
-            data,
-            request_id,
+            service: request.service,
+            from: request.from,
+            data: request.data,
+            request_id: request.request_id,
             responder,
         }
     }
@@ -160,20 +154,17 @@ impl IncomingRequest {
     /// # Errors
     /// See [`Self::respond`].
     pub async fn fail(self, error: &str) -> Result<(), Error> {
-        let line = CommandLine::new("respond")
-            .text("request_id", &self.request_id)
-            .text("error", error);
+        let line = CommandLine::respond_error(&self.request_id, error);
         self.responder.send(line).await
     }
 }
 
 impl ResponseGuard {
     async fn send(mut self, line: CommandLine) -> Result<(), Error> {
-        let client = self.client.clone();
         // Clear the ID so that `drop` does not also send an error response. Either this response
         // reaches the hub, or the connection is lost and the request fails anyway.
         self.request_id.clear();
-        client.call_raw("respond", line).await.map(drop)
+        self.client.call_raw("respond", line).await.map(drop)
     }
 }
 
@@ -181,9 +172,9 @@ impl Drop for ResponseGuard {
     fn drop(&mut self) {
         if !self.request_id.is_empty() {
             let reason = "the provider dropped the request";
-            self.client.send_now(|session| {
-                line::respond_error(&self.request_id, reason, session.next_id())
-            });
+            let line = CommandLine::respond_error(&self.request_id, reason);
+            self.client
+                .send_now(|session, lines| lines.extend(line.finish(Some(session.next_id()))));
         }
     }
 }

@@ -100,20 +100,14 @@ impl CommandLine {
         // Group members share the messages between them, so a member never resumes from a cursor.
         // Only a new consumer group can start in the past, through its configuration.
         let Some(GroupMembership { group, config }) = membership else {
-            return match since {
-                Some(since) => line.text("since", &since.to_string()),
-                None => line,
-            };
+            return line.optional_text("since", since);
         };
         let line = line.text("group", group);
         let Some(config) = config else {
             return line;
         };
-        let line = match config.since {
-            Some(since) => line.text("since", &since.to_string()),
-            None => line,
-        };
-        line.flag("ack", true)
+        line.optional_text("since", config.since)
+            .flag("ack", true)
             .number("in_flight", config.max_in_flight as u64)
             .text("wait", &format!("{}ms", config.ack_timeout.as_millis()))
             .number("attempts", u64::from(config.max_attempts))
@@ -125,6 +119,21 @@ impl CommandLine {
         match description {
             "" => line,
             description => line.text("description", description),
+        }
+    }
+
+    /// Starts an error response to a service request.
+    pub(crate) fn respond_error(request_id: &str, error: &str) -> Self {
+        Self::new("respond")
+            .text("request_id", request_id)
+            .text("error", error)
+    }
+
+    /// Adds a string argument, unless `value` is `None`.
+    pub(crate) fn optional_text(self, key: &str, value: Option<impl ToString>) -> Self {
+        match value {
+            Some(value) => self.text(key, &value.to_string()),
+            None => self,
         }
     }
 
@@ -259,14 +268,6 @@ fn command_with_channels(op: &str, patterns: &[Pattern]) -> CommandLine {
 pub(crate) fn unserve(service: &str, id: u64) -> Vec<u8> {
     CommandLine::new("unserve")
         .text("service", service)
-        .finish(Some(id))
-}
-
-/// Encodes an error response to a service request.
-pub(crate) fn respond_error(request_id: &str, error: &str, id: u64) -> Vec<u8> {
-    CommandLine::new("respond")
-        .text("request_id", request_id)
-        .text("error", error)
         .finish(Some(id))
 }
 

@@ -43,16 +43,14 @@ impl LoginIdentity<'_> {
     /// Adds the identity to a `hello` command. With a password, the account name replaces the
     /// requested name.
     pub(crate) fn add_to(self, line: CommandLine) -> CommandLine {
-        let with_name = |line: CommandLine| match self.name {
-            Some(name) => line.text("name", name),
-            None => line,
-        };
         match self.login {
             Some(LoginSecret::Password { name, password }) => {
                 line.text("name", name).text("password", password)
             }
-            Some(LoginSecret::Token(token)) => with_name(line).text("token", token),
-            None => with_name(line),
+            Some(LoginSecret::Token(token)) => {
+                line.optional_text("name", self.name).text("token", token)
+            }
+            None => line.optional_text("name", self.name),
         }
     }
 }

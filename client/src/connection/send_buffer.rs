@@ -103,12 +103,7 @@ impl UnackedSegment {
 impl SendBufferState {
     fn store_unacked(&mut self, line: &[u8]) {
         if self.unconfirmed.is_empty() {
-            let start = self.unacked_sent - 1;
-            self.unconfirmed.push_back(UnackedSegment {
-                start,
-                end: start,
-                lines: Vec::new(),
-            });
+            self.start_segment(self.unacked_sent - 1);
         }
         if let Some(segment) = self.unconfirmed.back_mut() {
             segment.lines.extend_from_slice(line);
@@ -129,12 +124,24 @@ impl SendBufferState {
             self.unacked_sent
         )
         .expect("writing to a Vec cannot fail");
-        let start = self.unacked_sent;
+        self.start_segment(self.unacked_sent);
+    }
+
+    /// Appends an empty segment that follows the first `start` unacked lines.
+    fn start_segment(&mut self, start: u64) {
         self.unconfirmed.push_back(UnackedSegment {
             start,
             end: start,
             lines: Vec::new(),
         });
+    }
+
+    /// Returns `true` if there is a connection, even if its session is still being restored.
+    fn is_attached(&self) -> bool {
+        matches!(
+            self.connection,
+            ConnectionState::Restoring | ConnectionState::Open
+        )
     }
 }
 
@@ -253,18 +260,12 @@ impl SendBuffer {
         let state = &mut *guard;
         let queued = state.bytes.len();
         let mut discarded = Vec::new();
-        let is_attached = matches!(
-            state.connection,
-            ConnectionState::Restoring | ConnectionState::Open
-        );
-        let adoption = write(
-            if is_attached {
-                &mut state.bytes
-            } else {
-                &mut discarded
-            },
-            &state.unconfirmed,
-        );
+        let lines = if state.is_attached() {
+            &mut state.bytes
+        } else {
+            &mut discarded
+        };
+        let adoption = write(lines, &state.unconfirmed);
         if adoption.adopts_all {
             state.unconfirmed.clear();
             state.adopted_bytes += std::mem::take(&mut state.unconfirmed_bytes);
@@ -286,9 +287,7 @@ impl SendBuffer {
         loop {
             let listener = self.space_ready.listen();
             match &*self.state.lock() {
-                SendBufferState {
-                    adopted_bytes: 0, ..
-                } => return Ok(()),
+                state if state.adopted_bytes == 0 => return Ok(()),
                 SendBufferState {
                     connection: ConnectionState::Closed(reason),
                     ..
@@ -424,12 +423,7 @@ impl SendBuffer {
         self.confirm(count);
         let mut state = self.state.lock();
         state.checkpoint_in_flight = false;
-        if state.unconfirmed_bytes > 0
-            && matches!(
-                state.connection,
-                ConnectionState::Restoring | ConnectionState::Open
-            )
-        {
+        if state.unconfirmed_bytes > 0 && state.is_attached() {
             state.send_checkpoint();
             self.data_ready.notify(1);
         }

@@ -84,7 +84,7 @@ struct InFlightCommand {
 }
 
 /// Determines how a command's reply affects the session.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) enum CommandKind {
     /// The reply is only forwarded to the caller.
     Other,
@@ -193,15 +193,13 @@ impl ClientSession {
         kind: CommandKind,
         resend: Option<Resend>,
     ) {
-        self.pending.insert(
-            id,
-            InFlightCommand {
-                reply_tx: Some(reply_tx),
-                kind,
-                is_restore: false,
-                resend,
-            },
-        );
+        let command = InFlightCommand {
+            reply_tx: Some(reply_tx),
+            kind,
+            is_restore: false,
+            resend,
+        };
+        self.pending.insert(id, command);
     }
 
     /// Unregisters a command whose caller has stopped waiting.
@@ -209,11 +207,7 @@ impl ClientSession {
     /// The exception is a `subscribe` that [`Self::on_replay_started`] has completed early. It
     /// stays registered until the hub's reply arrives.
     pub(crate) fn cancel_pending(&mut self, id: u64) {
-        if self
-            .pending
-            .get(&id)
-            .is_some_and(|pending| pending.reply_tx.is_some())
-        {
+        if matches!(self.pending.get(&id), Some(pending) if pending.reply_tx.is_some()) {
             self.pending.remove(&id);
         }
     }
@@ -225,25 +219,22 @@ impl ClientSession {
         description: &str,
         queue: Arc<QueueSender<Request>>,
     ) -> bool {
-        let is_new = !self.services.contains_key(service);
-        if is_new {
-            self.services.insert(
-                service.to_owned(),
-                ProvidedService {
-                    description: description.to_owned(),
-                    queue,
-                },
-            );
+        if self.services.contains_key(service) {
+            return false;
         }
-        is_new
+        let description = description.to_owned();
+        self.services
+            .insert(service.to_owned(), ProvidedService { description, queue });
+        true
     }
 
     /// Unregisters a service. Returns `false` if it was not registered.
     pub(crate) fn unserve(&mut self, service: &str, error: Option<&ProtocolError>) -> bool {
-        self.services
-            .remove(service)
-            .map(|service| service.queue.end(error))
-            .is_some()
+        let Some(service) = self.services.remove(service) else {
+            return false;
+        };
+        service.queue.end(error);
+        true
     }
 
     /// Returns a new event stream. Only the first one includes earlier events.
@@ -350,16 +341,10 @@ impl ClientSession {
     /// The hub replies to `subscribe` only after the last replayed message. The caller cannot wait
     /// for that reply, because it must consume the stream for the replay to make progress.
     fn on_replay_started(&mut self, id: SubscriptionId) {
-        let is_match = |pending: &&mut InFlightCommand| match pending.kind {
-            CommandKind::Subscribe(other) => other == id,
-            _ => false,
-        };
-        let reply_tx = self
-            .pending
-            .values_mut()
-            .find(is_match)
-            .and_then(|pending| pending.reply_tx.take());
-        if let Some(reply_tx) = reply_tx {
+        let mut commands = self.pending.values_mut();
+        if let Some(command) = commands.find(|command| command.kind == CommandKind::Subscribe(id))
+            && let Some(reply_tx) = command.reply_tx.take()
+        {
             drop(reply_tx.send(Ok(RawValue::NULL.to_owned())));
         }
     }
@@ -442,11 +427,8 @@ impl ClientSession {
                 Err(request) => (request, "the provider has too many requests queued"),
             },
         };
-        lines.extend(line::respond_error(
-            &request.request_id,
-            reason,
-            self.next_id(),
-        ));
+        let line = CommandLine::respond_error(&request.request_id, reason);
+        lines.extend(line.finish(Some(self.next_id())));
     }
 
     /// Removes a subscription, and writes an `unsubscribe` command for any of its patterns that are
@@ -466,10 +448,8 @@ impl ClientSession {
     /// Handles a lost connection. Fails all pending commands except those that will be resent.
     pub(crate) fn on_disconnected(&mut self, reason: &str) {
         let survives = |pending: &InFlightCommand| {
-            pending
-                .resend
-                .as_ref()
-                .is_some_and(|resend| resend.survives_disconnect)
+            let resend = pending.resend.as_ref();
+            resend.is_some_and(|resend| resend.survives_disconnect)
         };
         for (_, pending) in self.pending.extract_if(|_, pending| !survives(pending)) {
             if let Some(reply_tx) = pending.reply_tx {
@@ -489,9 +469,8 @@ impl ClientSession {
     /// Switches to a new connection and writes the commands that restore subscriptions and
     /// services. Returns `true` if the restore is already complete because there are none.
     pub(crate) fn restore(&mut self, hello: HelloReply, addr: &str, lines: &mut Vec<u8>) -> bool {
-        if let Some(requested) = self
-            .requested_name()
-            .filter(|requested| *requested != hello.name)
+        if let Some(requested) = self.requested_name()
+            && requested != hello.name
         {
             let message = format!(
                 "{requested} is taken on this server; renamed to {}",
@@ -516,15 +495,13 @@ impl ClientSession {
         let mut id = self.last_id;
         let mut add_restore = |kind| {
             id += 1;
-            self.pending.insert(
-                id,
-                InFlightCommand {
-                    reply_tx: None,
-                    kind,
-                    is_restore: true,
-                    resend: None,
-                },
-            );
+            let command = InFlightCommand {
+                reply_tx: None,
+                kind,
+                is_restore: true,
+                resend: None,
+            };
+            self.pending.insert(id, command);
             id
         };
         for (sub, patterns, membership, since) in self.router.restore_args() {
@@ -532,10 +509,8 @@ impl ClientSession {
             lines.extend(line.finish(Some(add_restore(CommandKind::Subscribe(sub)))));
         }
         for (name, service) in &self.services {
-            lines.extend(
-                CommandLine::serve(name, &service.description)
-                    .finish(Some(add_restore(CommandKind::Serve(name.clone())))),
-            );
+            let line = CommandLine::serve(name, &service.description);
+            lines.extend(line.finish(Some(add_restore(CommandKind::Serve(name.clone())))));
         }
 
         self.pending_restores = (id - self.last_id) as usize;

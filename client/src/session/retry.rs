@@ -110,15 +110,13 @@ impl ClientSession {
                 is_resent: false,
                 adopted: Some((now, line.len())),
             };
-            self.pending.insert(
-                id,
-                InFlightCommand {
-                    reply_tx: None,
-                    kind: CommandKind::Other,
-                    is_restore: false,
-                    resend: Some(resend),
-                },
-            );
+            let command = InFlightCommand {
+                reply_tx: None,
+                kind: CommandKind::Other,
+                is_restore: false,
+                resend: Some(resend),
+            };
+            self.pending.insert(id, command);
         }
     }
 
@@ -134,11 +132,9 @@ impl ClientSession {
         let expired = self
             .pending
             .extract_if(|_, pending| pending.resend.as_ref().is_some_and(is_expired));
+        let expired: Vec<Resend> = expired.filter_map(|(_, pending)| pending.resend).collect();
         let mut bytes = 0;
-        for resend in expired
-            .filter_map(|(_, pending)| pending.resend)
-            .collect::<Vec<_>>()
-        {
+        for resend in expired {
             bytes += resend.adopted_bytes();
             if let Some(error) = resend.error {
                 self.report_unacked_error(error);
@@ -154,15 +150,13 @@ impl ClientSession {
         unconfirmed: &VecDeque<UnackedSegment>,
         lines: &mut Vec<u8>,
     ) -> bool {
-        let resends = || {
-            self.pending
-                .values()
-                .filter_map(|pending| pending.resend.as_ref())
-        };
-        if resends().any(|resend| resend.is_resent && !resend.is_rejected) {
+        if self
+            .resends()
+            .any(|resend| resend.is_resent && !resend.is_rejected)
+        {
             return true;
         }
-        if !resends().any(|resend| resend.is_rejected) {
+        if !self.resends().any(|resend| resend.is_rejected) {
             return false;
         }
 
@@ -178,11 +172,7 @@ impl ClientSession {
                 lines.extend_from_slice(line);
             }
         });
-        for resend in self
-            .pending
-            .values_mut()
-            .filter_map(|pending| pending.resend.as_mut())
-        {
+        for resend in self.resends_mut() {
             if is_due(resend) {
                 resend.is_rejected = false;
                 resend.is_resent = true;
@@ -202,11 +192,7 @@ impl ClientSession {
             |_| true,
             |_, line| line::push_with_suffix(line, line::REPEAT_SUFFIX, lines),
         );
-        for resend in self
-            .pending
-            .values_mut()
-            .filter_map(|pending| pending.resend.as_mut())
-        {
+        for resend in self.resends_mut() {
             resend.is_rejected = false;
         }
     }
@@ -246,26 +232,27 @@ impl ClientSession {
     /// Returns the error that caused command `id` to be retried. Returns `None` while an attempt is
     /// in flight, because that attempt may still succeed.
     pub(crate) fn retry_error(&self, id: u64) -> Option<ProtocolError> {
-        self.pending
-            .get(&id)?
-            .resend
-            .as_ref()
-            .filter(|resend| resend.is_rejected)?
-            .error
-            .clone()
+        let resend = self.pending.get(&id)?.resend.as_ref()?;
+        resend.is_rejected.then(|| resend.error.clone())?
     }
 
     /// Returns the error of the oldest adopted publish, if any.
     pub(crate) fn oldest_adopted_error(&self) -> Option<ProtocolError> {
-        let resends = self
-            .pending
-            .values()
-            .filter_map(|pending| pending.resend.as_ref());
-        resends
+        self.resends()
             .filter(|resend| resend.adopted.is_some())
             .min_by_key(|resend| resend.unacked_before)?
             .error
             .clone()
+    }
+
+    /// Returns the resend state of each pending command that has one.
+    fn resends(&self) -> impl Iterator<Item = &Resend> {
+        self.pending.values().flat_map(|pending| &pending.resend)
+    }
+
+    fn resends_mut(&mut self) -> impl Iterator<Item = &mut Resend> {
+        let commands = self.pending.values_mut();
+        commands.flat_map(|pending| &mut pending.resend)
     }
 
     /// Reports the rejection of an unacked command, both as an event and to the next flush.

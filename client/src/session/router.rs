@@ -47,7 +47,7 @@ type RestoreArgs<'a> = (
     Option<Since>,
 );
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Router {
     subscriptions: HashMap<SubscriptionId, SubscriptionState>,
     channels: HashMap<Box<str>, ChannelRoute>,
@@ -102,6 +102,10 @@ impl SubscriptionState {
     fn has_pattern(&self, pattern: &str) -> bool {
         self.patterns.iter().any(|own| own.as_str() == pattern)
     }
+
+    fn is_job_consumer(&self) -> bool {
+        matches!(&self.membership, Some(membership) if membership.config.is_some())
+    }
 }
 
 /// The cached subscriptions that match one channel.
@@ -125,18 +129,9 @@ struct SubscriptionEntry {
 impl Router {
     pub(crate) fn new(detect_gaps: bool) -> Self {
         Router {
-            subscriptions: HashMap::new(),
-            channels: HashMap::new(),
-            counter_estimate: 0,
             max_counters: MAX_COUNTERS,
             detect_gaps,
-            replaying: Vec::new(),
-            replay_started: None,
-            live_cursor: None,
-            resume_cursor: None,
-            is_restoring: false,
-            replayed_count: 0,
-            full_queues: Vec::new(),
+            ..Router::default()
         }
     }
 
@@ -174,16 +169,13 @@ impl Router {
         let Some(sub) = self.subscriptions.get_mut(&id) else {
             return;
         };
-        if std::mem::replace(&mut sub.stage, SubscriptionStage::Live)
-            == SubscriptionStage::Unconfirmed
-        {
+        if sub.stage == SubscriptionStage::Unconfirmed {
             sub.start = start;
         }
+        sub.stage = SubscriptionStage::Live;
         self.replaying.retain(|other| *other != id);
-        if let Some(GroupMembership {
-            config: Some(config),
-            ..
-        }) = &mut sub.membership
+        if let Some(membership) = &mut sub.membership
+            && let Some(config) = &mut membership.config
         {
             // The group now exists. If it is deleted during an outage, recreating it from the same
             // start would repeat jobs that were already acknowledged.
@@ -283,22 +275,15 @@ impl Router {
     /// replay are delivered only to its own subscription. If that replay ran first, the other
     /// subscriptions would never receive the messages that they missed during the outage.
     pub(crate) fn restore_args(&self) -> Vec<RestoreArgs<'_>> {
-        let since = |sub: &SubscriptionState| match sub.stage {
-            SubscriptionStage::Unconfirmed => None,
-            SubscriptionStage::Replaying(since) => Some(since),
-            SubscriptionStage::Live => self.resume_cursor.map(Since::from),
-        };
-        let subs = self.subscriptions.iter();
-        let mut args: Vec<_> = subs
-            .map(|(id, sub)| {
-                (
-                    *id,
-                    sub.patterns.as_slice(),
-                    sub.membership.as_ref(),
-                    since(sub),
-                )
-            })
-            .collect();
+        let mut args = Vec::new();
+        for (id, sub) in &self.subscriptions {
+            let since = match sub.stage {
+                SubscriptionStage::Unconfirmed => None,
+                SubscriptionStage::Replaying(since) => Some(since),
+                SubscriptionStage::Live => self.resume_cursor.map(Since::from),
+            };
+            args.push((*id, sub.patterns.as_slice(), sub.membership.as_ref(), since));
+        }
         args.sort_by_key(|(id, ..)| (self.replaying.contains(id), *id));
         args
     }
@@ -405,12 +390,9 @@ impl Router {
     fn advance_replay(&mut self, message: &Message) -> Option<SubscriptionId> {
         let pattern = matched_pattern(message);
         for id in &self.replaying {
-            let Some(sub) = self
-                .subscriptions
-                .get_mut(id)
-                .filter(|sub| sub.has_pattern(pattern))
-            else {
-                continue;
+            let sub = match self.subscriptions.get_mut(id) {
+                Some(sub) if sub.has_pattern(pattern) => sub,
+                _ => continue,
             };
             if let (SubscriptionStage::Replaying(since), Some(id)) = (&mut sub.stage, message.id) {
                 *since = since.advance(id);
@@ -505,14 +487,6 @@ impl Router {
     }
 }
 
-impl SubscriptionState {
-    fn is_job_consumer(&self) -> bool {
-        self.membership
-            .as_ref()
-            .is_some_and(|membership| membership.config.is_some())
-    }
-}
-
 impl ChannelRoute {
     /// Adds a subscription, or updates its replay state if it is already present.
     fn add(&mut self, id: SubscriptionId, sub: &SubscriptionState) {
@@ -593,11 +567,10 @@ fn for_each_matching(
 ) {
     for pattern in patterns {
         if pattern.has_wildcards() {
-            for (_, channel) in channels
-                .iter_mut()
-                .filter(|(name, _)| pattern.matches(name))
-            {
-                f(channel);
+            for (name, channel) in channels.iter_mut() {
+                if pattern.matches(name) {
+                    f(channel);
+                }
             }
         } else if let Some(channel) = channels.get_mut(pattern.as_str()) {
             f(channel);

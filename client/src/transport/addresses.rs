@@ -1,7 +1,7 @@
 //! Validates and stores the server addresses that a cluster advertises, and orders them for
 //! reconnection.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 /// The maximum number of addresses accepted from one `hello` reply or redirect. Far larger than any
 /// cluster.
@@ -46,31 +46,16 @@ fn is_dialable(addr: &str) -> bool {
         return false;
     }
     match addr.parse::<SocketAddr>() {
-        Ok(parsed) => parsed.port() != 0 && !is_wildcard(parsed.ip()),
+        Ok(parsed) => parsed.port() != 0 && !parsed.ip().to_canonical().is_unspecified(),
         Err(_) => !addr.starts_with(':') && !addr.ends_with(":0"),
-    }
-}
-
-fn is_wildcard(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(ip) => ip.is_unspecified(),
-        IpAddr::V6(ip) => {
-            ip.is_unspecified() || ip.to_ipv4_mapped().is_some_and(|ip| ip.is_unspecified())
-        }
     }
 }
 
 /// Returns the dialable addresses in their original order, without duplicates.
 pub(crate) fn usable(advertised: &[String]) -> Vec<String> {
     let mut addresses = Vec::new();
-    extend_unique(
-        &mut addresses,
-        advertised
-            .iter()
-            .map(String::as_str)
-            .filter(|addr| is_dialable(addr))
-            .take(MAX_ADDRESSES),
-    );
+    let dialable = advertised.iter().filter(|addr| is_dialable(addr));
+    extend_unique(&mut addresses, dialable.take(MAX_ADDRESSES));
     addresses
 }
 
@@ -91,10 +76,7 @@ impl ClusterAddrs {
         }
         let previous = std::mem::replace(&mut self.newest, advertised);
         let mut older = Vec::new();
-        extend_unique(
-            &mut older,
-            previous.iter().chain(&self.older).map(String::as_str),
-        );
+        extend_unique(&mut older, previous.iter().chain(&self.older));
         older.retain(|addr| !self.newest.contains(addr));
         older.truncate(TARGET_ADDRESS_COUNT.saturating_sub(self.newest.len()));
         self.older = older;
@@ -113,30 +95,22 @@ impl ClusterAddrs {
         random: f64,
     ) -> Vec<String> {
         let mut addresses = usable(redirects);
-        extend_unique(
-            &mut addresses,
-            [previous]
-                .into_iter()
-                .chain(configured.iter().map(String::as_str)),
-        );
-        let mut rest: Vec<&str> = self.newest.iter().map(String::as_str).collect();
-        rest.retain(|addr| !addresses.iter().any(|existing| existing == addr));
+        extend_unique(&mut addresses, [&previous.to_owned()]);
+        extend_unique(&mut addresses, configured);
+        let mut rest: Vec<&String> = self.newest.iter().collect();
+        rest.retain(|addr| !addresses.contains(addr));
         // Rounding down gives each address the same chance of being first.
         let offset = (random.clamp(0.0, 1.0) * rest.len() as f64) as usize;
         rest.rotate_left(offset);
-        extend_unique(
-            &mut addresses,
-            rest.into_iter()
-                .chain(self.older.iter().map(String::as_str)),
-        );
+        extend_unique(&mut addresses, rest.into_iter().chain(&self.older));
         addresses
     }
 }
 
-fn extend_unique<'a>(addresses: &mut Vec<String>, more: impl Iterator<Item = &'a str>) {
+fn extend_unique<'a>(addresses: &mut Vec<String>, more: impl IntoIterator<Item = &'a String>) {
     for addr in more {
-        if !addresses.iter().any(|existing| existing == addr) {
-            addresses.push(addr.to_owned());
+        if !addresses.contains(addr) {
+            addresses.push(addr.clone());
         }
     }
 }

@@ -24,7 +24,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::task::{Context, Poll, ready};
 
 /// The limit on rustls's outgoing buffer, in bytes.
@@ -78,7 +78,7 @@ impl TlsSettings {
         })?;
 
         // Build a throwaway config to check early that the key matches the certificate.
-        let builder = ClientConfig::builder_with_provider(globals().provider.clone())
+        let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
             .with_safe_default_protocol_versions();
         let builder = builder
             .map_err(bad_argument)?
@@ -98,21 +98,11 @@ fn bad_argument(error: rustls::Error) -> Error {
     ))
 }
 
-/// Process-wide TLS state.
-struct TlsDefaults {
-    provider: Arc<CryptoProvider>,
-    /// The verifier for the system's root certificates, loaded lazily.
-    system_verifier: OnceLock<ServerVerifier>,
-}
+static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(crypto::aws_lc_rs::default_provider()));
 
-fn globals() -> &'static TlsDefaults {
-    static GLOBALS: OnceLock<TlsDefaults> = OnceLock::new();
-    let new = || TlsDefaults {
-        provider: Arc::new(crypto::aws_lc_rs::default_provider()),
-        system_verifier: OnceLock::new(),
-    };
-    GLOBALS.get_or_init(new)
-}
+/// The verifier for the system's root certificates, loaded on first use.
+static SYSTEM_VERIFIER: OnceLock<ServerVerifier> = OnceLock::new();
 
 /// Builds a verifier from the system's root certificates. Performs blocking I/O.
 fn load_system_verifier() -> ServerVerifier {
@@ -153,12 +143,8 @@ impl Verifier {
 }
 
 fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    Some(
-        ParsedCertificate::try_from(certificate)
-            .ok()?
-            .subject_public_key_info()
-            .to_vec(),
-    )
+    let parsed = ParsedCertificate::try_from(certificate).ok()?;
+    Some(parsed.subject_public_key_info().to_vec())
 }
 
 impl ServerCertVerifier for Verifier {
@@ -226,11 +212,8 @@ impl ServerCertVerifier for Verifier {
 
 /// Pairs a `HOST:PORT` address with the TLS server name of its host.
 fn with_server_name(addr: &str) -> Option<(String, ServerName<'static>)> {
-    let host = addr
-        .rsplit_once(':')?
-        .0
-        .trim_start_matches('[')
-        .trim_end_matches(']');
+    let (host, _port) = addr.rsplit_once(':')?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
     Some((addr.to_owned(), ServerName::try_from(host.to_owned()).ok()?))
 }
 
@@ -259,11 +242,11 @@ pub(crate) async fn connect_socket(
     let server = with_server_name(addr)
         .ok_or_else(|| Error::BadArgument(format!("invalid host name in {addr}")))?;
     let name = server.1.clone();
-    let system = match globals().system_verifier.get() {
+    let system = match SYSTEM_VERIFIER.get() {
         Some(verifier) => verifier,
         None => {
             let verifier = rt::spawn_blocking(load_system_verifier).await;
-            globals().system_verifier.get_or_init(|| verifier)
+            SYSTEM_VERIFIER.get_or_init(|| verifier)
         }
     };
 
@@ -278,7 +261,7 @@ pub(crate) async fn connect_socket(
     });
 
     let new_connection = || {
-        let builder = ClientConfig::builder_with_provider(globals().provider.clone());
+        let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
         let builder = builder.with_safe_default_protocol_versions()?.dangerous();
         let builder = builder.with_custom_certificate_verifier(verifier.clone());
         let config = match settings.identity.as_deref() {
@@ -302,25 +285,14 @@ pub(crate) async fn connect_socket(
         tcp,
         session: Mutex::new(session),
     };
-    match poll_fn(|cx| stream.poll_handshake(cx)).await {
-        Ok(()) => Ok(HubStream::Tls(Box::new(stream))),
-        Err(error) => Err(
-            match (
-                verifier.rejected_fingerprint.get(),
-                stream.plaintext_response(),
-            ) {
-                (Some(fingerprint), _) => Error::UntrustedCertificate {
-                    addr: addr.to_owned(),
-                    fingerprint: *fingerprint,
-                },
-                (None, Some(Some(rejection))) => Error::Rejected(rejection),
-                (None, Some(None)) => {
-                    connect_error(io::Error::other("the server did not respond with TLS"))
-                }
-                (None, None) => connect_error(error),
-            },
-        ),
+    let Err(error) = poll_fn(|cx| stream.poll_handshake(cx)).await else {
+        return Ok(HubStream::Tls(Box::new(stream)));
+    };
+    if let Some(&fingerprint) = verifier.rejected_fingerprint.get() {
+        let addr = addr.to_owned();
+        return Err(Error::UntrustedCertificate { addr, fingerprint });
     }
+    Err(stream.plaintext_error(url).unwrap_or(connect_error(error)))
 }
 
 /// A byte stream to a hub over any transport.
@@ -342,10 +314,7 @@ impl HubStream {
 
     /// Returns the local and peer socket addresses.
     pub(crate) fn addrs(&self) -> Option<(SocketAddr, SocketAddr)> {
-        self.tcp()
-            .local_addr()
-            .ok()
-            .zip(self.tcp().peer_addr().ok())
+        Some((self.tcp().local_addr().ok()?, self.tcp().peer_addr().ok()?))
     }
 
     /// Shuts down the write half of the stream.
@@ -438,12 +407,10 @@ impl TlsSession {
             .tls
             .read_tls(&mut &self.ciphertext[self.unread.clone()])?;
         self.unread.start += length;
-        let processed = self.tls.process_new_packets();
-        Poll::Ready(
-            processed
-                .map(|_| length)
-                .map_err(|error| io::Error::new(ErrorKind::InvalidData, error)),
-        )
+        Poll::Ready(match self.tls.process_new_packets() {
+            Ok(_) => Ok(length),
+            Err(error) => Err(io::Error::new(ErrorKind::InvalidData, error)),
+        })
     }
 
     fn poll_send(&mut self, tcp: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -484,18 +451,18 @@ impl TlsStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns `None` unless the server responded in plaintext instead of TLS. The inner option is
-    /// the hub's error, if the response contains one.
-    fn plaintext_response(&self) -> Option<Option<ProtocolError>> {
+    /// Returns the error to report if the server at `url` responded in plaintext instead of TLS:
+    /// the hub's own error, if the response contains one.
+    fn plaintext_error(&self, url: &str) -> Option<Error> {
         let session = self.session.lock();
         let received = &session.ciphertext[..session.unread.end];
-        let is_plain = received
-            .first()
-            .is_some_and(|first| !CONTENT_TYPES.contains(first));
-        is_plain.then(|| {
-            received
-                .split(|byte| *byte == b'\n')
-                .find_map(ProtocolError::from_closing_line)
+        if CONTENT_TYPES.contains(received.first()?) {
+            return None;
+        }
+        let mut lines = received.split(|byte| *byte == b'\n');
+        Some(match lines.find_map(ProtocolError::from_closing_line) {
+            Some(rejection) => Error::Rejected(rejection),
+            None => Error::connect(url, io::Error::other("the server did not respond with TLS")),
         })
     }
 

@@ -82,39 +82,29 @@ impl WebSocket {
         ready!(self.poll_flush(cx))?;
 
         let state = &mut *self.state.lock();
+        let mut socket = NonBlocking(&self.socket, cx);
         for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
             state.outgoing.extend_from_slice(chunk);
             if state.outgoing.pop_if(|last| *last == b'\n').is_some() {
                 let line = String::from_utf8(std::mem::take(&mut state.outgoing))
                     .map_err(io::Error::other)?;
                 // A message that would block stays in the write buffer.
-                let _ = to_poll(
-                    state
-                        .framing
-                        .write(&mut NonBlocking(&self.socket, cx), line.into()),
-                )?;
+                let _ = to_poll(state.framing.write(&mut socket, line.into()))?;
             }
         }
         Poll::Ready(Ok(bytes.len()))
     }
 
     pub(crate) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        to_poll(
-            self.state
-                .lock()
-                .framing
-                .flush(&mut NonBlocking(&self.socket, cx)),
-        )
+        let mut socket = NonBlocking(&self.socket, cx);
+        to_poll(self.state.lock().framing.flush(&mut socket))
     }
 
     /// Sends a close frame if that is possible without blocking.
     pub(crate) fn close(&self) {
         let mut cx = Context::from_waker(std::task::Waker::noop());
-        let _ = self
-            .state
-            .lock()
-            .framing
-            .close(&mut NonBlocking(&self.socket, &mut cx), None);
+        let mut socket = NonBlocking(&self.socket, &mut cx);
+        let _ = self.state.lock().framing.close(&mut socket, None);
     }
 }
 

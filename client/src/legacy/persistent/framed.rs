@@ -96,10 +96,7 @@ impl Framed {
                 // The server may have sent an error response before closing the connection. If so,
                 // return that response instead of the write error.
                 Err(error) => {
-                    return match self.read_last_response().await {
-                        Ok(body) => Ok(body),
-                        Err(_) => Err(describe(error)),
-                    };
+                    return self.read_last_response().await.map_err(|_| describe(error));
                 }
             }
         }
