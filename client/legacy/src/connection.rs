@@ -62,10 +62,12 @@ impl From<io::Error> for RequestError {
 /// Awaits `future`, or fails with [`RequestError::Timeout`] after `timeout`.
 pub(super) async fn with_timeout<T>(
     timeout: Duration,
-    future: impl Future<Output = Result<T, RequestError>>,
+    future: impl Future<Output = Result<T, impl Into<RequestError>>>,
 ) -> Result<T, RequestError> {
-    let result = async_std::future::timeout(timeout, future).await;
-    result.unwrap_or(Err(RequestError::Timeout(timeout)))
+    match async_std::future::timeout(timeout, future).await {
+        Ok(result) => result.map_err(Into::into),
+        Err(_) => Err(RequestError::Timeout(timeout)),
+    }
 }
 
 /// Returns the help text for `--at`.
@@ -92,8 +94,7 @@ pub(super) async fn select_address(
 
     let mut last_failure = resolution_failure(&at, "no addresses found");
     for addr in addrs {
-        let connect = async { Ok(Async::<TcpStream>::connect(addr).await?) };
-        match with_timeout(timeout, connect).await {
+        match with_timeout(timeout, Async::<TcpStream>::connect(addr)).await {
             Ok(_) => return Ok(addr),
             Err(error) => last_failure = error.into_failure(addr),
         }
@@ -107,12 +108,11 @@ pub(super) async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAdd
     // Use the standard library's resolver instead of async-std's, because its error message
     // contains only the cause.
     let lookup = async_std::task::spawn_blocking(move || host_port.to_socket_addrs());
-    with_timeout(timeout, async { Ok(lookup.await?.collect()) })
-        .await
-        .map_err(|error| match error {
-            RequestError::Io(error) => resolution_failure(at, &error.to_string()),
-            error => error.into_failure(escape_text(at)),
-        })
+    match with_timeout(timeout, lookup).await {
+        Ok(addrs) => Ok(addrs.collect()),
+        Err(RequestError::Io(error)) => Err(resolution_failure(at, &error.to_string())),
+        Err(error) => Err(error.into_failure(escape_text(at))),
+    }
 }
 
 fn resolution_failure(at: &str, reason: &str) -> Failure {

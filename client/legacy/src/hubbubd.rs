@@ -1,7 +1,7 @@
 //! Helpers for launching `hubbubd`, shared by `blob start` and `fleet demo`.
 
 use async_io::Timer;
-use async_process::Child;
+use async_process::{Child, Command};
 use hubbub_console::exit::Failure;
 use hubbub_shared::clock;
 use hubbub_shared::run_file::ReadyInfo;
@@ -24,16 +24,12 @@ const TAIL_LINES: usize = 12;
 /// or in `PATH`.
 pub(super) fn find_program(explicit_path: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(explicit_path) = explicit_path {
-        let absolute = std::path::absolute(explicit_path)
-            .map_err(|error| path_failure(explicit_path, error))?;
-        return if is_executable(&absolute) {
-            Ok(absolute)
-        } else {
-            Err(Failure::usage(format!(
-                "{} is not an executable file",
-                explicit_path.display()
-            )))
-        };
+        let absolute = std::path::absolute(explicit_path).map_err(path_failure(explicit_path))?;
+        if is_executable(&absolute) {
+            return Ok(absolute);
+        }
+        let message = format!("{} is not an executable file", explicit_path.display());
+        return Err(Failure::usage(message));
     }
 
     let sibling = std::env::current_exe()
@@ -56,9 +52,25 @@ fn is_executable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o111 != 0)
 }
 
-/// Converts an I/O error on `path` into a command failure.
-pub(super) fn path_failure(path: &Path, error: io::Error) -> Failure {
-    Failure::usage(format!("cannot use {}: {error}", path.display()))
+/// Returns a function that converts an I/O error on `path` into a command failure.
+pub(super) fn path_failure(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::usage(format!("cannot use {}: {error}", path.display()))
+}
+
+/// Makes the server listen for clients and peers on free loopback ports, store its data in
+/// `data_dir`, and create `ready_file` once it accepts connections.
+pub(super) fn add_local_args(command: &mut Command, data_dir: &Path, ready_file: &Path) {
+    command.args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]);
+    command.arg("--data-dir").arg(data_dir);
+    command.arg("--ready-file").arg(ready_file);
+}
+
+/// Turns the error of removing or renaming a file into success if the file does not exist.
+pub(super) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
 }
 
 /// Waits until the server has written its ready file, which signals that it accepts connections.
@@ -95,15 +107,9 @@ pub(super) fn last_log_lines(log: &Path) -> io::Result<Vec<String>> {
     let mut bytes = Vec::new();
     file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
-    let lines: Vec<&str> = text
-        .lines()
-        .map(str::trim_end)
-        .filter(|line| !line.is_empty())
-        .collect();
-    Ok(lines[lines.len().saturating_sub(TAIL_LINES)..]
-        .iter()
-        .map(|line| (*line).to_owned())
-        .collect())
+    let lines = text.lines().map(|line| line.trim_end().to_owned());
+    let mut lines: Vec<String> = lines.filter(|line| !line.is_empty()).collect();
+    Ok(lines.split_off(lines.len().saturating_sub(TAIL_LINES)))
 }
 
 #[cfg(test)]

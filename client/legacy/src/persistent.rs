@@ -131,14 +131,16 @@ struct PersistentBenchArgs {
 
 /// Runs `hubbub legacy persistent`.
 pub(super) async fn run(globals: &Globals, args: PersistentArgs) -> Result<(), Failure> {
-    let connect = args.connect;
+    let connection = args.connect.open(globals).await?;
     match args.command {
-        PersistentCommand::Ping(ping_args) => ping(globals, &connect, &ping_args).await,
-        PersistentCommand::Uuid(args) => uuid(globals, &connect, args).await,
-        PersistentCommand::Normalize(args) => normalize(globals, &connect, args).await,
-        PersistentCommand::Bench(args) => bench(globals, &connect, args).await,
-        PersistentCommand::Shutdown => shutdown(globals, &connect).await,
+        PersistentCommand::Ping(args) => ping(globals, &connection, &args).await?,
+        PersistentCommand::Uuid(args) => uuid(globals, &connection, args).await?,
+        PersistentCommand::Normalize(args) => normalize(globals, &connection, args).await?,
+        PersistentCommand::Bench(args) => bench(globals, &connection, args).await?,
+        PersistentCommand::Shutdown => return shutdown(globals, &connection).await,
     }
+    let _ = connection.close().await;
+    Ok(())
 }
 
 impl ConnectArgs {
@@ -167,26 +169,22 @@ impl ConnectArgs {
 
 async fn ping(
     globals: &Globals,
-    connect: &ConnectArgs,
+    connection: &PersistentClient,
     ping_args: &PingArgs,
 ) -> Result<(), Failure> {
-    let connection = connect.open(globals).await?;
     let ping = async || {
         connection.ping().await?;
         let pid = connection.process_id();
         Ok((format!("process {pid}"), json!({ "process_id": pid })))
     };
-    ping_args.measure(globals.json, ping).await?;
-    let _ = connection.close().await;
-    Ok(())
+    ping_args.measure(globals.json, ping).await
 }
 
 async fn bench(
     globals: &Globals,
-    connect: &ConnectArgs,
+    connection: &PersistentClient,
     args: PersistentBenchArgs,
 ) -> Result<(), Failure> {
-    let connection = connect.open(globals).await?;
     let request = json!({ "title": "x".repeat(args.size as usize) });
     let mut latencies = Latencies::default();
     let mut stalls = 0_u64;
@@ -202,7 +200,6 @@ async fn bench(
 
     let elapsed = clock::since(start);
     let rate = args.msgs as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
-    let _ = connection.close().await;
 
     let mut out = Output::lock();
     if globals.json {
@@ -234,8 +231,11 @@ async fn bench(
     out.flush()
 }
 
-async fn uuid(globals: &Globals, connect: &ConnectArgs, args: UuidArgs) -> Result<(), Failure> {
-    let connection = connect.open(globals).await?;
+async fn uuid(
+    globals: &Globals,
+    connection: &PersistentClient,
+    args: UuidArgs,
+) -> Result<(), Failure> {
     let data = match args.title.as_slice() {
         [] => Value::Null,
         words => json!({ "title": words.join(" ") }),
@@ -243,17 +243,14 @@ async fn uuid(globals: &Globals, connect: &ConnectArgs, args: UuidArgs) -> Resul
     let response = connection.request("uuid", data).await?;
     let mut out = Output::lock();
     print_field(&response, "uuid", globals, &mut out)?;
-    out.flush()?;
-    let _ = connection.close().await;
-    Ok(())
+    out.flush()
 }
 
 async fn normalize(
     globals: &Globals,
-    connect: &ConnectArgs,
+    connection: &PersistentClient,
     args: NormalizeArgs,
 ) -> Result<(), Failure> {
-    let connection = connect.open(globals).await?;
     let mut out = Output::lock();
     for name in &args.names {
         let data = match args.kind {
@@ -264,13 +261,10 @@ async fn normalize(
         let response = connection.request("normalize", data).await?;
         print_field(&response, "normalized", globals, &mut out)?;
     }
-    out.flush()?;
-    let _ = connection.close().await;
-    Ok(())
+    out.flush()
 }
 
-async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failure> {
-    let connection = connect.open(globals).await?;
+async fn shutdown(globals: &Globals, connection: &PersistentClient) -> Result<(), Failure> {
     match globals.explicit_token()? {
         Some(token) => connection.shutdown_as_operator(&token).await?,
         None => connection.shutdown().await?,

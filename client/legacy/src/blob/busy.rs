@@ -89,6 +89,7 @@ struct ClientResult {
 }
 
 /// The aggregated results of all clients.
+#[derive(Default)]
 struct BusyReport {
     clients: u64,
     processes: bool,
@@ -121,11 +122,7 @@ pub(super) async fn run(
     let mut report = BusyReport {
         clients: args.clients,
         processes: args.processes,
-        elapsed: Duration::ZERO,
-        request_latencies: Latencies::default(),
-        completion_times: Latencies::default(),
-        succeeded: 0,
-        failures: Vec::new(),
+        ..BusyReport::default()
     };
     let run_clients = async {
         let mut clients: FuturesUnordered<_> = (0..args.clients)
@@ -172,10 +169,7 @@ async fn run_client(server: &BlobEndpoint) -> ClientResult {
     let mut result = ClientResult::default();
     for (request, prefix, suffix, length) in WORKLOAD {
         let started = clock::now();
-        let response = server
-            .request(request)
-            .await
-            .map_err(|error| error.into_failure(server.addr));
+        let response = server.request(request).await;
         let latency = clock::since(started);
         let checked = response.and_then(|response| {
             if response.len() == length
@@ -202,31 +196,20 @@ async fn run_client(server: &BlobEndpoint) -> ClientResult {
 /// Runs one client in a child process. If the process fails, all of its requests count as failed.
 async fn run_client_process(server: &BlobEndpoint) -> ClientResult {
     spawn_and_collect(server).await.unwrap_or_else(|message| {
-        let failure = (
-            Exit::Usage as u8,
-            format!("client process failed: {message}"),
-        );
+        let message = format!("client process failed: {message}");
         ClientResult {
             latencies_us: Vec::new(),
-            failures: vec![failure; REQUESTS_PER_CLIENT as usize],
+            failures: vec![(Exit::Usage as u8, message); REQUESTS_PER_CLIENT as usize],
         }
     })
 }
 
 async fn spawn_and_collect(server: &BlobEndpoint) -> Result<ClientResult, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
+    let timeout = format!("{}ms", server.timeout.as_millis().max(1));
     let mut command = Command::new(program);
-    command.args([
-        "legacy",
-        "blob",
-        "busy-client",
-        "--at",
-        &server.addr.to_string(),
-    ]);
-    command.args([
-        "--timeout",
-        &format!("{}ms", server.timeout.as_millis().max(1)),
-    ]);
+    command.args(["legacy", "blob", "busy-client"]);
+    command.args(["--at", &server.addr.to_string(), "--timeout", &timeout]);
     if server.framing == Framing::Bare {
         command.arg("--bare");
     }

@@ -101,11 +101,8 @@ impl BlobServer {
 
     /// Returns the error message for an attempt to stop a server that `start` did not launch.
     fn unmanaged_message(&self) -> String {
-        let RunFile {
-            cluster,
-            ready: info,
-            ..
-        } = &self.run_file;
+        let cluster = &self.run_file.cluster;
+        let info = &self.run_file.ready;
         format!(
             "the server at {} is the hub {} (pid {}), which was not started by `hubbub legacy \
              blob start`; stop it with `hubbubd shutdown --name {} --cluster {cluster}`",
@@ -180,11 +177,7 @@ pub(super) fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, 
 /// Runs `hubbub legacy blob shutdown`.
 pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), Failure> {
     let mut servers = find_servers_at(globals, at);
-    let Some(server) = servers
-        .iter()
-        .position(BlobServer::is_managed)
-        .map(|index| servers.swap_remove(index))
-    else {
+    let Some(index) = servers.iter().position(BlobServer::is_managed) else {
         let not_running = || format!("the blob server is not running{}", addr_suffix(at));
         let message = servers
             .first()
@@ -192,6 +185,7 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
         return Err(Failure::rejected(message));
     };
 
+    let server = servers.swap_remove(index);
     let pid = server.run_file.ready.pid;
     let target = i32::try_from(pid)
         .ok()

@@ -133,12 +133,8 @@ pub(super) async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failu
             send_and_print(globals, &server.await?, BlobRequest::Factor(number)).await
         }
         BlobCommand::Palindrome { text } => {
-            send_and_print(
-                globals,
-                &server.await?,
-                BlobRequest::Palindrome(text.join(" ")),
-            )
-            .await
+            let request = BlobRequest::Palindrome(text.join(" "));
+            send_and_print(globals, &server.await?, request).await
         }
         BlobCommand::Fibonacci { index } => {
             send_and_print(globals, &server.await?, BlobRequest::Fibonacci(index)).await
@@ -184,10 +180,7 @@ async fn send_and_print(
     server: &BlobEndpoint,
     request: BlobRequest,
 ) -> Result<(), Failure> {
-    let response = server
-        .request(&request.json())
-        .await
-        .map_err(|error| error.into_failure(server.addr))?;
+    let response = server.request(&request.json()).await?;
     if let Some(failure) = wire::parse_error(&response) {
         return Err(failure);
     }

@@ -5,7 +5,10 @@
 
 use super::control::{BLOB, BlobServer, find_servers};
 use crate::connection::{RequestError, with_timeout};
-use crate::hubbubd::{PROGRAM, find_program, last_log_lines, path_failure, wait_until_ready};
+use crate::hubbubd::{
+    PROGRAM, add_local_args, find_program, ignore_not_found, last_log_lines, path_failure,
+    wait_until_ready,
+};
 use async_process::{Command, Stdio};
 use clap::Args;
 use hubbub_console::connect::{Globals, default_data_dir};
@@ -100,9 +103,8 @@ pub(super) async fn run(
             base.join(BLOB)
         }
     };
-    let data_dir =
-        std::path::absolute(&data_dir).map_err(|error| path_failure(&data_dir, error))?;
-    create_private_dir(&data_dir).map_err(|error| path_failure(&data_dir, error))?;
+    let data_dir = std::path::absolute(&data_dir).map_err(path_failure(&data_dir))?;
+    create_private_dir(&data_dir).map_err(path_failure(&data_dir))?;
 
     let _lock = acquire_start_lock(&data_dir.join(LOCK_FILE), timeout).await?;
     // Check again, because another `start` command may have finished while this one waited for the
@@ -113,45 +115,26 @@ pub(super) async fn run(
 
     let ready_file = data_dir.join(READY_FILE);
     let log_path = data_dir.join(LOG_FILE);
-    match fs::remove_file(&ready_file) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(path_failure(&ready_file, error));
-        }
-        _ => {}
-    }
-    let log = rotate_log(&log_path).map_err(|error| path_failure(&log_path, error))?;
+    ignore_not_found(fs::remove_file(&ready_file)).map_err(path_failure(&ready_file))?;
+    let log = rotate_log(&log_path).map_err(path_failure(&log_path))?;
 
-    let mut command =
-        detached_command(&program, log).map_err(|error| path_failure(&log_path, error))?;
+    let mut command = detached_command(&program, log).map_err(path_failure(&log_path))?;
     let protocol = at.map_or(BLOB.to_owned(), |addr| format!("{BLOB}={addr}"));
     command.args(["--name", BLOB, "--cluster", BLOB, "--legacy", &protocol]);
-    command.args([
-        "--listen",
-        "127.0.0.1:0",
-        "--peer-listen",
-        "127.0.0.1:0",
-        "--log-format",
-        "text",
-    ]);
+    command.args(["--log-format", "text"]);
+    add_local_args(&mut command, &data_dir, &ready_file);
     // Default to `warn`, because `info` logs every connection and the log is not rotated while the
     // server runs.
     if std::env::var_os("HUBBUB_LOG_LEVEL").is_none() {
         command.args(["--log-level", "warn"]);
     }
-    command
-        .arg("--ready-file")
-        .arg(&ready_file)
-        .arg("--data-dir")
-        .arg(&data_dir);
     if let Some(run_dir) = &globals.run_dir {
-        let run_dir = std::path::absolute(run_dir).map_err(|error| path_failure(run_dir, error))?;
+        let run_dir = std::path::absolute(run_dir).map_err(path_failure(run_dir))?;
         command.arg("--run-dir").arg(run_dir);
     }
     command.current_dir(&data_dir);
 
-    let mut child = command
-        .spawn()
-        .map_err(|error| path_failure(&program, error))?;
+    let mut child = command.spawn().map_err(path_failure(&program))?;
     let failure = match wait_until_ready(&mut child, &ready_file, timeout).await {
         Ok(info) => return print_started(globals, &info, &log_path),
         Err(Some(status)) => {
@@ -213,11 +196,7 @@ pub(super) fn exec_in_new_session(args: SessionArgs) -> Failure {
 fn set_cloexec_on_inherited_fds() -> io::Result<()> {
     let names = fs::read_dir("/proc/self/fd")?.map(|entry| Ok(entry?.file_name()));
     for name in names.collect::<io::Result<Vec<_>>>()? {
-        let Some(fd) = name
-            .to_str()
-            .and_then(|name| name.parse::<RawFd>().ok())
-            .filter(|fd| *fd > 2)
-        else {
+        let Ok(fd @ 3..) = name.to_string_lossy().parse::<RawFd>() else {
             continue;
         };
         match fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)) {
@@ -242,27 +221,25 @@ fn already_running_failure(server: &BlobServer) -> Failure {
 /// Takes an exclusive lock on `path`, waiting for any other `start` command. Closing the returned
 /// file releases the lock.
 async fn acquire_start_lock(path: &Path, timeout: Duration) -> Result<File, Failure> {
-    let file = open_private(path).map_err(|error| path_failure(path, error))?;
+    let file = open_private(path).map_err(path_failure(path))?;
     let lock = async_std::task::spawn_blocking(move || {
         loop {
             match flock(&file, FlockOperation::LockExclusive) {
                 Err(Errno::INTR) => {}
-                result => break result.map(|()| file),
+                result => break result.map(|()| file).map_err(io::Error::from),
             }
         }
     });
-    with_timeout(timeout, async {
-        lock.await.map_err(|errno| RequestError::Io(errno.into()))
-    })
-    .await
-    .map_err(|error| match error {
-        RequestError::Timeout(timeout) => Failure::timeout(format!(
-            "another `hubbub legacy blob start` has held {} for {}",
-            path.display(),
-            humantime::format_duration(timeout)
-        )),
-        error => error.into_failure(path.display()),
-    })
+    with_timeout(timeout, lock)
+        .await
+        .map_err(|error| match error {
+            RequestError::Timeout(timeout) => Failure::timeout(format!(
+                "another `hubbub legacy blob start` has held {} for {}",
+                path.display(),
+                humantime::format_duration(timeout)
+            )),
+            error => error.into_failure(path.display()),
+        })
 }
 
 /// Builds a command that runs `program` in a new session, through [`exec_in_new_session`]. The
@@ -286,10 +263,7 @@ fn detached_command(program: &Path, log: File) -> io::Result<Command> {
 fn rotate_log(path: &Path) -> io::Result<File> {
     let mut old = path.as_os_str().to_owned();
     old.push(".old");
-    match fs::rename(path, &old) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    ignore_not_found(fs::rename(path, &old))?;
     OpenOptions::new()
         .append(true)
         .create_new(true)

@@ -189,7 +189,7 @@ pub(super) struct BlobStream {
 
 impl BlobEndpoint {
     pub(super) async fn connect(&self) -> Result<BlobStream, RequestError> {
-        let connect = async { Ok(Async::<TcpStream>::connect(self.addr).await?) };
+        let connect = Async::<TcpStream>::connect(self.addr);
         Ok(BlobStream {
             stream: with_timeout(self.timeout, connect).await?,
             endpoint: *self,
@@ -197,10 +197,15 @@ impl BlobEndpoint {
     }
 
     /// Sends a request on a new connection and returns the response.
-    pub(super) async fn request(&self, request: &str) -> Result<String, RequestError> {
-        let mut connection = self.connect().await?;
-        connection.send(request).await?;
-        connection.receive().await
+    pub(super) async fn request(&self, request: &str) -> Result<String, Failure> {
+        let exchange = async {
+            let mut connection = self.connect().await?;
+            connection.send(request).await?;
+            connection.receive().await
+        };
+        exchange
+            .await
+            .map_err(|error| error.into_failure(self.addr))
     }
 }
 
@@ -214,30 +219,22 @@ impl BlobStream {
             bytes.extend_from_slice(&length.to_le_bytes());
         }
         bytes.extend_from_slice(request.as_bytes());
-        with_timeout(self.endpoint.timeout, async {
-            Ok(self.stream.write_all(&bytes).await?)
-        })
-        .await
+        with_timeout(self.endpoint.timeout, self.stream.write_all(&bytes)).await
     }
 
     /// Reads the response and closes the connection.
-    pub(super) async fn receive(self) -> Result<String, RequestError> {
-        let Self {
-            mut stream,
-            endpoint,
-        } = self;
+    pub(super) async fn receive(mut self) -> Result<String, RequestError> {
+        let endpoint = self.endpoint;
         let read_response = async {
             let mut decoder = ResponseDecoder::new(endpoint.framing);
             let mut buffer = vec![0; READ_BUFFER_SIZE];
             loop {
-                let read = stream.read(&mut buffer).await?;
+                let read = self.stream.read(&mut buffer).await?;
                 if read == 0 {
                     return Err(RequestError::Truncated(decoder.truncation_message()));
                 }
-                if let Some(response) = decoder
-                    .feed(&buffer[..read])
-                    .map_err(RequestError::Protocol)?
-                {
+                let decoded = decoder.feed(&buffer[..read]);
+                if let Some(response) = decoded.map_err(RequestError::Protocol)? {
                     return Ok(response);
                 }
             }

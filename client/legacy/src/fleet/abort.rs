@@ -38,12 +38,6 @@ impl Abort {
     }
 }
 
-/// Creates an error for a local problem, such as invalid arguments, a disk error or a failed child
-/// process.
-pub(super) fn local_error(message: impl Into<String>) -> Abort {
-    Abort::Failure(Failure::usage(message))
-}
-
 /// Registers handlers for the signals that stop a command.
 pub(super) fn register_stop_signals() -> Result<Signals, Failure> {
     Signals::new([Signal::Int, Signal::Term, Signal::Hup])

@@ -4,7 +4,7 @@
 //! that supervises a fleet of such clients. A child process, the *writer*, does the writing, so
 //! that a slow disk never delays messages to the coordinator.
 
-use super::abort::{Abort, interruptible, local_error, register_stop_signals};
+use super::abort::{Abort, interruptible, register_stop_signals};
 use super::monitor::{ProcessMonitor, Sample};
 use super::plan::{MB, Plan};
 use super::wire::{CoordinatorLink, FleetStage};
@@ -13,7 +13,6 @@ use super::writer_process::{
     Progress, WRITER_GRACE_PERIOD, WriterProcess, hang_error, monitor_error,
 };
 use async_io::Timer;
-use async_signal::Signals;
 use async_std::future;
 use clap::Args;
 use futures::{FutureExt, select_biased};
@@ -81,25 +80,24 @@ pub(super) async fn run(
     at: Option<&str>,
     args: ClientArgs,
 ) -> Result<(), Abort> {
-    let plan = Plan::new(args.runtime, args.chunk_size, args.file_size).map_err(local_error)?;
+    let plan = Plan::new(args.runtime, args.chunk_size, args.file_size).map_err(Failure::usage)?;
     let mut signals = register_stop_signals()?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let dir = create_work_dir(&parent, &plan)?;
     let mut writer = WriterProcess::spawn(&dir, &plan)?;
-    let result = run_test(globals, at, &args, &plan, &mut writer, &mut signals).await;
+    let test = run_test(globals, at, args.quiet, &plan, &mut writer);
+    let result = interruptible(&mut signals, test).await;
 
     // Stop the writer before removing its directory, whatever the result.
     match writer.kill().await {
         Ok(()) => drop(dir),
-        Err(abort) => {
+        Err(failure) => {
             dir.leak();
-            if let Abort::Failure(failure) = abort {
-                print_error(&failure.message);
-            }
+            print_error(&failure.message);
         }
     }
 
-    let summary = result?;
+    let summary = result??;
     let mut out = Output::lock();
     if globals.json {
         out.text(&format!("{}\n", summary.json()))?;
@@ -110,12 +108,12 @@ pub(super) async fn run(
 }
 
 /// Creates a temporary directory in `parent` and checks that there is space for two files.
-fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abort> {
+fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Failure> {
     let write_error = |error| work_dir::write_error(parent, error);
     let dir = WorkDir::create(parent, work_dir::PREFIX).map_err(write_error)?;
     let free = work_dir::available_space(dir.path()).map_err(write_error)?;
     if free < plan.required_space() {
-        return Err(local_error(format!(
+        return Err(Failure::usage(format!(
             "not enough disk space: two files need {:.1} MB, and {:.1} MB are free in {}; lower \
              --file-size or choose another directory with --dir",
             plan.required_space() as f64 / MB,
@@ -126,7 +124,8 @@ fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abo
     Ok(dir)
 }
 
-/// The results of a completed test.
+/// The results of a test.
+#[derive(Default)]
 struct TestSummary {
     id: String,
     elapsed: Duration,
@@ -179,40 +178,36 @@ impl TestSummary {
 async fn run_test(
     globals: &Globals,
     at: Option<&str>,
-    args: &ClientArgs,
+    quiet: bool,
     plan: &Plan,
     writer: &mut WriterProcess,
-    signals: &mut Signals,
-) -> Result<TestSummary, Abort> {
-    let trial_time = interruptible(signals, writer.wait_for_trial()).await??;
-    plan.check_feasible(trial_time).map_err(local_error)?;
+) -> Result<TestSummary, Failure> {
+    let trial_time = writer.wait_for_trial().await?;
+    plan.check_feasible(trial_time).map_err(Failure::usage)?;
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let coordinator = interruptible(signals, CoordinatorLink::connect(at, timeout)).await??;
-
     let mut session = FleetSession {
         plan,
-        quiet: args.quiet,
-        coordinator,
+        quiet,
+        writer,
+        coordinator: CoordinatorLink::connect(at, timeout).await?,
         bar: None,
         next_heartbeat: clock::now() + HEARTBEAT_INTERVAL,
-        files: 0,
-        bytes: 0,
-        memory_samples: Vec::new(),
+        summary: TestSummary::default(),
     };
-    session.run(writer, signals, timeout, globals.timeout).await
+    session.run(timeout, globals.timeout).await?;
+    Ok(session.summary)
 }
 
 /// The state of one test, from requesting a client ID until the coordinator closes the connection.
 struct FleetSession<'a> {
     plan: &'a Plan,
     quiet: bool,
+    writer: &'a mut WriterProcess,
     coordinator: CoordinatorLink,
     /// The progress bar, while it is displayed.
     bar: Option<ProgressBar>,
     next_heartbeat: Instant,
-    files: u64,
-    bytes: u64,
-    memory_samples: Vec<f64>,
+    summary: TestSummary,
 }
 
 impl FleetSession<'_> {
@@ -220,58 +215,42 @@ impl FleetSession<'_> {
     /// later wait for the coordinator.
     async fn run(
         &mut self,
-        writer: &mut WriterProcess,
-        signals: &mut Signals,
         timeout: Duration,
         queue_timeout: Option<Duration>,
-    ) -> Result<TestSummary, Abort> {
-        let id = self.request_id(signals, queue_timeout).await?;
-        self.log(&format!(
-            "id {} from {}",
-            escape_text(&id),
-            self.coordinator.addr
-        ));
+    ) -> Result<(), Failure> {
+        self.summary.id = self.request_id(queue_timeout).await?;
+        let id = escape_text(&self.summary.id);
+        self.log(&format!("id {id} from {}", self.coordinator.addr));
         let sizes = format!("file_stats:{}:{}", self.plan.chunk_mb, self.plan.file_mb);
         self.coordinator.send(&sizes).await?;
         self.coordinator.send("ready").await?;
         self.next_heartbeat = clock::now() + HEARTBEAT_INTERVAL;
-        self.wait_for_run_tests(signals, timeout).await?;
+        self.wait_for_run_tests(timeout).await?;
 
         self.coordinator.send("start").await?;
         self.coordinator.stage = FleetStage::Writing;
-        let mut monitor = writer.start_writing().await?;
+        let mut monitor = self.writer.start_writing().await?;
         let started = clock::now();
         let runtime = humantime::format_duration(self.plan.runtime);
-        self.log(&format!(
-            "started: writing to {} for {runtime}",
-            writer.dir.display()
-        ));
-        let elapsed = self
-            .supervise_writer(writer, signals, &mut monitor, started)
-            .await?;
+        let dir = self.writer.dir.display();
+        self.log(&format!("started: writing to {dir} for {runtime}"));
+        let elapsed = self.supervise_writer(&mut monitor, started).await?;
 
         // Send a final resource usage sample, unless it would cover less than half of
         // `STATS_INTERVAL`. The coordinator weights all samples equally, so a short one would skew
         // the average. If no sample has been sent yet, send one regardless.
-        if self.memory_samples.is_empty() || monitor.time_since_last_sample() >= STATS_INTERVAL / 2
+        if self.summary.memory_samples.is_empty()
+            || monitor.time_since_last_sample() >= STATS_INTERVAL / 2
         {
             self.send_stats(&mut monitor, started).await?;
         }
-        let cpu = monitor.average_cpu(elapsed).map_err(monitor_error)?;
-
-        interruptible(signals, writer.finish()).await??;
+        self.summary.elapsed = elapsed;
+        self.summary.cpu = monitor.average_cpu(elapsed).map_err(monitor_error)?;
+        self.writer.finish().await?;
         self.coordinator.send("done").await?;
-        self.wait_for_close(signals, timeout).await?;
+        self.wait_for_close(timeout).await?;
         self.log("done");
-        let memory_samples = std::mem::take(&mut self.memory_samples);
-        Ok(TestSummary {
-            id,
-            elapsed,
-            files: self.files,
-            bytes: self.bytes,
-            cpu,
-            memory_samples,
-        })
+        Ok(())
     }
 
     fn log(&mut self, message: &str) {
@@ -283,54 +262,37 @@ impl FleetSession<'_> {
 
     /// Requests a client ID. If five clients are already running, the response arrives only after
     /// one of them disconnects.
-    async fn request_id(
-        &mut self,
-        signals: &mut Signals,
-        queue_timeout: Option<Duration>,
-    ) -> Result<String, Abort> {
+    async fn request_id(&mut self, queue_timeout: Option<Duration>) -> Result<String, Failure> {
         self.coordinator.send("get_cid").await?;
         let deadline = queue_timeout.map(|limit| clock::now() + limit);
         let mut notice_at = Some(clock::now() + QUEUED_NOTICE_DELAY);
         loop {
             let due = [deadline, notice_at].into_iter().flatten().min();
-            let response = match due {
-                None => Some(self.coordinator.recv(signals).await?),
-                Some(due) => {
-                    let response = timeout_at(due, self.coordinator.recv(signals)).await;
-                    response.transpose()?
-                }
+            let line = match due {
+                None => Some(self.coordinator.recv().await),
+                Some(due) => timeout_at(due, self.coordinator.recv()).await,
             };
-            match response
-                .as_deref()
-                .map(|line| (line, line.strip_prefix("set_cid:")))
-            {
-                Some((_, Some(id))) => {
-                    self.coordinator.stage = FleetStage::IdAssigned;
-                    return Ok(id.to_owned());
-                }
-                Some((other, None)) => return Err(self.coordinator.not_a_coordinator_error(other)),
-                None if deadline.is_some_and(|deadline| clock::now() >= deadline) => {
-                    let message = "timed out waiting for a free slot";
-                    return Err(Failure::timeout(message).into());
-                }
-                None => {
-                    notice_at = None;
-                    self.coordinator.stage = FleetStage::Queued;
-                    self.log("waiting in line: the maximum number of clients is already running");
-                }
+            if let Some(line) = line.transpose()? {
+                let Some(id) = line.strip_prefix("set_cid:") else {
+                    return Err(self.coordinator.not_a_coordinator_error(&line));
+                };
+                self.coordinator.stage = FleetStage::IdAssigned;
+                return Ok(id.to_owned());
             }
+            if deadline.is_some_and(|deadline| clock::now() >= deadline) {
+                return Err(Failure::timeout("timed out waiting for a free slot"));
+            }
+            notice_at = None;
+            self.coordinator.stage = FleetStage::Queued;
+            self.log("waiting in line: the maximum number of clients is already running");
         }
     }
 
     /// Waits for the coordinator's `run_tests` line, which starts the test.
-    async fn wait_for_run_tests(
-        &mut self,
-        signals: &mut Signals,
-        timeout: Duration,
-    ) -> Result<(), Abort> {
+    async fn wait_for_run_tests(&mut self, timeout: Duration) -> Result<(), Failure> {
         let wait = async {
             loop {
-                let line = self.recv_with_heartbeats(signals).await?;
+                let line = self.recv_with_heartbeats().await?;
                 if line == "run_tests" {
                     return Ok(());
                 }
@@ -344,9 +306,9 @@ impl FleetSession<'_> {
     }
 
     /// Receives the coordinator's next line, sending heartbeats while waiting.
-    async fn recv_with_heartbeats(&mut self, signals: &mut Signals) -> Result<String, Abort> {
+    async fn recv_with_heartbeats(&mut self) -> Result<String, Failure> {
         loop {
-            let line = self.coordinator.recv(signals);
+            let line = self.coordinator.recv();
             if let Some(line) = timeout_at(self.next_heartbeat, line).await {
                 return line;
             }
@@ -354,7 +316,7 @@ impl FleetSession<'_> {
         }
     }
 
-    async fn heartbeat_if_due(&mut self) -> Result<(), Abort> {
+    async fn heartbeat_if_due(&mut self) -> Result<(), Failure> {
         let now = clock::now();
         if now >= self.next_heartbeat {
             // Schedule from the previous deadline instead of from now, to avoid drift.
@@ -369,11 +331,9 @@ impl FleetSession<'_> {
     /// Returns how long it wrote.
     async fn supervise_writer(
         &mut self,
-        writer: &mut WriterProcess,
-        signals: &mut Signals,
         monitor: &mut ProcessMonitor,
         started: Instant,
-    ) -> Result<Duration, Abort> {
+    ) -> Result<Duration, Failure> {
         let deadline = started + self.plan.runtime + WRITER_GRACE_PERIOD;
         let mut next_stats = started + STATS_INTERVAL;
         let mut next_redraw = started;
@@ -396,14 +356,12 @@ impl FleetSession<'_> {
                 .min(self.next_heartbeat)
                 .min(next_stats)
                 .min(next_redraw);
-            let event = {
-                select_biased! {
-                    line = self.coordinator.recv(signals).fuse() => FleetInput::Coordinator(line?),
-                    progress = writer.next_progress().fuse() => FleetInput::Writer(progress?),
-                    // The timer has the lowest priority. After being suspended and resumed, the
-                    // client must read the writer's pending output before it checks the deadline.
-                    _ = FutureExt::fuse(Timer::at(due)) => FleetInput::Tick,
-                }
+            let event = select_biased! {
+                line = self.coordinator.recv().fuse() => FleetInput::Coordinator(line?),
+                progress = self.writer.next_progress().fuse() => FleetInput::Writer(progress?),
+                // The timer has the lowest priority. After being suspended and resumed, the client
+                // must read the writer's pending output before it checks the deadline.
+                _ = FutureExt::fuse(Timer::at(due)) => FleetInput::Tick,
             };
             match event {
                 FleetInput::Tick if clock::now() >= deadline => {
@@ -413,11 +371,11 @@ impl FleetSession<'_> {
                 FleetInput::Coordinator(line) => self.log(&unexpected_line_message(&line)),
                 FleetInput::Writer(Progress::Finished(elapsed)) => return Ok(elapsed),
                 FleetInput::Writer(Progress::ChunkWritten(bytes)) => {
-                    writer.acknowledge().await;
-                    self.bytes = bytes;
+                    self.writer.acknowledge().await;
+                    self.summary.bytes = bytes;
                 }
                 FleetInput::Writer(Progress::FileCompleted(files)) => {
-                    self.files = files;
+                    self.summary.files = files;
                     self.coordinator.send("file_roll").await?;
                     self.log(&format!("file {files} is full"));
                 }
@@ -430,9 +388,9 @@ impl FleetSession<'_> {
         &mut self,
         monitor: &mut ProcessMonitor,
         started: Instant,
-    ) -> Result<(), Abort> {
+    ) -> Result<(), Failure> {
         let Sample { cpu, memory } = monitor.sample().map_err(monitor_error)?;
-        self.memory_samples.push(memory);
+        self.summary.memory_samples.push(memory);
         self.coordinator
             .send(&format!("send_stats:{cpu:.2}:{memory:.3}"))
             .await?;
@@ -452,30 +410,25 @@ impl FleetSession<'_> {
             "{} of {} s, {} files, {:.0} MB",
             elapsed.as_secs(),
             self.plan.runtime.as_secs(),
-            self.files,
-            self.bytes as f64 / MB
+            self.summary.files,
+            self.summary.bytes as f64 / MB
         );
         let bar = self.bar.get_or_insert_with(fraction_bar);
         set_fraction(bar, elapsed_fraction(elapsed, self.plan.runtime), message);
     }
 
     /// Waits for the coordinator to close the connection after `done`.
-    async fn wait_for_close(
-        &mut self,
-        signals: &mut Signals,
-        timeout: Duration,
-    ) -> Result<(), Abort> {
+    async fn wait_for_close(&mut self, timeout: Duration) -> Result<(), Failure> {
         let deadline = clock::now() + timeout;
         loop {
-            let line = timeout_at(deadline, self.coordinator.lines.next());
-            let Some(line) = interruptible(signals, line).await? else {
-                let message = "the coordinator did not close the connection after done";
-                return Err(Failure::timeout(message).into());
-            };
-            match line {
-                Ok(Some(line)) => self.log(&unexpected_line_message(&line)),
+            match timeout_at(deadline, self.coordinator.lines.next()).await {
+                Some(Ok(Some(line))) => self.log(&unexpected_line_message(&line)),
                 // A reset is harmless here, since all messages have been sent.
-                Ok(None) | Err(_) => return Ok(()),
+                Some(Ok(None) | Err(_)) => return Ok(()),
+                None => {
+                    let message = "the coordinator did not close the connection after done";
+                    return Err(Failure::timeout(message));
+                }
             }
         }
     }

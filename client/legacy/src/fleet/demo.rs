@@ -3,11 +3,11 @@
 //! The demo starts a temporary hub as the test's coordinator, and three test clients with different
 //! settings.
 
-use super::abort::{Abort, interruptible, local_error, register_stop_signals};
+use super::abort::{Abort, interruptible, register_stop_signals};
 use super::plan::Plan;
 use super::reports;
 use super::work_dir::{self, WorkDir};
-use crate::hubbubd::{find_program, last_log_lines, wait_until_ready};
+use crate::hubbubd::{add_local_args, find_program, last_log_lines, wait_until_ready};
 use async_io::Timer;
 use async_process::{Child, Command, Stdio};
 use async_signal::Signals;
@@ -66,7 +66,7 @@ pub(super) struct DemoArgs {
 pub(super) async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
     // Validate the longest-running client's plan before starting any process.
     let (_, chunk_mb, file_mb) = CLIENTS[CLIENTS.len() - 1];
-    Plan::new(args.runtime, chunk_mb.into(), file_mb.into()).map_err(local_error)?;
+    Plan::new(args.runtime, chunk_mb.into(), file_mb.into()).map_err(Failure::usage)?;
 
     let mut signals = register_stop_signals()?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
@@ -111,7 +111,7 @@ async fn run_demo(
     let fleet_addr = hub
         .legacy
         .get("fleet")
-        .ok_or_else(|| local_error("this hubbubd does not support the fleet protocol"))?
+        .ok_or_else(|| Failure::usage("this hubbubd does not support the fleet protocol"))?
         .to_string();
 
     let options = Options::new(hub.client_addr.to_string()).agent("hubbub legacy fleet demo");
@@ -142,20 +142,16 @@ async fn run_demo(
             .arg("--dir")
             .arg(dir);
         command.args(["--runtime", &format!("{}ms", runtime.as_millis())]);
-        command.args([
-            "--chunk-size",
-            &chunk_mb.to_string(),
-            "--file-size",
-            &file_mb.to_string(),
-        ]);
+        command.args(["--chunk-size", &chunk_mb.to_string()]);
+        command.args(["--file-size", &file_mb.to_string()]);
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
         let mut child = command
             .spawn()
-            .map_err(|error| local_error(format!("cannot start a client: {error}")))?;
-        client_stderrs.push(child.stderr.take());
+            .map_err(|error| Failure::usage(format!("cannot start a client: {error}")))?;
+        client_stderrs.extend(child.stderr.take());
         children.push(child);
     }
 
@@ -179,11 +175,13 @@ async fn run_demo(
             break Err(Failure::timeout("timed out waiting for the run to finish").into());
         }
         if all_exited && monitor.rows.is_empty() {
-            break Err(local_error("no client ran"));
+            break Err(Failure::usage("no client ran").into());
         }
         if last_draw.is_none_or(|last_draw: Instant| clock::since(last_draw) >= REFRESH_INTERVAL) {
             last_draw = Some(clock::now());
-            monitor.draw(args.runtime);
+            for row in &monitor.rows {
+                row.draw(args.runtime);
+            }
         }
         select_biased! {
             signal = FutureExt::fuse(signals.next()) => {
@@ -204,16 +202,11 @@ async fn run_demo(
 
     // Forward the clients' error messages.
     if !matches!(report, Err(Abort::Signal(_))) {
-        let outputs = join_all(
-            client_stderrs
-                .into_iter()
-                .flatten()
-                .map(|mut stderr| async move {
-                    let mut text = String::new();
-                    let _ = timeout(GRACE_PERIOD, stderr.read_to_string(&mut text)).await;
-                    text
-                }),
-        );
+        let outputs = join_all(client_stderrs.into_iter().map(|mut stderr| async move {
+            let mut text = String::new();
+            let _ = timeout(GRACE_PERIOD, stderr.read_to_string(&mut text)).await;
+            text
+        }));
         for line in outputs.await.iter().flat_map(|text| text.lines()) {
             print_error(line.strip_prefix("hubbub: ").unwrap_or(line));
         }
@@ -249,32 +242,13 @@ async fn start_hub(
     let ready_file = dir.join("ready.json");
     let log = dir.join("log");
     let mut command = isolated_command("hubbubd", Ok(program.clone()))?;
-    let output = || {
-        File::options()
-            .create(true)
-            .append(true)
-            .open(&log)
-            .map(Stdio::from)
+    let output = || File::options().create(true).append(true).open(&log);
+    let spawn_error = |error: std::io::Error| {
+        Failure::usage(format!("cannot start {}: {error}", program.display()))
     };
-    let spawn_error =
-        |error: std::io::Error| local_error(format!("cannot start {}: {error}", program.display()));
-    command.args([
-        "--listen",
-        "127.0.0.1:0",
-        "--peer-listen",
-        "127.0.0.1:0",
-        "--legacy",
-        "fleet=127.0.0.1:0",
-    ]);
-    command
-        .args(["--name", "demo"])
-        .arg("--run-dir")
-        .arg(dir.join("run"));
-    command
-        .arg("--data-dir")
-        .arg(dir.join("data"))
-        .arg("--ready-file")
-        .arg(&ready_file);
+    add_local_args(&mut command, &dir.join("data"), &ready_file);
+    command.args(["--name", "demo", "--legacy", "fleet=127.0.0.1:0"]);
+    command.arg("--run-dir").arg(dir.join("run"));
     // The hub stops when its stdin pipe closes, which happens even if this process is killed.
     command
         .arg("--until-stdin-ends")
@@ -286,20 +260,18 @@ async fn start_hub(
     let mut child = command.spawn().map_err(spawn_error)?;
     let startup = interruptible(signals, wait_until_ready(&mut child, &ready_file, TIMEOUT)).await;
     children.push(child);
-    startup?.map_err(|exit| {
-        let Some(status) = exit else {
-            return Failure::timeout("timed out waiting for the hub to start").into();
-        };
-        let last_line = last_log_lines(&log).unwrap_or_default().pop();
-        let last_line = last_line.map_or("its log is empty".to_owned(), |line| {
-            format!("last log line: {}", escape_text(&line))
-        });
-        let exit_status = describe_status(status);
-        local_error(format!(
-            "the hub {} exited during startup with {exit_status}; {last_line}",
-            program.display()
-        ))
-    })
+    let status = match startup? {
+        Ok(info) => return Ok(info),
+        Err(Some(status)) => describe_status(status),
+        Err(None) => return Err(Failure::timeout("timed out waiting for the hub to start").into()),
+    };
+    let last_line = match last_log_lines(&log).unwrap_or_default().pop() {
+        Some(line) => format!("last log line: {}", escape_text(&line)),
+        None => "its log is empty".to_owned(),
+    };
+    let program = program.display();
+    let message = format!("the hub {program} exited during startup with {status}; {last_line}");
+    Err(Failure::usage(message).into())
 }
 
 /// Asks a child to exit, and kills it if it is still running after the grace period.
@@ -400,12 +372,6 @@ impl RunMonitor {
     fn update_row(&mut self, id: u64, update: impl FnOnce(&mut ProgressRow)) {
         if let Some(row) = self.rows.iter_mut().find(|row| row.id == id) {
             update(row);
-        }
-    }
-
-    fn draw(&self, runtime: Duration) {
-        for row in &self.rows {
-            row.draw(runtime);
         }
     }
 }

@@ -1,8 +1,6 @@
 //! A fleet test client's line-based connection to the coordinator, the server that runs the test.
 
-use super::abort::{Abort, interruptible};
 use crate::connection::{RequestError, resolve, with_timeout};
-use async_signal::Signals;
 use async_std::net::TcpStream;
 use futures::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use hubbub_console::connect::with_default_port;
@@ -57,7 +55,7 @@ impl CoordinatorLink {
             ))
         };
         let addrs = resolve(at, timeout).await?;
-        let connecting = with_timeout(timeout, async { Ok(TcpStream::connect(&*addrs).await?) });
+        let connecting = with_timeout(timeout, TcpStream::connect(&*addrs));
         let stream = connecting.await.map_err(|error| match error {
             RequestError::Io(error) => connect_failure(error.to_string()),
             _ => connect_failure("connection timed out".to_owned()),
@@ -73,14 +71,14 @@ impl CoordinatorLink {
     }
 
     /// Sends one line.
-    pub(super) async fn send(&mut self, line: &str) -> Result<(), Abort> {
+    pub(super) async fn send(&mut self, line: &str) -> Result<(), Failure> {
         let sent = self.stream.write_all(format!("{line}\n").as_bytes()).await;
         sent.map_err(|error| self.connection_lost_error(&error.to_string()))
     }
 
     /// Receives the next line.
-    pub(super) async fn recv(&mut self, signals: &mut Signals) -> Result<String, Abort> {
-        match interruptible(signals, self.lines.next()).await? {
+    pub(super) async fn recv(&mut self) -> Result<String, Failure> {
+        match self.lines.next().await {
             Ok(Some(line)) => Ok(line),
             Ok(None) => Err(self.connection_lost_error("connection closed by peer")),
             Err(error) => Err(self.connection_lost_error(&error.to_string())),
@@ -89,16 +87,16 @@ impl CoordinatorLink {
 
     /// Creates the error for an invalid response to the ID request (`get_cid`). Such a response
     /// suggests that the server is not a coordinator.
-    pub(super) fn not_a_coordinator_error(&self, response: &str) -> Abort {
+    pub(super) fn not_a_coordinator_error(&self, response: &str) -> Failure {
         let message = format!(
             "no coordinator at {}: unexpected response {}; {START_COORDINATOR_HINT}",
             self.addr,
             escape_text(response)
         );
-        Failure::no_connection(message).into()
+        Failure::no_connection(message)
     }
 
-    fn connection_lost_error(&self, reason: &str) -> Abort {
+    fn connection_lost_error(&self, reason: &str) -> Failure {
         let addr = &self.addr;
         let message = match self.stage {
             FleetStage::IdRequested => format!(
@@ -122,7 +120,7 @@ impl CoordinatorLink {
                 )
             }
         };
-        Failure::no_connection(message).into()
+        Failure::no_connection(message)
     }
 }
 

@@ -3,7 +3,7 @@
 //! The client normally removes the directory itself. If the client is killed, its child process,
 //! which does the writing, removes the directory instead.
 
-use super::abort::{Abort, local_error};
+use hubbub_console::exit::Failure;
 use rustix::process::geteuid;
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -74,8 +74,8 @@ pub(super) fn remove(path: &Path) {
 }
 
 /// Returns the error for a directory, selected by `--dir`, that cannot be written.
-pub(super) fn write_error(parent: &Path, error: io::Error) -> Abort {
-    local_error(format!(
+pub(super) fn write_error(parent: &Path, error: io::Error) -> Failure {
+    Failure::usage(format!(
         "cannot write in {}: {error}; choose another directory with --dir",
         parent.display()
     ))

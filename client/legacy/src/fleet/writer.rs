@@ -19,15 +19,16 @@
 //! ```
 
 use super::work_dir;
+use crate::hubbubd::ignore_not_found;
 use async_signal::{Signal, Signals};
 use clap::Args;
 use futures::StreamExt;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_shared::clock;
 use rustix::process::set_parent_process_death_signal;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, ErrorKind, Read, Write};
-use std::path::{Path, PathBuf};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
@@ -72,31 +73,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::usage(format!("cannot monitor the parent process: {error}")))?;
 
     let mut writer = FileWriter::new(args);
-    let mut stdin = io::stdin().lock();
-    let result = (|| {
-        let started = clock::now();
-        writer.write_chunk(args.chunk_bytes.min(args.file_bytes), None)?;
-        let elapsed = clock::since(started);
-        writer.discard_trial()?;
-        report_to_parent(&format!("trial {}", elapsed.as_micros()))?;
-
-        let mut line = String::new();
-        if stdin.read_line(&mut line)? == 0 {
-            return Ok(());
-        }
-        drop(stdin);
-
-        let started = clock::now();
-        let acks = spawn_ack_reader(args.dir.clone())?;
-        writer.write_until(started + Duration::from_micros(args.runtime_us), &acks)?;
-        report_to_parent(&format!("over {}", clock::since(started).as_micros()))?;
-        // Stay alive until stdin closes, so that the parent can sample this process's resource
-        // usage one last time.
-        while acks.recv().is_ok() {}
-        Ok(())
-    })();
-
-    if let Err(error) = result {
+    if let Err(error) = writer.run() {
         let message = writer.describe_error(&error);
         // Remove the directory even if this report fails, because the parent may already have
         // exited.
@@ -154,8 +131,10 @@ struct FileWriter<'a> {
     args: &'a WriterArgs,
     /// The block that is written repeatedly. It is random so that the storage cannot compress it.
     block: Vec<u8>,
-    /// The file being written and its size in bytes.
-    current_file: Option<(File, u64)>,
+    /// The file being written.
+    current_file: Option<File>,
+    /// The size of that file in bytes, or 0 if there is none.
+    file_len: u64,
     completed_files: u64,
     bytes_written: u64,
 }
@@ -168,9 +147,32 @@ impl<'a> FileWriter<'a> {
             args,
             block,
             current_file: None,
+            file_len: 0,
             completed_files: 0,
             bytes_written: 0,
         }
+    }
+
+    /// Writes the trial chunk, waits for `go`, and then writes files for the run time.
+    fn run(&mut self) -> io::Result<()> {
+        let args = self.args;
+        let started = clock::now();
+        self.write_chunk(None)?;
+        let elapsed = clock::since(started);
+        self.discard_trial()?;
+        report_to_parent(&format!("trial {}", elapsed.as_micros()))?;
+        if io::stdin().read_line(&mut String::new())? == 0 {
+            return Ok(());
+        }
+
+        let started = clock::now();
+        let acks = spawn_ack_reader(args.dir.clone())?;
+        self.write_until(started + Duration::from_micros(args.runtime_us), &acks)?;
+        report_to_parent(&format!("over {}", clock::since(started).as_micros()))?;
+        // Stay alive until stdin closes, so that the parent can sample this process's resource
+        // usage one last time.
+        while acks.recv().is_ok() {}
+        Ok(())
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -193,25 +195,18 @@ impl<'a> FileWriter<'a> {
                 }
             }
             unacked += 1;
-            let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
-            if !self.write_chunk(
-                self.args.chunk_bytes.min(self.args.file_bytes - file_len),
-                Some(deadline),
-            )? {
+            if !self.write_chunk(Some(deadline))? {
                 return Ok(());
             }
             report_to_parent(&format!("wrote {}", self.bytes_written))?;
-            if self
-                .current_file
-                .as_ref()
-                .is_some_and(|(_, bytes)| *bytes >= self.args.file_bytes)
-            {
+            if self.file_len >= self.args.file_bytes {
                 self.current_file = None;
+                self.file_len = 0;
                 self.completed_files += 1;
                 // Keep at most two files on disk: the one just completed and the one about to be
                 // written.
                 if let Some(oldest) = self.completed_files.checked_sub(2) {
-                    remove_file(&self.path(oldest))?;
+                    ignore_not_found(fs::remove_file(self.path(oldest)))?;
                 }
                 report_to_parent(&format!("roll {}", self.completed_files))?;
             }
@@ -220,18 +215,14 @@ impl<'a> FileWriter<'a> {
 
     /// Writes and syncs one chunk. Returns `false` if `deadline` passes before the chunk is
     /// complete.
-    fn write_chunk(&mut self, bytes: u64, deadline: Option<Instant>) -> io::Result<bool> {
-        if self.current_file.is_none() {
-            let file = OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .open(self.path(self.completed_files))?;
-            self.current_file = Some((file, 0));
-        }
-        let Some((file, file_len)) = &mut self.current_file else {
-            return Ok(false);
+    fn write_chunk(&mut self, deadline: Option<Instant>) -> io::Result<bool> {
+        let path = self.path(self.completed_files);
+        let file = match &mut self.current_file {
+            Some(file) => file,
+            None => self.current_file.insert(File::create_new(path)?),
         };
-        let mut remaining = bytes;
+        let space = self.args.file_bytes - self.file_len;
+        let mut remaining = self.args.chunk_bytes.min(space);
         while remaining > 0 {
             if deadline.is_some_and(|deadline| clock::now() >= deadline) {
                 return Ok(false);
@@ -239,11 +230,10 @@ impl<'a> FileWriter<'a> {
             // Make each block unique, so that the storage cannot deduplicate it.
             let marker = self.bytes_written.to_le_bytes();
             self.block[..marker.len()].copy_from_slice(&marker);
-            let len = usize::try_from(remaining)
-                .map_or(BLOCK_SIZE, |remaining| remaining.min(BLOCK_SIZE));
+            let len = remaining.min(BLOCK_SIZE as u64) as usize;
             file.write_all(&self.block[..len])?;
             remaining -= len as u64;
-            *file_len += len as u64;
+            self.file_len += len as u64;
             self.bytes_written += len as u64;
         }
         file.sync_data()?;
@@ -253,8 +243,9 @@ impl<'a> FileWriter<'a> {
     /// Deletes the trial file and resets the counters.
     fn discard_trial(&mut self) -> io::Result<()> {
         self.current_file = None;
+        self.file_len = 0;
         self.bytes_written = 0;
-        remove_file(&self.path(0))
+        ignore_not_found(fs::remove_file(self.path(0)))
     }
 
     fn describe_error(&self, error: &io::Error) -> String {
@@ -265,21 +256,13 @@ impl<'a> FileWriter<'a> {
         ) {
             return format!("cannot write in {dir}: {error}");
         }
-        let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
         let mb = |bytes: u64| bytes as f64 / super::plan::MB;
         let free = work_dir::available_space(&self.args.dir)
             .map_or_else(|e| e.to_string(), |b| format!("{:.1} MB", mb(b)));
         format!(
             "the disk is full: file {} needed {:.1} MB more, and {free} were free in {dir}",
             self.completed_files + 1,
-            mb(self.args.file_bytes - file_len.min(self.args.file_bytes)),
+            mb(self.args.file_bytes.saturating_sub(self.file_len)),
         )
-    }
-}
-
-fn remove_file(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        other => other,
     }
 }

@@ -3,7 +3,7 @@
 
 use super::response::fetch_points;
 use crate::connection::{CLOSED_MESSAGE, RequestError};
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::{self, StreamExt};
 use hubbub_console::latency::Latencies;
 use hubbub_shared::clock;
 use std::cell::Cell;
@@ -118,20 +118,14 @@ pub(super) async fn run_load(
         ..LoadResult::default()
     };
     let start = clock::now();
-    let mut running: FuturesUnordered<_> = (0..concurrency.min(clients))
-        .map(|_| run_client())
-        .collect();
-    let mut remaining = clients - running.len() as u64;
+    let requests = stream::iter(0..clients).map(|_| run_client());
+    let mut running = requests.buffer_unordered(concurrency as usize);
     while let Some(finished) = running.next().await {
         match finished {
             Ok(latency) => result.latencies.record(latency),
             Err(error) => result.record_failure(error),
         }
         completed.fetch_add(1, Ordering::Relaxed);
-        if remaining > 0 {
-            remaining -= 1;
-            running.push(run_client());
-        }
     }
 
     result.elapsed = clock::since(start);

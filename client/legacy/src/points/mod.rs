@@ -19,12 +19,11 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::print_result;
 use hubbub_console::progress::with_progress;
 use hubbub_shared::legacy::POINTS;
-use load::{LoadResult, run_load};
+use load::run_load;
 use report::{LoadReport, ServerResult};
 use serde_json::json;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -89,28 +88,25 @@ pub(super) async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failu
 /// Runs `hubbub legacy points --clients N`.
 async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result<(), Failure> {
     let concurrency = args.at_once.unwrap_or(clients).min(clients);
-    check_ports(
-        concurrency,
-        std::fs::read_to_string(PORT_RANGE_PATH).ok().as_deref(),
-    )?;
+    let port_range = std::fs::read_to_string(PORT_RANGE_PATH).ok();
+    check_ports(concurrency, port_range.as_deref())?;
     raise_fd_limit(concurrency)?;
     let timeout = globals.timeout.unwrap_or(LOAD_TEST_TIMEOUT);
     let mut svg = args.svg.as_deref().map(open_plot_file).transpose()?;
     let addr = select_address(args.at.as_deref(), &POINTS, timeout).await?;
 
-    let mut servers = vec![ServerResult {
-        name: format!("the server at {addr}"),
-        result: measure(addr, clients, concurrency, timeout).await,
-    }];
+    let measure = async |name, addr| {
+        let completed = AtomicU64::new(0);
+        let load = run_load(addr, clients, concurrency, timeout, &completed);
+        let result = with_progress(load, clients, &completed).await;
+        ServerResult { name, result }
+    };
+    let mut servers = vec![measure(format!("the server at {addr}"), addr).await];
     if !args.no_comparison {
         let start_failure =
             |error| Failure::usage(format!("cannot start the blocking server: {error}"));
         let blocking = BlockingServer::start().map_err(start_failure)?;
-        let result = measure(blocking.addr(), clients, concurrency, timeout).await;
-        servers.push(ServerResult {
-            name: format!("blocking, backlog {BACKLOG}"),
-            result,
-        });
+        servers.push(measure(format!("blocking, backlog {BACKLOG}"), blocking.addr()).await);
     }
 
     let report = LoadReport {
@@ -132,17 +128,6 @@ async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result
     report.failure().map_or(Ok(()), Err)
 }
 
-async fn measure(
-    addr: SocketAddr,
-    clients: u64,
-    concurrency: u64,
-    timeout: Duration,
-) -> LoadResult {
-    let completed = AtomicU64::new(0);
-    let load = run_load(addr, clients, concurrency, timeout, &completed);
-    with_progress(load, clients, &completed).await
-}
-
 /// Opens the plot file. Call this before the test, so that an invalid path is reported before the
 /// test has run.
 fn open_plot_file(path: &Path) -> Result<File, Failure> {
@@ -162,12 +147,11 @@ fn write_failure(path: &Path, error: std::io::Error) -> Failure {
 /// address needs its own local port. `range` is the content of [`PORT_RANGE_PATH`], if it could be
 /// read.
 fn check_ports(concurrency: u64, range: Option<&str>) -> Result<(), Failure> {
-    let Some((first, last)) = range.and_then(|range| {
-        let mut bounds = range
-            .split_whitespace()
-            .map(|bound| bound.parse::<u64>().ok());
-        Some((bounds.next()??, bounds.next()??))
-    }) else {
+    let mut bounds = range
+        .unwrap_or_default()
+        .split_whitespace()
+        .map(str::parse::<u64>);
+    let (Some(Ok(first)), Some(Ok(last))) = (bounds.next(), bounds.next()) else {
         return Ok(());
     };
     let ports = (last + 1).saturating_sub(first);

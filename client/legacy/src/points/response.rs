@@ -26,18 +26,13 @@ pub(super) async fn fetch_points(
     timeout: Duration,
 ) -> Result<Points, RequestError> {
     let receive = async {
-        let mut stream = Async::<TcpStream>::connect(addr).await?;
+        let stream = Async::<TcpStream>::connect(addr).await?;
         // Read at most one byte more than expected, which is enough to detect an oversized
         // response.
-        let mut bytes = [0; RESPONSE_LEN + 1];
-        let mut len = 0;
-        while len < bytes.len() {
-            match stream.read(&mut bytes[len..]).await? {
-                0 => break,
-                read => len += read,
-            }
-        }
-        parse_response(&bytes[..len])
+        let mut stream = stream.take(RESPONSE_LEN as u64 + 1);
+        let mut bytes = Vec::with_capacity(RESPONSE_LEN + 1);
+        stream.read_to_end(&mut bytes).await?;
+        parse_response(&bytes)
     };
     with_timeout(timeout, receive).await
 }
