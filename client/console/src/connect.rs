@@ -269,11 +269,10 @@ impl Globals {
                 &format!("; is the hub running? If it has a domain, use https://{host}");
         } else if refused {
             let files = local_servers::run_files(&self.runtime_dir());
-            let live_servers = files
+            let servers: Vec<_> = files
                 .iter()
                 .filter(|run_file| LiveServer::from_run_file(run_file).is_some())
-                .map(|run_file| &run_file.ready);
-            let servers: Vec<_> = live_servers
+                .map(|run_file| &run_file.ready)
                 .map(|info| format!("{} at {}", escape_text(&info.name), info.client_addr))
                 .collect();
             failure.message += &match servers.as_slice() {
@@ -290,8 +289,7 @@ impl Globals {
     /// Splits the comma-separated `servers` into addresses and adds default ports. If `servers` is
     /// `None`, uses the value of `--server`.
     pub fn addresses(&self, servers: Option<&str>) -> Vec<String> {
-        let addresses = with_default_ports(servers.unwrap_or(&self.server));
-        addresses
+        with_default_ports(servers.unwrap_or(&self.server))
             .split(',')
             .filter(|addr| !addr.is_empty())
             .map(str::to_owned)
@@ -373,10 +371,10 @@ impl Globals {
         if self.token.is_some() {
             return Ok(None);
         }
-        if let Some(token) = self.explicit_token()? {
-            return Ok(Some(token));
+        match self.explicit_token()? {
+            None => self.local_operator_token(client),
+            token => Ok(token),
         }
-        self.local_operator_token(client)
     }
 
     /// Returns the operator token of the connected server, if the client is anonymous and this user

@@ -97,6 +97,13 @@ pub fn print_result(
     out.flush()
 }
 
+/// Prints `text` to standard output as one escaped line.
+pub fn print_line(text: &str) -> Result<(), Failure> {
+    let mut out = Output::lock();
+    out.line(text)?;
+    out.flush()
+}
+
 /// Appends a payload in `format`, without a trailing newline. The format for people shows the
 /// [plain text](plain_text), and escapes all other control sequences.
 pub fn push_payload(data: &RawValue, format: OutputFormat, out: &mut Vec<u8>) {
@@ -164,14 +171,9 @@ pub fn print_warning(out: &mut Output, warning: Option<&str>) -> Result<(), Fail
 
 /// Prints an error to standard error, prefixing each line with `hubbub:`.
 pub fn print_error(message: &str) {
-    let style = Style::detect(&io::stderr());
+    let prefix = Style::detect(&io::stderr()).error("hubbub:");
     for line in message.lines() {
-        let _ = writeln!(
-            io::stderr(),
-            "{} {}",
-            style.error("hubbub:"),
-            escape_text(line)
-        );
+        let _ = writeln!(io::stderr(), "{prefix} {}", escape_text(line));
     }
 }
 

@@ -118,8 +118,9 @@ impl MessageCounter {
         let rate = messages as f64 / elapsed.as_secs_f64();
         let text = format!("{messages} messages, {rate:.0}/s");
         // Discard the current bar if it is of the wrong kind.
-        self.bar
-            .take_if(|bar| bar.length().is_some() != fraction.is_some());
+        if self.bar.as_ref().and_then(ProgressBar::length).is_some() != fraction.is_some() {
+            self.bar = None;
+        }
         match fraction {
             Some(fraction) => {
                 set_fraction(self.bar.get_or_insert_with(fraction_bar), fraction, text)

@@ -183,13 +183,10 @@ pub fn event(event: &Event, style: Style) -> Option<String> {
     let status = |text: &str| Some(style.dim(&format!("* {}", escape_text(text))));
     match event {
         Event::Direct(direct) => {
+            let from = style.name(&format!("<{}>", escape_text(display_name(&direct.from))));
             let mut payload = Vec::new();
             push_payload(&direct.data, OutputFormat::Human, &mut payload);
-            let payload = String::from_utf8_lossy(&payload);
-            Some(format!(
-                "{} {payload}",
-                style.name(&format!("<{}>", escape_text(display_name(&direct.from))))
-            ))
+            Some(format!("{from} {}", String::from_utf8_lossy(&payload)))
         }
         Event::Notice(notice) => status(&label_direct_channels(&notice.message)),
         Event::Rejected(error) => {
@@ -207,8 +204,7 @@ pub fn event(event: &Event, style: Style) -> Option<String> {
             name, server, addr, ..
         } => status(&format!("connected to {server} at {addr} as {name}")),
         Event::Lagged(n) => status(&format!("{} not shown", pluralize(*n, "event"))),
-        // Subscriptions report their own gaps, in order with their messages.
-        Event::Gap(_) => None,
+        // This includes gaps, which subscriptions report in order with their messages.
         _ => None,
     }
 }

@@ -7,7 +7,7 @@ use hubbub_client::{Client, DenialReason, Error, Options};
 use hubbub_console::connect::{Globals, OnDisconnect, host_without_port, locate};
 use hubbub_console::credentials::{self, SavedLogin};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_notice};
+use hubbub_console::output::{print_line, print_notice};
 use hubbub_console::prompt;
 use hubbub_shared::encoding::escape::escape_text;
 use serde::de::IgnoredAny;
@@ -47,11 +47,8 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
     } else {
         let name = globals.name.take();
         // Connect first, so that the certificate is verified before the password prompt.
-        let _ = globals
-            .connect_with(OnDisconnect::Exit, Options::no_login)
-            .await?
-            .close()
-            .await;
+        let probe = globals.connect_with(OnDisconnect::Exit, Options::no_login);
+        let _ = probe.await?.close().await;
         let name = name.map_or_else(|| prompt::read_text("Name"), Ok)?;
         let password = prompt::read_secret(&format!("Password for {}", escape_text(&name)))?;
         globals
@@ -135,9 +132,7 @@ pub(crate) async fn save_login(
         let _ = revoke_token(globals, &previous).await;
     }
 
-    let mut out = Output::lock();
-    out.line(&format!("logged in to {server} as {}", saved.account))?;
-    out.flush()?;
+    print_line(&format!("logged in to {server} as {}", saved.account))?;
 
     if make_default {
         credentials::set_default_server(Some(&globals.server))?;
@@ -159,11 +154,7 @@ pub(crate) async fn save_login(
 /// # Errors
 /// Fails if the hub cannot be reached, or knows the token but refuses it, as after its expiry.
 pub(crate) async fn is_login_valid(globals: &Globals, login: &SavedLogin) -> Result<bool, Failure> {
-    let globals = Globals {
-        token: Some(login.token.clone()),
-        ..globals.clone()
-    };
-    match globals.connect(OnDisconnect::Exit).await {
+    match connect_as(globals, login).await {
         Ok(client) => {
             let _ = client.close().await;
             Ok(true)
@@ -171,6 +162,13 @@ pub(crate) async fn is_login_valid(globals: &Globals, login: &SavedLogin) -> Res
         Err(failure) if failure.denial == Some(DenialReason::InvalidToken) => Ok(false),
         Err(failure) => Err(failure),
     }
+}
+
+/// Connects with the token of `login`.
+async fn connect_as(globals: &Globals, login: &SavedLogin) -> Result<Client, Failure> {
+    let mut globals = globals.clone();
+    globals.token = Some(login.token.clone());
+    globals.connect(OnDisconnect::Exit).await
 }
 
 /// Returns `globals` with the address at which `server` is found.
@@ -196,15 +194,10 @@ pub(crate) async fn create_machine_token(
 
 /// Deletes the token of `login` on the hub.
 async fn revoke_token(globals: &Globals, login: &SavedLogin) -> Result<(), Failure> {
-    let globals = Globals {
-        token: Some(login.token.clone()),
-        ..globals.clone()
-    };
     let delete = async {
-        let client = globals.connect(OnDisconnect::Exit).await?;
-        let _: IgnoredAny = client
-            .command("token", json!({ "action": "delete", "of": login.token }))
-            .await?;
+        let client = connect_as(globals, login).await?;
+        let params = json!({ "action": "delete", "of": login.token });
+        let _: IgnoredAny = client.command("token", params).await?;
         Ok(())
     };
     match delete.await {
@@ -264,9 +257,7 @@ pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Fa
         credentials::set_default_server(None)?;
     }
 
-    let mut out = Output::lock();
-    out.text(&format!("{} is logged out\n", escape_text(&login.account)))?;
-    out.flush()?;
+    print_line(&format!("{} is logged out", login.account))?;
     if let Some(notice) = notice {
         print_notice(&notice);
     }

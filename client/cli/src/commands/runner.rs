@@ -29,7 +29,7 @@ pub(crate) enum TokenUse {
 
 /// A connection that closes once it has printed the reply to a command.
 pub(crate) struct Runner<'a> {
-    globals: &'a Globals,
+    pub globals: &'a Globals,
     pub client: Client,
 }
 

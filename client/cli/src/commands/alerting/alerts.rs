@@ -147,14 +147,10 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
         Some(AlertsCommand::List(args)) => list(globals, client, args).await?,
         Some(AlertsCommand::Show(alert)) => show(globals, client, alert).await?,
         Some(AlertsCommand::Ack(args)) => {
-            change(globals, &runner, "ack", &args.selection, args.duration).await?;
+            change(&runner, "ack", &args.selection, args.duration).await?
         }
-        Some(AlertsCommand::Escalate(selection)) => {
-            change(globals, &runner, "escalate", selection, None).await?;
-        }
-        Some(AlertsCommand::Resolve(selection)) => {
-            change(globals, &runner, "resolve", selection, None).await?;
-        }
+        Some(AlertsCommand::Escalate(alerts)) => change(&runner, "escalate", alerts, None).await?,
+        Some(AlertsCommand::Resolve(alerts)) => change(&runner, "resolve", alerts, None).await?,
     }
     let _ = runner.client.close().await;
     Ok(())
@@ -162,7 +158,6 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
 
 /// Applies `action` to each selected alert. One that the hub refuses does not stop the others.
 async fn change(
-    globals: &Globals,
     runner: &Runner<'_>,
     action: &str,
     selection: &Selection,
@@ -173,7 +168,7 @@ async fn change(
         args["action"] = action.into();
         args["for"] = duration.map(|it| format!("{}ms", it.as_millis())).into();
         match runner.call(Op::Alert, args).await {
-            Ok(reply) => print_change(globals, &reply)?,
+            Ok(reply) => print_change(runner.globals, &reply)?,
             Err(failure) if failure.exit != Exit::Rejected => return Err(failure),
             Err(failure) => {
                 if let Err(earlier) = std::mem::replace(&mut result, Err(failure)) {
@@ -335,13 +330,12 @@ async fn only_unresolved_key(client: &Client, channel: &str) -> Result<String, F
 }
 
 fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
-    let event = |at: Option<&String>, by: Option<&String>| {
-        Some(format!(
-            "{} by {}",
-            format_timestamp(at?),
-            display_name(by?)
-        ))
+    let event = |at: &Option<String>, by: &Option<String>| {
+        let at = format_timestamp(at.as_ref()?);
+        Some(format!("{at} by {}", display_name(by.as_ref()?)))
     };
+    let opened_at = format_timestamp(&alert.opened_at);
+    let opened = format!("{opened_at} by {}", display_name(&alert.opened_by));
     let time = |at: &Option<String>| at.as_deref().map(format_timestamp);
     let details = [
         ("channel", Some(alert.channel.clone())),
@@ -352,23 +346,11 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
         ("text", Some(alert.text.clone())),
         ("priority", Some(priority_name(alert.priority))),
         ("count", Some(alert.count.to_string())),
-        (
-            "opened",
-            event(Some(&alert.opened_at), Some(&alert.opened_by)),
-        ),
-        (
-            "escalated",
-            event(alert.escalated_at.as_ref(), alert.escalated_by.as_ref()),
-        ),
-        (
-            "acked",
-            event(alert.acked_at.as_ref(), alert.acked_by.as_ref()),
-        ),
+        ("opened", Some(opened)),
+        ("escalated", event(&alert.escalated_at, &alert.escalated_by)),
+        ("acked", event(&alert.acked_at, &alert.acked_by)),
         ("reopens", time(&alert.acked_until)),
-        (
-            "resolved",
-            event(alert.resolved_at.as_ref(), alert.resolved_by.as_ref()),
-        ),
+        ("resolved", event(&alert.resolved_at, &alert.resolved_by)),
         ("silenced by", alert.silenced_by.clone()),
         ("silence ends", time(&alert.silenced_until)),
         ("policy", alert.policy.clone()),

@@ -127,7 +127,7 @@ pub(crate) async fn run(globals: &Globals, mut args: ContactArgs) -> Result<(), 
     }
 
     match args.command {
-        ContactCommand::Test { .. } => targets::test(globals, hub, Op::Contact, &args).await,
+        ContactCommand::Test { .. } => targets::test(hub, Op::Contact, &args).await,
         ContactCommand::Retry { .. } => {
             let message = "retrying the contact method";
             hub.confirm(Op::Contact, &args, message).await
@@ -135,7 +135,7 @@ pub(crate) async fn run(globals: &Globals, mut args: ContactArgs) -> Result<(), 
         ContactCommand::Delete { dry_run, .. } => {
             confirm_deletion(hub, Op::Contact, &args, "the contact method", dry_run).await
         }
-        _ => add_or_verify(globals, hub, &args).await,
+        _ => add_or_verify(hub, &args).await,
     }
 }
 
@@ -167,11 +167,8 @@ async fn connect<'a>(globals: &'a Globals, person: &Option<String>) -> Result<Ru
 }
 
 /// Runs `add` or `verify`. If that sends a code, a user at a terminal can enter it at once.
-async fn add_or_verify(
-    globals: &Globals,
-    hub: Runner<'_>,
-    args: &ContactArgs,
-) -> Result<(), Failure> {
+async fn add_or_verify(hub: Runner<'_>, args: &ContactArgs) -> Result<(), Failure> {
+    let globals = hub.globals;
     let reply: ContactReply = hub.call(Op::Contact, args).await?;
     let _ = hub.client.close().await;
     print_result(globals.json, &reply, |out| print_contact(&reply, out))?;
@@ -191,15 +188,14 @@ async fn add_or_verify(
 
 fn print_contact(reply: &ContactReply, out: &mut Output) -> Result<(), Failure> {
     let contact = &reply.contact;
-    let ContactInfo {
-        id, person, target, ..
-    } = contact;
+    let id = contact.id;
     let verb = if reply.created { "added " } else { "" };
     let options = options(contact).map_or(String::new(), |text| format!(" ({text})"));
     let is_verified = contact.status.state != TargetState::Unverified;
     let state = if is_verified { "" } else { "not " };
     out.line(&format!(
-        "{verb}contact method {id} of {person}: {target}{options}, {state}verified"
+        "{verb}contact method {id} of {}: {}{options}, {state}verified",
+        contact.person, contact.target
     ))?;
     print_secret(out, reply.secret.as_deref())?;
     print_problems(out, reply.warning.as_deref())?;

@@ -110,7 +110,7 @@ pub(crate) async fn run(globals: &Globals, mut command: PolicyCommand) -> Result
             let what = format!("policy {policy}");
             confirm_deletion(hub, Op::Policy, &command, &what, *dry_run).await
         }
-        PolicyCommand::Test { .. } => targets::test(globals, hub, Op::Policy, &command).await,
+        PolicyCommand::Test { .. } => targets::test(hub, Op::Policy, &command).await,
     }
 }
 

@@ -80,7 +80,7 @@ pub(crate) async fn run(globals: &Globals, mut command: ProviderCommand) -> Resu
             hub.confirm(Op::Provider, &command, &message).await
         }
         ProviderCommand::List => hub.print(Op::Providers, (), print_providers).await,
-        ProviderCommand::Test { .. } => targets::test(globals, hub, Op::Provider, &command).await,
+        ProviderCommand::Test { .. } => targets::test(hub, Op::Provider, &command).await,
         ProviderCommand::Delete { dry_run, .. } => {
             confirm_deletion(hub, Op::Provider, &command, "the provider", *dry_run).await
         }

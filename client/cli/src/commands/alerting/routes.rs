@@ -103,7 +103,7 @@ pub(crate) async fn route(globals: &Globals, mut command: RouteCommand) -> Resul
     let message = match &command {
         RouteCommand::Add(_) => return hub.print(Op::Route, &command, print_route).await,
         RouteCommand::List(args) => return hub.print(Op::Routes, args, print_routes).await,
-        RouteCommand::Test(_) => return targets::test(globals, hub, Op::Route, &command).await,
+        RouteCommand::Test(_) => return targets::test(hub, Op::Route, &command).await,
         // The target may contain a secret, so it is not printed.
         RouteCommand::Delete(DeleteRouteArgs { route, target }) => match target {
             Some(_) => format!("deleted the route from {route}"),

@@ -5,7 +5,6 @@ use crate::commands::messaging::publish::parse_priority;
 use crate::commands::runner::Runner;
 use clap::Args;
 use hubbub_client::delivery::{TargetStatus, TestReply};
-use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice, print_result};
 use hubbub_console::prompt;
@@ -68,12 +67,7 @@ pub(super) fn status_columns<T>(
 }
 
 /// Runs the `test` action of `op` and prints the responses. Fails unless every target accepts.
-pub(super) async fn test(
-    globals: &Globals,
-    hub: Runner<'_>,
-    op: Op,
-    params: impl Serialize,
-) -> Result<(), Failure> {
+pub(super) async fn test(hub: Runner<'_>, op: Op, params: impl Serialize) -> Result<(), Failure> {
     let reply: TestReply = hub.call(op, params).await?;
     let _ = hub.client.close().await;
 
@@ -83,7 +77,7 @@ pub(super) async fn test(
         .left("TARGET", |result| &result.target)
         .left("RESULT", |result| outcome(result.accepted))
         .left("RESPONSE", |result| &result.response);
-    print_result(globals.json, &reply, |out| {
+    print_result(hub.globals.json, &reply, |out| {
         out.text(&table.render(out.style))
     })?;
 

@@ -1,13 +1,10 @@
 //! Helpers shared by the benchmarks.
 
 use super::stamp;
-use async_io::Timer;
 use hubbub_client::Client;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_shared::clock;
-use std::future::Future;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The default of `--timeout` for benchmarks.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,19 +39,4 @@ pub(crate) async fn connect(globals: &Globals, role: &str, number: u64) -> Resul
     }
     .connect(OnDisconnect::Exit)
     .await
-}
-
-/// Spawns a task on the multi-threaded executor.
-pub(crate) fn spawn<T: Send + 'static>(
-    work: impl Future<Output = T> + Send + 'static,
-) -> impl Future<Output = T> {
-    // The client library uses the same executor.
-    async_std::task::spawn(work)
-}
-
-/// Sleeps until `deadline`, returning immediately if it has passed.
-pub(crate) async fn sleep_until(deadline: Instant) {
-    if deadline > clock::now() {
-        Timer::at(deadline).await;
-    }
 }

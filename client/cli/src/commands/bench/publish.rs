@@ -1,6 +1,6 @@
 //! `hubbub bench pub`: runs publishers, and optionally subscribers that verify delivery.
 
-use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn};
+use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size};
 use super::receiver::{Arrival, BenchSubscriber};
 use super::report::{BenchReport, RoleTotals};
 use super::schedule::{SendSchedule, client_share};
@@ -8,6 +8,7 @@ use super::stamp::{self, Stamp};
 use super::tally::Tally;
 use super::window::Window;
 use async_io::Timer;
+use async_std::task::spawn;
 use clap::Args;
 use futures::future::{join_all, try_join_all};
 use futures::{FutureExt, StreamExt, pin_mut, select_biased};
@@ -157,16 +158,8 @@ async fn publish(
     // Messages numbered below `limit` may be sent without consulting the window again.
     let mut limit = 0;
     for number in 0..client_share(args.msgs, args.pubs, index) {
-        let sent_at = match bench.schedule.send_time(number * args.pubs + index) {
-            Some(due) => {
-                sleep_until(due).await;
-                due
-            }
-            None => {
-                limit = wait_for_window(&bench, index, number, limit, &mut events).await?;
-                clock::now()
-            }
-        };
+        limit = wait_for_window(&bench, index, number, limit, &mut events).await?;
+        let sent_at = bench.schedule.wait(number * args.pubs + index).await;
         Stamp {
             at: sent_at - bench.start,
             number,
@@ -222,15 +215,11 @@ async fn wait_for_window(
         Some(window) if number >= limit => window,
         _ => return Ok(limit),
     };
-    if let Some(limit) = window
-        .wait_for_capacity(index as usize, number, limit)
-        .now_or_never()
-    {
+    let capacity = || window.wait_for_capacity(index as usize, number, limit);
+    if let Some(limit) = capacity().now_or_never() {
         return Ok(limit);
     }
-    let capacity = window
-        .wait_for_capacity(index as usize, number, limit)
-        .fuse();
+    let capacity = capacity().fuse();
     let timeout = FutureExt::fuse(Timer::after(bench.idle_timeout));
     pin_mut!(capacity, timeout);
     loop {
@@ -336,22 +325,15 @@ fn build_report(
     subscribers: &[DeliveryStats],
 ) -> BenchReport {
     let args = &bench.args;
-    let role = |name, clients, messages, time: Option<Duration>| {
-        let bytes = messages * args.size as u64;
-        RoleTotals {
-            name,
-            clients,
-            messages,
-            bytes,
-            time: time.unwrap_or_default(),
-        }
+    let role = |name, clients, messages, time: Option<Duration>| RoleTotals {
+        name,
+        clients,
+        messages,
+        bytes: messages * args.size as u64,
+        time: time.unwrap_or_default(),
     };
-    let mut roles = vec![role(
-        "publishers",
-        args.pubs,
-        args.msgs,
-        publishers.iter().map(|s| s.elapsed).max(),
-    )];
+    let elapsed = publishers.iter().map(|s| s.elapsed).max();
+    let mut roles = vec![role("publishers", args.pubs, args.msgs, elapsed)];
     let mut latencies = Vec::new();
     let mut counts = Vec::new();
     if args.ack {
@@ -362,12 +344,8 @@ fn build_report(
     if args.subs > 0 {
         let total = |count: fn(&DeliveryStats) -> u64| subscribers.iter().map(count).sum::<u64>();
         let messages = total(|r| r.tally.received);
-        roles.push(role(
-            "subscribers",
-            args.subs,
-            messages,
-            subscribers.iter().map(|r| r.last_arrival).max(),
-        ));
+        let last_arrival = subscribers.iter().map(|r| r.last_arrival).max();
+        roles.push(role("subscribers", args.subs, messages, last_arrival));
         let sum = subscribers.iter().map(|r| &r.latencies).sum();
         latencies.push(("end to end", sum));
         let lost = total(|r| r.tally.missing());

@@ -1,10 +1,11 @@
 //! `hubbub bench request`: runs clients that call a service. With `--serve`, also provides that
 //! service, which echoes each request.
 
-use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn};
+use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size};
 use super::report::{BenchReport, RoleTotals};
 use super::schedule::SendSchedule;
 use super::stamp::{self, Stamp};
+use async_std::task::spawn;
 use clap::Args;
 use futures::StreamExt;
 use futures::future::try_join_all;
@@ -86,17 +87,14 @@ pub(super) async fn run(globals: &Globals, args: BenchRequestArgs) -> Result<(),
         return Err(Failure::usage(message));
     }
 
-    let provider = if args.serve {
-        Some(connect(globals, "provider", 1).await?)
-    } else {
-        None
-    };
-    if let Some(provider) = &provider {
-        let requests = provider
-            .serve(&args.service, "hubbub bench: echoes the request")
-            .await?;
+    let mut provider = None;
+    if args.serve {
+        let client = connect(globals, "provider", 1).await?;
+        let description = "hubbub bench: echoes the request";
+        let requests = client.serve(&args.service, description).await?;
         // The detached task ends when the connection closes.
         drop(spawn(echo(requests)));
+        provider = Some(client);
     }
 
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
@@ -154,13 +152,7 @@ async fn send_requests(bench: Arc<RequestBenchmark>, client: Client) -> Result<L
         if number >= bench.args.msgs || bench.failed.load(Ordering::Relaxed) >= MAX_FAILURES {
             return Ok(latencies);
         }
-        let sent_at = match bench.schedule.send_time(number) {
-            Some(due) => {
-                sleep_until(due).await;
-                due
-            }
-            None => clock::now(),
-        };
+        let sent_at = bench.schedule.wait(number).await;
 
         Stamp {
             at: Duration::ZERO,

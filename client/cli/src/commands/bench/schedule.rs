@@ -1,5 +1,7 @@
 //! Computes when each benchmark message is sent, and how many messages each client sends.
 
+use async_io::Timer;
+use hubbub_shared::clock;
 use std::time::{Duration, Instant};
 
 /// A pacing schedule that spaces send times evenly. Without a rate, messages are not paced.
@@ -20,6 +22,18 @@ impl SendSchedule {
         let rate = u128::from(self.rate?.max(1));
         let nanos = u128::from(number) * 1_000_000_000 / rate;
         Some(self.start + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX / 4)))
+    }
+
+    /// Waits until message `number` is due, and returns its scheduled send time. Without a rate,
+    /// returns the current time at once.
+    pub(super) async fn wait(&self, number: u64) -> Instant {
+        let Some(due) = self.send_time(number) else {
+            return clock::now();
+        };
+        if due > clock::now() {
+            Timer::at(due).await;
+        }
+        due
     }
 }
 

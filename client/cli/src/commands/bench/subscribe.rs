@@ -1,8 +1,9 @@
 //! `hubbub bench sub`: runs subscribers that count the messages published by other processes.
 
-use super::common::{MAX_CLIENTS, spawn};
+use super::common::MAX_CLIENTS;
 use super::receiver::{Arrival, BenchSubscriber};
 use super::report::{BenchReport, RoleTotals};
+use async_std::task::spawn;
 use clap::Args;
 use futures::future::join_all;
 use hubbub_console::connect::Globals;

@@ -3,7 +3,7 @@
 use super::stamp::Stamp;
 
 /// One subscriber's counts of the messages from each publisher.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Tally {
     publishers: Vec<PublisherTally>,
     /// The index of the publisher that sent the previous message. It likely sent the next one too.
@@ -38,10 +38,7 @@ impl Tally {
             .collect();
         Tally {
             publishers,
-            last_publisher: 0,
-            received: 0,
-            repeated: 0,
-            unrelated: 0,
+            ..Tally::default()
         }
     }
 

@@ -141,11 +141,9 @@ impl Checkpoint {
         let mut seen = Seen::new();
         let mut previous_seqs = HashMap::new();
         for (channel, origin, seq) in saved.unwrap_or_default().seen {
-            seen.insert(
-                (channel.clone(), origin.clone()),
-                LastProcessed { seq, tick: 0 },
-            );
-            previous_seqs.insert((channel, origin), seq);
+            let key = (channel, origin);
+            seen.insert(key.clone(), LastProcessed { seq, tick: 0 });
+            previous_seqs.insert(key, seq);
         }
         Ok(Checkpoint {
             path,
@@ -244,13 +242,11 @@ impl Checkpoint {
         }
         self.is_dirty = true;
         if message.seq != TRANSIENT_SEQ {
-            self.seen.insert(
-                (message.channel, message.origin),
-                LastProcessed {
-                    seq: message.seq,
-                    tick: self.committed,
-                },
-            );
+            let last = LastProcessed {
+                seq: message.seq,
+                tick: self.committed,
+            };
+            self.seen.insert((message.channel, message.origin), last);
         }
         if self.seen.len() > 2 * MAX_SEEN_ENTRIES {
             self.evict();
@@ -297,18 +293,7 @@ impl Checkpoint {
             since: since.unwrap_or_default(),
             seen: seen.collect(),
         };
-        let written = serde_json::to_vec(&saved)
-            .map_err(std::io::Error::from)
-            .and_then(|text| {
-                if self
-                    .synced_at
-                    .is_none_or(|at| clock::since(at) > SYNC_INTERVAL)
-                {
-                    private_file::replace_synced(&backup_path(&self.path), &text)?;
-                    self.synced_at = Some(clock::now());
-                }
-                private_file::replace(&self.path, &text)
-            });
+        let written = self.write(&saved);
 
         self.is_dirty = written.is_err();
         self.saved_at = Some(clock::now());
@@ -322,6 +307,19 @@ impl Checkpoint {
             }
             Err(_) => {}
         }
+    }
+
+    /// Writes the file, and first its backup if [`SYNC_INTERVAL`] has elapsed.
+    fn write(&mut self, saved: &CheckpointFile) -> std::io::Result<()> {
+        let text = serde_json::to_vec(saved)?;
+        if self
+            .synced_at
+            .is_none_or(|at| clock::since(at) > SYNC_INTERVAL)
+        {
+            private_file::replace_synced(&backup_path(&self.path), &text)?;
+            self.synced_at = Some(clock::now());
+        }
+        private_file::replace(&self.path, &text)
     }
 }
 

@@ -4,9 +4,7 @@
 //! its own process group, so that a timeout or cancellation kills the whole pipeline rather than
 //! only the shell.
 
-use async_io::Timer;
 use async_process::{Child, Command, Stdio};
-use futures::future::{Either, select};
 use futures::{AsyncRead, AsyncReadExt, AsyncWriteExt, try_join};
 use hubbub_shared::encoding::lossy;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -46,32 +44,15 @@ pub(crate) struct ExecOutput {
 }
 
 /// The reason that a command did not run to completion.
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ExecError {
     /// Spawning, reading from or waiting for the command failed.
+    #[error("cannot run the command: {0}")]
     Io(std::io::Error),
-    /// The command was killed after this timeout.
+    #[error("the command timed out after {} and was killed", humantime::format_duration(*.0))]
     Timeout(Duration),
-    /// The command was killed for writing more than this many bytes.
+    #[error("the command wrote more than {0} bytes and was killed")]
     OutputTooLarge(usize),
-}
-
-impl std::fmt::Display for ExecError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            ExecError::Io(e) => write!(f, "cannot run the command: {e}"),
-            ExecError::Timeout(timeout) => {
-                write!(
-                    f,
-                    "the command timed out after {} and was killed",
-                    humantime::format_duration(*timeout)
-                )
-            }
-            ExecError::OutputTooLarge(bytes) => write!(
-                f,
-                "the command wrote more than {bytes} bytes and was killed"
-            ),
-        }
-    }
 }
 
 /// Runs a command to completion. Dropping the future kills its process group.
@@ -86,29 +67,22 @@ pub(crate) async fn run(spec: ShellCommand<'_>) -> Result<ExecOutput, ExecError>
 
     let mut command = Command::from(command);
     command.stdin(Stdio::piped());
-    let output_stdio = || {
-        if spec.capture_limit.is_some() {
-            Stdio::piped()
-        } else {
-            Stdio::inherit()
-        }
-    };
-    command.stdout(output_stdio()).stderr(output_stdio());
+    if spec.capture_limit.is_some() {
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    }
     let mut child = command.spawn().map_err(ExecError::Io)?;
 
     let guard = KillGuard::new(&child);
-    let work = Box::pin(communicate(&mut child, &spec.input, spec.capture_limit));
-    let result = match spec.timeout {
-        None => work.await,
-        Some(timeout) => match select(work, Timer::after(timeout)).await {
-            Either::Left((result, _)) => result,
-            Either::Right(_) => Err(ExecError::Timeout(timeout)),
-        },
+    let work = communicate(&mut child, &spec.input, spec.capture_limit);
+    let output = match spec.timeout {
+        None => work.await?,
+        Some(timeout) => {
+            let result = async_std::future::timeout(timeout, work).await;
+            result.map_err(|_| ExecError::Timeout(timeout))??
+        }
     };
-    if result.is_ok() {
-        guard.disarm();
-    }
-    result
+    guard.disarm();
+    Ok(output)
 }
 
 /// Writes the child's input, collects its output and waits for it to exit.

@@ -16,7 +16,7 @@ use futures::FutureExt;
 use hubbub_client::{Client, PublishBuilder};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, print_result};
+use hubbub_console::output::{print_line, print_result};
 use hubbub_console::progress::MessageCounter;
 use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
 use hubbub_console::{input, render};
@@ -217,22 +217,17 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
     }
 
     if args.text == ["-"] {
-        if args.file.is_some() {
-            return Err(Failure::usage(
-                "--file cannot be used when publishing lines from standard input",
-            ));
-        }
-        if args.count.is_some() {
-            return Err(Failure::usage(
-                "--count cannot be used when publishing lines from standard input",
-            ));
-        }
-        if args.at.is_some() || args.after.is_some() {
-            return Err(Failure::usage(
-                "--at and --in cannot be used when publishing lines from standard input",
-            ));
-        }
-        return publish_lines(globals, &args).await;
+        let option = if args.file.is_some() {
+            "--file"
+        } else if args.count.is_some() {
+            "--count"
+        } else if args.at.is_some() || args.after.is_some() {
+            "--at and --in"
+        } else {
+            return publish_lines(globals, &args).await;
+        };
+        let message = format!("{option} cannot be used when publishing lines from standard input");
+        return Err(Failure::usage(message));
     }
 
     let text = match (args.text.as_slice(), &args.file) {
@@ -276,9 +271,7 @@ async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str) -> Resul
         .push(("attachment".to_owned(), json!(attachment).to_string()));
     publish_or_schedule(globals, &args, text).await?;
     if !args.quiet && !globals.json {
-        let mut out = Output::lock();
-        out.line(&format!("attached {}: {}", attachment.name, attachment.url))?;
-        out.flush()?;
+        print_line(&format!("attached {}: {}", attachment.name, attachment.url))?;
     }
     Ok(())
 }
@@ -297,8 +290,7 @@ async fn publish_or_schedule(globals: &Globals, args: &PubArgs, text: &str) -> R
         return schedules::schedule(globals, request, args.quiet).await;
     }
 
-    let mut publisher =
-        PublishPipeline::new(globals, args, RetryingConnection::open(globals).await?);
+    let mut publisher = PublishPipeline::open(globals, args).await?;
     let count = args.count.map_or(1, NonZeroU64::get);
     if count == 1 {
         return publisher.publish_one(text).await;
@@ -318,8 +310,7 @@ async fn publish_or_schedule(globals: &Globals, args: &PubArgs, text: &str) -> R
 }
 
 async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure> {
-    let mut publisher =
-        PublishPipeline::new(globals, args, RetryingConnection::open(globals).await?);
+    let mut publisher = PublishPipeline::open(globals, args).await?;
     let input = input::stdin_lines();
     let mut line_number = 0u64;
     loop {
@@ -410,15 +401,15 @@ struct PublishPipeline<'a> {
 }
 
 impl<'a> PublishPipeline<'a> {
-    fn new(globals: &Globals, args: &'a PubArgs, connection: RetryingConnection) -> Self {
-        PublishPipeline {
-            connection,
+    async fn open(globals: &Globals, args: &'a PubArgs) -> Result<Self, Failure> {
+        Ok(PublishPipeline {
+            connection: RetryingConnection::open(globals).await?,
             args,
             json: globals.json,
             sent: 0,
             confirmed: 0,
             progress: MessageCounter::new(true),
-        }
+        })
     }
 
     fn next_message<'c>(
@@ -509,18 +500,14 @@ impl<'a> PublishPipeline<'a> {
     /// Returns a successful `outcome` unchanged. If it is an error, first flushes the messages sent
     /// so far, and then adds to the error message how many were published.
     async fn flush_on_error<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
-        match outcome {
-            Ok(value) => Ok(value),
-            Err(mut failure) => {
-                self.flush().await?;
-                self.progress.clear();
-                failure.message.push_str(&format!(
-                    "; published {} before the error",
-                    pluralize(self.sent, "message")
-                ));
-                Err(failure)
-            }
-        }
+        let Err(mut failure) = outcome else {
+            return outcome;
+        };
+        self.flush().await?;
+        self.progress.clear();
+        let sent = pluralize(self.sent, "message");
+        failure.message += &format!("; published {sent} before the error");
+        Err(failure)
     }
 
     /// Waits until all messages are accepted, prints a summary and closes the connection.

@@ -243,10 +243,8 @@ impl Subscriber {
             return Some(Ok(Received::Message(message)));
         }
         while let Some(delivery) = self.subscription.next().now_or_never() {
-            match self.handle_delivery(delivery) {
-                Ok(None) => {}
-                Ok(Some(item)) => return Some(Ok(item)),
-                Err(failure) => return Some(Err(failure)),
+            if let Some(result) = self.handle_delivery(delivery).transpose() {
+                return Some(result);
             }
         }
         None
@@ -296,19 +294,20 @@ impl Subscriber {
 
     fn handle_delivery(&mut self, delivery: Option<Delivery>) -> Result<Option<Received>, Failure> {
         match delivery {
-            Some(Delivery::Message(message)) => match self
-                .checkpoint
-                .as_mut()
-                .map_or(Continuity::InOrder, |checkpoint| {
-                    checkpoint.check_continuity(&message)
-                }) {
-                Continuity::InOrder => Ok(Some(Received::Message(message))),
-                Continuity::Duplicate => Ok(None),
-                Continuity::AfterGap(gap) => {
-                    self.pending_message = Some(message);
-                    Ok(Some(gap_notice(&gap)))
+            Some(Delivery::Message(message)) => {
+                let continuity = match &mut self.checkpoint {
+                    Some(checkpoint) => checkpoint.check_continuity(&message),
+                    None => Continuity::InOrder,
+                };
+                match continuity {
+                    Continuity::InOrder => Ok(Some(Received::Message(message))),
+                    Continuity::Duplicate => Ok(None),
+                    Continuity::AfterGap(gap) => {
+                        self.pending_message = Some(message);
+                        Ok(Some(gap_notice(&gap)))
+                    }
                 }
-            },
+            }
             Some(Delivery::Gap(gap)) => Ok(Some(gap_notice(&gap))),
             // These are reported through the event stream, which includes the reason.
             Some(Delivery::Disconnected | Delivery::Reconnected) => Ok(None),
@@ -352,10 +351,7 @@ fn gap_notice(gap: &Gap) -> Received {
 /// messages.
 fn event_notice(event: &Event) -> Option<Received> {
     let mut json_line = None;
-    if matches!(
-        event,
-        Event::Disconnected { .. } | Event::Reconnected { .. }
-    ) {
+    if let Event::Disconnected { .. } | Event::Reconnected { .. } = event {
         let (code, text) = render::event_as_notice(event)?;
         json::push_notice(code, &text, json_line.insert(Vec::new()));
     }
@@ -528,12 +524,8 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
     let result = if succeeded {
         client.ack(&message).await
     } else {
-        client
-            .nack(
-                &message,
-                INITIAL_RETRY_DELAY * 4u32.saturating_pow(message.attempt.clamp(1, 8) - 1),
-            )
-            .await
+        let delay = INITIAL_RETRY_DELAY * 4u32.pow(message.attempt.clamp(1, 8) - 1);
+        client.nack(&message, delay).await
     };
     if let Err(error) = result {
         print_notice(&format!(

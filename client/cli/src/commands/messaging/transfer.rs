@@ -4,7 +4,7 @@ use crate::commands::target;
 use chrono::DateTime;
 use clap::Args;
 use hubbub_client::reply::{HistoryReply, ImportReply};
-use hubbub_client::{Client, Code, Error};
+use hubbub_client::{Client, Code, Error, Message};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_result, push_json};
@@ -59,10 +59,8 @@ pub(crate) async fn export(
         let mut lines = Vec::new();
         for message in &page.messages {
             // The message was parsed from JSON, so serializing it cannot fail.
-            push_json(
-                &serde_json::to_string(message).unwrap_or_default(),
-                &mut lines,
-            );
+            let json = serde_json::to_string(message).unwrap_or_default();
+            push_json(&json, &mut lines);
             lines.push(b'\n');
         }
         out.bytes(&lines)?;
@@ -71,20 +69,12 @@ pub(crate) async fn export(
 
         // Estimate the progress from the timestamps: the export runs from the time of the first
         // message to the present.
-        let to_millis = |at: &str| {
-            DateTime::parse_from_rfc3339(at)
-                .ok()
-                .map(|at| at.timestamp_millis() as f64)
+        let to_millis = |message: &Message| {
+            let time = DateTime::parse_from_rfc3339(&message.at).ok()?;
+            Some(time.timestamp_millis() as f64)
         };
-        let last_time = page
-            .messages
-            .last()
-            .and_then(|message| to_millis(&message.at));
-        first_time = first_time.or_else(|| {
-            page.messages
-                .first()
-                .and_then(|message| to_millis(&message.at))
-        });
+        let last_time = page.messages.last().and_then(to_millis);
+        first_time = first_time.or_else(|| page.messages.first().and_then(to_millis));
         let fraction = first_time.zip(last_time).map(|(first_time, last_time)| {
             (last_time - first_time) / (clock::unix_ms() as f64 - first_time).max(1.0)
         });
@@ -131,23 +121,17 @@ pub(crate) struct ImportArgs {
 
 /// Runs `hubbub import`.
 pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> {
-    let read_error = |source: &str, error: std::io::Error| {
-        Failure::usage(format!("cannot read {source}: {error}"))
-    };
     let path = args.file.filter(|file| file.as_os_str() != "-");
     let name = match &path {
         Some(path) => escape_text(&path.to_string_lossy()),
         None => "standard input".to_owned(),
     };
+    let read_error = |error| Failure::usage(format!("cannot read {name}: {error}"));
     let (mut input, length): (Box<dyn BufRead>, _) = match &path {
-        None => (Box::new(stdin().lock()), None),
+        None => (Box::new(stdin().lock()), 0),
         Some(path) => {
-            let file = File::open(path).map_err(|error| read_error(&name, error))?;
-            let length = file
-                .metadata()
-                .ok()
-                .map(|metadata| metadata.len())
-                .filter(|length| *length > 0);
+            let file = File::open(path).map_err(read_error)?;
+            let length = file.metadata().map_or(0, |metadata| metadata.len());
             (Box::new(BufReader::new(file)), length)
         }
     };
@@ -170,17 +154,13 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
 
     loop {
         line.clear();
-        let line_length = input
-            .read_line(&mut line)
-            .map_err(|error| read_error(&name, error))?;
+        let line_length = input.read_line(&mut line).map_err(read_error)?;
         let is_eof = line_length == 0;
         if batch_bytes + line.len() > max_batch_bytes || is_eof {
             importer.send(line_number).await?;
             batch_bytes = 0;
-            progress.tick(
-                count,
-                length.map(|length| bytes_read as f64 / length as f64),
-            );
+            let fraction = (length > 0).then(|| bytes_read as f64 / length as f64);
+            progress.tick(count, fraction);
         }
         if is_eof {
             break;
