@@ -1,6 +1,6 @@
 //! Draws the status line and the input box.
 
-use super::layout::{Segment, draw_segments, pad_or_truncate};
+use super::layout::{Segment, cursor_at, draw_segments, pad_or_truncate, total_width};
 use super::sidebars::unread_badge;
 use crate::full::app::{App, Mode};
 use crate::full::input::keys::KeyAction;
@@ -21,19 +21,15 @@ pub(super) fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
     }
     let columns = usize::from(area.width);
     let plain = app.theme.status;
-    let mut segments: Vec<Segment> = Vec::new();
-    let content: Vec<Segment> = match (&app.flash, &app.mode) {
-        (Some((text, _)), _) => vec![(
-            format!(" {}", sanitize_line(text)),
-            plain.add_modifier(Modifier::BOLD),
-        )],
+    let bold = plain.add_modifier(Modifier::BOLD);
+    let mut segments = match (&app.flash, &app.mode) {
+        (Some((text, _)), _) => vec![(format!(" {}", sanitize_line(text)), bold)],
         (None, Mode::Copy(selection)) => {
             vec![(copy_mode_instructions(selection.mark.is_some()), plain)]
         }
         _ => connection_summary(app, columns),
     };
-    segments.extend(content);
-    let used: usize = segments.iter().map(|(text, _)| width(text)).sum();
+    let used = total_width(&segments);
     if used < columns {
         let mut remaining = columns - used;
         for (text, style) in unread_summary(app) {
@@ -60,59 +56,36 @@ fn copy_mode_instructions(has_range: bool) -> String {
 /// Returns the default status: user, server, latency, connection state and cluster size.
 fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
     let plain = app.theme.status;
-    let mut segments = vec![(
-        format!(
-            " {}@{}",
-            sanitize_line(&display_name(
-                &app.identity.name,
-                app.identity.account.as_deref()
-            )),
-            sanitize_line(&app.identity.server)
-        ),
-        plain,
-    )];
-    match app.connection.lost_at {
-        Some(since) => {
-            let seconds = (app.now() - since).max(0) / 1_000;
-            segments.push((
-                format!(" · offline for {seconds} s, reconnecting"),
-                app.theme.status_warning,
-            ));
+    let warning = app.theme.status_warning;
+    let seconds_since =
+        |time: Option<i64>| time.map_or(0, |time| (app.now() - time).max(0) / 1_000);
+    let name = display_name(&app.identity.name, app.identity.account.as_deref());
+    let server = sanitize_line(&app.identity.server);
+    let mut segments = vec![(format!(" {}@{server}", sanitize_line(&name)), plain)];
+    if app.connection.lost_at.is_some() {
+        let seconds = seconds_since(app.connection.lost_at);
+        segments.push((format!(" · offline for {seconds} s, reconnecting"), warning));
+    } else {
+        if let Some(micros) = app.connection.latency_us {
+            // Pad to a fixed width, so that the following text does not shift.
+            segments.push((format!(" · {:>6}", format_latency(micros)), plain));
         }
-        None => {
-            if let Some(micros) = app.connection.latency_us {
-                // Pad to a fixed width, so that the following text does not shift.
-                segments.push((format!(" · {:>6}", format_latency(micros)), plain));
-            }
-            let wait_secs = app
-                .connection
-                .ping_pending_since
-                .map_or(0, |since| (app.now() - since) / 1_000);
-            segments.push(match wait_secs {
-                ..2 => (" · connected".to_owned(), plain),
-                n => (
-                    format!(" · no response for {n} s"),
-                    app.theme.status_warning,
-                ),
-            });
-        }
+        segments.push(match seconds_since(app.connection.ping_pending_since) {
+            ..2 => (" · connected".to_owned(), plain),
+            n => (format!(" · no response for {n} s"), warning),
+        });
     }
     if columns >= 60 {
         let servers = pluralize(app.connection.live_servers.len().max(1), "server");
         segments.push((format!(" · {servers}"), plain));
     }
     // Show "sending" only if the command has been running for at least a second.
-    if app
-        .sending_since
-        .is_some_and(|since| app.now() - since >= 1_000)
-    {
-        segments.push((" · sending".to_owned(), app.theme.status_warning));
+    if seconds_since(app.sending_since) >= 1 {
+        segments.push((" · sending".to_owned(), warning));
     }
     if let Some(away) = &app.away {
-        segments.push((
-            format!(" · {}", sanitize_line(&away.text)),
-            plain.add_modifier(Modifier::BOLD),
-        ));
+        let text = format!(" · {}", sanitize_line(&away.text));
+        segments.push((text, plain.add_modifier(Modifier::BOLD)));
     }
     segments
 }
@@ -129,19 +102,14 @@ fn format_latency(micros: u64) -> String {
 /// conversation list can be hidden or scrolled.
 fn unread_summary(app: &App) -> Vec<Segment> {
     let mut segments: Vec<Segment> = Vec::new();
-    let unread = app
-        .conversations
-        .iter()
-        .enumerate()
-        .filter(|(index, c)| *index != app.active_index && c.unread > 0);
-    for (index, conversation) in unread.filter(|(_, c)| !c.is_muted()) {
+    for (index, conversation) in app.conversations.iter().enumerate() {
+        if index == app.active_index || conversation.unread == 0 || conversation.is_muted() {
+            continue;
+        }
         let (count, style) = unread_badge(app, conversation);
         let name = truncate(&conversation.title(), 12).into_owned();
-        let style = app.theme.status.patch(style);
-        segments.push((
-            format!(" [{}:{}{count}]", index + 1, sanitize_line(&name)),
-            style,
-        ));
+        let text = format!(" [{}:{}{count}]", index + 1, sanitize_line(&name));
+        segments.push((text, app.theme.status.patch(style)));
     }
     segments
 }
@@ -159,41 +127,25 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
             _ => "  Enter for older, Down for newer, Esc to close",
         };
         let text = sanitize_line(&search.text).into_owned();
-        let end = area
-            .x
-            .saturating_add(u16::try_from("search: ".len() + width(&text)).unwrap_or(0));
         let segments = [
             ("search: ".to_owned(), app.theme.dim),
             (text, app.theme.text),
             (hint.to_owned(), app.theme.dim),
         ];
         draw_segments(&segments, buffer, area);
-        return Some(Position::new(end.min(area.right() - 1), area.y));
+        return Some(cursor_at(total_width(&segments[..2]), area));
     }
 
     if let Mode::Password(login) = &app.mode {
         let prompt = format!("password for {}: ", sanitize_line(&login.name));
-        let end = area
-            .x
-            .saturating_add(u16::try_from(width(&prompt)).unwrap_or(0));
         let hint = "hidden; Enter to log in, Esc to cancel".to_owned();
-        draw_segments(
-            &[(prompt, app.theme.text), (hint, app.theme.dim)],
-            buffer,
-            area,
-        );
-        return Some(Position::new(end.min(area.right() - 1), area.y));
+        let segments = [(prompt, app.theme.text), (hint, app.theme.dim)];
+        draw_segments(&segments, buffer, area);
+        return Some(cursor_at(total_width(&segments[..1]), area));
     }
-
-    let prompt = if app.connection.lost_at.is_some() {
-        "! "
-    } else {
-        "› "
-    };
-    let style = if app.connection.lost_at.is_some() {
-        app.theme.status_warning
-    } else {
-        app.theme.dim
+    let (prompt, style) = match app.connection.lost_at {
+        Some(_) => ("! ", app.theme.status_warning),
+        None => ("› ", app.theme.dim),
     };
     draw_segments(&[(prompt.to_owned(), style)], buffer, area);
     let columns = u16::try_from(PROMPT_WIDTH).unwrap_or(0).min(area.width);
@@ -215,13 +167,9 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
         _ => String::new(),
     };
     let text_style = app.theme.text;
-    let dim = app.theme.dim;
     if app.active().draft.is_empty() && !placeholder.is_empty() {
-        draw_segments(
-            &[(pad_or_truncate(&placeholder, usize::from(area.width)), dim)],
-            buffer,
-            area,
-        );
+        let placeholder = pad_or_truncate(&placeholder, usize::from(area.width));
+        draw_segments(&[(placeholder, app.theme.dim)], buffer, area);
         return Some(Position::new(area.x, area.y));
     }
 
@@ -231,18 +179,12 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
     editor.set_cursor_style(text_style);
     (&*editor).render(area, buffer);
     let cursor = editor.screen_cursor();
-    let scroll_offset = editor.scroll_offset();
+    let (top, left) = editor.scroll_offset();
     let to_u16 = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
-    let x = area
-        .x
-        .saturating_add(to_u16(cursor.col))
-        .saturating_sub(scroll_offset.1);
-    let y = area
-        .y
-        .saturating_add(to_u16(cursor.row))
-        .saturating_sub(scroll_offset.0);
+    let x = area.x.saturating_add(to_u16(cursor.col));
+    let y = area.y.saturating_add(to_u16(cursor.row));
     Some(Position::new(
-        x.min(area.right() - 1),
-        y.min(area.bottom() - 1),
+        x.saturating_sub(left).min(area.right() - 1),
+        y.saturating_sub(top).min(area.bottom() - 1),
     ))
 }

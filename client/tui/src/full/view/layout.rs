@@ -15,7 +15,7 @@ use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::names::display_name;
 use ratatui::buffer::Buffer;
-use ratatui::layout::Rect;
+use ratatui::layout::{Position, Rect};
 use ratatui::style::{Modifier, Style};
 use std::borrow::Cow;
 use std::ops::Range;
@@ -75,37 +75,24 @@ pub(crate) fn layout_entry(
     previous: Option<&Entry>,
     options: &LayoutOptions<'_>,
 ) -> Vec<ScreenRow> {
-    let mut rows = Vec::new();
+    let theme = options.theme;
+    let mut layout = EntryLayout {
+        entry,
+        options,
+        rows: Vec::new(),
+    };
     let day = |entry: &Entry| (options.clock)(entry.timestamp).date();
     if previous.is_none_or(|previous| day(previous) != day(entry)) {
-        let date = day(entry).format("%a %d %b %Y").to_string();
-        rows.push(horizontal_rule(&date, options.theme.dim, options.width));
+        layout.push_rule(&day(entry).format("%a %d %b %Y").to_string(), theme.dim);
     }
     match &entry.kind {
-        EntryKind::Message(message) => {
-            if message.missing_before > 0 {
-                let label = format!("{} missing", pluralize(message.missing_before, "message"));
-                rows.push(horizontal_rule(&label, options.theme.gap, options.width));
-            }
-            push_message(message, entry, options, &mut rows);
-        }
-        EntryKind::Notice(text) => {
-            push_block("*", text, options.theme.notice, entry, options, &mut rows)
-        }
-        EntryKind::Error(text) => {
-            push_block("!", text, options.theme.error, entry, options, &mut rows)
-        }
-        EntryKind::Reply { text, .. } => {
-            push_block("", text, options.theme.text, entry, options, &mut rows)
-        }
-        EntryKind::Gap(label) => {
-            rows.push(horizontal_rule(label, options.theme.gap, options.width))
-        }
+        EntryKind::Message(message) => layout.push_message(message),
+        EntryKind::Notice(text) => layout.push_block("*", text, theme.notice),
+        EntryKind::Error(text) => layout.push_block("!", text, theme.error),
+        EntryKind::Reply { text, .. } => layout.push_block("", text, theme.text),
+        EntryKind::Gap(label) => layout.push_rule(label, theme.gap),
     }
-    for row in &mut rows {
-        row.entry_id = Some(entry.id);
-    }
-    rows
+    layout.rows
 }
 
 /// Returns a horizontal rule that contains `label`.
@@ -121,88 +108,126 @@ pub(crate) fn horizontal_rule(label: &str, style: Style, columns: usize) -> Scre
     }
 }
 
-fn push_message(
-    message: &ChatMessage,
-    entry: &Entry,
-    options: &LayoutOptions<'_>,
-    rows: &mut Vec<ScreenRow>,
-) {
-    let name_style = if message.own {
-        options.theme.own
-    } else {
-        options.theme.name(display_name(&message.from))
-    };
-    let is_handled = message.alert.is_some_and(|it| it.1 != AlertState::Open);
-    let text_style = match emphasis(message.alert, message.priority) {
-        ..=DEFAULT_PRIORITY if message.important && !is_handled => options.theme.mention,
-        priority => options.theme.priority(priority),
-    };
+/// The rows of one entry, while they are being laid out.
+struct EntryLayout<'a> {
+    entry: &'a Entry,
+    options: &'a LayoutOptions<'a>,
+    rows: Vec<ScreenRow>,
+}
 
-    let mut body = message_body(message, entry.expanded, options.theme);
-    let mut label = SenderLabel {
-        name: sanitize_line(display_name(&message.from)).into_owned(),
-        name_style,
-    };
-    if !json::is_structured(message.data.get()) && body.text.starts_with(ACTION_PREFIX) {
-        body.text
-            .replace_range(..ACTION_PREFIX.len(), &format!("{} ", label.name));
-        body.spans.insert(0, (0..label.name.len(), name_style));
-        label = SenderLabel {
-            name: "*".to_owned(),
-            name_style: options.theme.notice,
+impl EntryLayout<'_> {
+    fn push_row(&mut self, segments: Vec<Segment>) {
+        let entry_id = Some(self.entry.id);
+        self.rows.push(ScreenRow { segments, entry_id });
+    }
+
+    fn push_rule(&mut self, label: &str, style: Style) {
+        self.push_row(horizontal_rule(label, style, self.options.width).segments);
+    }
+
+    fn push_message(&mut self, message: &ChatMessage) {
+        let theme = self.options.theme;
+        if message.missing_before > 0 {
+            let label = format!("{} missing", pluralize(message.missing_before, "message"));
+            self.push_rule(&label, theme.gap);
+        }
+        let from = display_name(&message.from);
+        let name = sanitize_line(from);
+        let name_style = if message.own {
+            theme.own
+        } else {
+            theme.name(from)
         };
+        let is_handled = message.alert.is_some_and(|it| it.1 != AlertState::Open);
+        let text_style = match emphasis(message.alert, message.priority) {
+            ..=DEFAULT_PRIORITY if message.important && !is_handled => theme.mention,
+            priority => theme.priority(priority),
+        };
+        let mut body = message_body(message, self.entry.expanded, theme);
+        let mut sender = (&*name, name_style);
+        if !json::is_structured(message.data.get()) && body.text.starts_with(ACTION_PREFIX) {
+            body.text
+                .replace_range(..ACTION_PREFIX.len(), &format!("{name} "));
+            body.spans.insert(0, (0..name.len(), name_style));
+            sender = ("*", theme.notice);
+        }
+        if !message.prefix.is_empty() {
+            let bold = text_style.add_modifier(Modifier::BOLD);
+            body.prepend(&sanitize_line(&message.prefix), bold);
+        }
+        if let Some(channel) = &message.channel {
+            body.prepend(&format!("[{}] ", sanitize_line(channel)), theme.dim);
+        }
+        // Omit the suffix if the text was truncated.
+        if !message.suffix.is_empty() && body.truncated_bytes == 0 {
+            let end = body.text.len();
+            body.text.push_str(&sanitize_line(&message.suffix));
+            body.spans.push((end..body.text.len(), theme.dim));
+        }
+        self.push_text(sender, &body, text_style, self.entry.expanded);
     }
 
-    if !message.prefix.is_empty() {
-        body.prepend(
-            &sanitize_line(&message.prefix),
-            text_style.add_modifier(Modifier::BOLD),
-        );
+    /// Appends the rows of a notice, an error or command output, with `marker` in place of a sender
+    /// name. These are never folded.
+    fn push_block(&mut self, marker: &str, text: &str, style: Style) {
+        let body = StyledText {
+            text: sanitize(text.trim_end_matches('\n')).into_owned(),
+            spans: Vec::new(),
+            truncated_bytes: 0,
+        };
+        self.push_text((marker, style), &body, style, /* expanded */ true);
     }
-    if let Some(channel) = &message.channel {
-        body.prepend(&format!("[{}] ", sanitize_line(channel)), options.theme.dim);
+
+    /// Wraps `body` and appends its rows, followed by a note if it was truncated. The first row
+    /// starts with the name or marker in `sender`.
+    fn push_text(
+        &mut self,
+        sender: (&str, Style),
+        body: &StyledText,
+        style: Style,
+        expanded: bool,
+    ) {
+        let options = self.options;
+        let time = (options.clock)(self.entry.timestamp).format(options.time_format);
+        let (first_gutter, gutter) = gutters(sender, &time.to_string(), options);
+        let available =
+            |gutter: &[Segment]| options.width.saturating_sub(total_width(gutter)).max(1);
+        let ranges = wrap(&body.text, available(&first_gutter), available(&gutter));
+        let max_rows = if expanded {
+            MAX_EXPANDED_ROWS
+        } else {
+            MAX_FOLDED_ROWS
+        };
+        let visible = if ranges.len() > max_rows {
+            max_rows - 1
+        } else {
+            ranges.len()
+        };
+        let matches = search_matches(&body.text, options);
+        let highlights = (&matches[..], options.theme.search_match);
+        for (index, range) in ranges.iter().take(visible).enumerate() {
+            let mut segments = if index == 0 { &first_gutter } else { &gutter }.clone();
+            push_segments(body, range.clone(), style, highlights, &mut segments);
+            self.push_row(segments);
+        }
+        let hidden = ranges.len() - visible;
+        let key = &options.expand_key;
+        let note = match (hidden, body.truncated_bytes, expanded) {
+            (0, 0, _) => return,
+            (_, 0, false) => format!("… {hidden} more rows ({key} to expand)"),
+            (_, bytes, false) => format!("… at least {bytes} more bytes ({key} to expand)"),
+            (_, bytes, true) => {
+                format!("… {hidden} more rows and {bytes} bytes (use copy mode for the full text)")
+            }
+        };
+        let note = truncate(&note, available(&gutter)).into_owned();
+        self.push_row([gutter, vec![(note, options.theme.dim)]].concat());
     }
-    // Omit the suffix if the text was truncated.
-    if !message.suffix.is_empty() && body.truncated_bytes == 0 {
-        let end = body.text.len();
-        body.text.push_str(&sanitize_line(&message.suffix));
-        body.spans.push((end..body.text.len(), options.theme.dim));
-    }
-    push_rows(&label, &body, text_style, entry, options, rows);
 }
 
-/// Appends the rows of a notice, an error or command output, with `marker` in place of a sender
-/// name.
-fn push_block(
-    marker: &str,
-    text: &str,
-    style: Style,
-    entry: &Entry,
-    options: &LayoutOptions<'_>,
-    rows: &mut Vec<ScreenRow>,
-) {
-    let label = SenderLabel {
-        name: marker.to_owned(),
-        name_style: style,
-    };
-    let body = StyledText {
-        text: sanitize(text.trim_end_matches('\n')).into_owned(),
-        spans: Vec::new(),
-        truncated_bytes: 0,
-    };
-    // Notices, errors and command output are never folded.
-    let entry = Entry {
-        expanded: true,
-        kind: EntryKind::Notice("".into()),
-        ..*entry
-    };
-    push_rows(&label, &body, style, &entry, options, rows);
-}
-
-/// The sender name or marker in the first row of an entry.
-struct SenderLabel {
-    name: String,
-    name_style: Style,
+/// Returns the width of `segments` in columns.
+pub(super) fn total_width(segments: &[Segment]) -> usize {
+    segments.iter().map(|(text, _)| width(text)).sum()
 }
 
 /// Sanitized text with styled ranges.
@@ -264,99 +289,22 @@ fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> StyledT
     }
 }
 
-/// Wraps `body` and appends its rows, followed by a note if it was truncated.
-fn push_rows(
-    label: &SenderLabel,
-    body: &StyledText,
-    style: Style,
-    entry: &Entry,
-    options: &LayoutOptions<'_>,
-    rows: &mut Vec<ScreenRow>,
-) {
-    let time = (options.clock)(entry.timestamp)
-        .format(options.time_format)
-        .to_string();
-    let (first_gutter, continuation_gutter) = gutters(label, &time, options);
-    let columns = |gutter: &[Segment]| gutter.iter().map(|(text, _)| width(text)).sum::<usize>();
-    let available = |gutter: &[Segment]| options.width.saturating_sub(columns(gutter)).max(1);
-    let ranges = wrap(
-        &body.text,
-        available(&first_gutter),
-        available(&continuation_gutter),
-    );
-    let max_rows = if entry.expanded {
-        MAX_EXPANDED_ROWS
-    } else {
-        MAX_FOLDED_ROWS
-    };
-    let visible = if ranges.len() > max_rows {
-        max_rows - 1
-    } else {
-        ranges.len()
-    };
-    let matches = search_matches(&body.text, options);
-
-    for (index, range) in ranges.iter().take(visible).enumerate() {
-        let mut segments = if index == 0 {
-            first_gutter.clone()
-        } else {
-            continuation_gutter.clone()
-        };
-        push_segments(
-            &body.text,
-            range.clone(),
-            style,
-            &body.spans,
-            (&matches, options.theme.search_match),
-            &mut segments,
-        );
-        rows.push(ScreenRow {
-            segments,
-            entry_id: None,
-        });
-    }
-
-    let hidden = ranges.len() - visible;
-    if hidden > 0 || body.truncated_bytes > 0 {
-        let truncation_note = match (hidden, body.truncated_bytes, entry.expanded) {
-            (_, 0, false) => format!("… {hidden} more rows ({} to expand)", options.expand_key),
-            (_, truncated_bytes, false) => format!(
-                "… at least {truncated_bytes} more bytes ({} to expand)",
-                options.expand_key
-            ),
-            (_, truncated_bytes, true) => format!(
-                "… {hidden} more rows and {truncated_bytes} bytes (use copy mode for the full text)"
-            ),
-        };
-        let mut segments = continuation_gutter;
-        let available = available(&segments);
-        segments.push((
-            truncate(&truncation_note, available).into_owned(),
-            options.theme.dim,
-        ));
-        rows.push(ScreenRow {
-            segments,
-            entry_id: None,
-        });
-    }
-}
-
 /// Returns the left margin of the first row and that of the continuation rows.
 fn gutters(
-    label: &SenderLabel,
+    (name, name_style): (&str, Style),
     time: &str,
     options: &LayoutOptions<'_>,
 ) -> (Vec<Segment>, Vec<Segment>) {
     let dim = options.theme.dim;
     let plain = options.theme.text;
-    let name = truncate(&label.name, NAME_COLUMNS).into_owned();
+    let name = truncate(name, NAME_COLUMNS).into_owned();
     // Entries without a sender or marker do not need the sender column.
     if options.width >= WIDE_LAYOUT_COLUMNS && !name.is_empty() {
         let pad = " ".repeat(NAME_COLUMNS.saturating_sub(width(&name)));
         let first = vec![
             (format!("{time} "), options.theme.time),
             (pad, plain),
-            (name, label.name_style),
+            (name, name_style),
             (" │ ".to_owned(), dim),
         ];
         let blank = " ".repeat(width(time) + 1 + NAME_COLUMNS);
@@ -368,13 +316,11 @@ fn gutters(
         first.push((format!("{time} "), options.theme.time));
     }
     if !name.is_empty() {
-        first.push((name, label.name_style));
+        first.push((name, name_style));
         first.push((" ".to_owned(), plain));
     }
-    (
-        first,
-        vec![(" ".repeat(INDENT.min(options.width / 4)), plain)],
-    )
+    let indent = " ".repeat(INDENT.min(options.width / 4));
+    (first, vec![(indent, plain)])
 }
 
 /// Returns the byte ranges of `text` that match the search.
@@ -394,16 +340,16 @@ fn search_matches(text: &str, options: &LayoutOptions<'_>) -> Vec<Range<usize>> 
     ranges
 }
 
-/// Appends `range` of `text` as segments. Each starts with `base_style`, overlaid with the style of
+/// Appends `range` of `body` as segments. Each starts with `base_style`, overlaid with the style of
 /// its span, and then with `match_style` if it is a search match.
 fn push_segments(
-    text: &str,
+    body: &StyledText,
     range: Range<usize>,
     base_style: Style,
-    spans: &[(Range<usize>, Style)],
     (matches, match_style): (&[Range<usize>], Style),
     segments: &mut Vec<Segment>,
 ) {
+    let StyledText { text, spans, .. } = body;
     let mut pos = range.start;
     while pos < range.end {
         let span = spans.get(spans.partition_point(|(span, _)| span.end <= pos));
@@ -455,6 +401,12 @@ pub(crate) fn draw_segments(segments: &[Segment], buffer: &mut Buffer, area: Rec
             x += columns;
         }
     }
+}
+
+/// Returns the position `columns` to the right of the top left corner of `area`, clamped to it.
+pub(super) fn cursor_at(columns: usize, area: Rect) -> Position {
+    let x = area.x.saturating_add(u16::try_from(columns).unwrap_or(0));
+    Position::new(x.min(area.right().saturating_sub(1)), area.y)
 }
 
 /// Draws a vertical border in column `x`, over the height of `area`.

@@ -57,14 +57,8 @@ pub(super) fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
     let name = format!(" {}{level} ", sanitize_line(&conversation.title()));
     let rest = usize::from(area.width).saturating_sub(width(&name));
     let bold = app.theme.title.add_modifier(Modifier::BOLD);
-    let segments = [
-        (name, bold),
-        (
-            pad_or_truncate(&sanitize_line(&about), rest),
-            app.theme.title,
-        ),
-    ];
-    draw_segments(&segments, buffer, area);
+    let about = pad_or_truncate(&sanitize_line(&about), rest);
+    draw_segments(&[(name, bold), (about, app.theme.title)], buffer, area);
 }
 
 /// Draws the messages, aligned to the bottom, and returns the ID of the entry in each row.
@@ -76,8 +70,7 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
     // Clamp the scroll position, because after a resize the viewport may reach the newest entry.
     if matches!(app.mode, Mode::Typing) && !app.active().scroll.is_following() {
         let viewport = app.viewport(app.active_index, area);
-        let position = viewport.scrolled(app.active().scroll, 0);
-        app.active_mut().scroll = position;
+        app.active_mut().scroll = viewport.scrolled(app.active().scroll, 0);
     }
 
     // Count the messages that scrolled past without being drawn. This must be done first, because
@@ -106,33 +99,21 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
     }
 
     let highlighted = || {
-        let entry = conversation
-            .scrollback
-            .find_message(conversation.highlighted?)?;
-        conversation
-            .scrollback
-            .index_of(entry.id)
-            .map(|index| index..=index)
+        let scrollback = &conversation.scrollback;
+        let entry = scrollback.find_message(conversation.highlighted?)?;
+        scrollback.index_of(entry.id).map(|index| index..=index)
     };
     let selection = app.selected_range().or_else(highlighted);
     let top = message_rows - rows.len();
     let mut row_entries: Vec<Option<u64>> = vec![None; top];
-    for (offset, row) in rows.iter().enumerate() {
-        let y = area.y + u16::try_from(top + offset).unwrap_or(0);
-        draw_segments(&row.segments, buffer, Rect { y, ..area });
+    for (row, row_area) in rows.iter().zip(area.rows().skip(top)) {
+        draw_segments(&row.segments, buffer, row_area);
         if let Some(selection) = &selection
             && let Some(id) = row.entry_id
             && let Some(index) = conversation.scrollback.index_of(id)
             && selection.contains(&index)
         {
-            buffer.set_style(
-                Rect {
-                    y,
-                    height: 1,
-                    ..area
-                },
-                app.theme.selected,
-            );
+            buffer.set_style(row_area, app.theme.selected);
         }
         row_entries.push(row.entry_id);
     }
@@ -140,11 +121,8 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
     if let Some(text) = indicator {
         let y = area.bottom() - 1;
         let text = pad_or_truncate(&format!(" {text}"), usize::from(area.width));
-        draw_segments(
-            &[(text, app.theme.unread.add_modifier(Modifier::REVERSED))],
-            buffer,
-            Rect { y, ..area },
-        );
+        let style = app.theme.unread.add_modifier(Modifier::REVERSED);
+        draw_segments(&[(text, style)], buffer, Rect { y, ..area });
     }
     row_entries.resize(height, None);
     row_entries
@@ -161,11 +139,8 @@ fn scroll_indicator(conversation: &Conversation) -> Option<String> {
         });
     }
     let below = conversation.scroll.entries_below(&conversation.scrollback);
-    match (
-        conversation.scroll.is_following(),
-        conversation.skipped,
-        below,
-    ) {
+    let is_following = conversation.scroll.is_following();
+    match (is_following, conversation.skipped, below) {
         (true, 0, _) | (false, 0, 0) => None,
         (true, n, _) => Some(format!("{} skipped, press End", pluralize(n, "message"))),
         (false, _, n) => Some(format!("{}, press End", pluralize(n, "newer message"))),

@@ -1,9 +1,9 @@
 //! Draws the popups: the completion menu, the conversation switcher, the history search, the search
 //! results, the key help and confirmations.
 
-use super::layout::{Segment, draw_border, draw_segments, pad_or_truncate};
+use super::layout::{Segment, cursor_at, draw_border, draw_segments, pad_or_truncate};
 use crate::full::app::{App, Confirmation, Mode, SearchResults};
-use crate::full::input::completion::Candidate;
+use crate::full::input::completion::CompletionMenu;
 use crate::full::input::keys::KeyContext;
 use crate::full::input::picker::{Picker, window};
 use crate::full::input::switcher::Switcher;
@@ -35,38 +35,28 @@ pub(super) fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> O
         ..area
     };
     match &app.mode {
-        Mode::Typing | Mode::Password(_) | Mode::Search(_) | Mode::Copy(_) => None,
-        Mode::Completion(menu) => {
-            let height = MAX_ROWS.min(usize::from(above.height));
-            let candidates = menu.candidates();
-            let selected = menu.selected_index().unwrap_or(0);
-            let visible = window(candidates, selected, height);
-            let to_row = |(index, candidate): (usize, &Candidate)| {
-                let text = sanitize_line(candidate.text.trim_end()).into_owned();
-                (
-                    vec![text, sanitize_line(&candidate.about).into_owned()],
-                    Some(index) == menu.selected_index(),
-                )
-            };
-            let rows: Vec<_> = visible.map(to_row).collect();
-            draw_list(app, buffer, above, "", &rows);
-            None
-        }
-        Mode::Switcher(switcher) => draw_switcher(app, buffer, above, switcher),
-        Mode::HistorySearch(picker) => draw_history_search(app, buffer, above, picker),
-        Mode::Results(results) => {
-            draw_results(app, buffer, above, results);
-            None
-        }
-        Mode::Help(top) => {
-            draw_help(app, buffer, area, *top);
-            None
-        }
-        Mode::Confirm(confirm) => {
-            draw_confirmation(app, buffer, area, confirm);
-            None
-        }
+        Mode::Typing | Mode::Password(_) | Mode::Search(_) | Mode::Copy(_) => {}
+        Mode::Switcher(switcher) => return draw_switcher(app, buffer, above, switcher),
+        Mode::HistorySearch(picker) => return draw_history_search(app, buffer, above, picker),
+        Mode::Completion(menu) => draw_completion(app, buffer, above, menu),
+        Mode::Results(results) => draw_results(app, buffer, above, results),
+        Mode::Help(top) => draw_help(app, buffer, area, *top),
+        Mode::Confirm(confirm) => draw_confirmation(app, buffer, area, confirm),
     }
+    None
+}
+
+fn draw_completion(app: &App, buffer: &mut Buffer, area: Rect, menu: &CompletionMenu) {
+    let height = MAX_ROWS.min(usize::from(area.height));
+    let selected = menu.selected_index();
+    let rows: Vec<_> = window(menu.candidates(), selected.unwrap_or(0), height)
+        .map(|(index, candidate)| {
+            let text = sanitize_line(candidate.text.trim_end()).into_owned();
+            let about = sanitize_line(&candidate.about).into_owned();
+            (vec![text, about], Some(index) == selected)
+        })
+        .collect();
+    draw_list(app, buffer, area, "", &rows);
 }
 
 fn draw_switcher(
@@ -86,7 +76,7 @@ fn draw_switcher(
     let query = format!("go to: {}", sanitize_line(switcher.query()));
     let note = if selected.is_none() { "  no match" } else { "" };
     let popup = draw_list(app, buffer, area, &format!("{query}{note}"), &rows)?;
-    Some(cursor_after(&query, popup))
+    Some(cursor_at(1 + width(&query), popup))
 }
 
 fn draw_results(app: &App, buffer: &mut Buffer, area: Rect, results: &SearchResults) {
@@ -146,15 +136,7 @@ fn draw_history_search(
         format!("  {}", picker.len())
     };
     let popup = draw_list(app, buffer, area, &format!("{query}{count}"), &rows)?;
-    Some(cursor_after(&query, popup))
-}
-
-/// Returns the position after `query` in the title of `popup`.
-fn cursor_after(query: &str, popup: Rect) -> Position {
-    let x = popup
-        .x
-        .saturating_add(u16::try_from(1 + width(query)).unwrap_or(0));
-    Position::new(x.min(popup.right().saturating_sub(1)), popup.y)
+    Some(cursor_at(1 + width(&query), popup))
 }
 
 /// Draws a list at the bottom of `area` and returns the part that it covers. Each of `rows` has one
@@ -166,20 +148,13 @@ fn draw_list(
     title: &str,
     rows: &[(Vec<String>, bool)],
 ) -> Option<Rect> {
-    let first_width = rows
-        .iter()
-        .map(|(columns, _)| columns.first().map_or(0, |c| width(c)))
-        .max()
-        .unwrap_or(0);
-    let row_width =
-        |columns: &Vec<String>| first_width + columns.get(1).map_or(0, |c| width(c) + 2);
-    let widest = rows
-        .iter()
-        .map(|(columns, _)| row_width(columns))
-        .max()
-        .unwrap_or(0)
-        .max(width(title))
-        .max(20);
+    let column_width = |index: usize| {
+        let cells = rows.iter().filter_map(|(columns, _)| columns.get(index));
+        cells.map(|cell| width(cell)).max()
+    };
+    let first_width = column_width(0).unwrap_or(0);
+    let row_width = first_width + column_width(1).map_or(0, |second| second + 2);
+    let widest = row_width.max(width(title)).max(20);
     // Allow for padding and the right border.
     let columns = (widest + 3).min(usize::from(area.width));
     let height = rows.len() + usize::from(!title.is_empty());
@@ -278,11 +253,7 @@ fn help_rows(app: &App, columns: usize) -> Vec<Vec<Segment>> {
 fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
     let columns = area.width.min(HELP_COLUMNS);
     let rows = help_rows(app, usize::from(columns));
-    let popup = centered(
-        area,
-        columns,
-        u16::try_from(rows.len() + 1).unwrap_or(u16::MAX),
-    );
+    let popup = centered(area, columns, rows.len() + 1);
     clear(buffer, popup, app.theme.popup);
     let title = pad_or_truncate(
         " Keys: arrows and PageDown scroll, Esc closes; /help lists the commands",
@@ -303,7 +274,7 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &Confi
     rows.extend(preview.map(|line| format!("   {}", sanitize_line(line))));
     rows.push(format!(" {}", confirm.keys));
 
-    let popup = centered(area, 60, u16::try_from(rows.len()).unwrap_or(1));
+    let popup = centered(area, 60, rows.len());
     clear(buffer, popup, app.theme.popup);
     let border = app.theme.popup.patch(app.theme.border);
     draw_border(buffer, popup.x, popup, border);
@@ -326,9 +297,9 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &Confi
 }
 
 /// Returns a rectangle of the given size, centered in and clamped to `area`.
-fn centered(area: Rect, width: u16, height: u16) -> Rect {
+fn centered(area: Rect, width: u16, height: usize) -> Rect {
     let width = width.min(area.width);
-    let height = height.min(area.height);
+    let height = u16::try_from(height).unwrap_or(u16::MAX).min(area.height);
     Rect {
         x: area.x + (area.width - width) / 2,
         y: area.y + (area.height - height) / 2,

@@ -21,13 +21,8 @@ pub(super) fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> 
     let height = usize::from(area.height);
     let visible = window(&app.conversations, app.active_index, height);
     let mut row_areas = Vec::new();
-    for (row, (index, conversation)) in visible.enumerate() {
-        let row = Rect {
-            y: area.y + u16::try_from(row).unwrap_or(0),
-            height: 1,
-            width: area.width - 1,
-            ..area
-        };
+    for (mut row, (index, conversation)) in area.rows().zip(visible) {
+        row.width -= 1;
         let (count, count_style) = unread_badge(app, conversation);
         let name_style = if index == app.active_index {
             app.theme.selected
@@ -71,14 +66,10 @@ pub(super) fn unread_badge(app: &App, conversation: &Conversation) -> (String, S
 }
 
 fn label_style(app: &App, conversation: &Conversation) -> Style {
-    match (
-        conversation.is_muted(),
-        conversation.unread,
-        conversation.mentions,
-    ) {
-        (true, ..) => app.theme.muted,
-        (false, 0, _) => app.theme.text,
-        (false, _, 0) => app.theme.unread,
+    match (conversation.unread, conversation.mentions) {
+        _ if conversation.is_muted() => app.theme.muted,
+        (0, _) => app.theme.text,
+        (_, 0) => app.theme.unread,
         _ => app.theme.unread_mention,
     }
 }
@@ -135,10 +126,8 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     if members.len() + 1 > height {
         let more = members.len() + 2 - height;
         rows.truncate(height.saturating_sub(1));
-        rows.push(vec![(
-            pad_or_truncate(&format!(" and {more} more"), columns),
-            app.theme.dim,
-        )]);
+        let text = pad_or_truncate(&format!(" and {more} more"), columns);
+        rows.push(vec![(text, app.theme.dim)]);
     }
 
     for (row, row_area) in rows.iter().zip(area.rows()) {
