@@ -38,11 +38,9 @@ impl HistoryFile {
         }
 
         // A write error disables the history but must not end the session.
-        let written = self
-            .file
-            .as_mut()
-            .map(|file| file.write_all(format!("{line}\n").as_bytes()));
-        if matches!(written, Some(Err(_))) {
+        if let Some(file) = &mut self.file
+            && file.write_all(format!("{line}\n").as_bytes()).is_err()
+        {
             self.file = None;
         }
     }

@@ -130,12 +130,10 @@ impl Inbox {
 
     /// Returns the error to report once the connection has closed.
     pub(crate) fn close_error(&self) -> Failure {
-        let reason = self
-            .last_error
-            .as_ref()
-            .map(|error| format!(": {error}"))
-            .unwrap_or_default();
-        Failure::no_connection(format!("connection closed{reason}"))
+        Failure::no_connection(match &self.last_error {
+            Some(error) => format!("connection closed: {error}"),
+            None => "connection closed".to_owned(),
+        })
     }
 
     /// Returns `true` if the session is subscribed to exactly this pattern.
@@ -180,9 +178,7 @@ impl Inbox {
             self.backlog.push_back(incoming);
         }
 
-        let mut all = self.subscriptions.iter();
-        let index = all.position(|joined| !joined.is_feed && joined.pattern == pattern);
-        let index = index.ok_or("not subscribed")?;
+        let index = self.position(&pattern).ok_or("not subscribed")?;
         if self.subscriptions[index].is_group {
             return Err("the pattern was joined with a group");
         }
@@ -216,11 +212,14 @@ impl Inbox {
 
     /// Removes a subscription.
     pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<InboxSource> {
-        let index = self
-            .subscriptions
-            .iter()
-            .position(|joined| !joined.is_feed && joined.pattern == *pattern)?;
+        let index = self.position(pattern)?;
         Some(self.subscriptions.remove(index).source)
+    }
+
+    /// Returns the index of the subscription with which the user has joined `pattern`.
+    fn position(&self, pattern: &Pattern) -> Option<usize> {
+        let mut all = self.subscriptions.iter();
+        all.position(|joined| !joined.is_feed && joined.pattern == *pattern)
     }
 
     /// Adds a service.
@@ -274,22 +273,8 @@ impl Inbox {
                     Event::Rejected(error) => Some(escape_text(&error.to_string())),
                     _ => None,
                 };
-                if let Event::Notice(Notice {
-                    channel: Some(channel),
-                    ..
-                }) = &event
-                {
-                    // The hub has revoked this subscription. Remove it silently, because the notice
-                    // already gives the user the reason.
-                    self.subscriptions
-                        .retain(|joined| joined.pattern.as_str() != channel);
-                }
-                if let Event::Notice(Notice {
-                    service: Some(service),
-                    ..
-                }) = &event
-                {
-                    self.unserve(service);
+                if let Event::Notice(notice) = &event {
+                    self.remove_revoked(notice);
                 }
                 return Poll::Ready(InboxItem::Event(event));
             }
@@ -314,6 +299,18 @@ impl Inbox {
             Poll::Ready(InboxItem::Closed)
         } else {
             Poll::Pending
+        }
+    }
+
+    /// Removes the subscription or service that `notice` revokes, if any. Yields no item for it,
+    /// because the notice already gives the user the reason.
+    fn remove_revoked(&mut self, notice: &Notice) {
+        if let Some(channel) = &notice.channel {
+            self.subscriptions
+                .retain(|it| it.pattern.as_str() != channel);
+        }
+        if let Some(service) = &notice.service {
+            self.unserve(service);
         }
     }
 
@@ -384,14 +381,16 @@ impl Inbox {
             let polled = match source {
                 InboxSource::Live(subscription) => subscription.poll_next_unpin(cx),
                 InboxSource::Replay(serial, replay) => match replay.poll_unpin(cx) {
-                    Poll::Ready(replayed) => {
-                        let serial = *serial;
-                        let messages = replayed.messages;
-                        *source = replayed
-                            .subscription
-                            .map_or(InboxSource::Ended, InboxSource::Live);
-                        let messages = messages.map_err(|error| error.to_string());
-                        return Poll::Ready(InboxItem::Replayed(serial, messages));
+                    Poll::Ready(Replayed {
+                        messages,
+                        subscription,
+                    }) => {
+                        let item = InboxItem::Replayed(
+                            *serial,
+                            messages.map_err(|error| error.to_string()),
+                        );
+                        *source = subscription.map_or(InboxSource::Ended, InboxSource::Live);
+                        return Poll::Ready(item);
                     }
                     Poll::Pending => Poll::Pending,
                 },

@@ -116,10 +116,7 @@ pub(crate) struct HubCommand {
 impl HubCommand {
     /// Returns a string argument, or `""` if it is absent.
     pub(crate) fn text(&self, name: &str) -> &str {
-        self.args
-            .get(name)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
+        self.args.get(name).and_then(Value::as_str).unwrap_or("")
     }
 }
 
@@ -266,10 +263,8 @@ fn local_action(
     context: ParseContext<'_>,
 ) -> Result<ParsedLine, ProtocolError> {
     if local.requires_args() && rest.is_empty() {
-        return Err(ProtocolError::bad_argument(format!(
-            "usage: /{}",
-            local.usage_line()
-        )));
+        let message = format!("usage: /{}", local.usage_line());
+        return Err(ProtocolError::bad_argument(message));
     }
     Ok(match local.op {
         // As in XEP-0245, the `/me` prefix is sent as part of the message text, so it needs no
@@ -301,15 +296,12 @@ fn local_action(
 pub(crate) fn parse_user(name: &str) -> Result<String, ProtocolError> {
     let (client, server) = name.split_once('@').unwrap_or((name, ""));
     ClientName::parse(client)?;
-    let is_valid_server = server.is_empty() || server.bytes().all(|b| b.is_ascii_graphic());
+    let is_valid_server = server.bytes().all(|b| b.is_ascii_graphic());
     if is_valid_server && !name.ends_with('@') {
-        Ok(name.to_owned())
-    } else {
-        Err(ProtocolError::new(
-            Code::BadName,
-            format!("invalid name {}: expected NAME@SERVER", quote(name)),
-        ))
+        return Ok(name.to_owned());
     }
+    let message = format!("invalid name {}: expected NAME@SERVER", quote(name));
+    Err(ProtocolError::new(Code::BadName, message))
 }
 
 /// Converts a parsed hub command into the action that executes it.
@@ -333,12 +325,10 @@ fn to_action(
         Op::Unsubscribe => {
             let mut patterns = parse_patterns(command)?;
             if patterns.is_empty() {
-                match context
-                    .target
-                    .ok_or_else(|| command.missing_argument("channels"))?
-                {
-                    Addressee::Channel(channel) => patterns.push(Pattern::parse(channel)?),
-                    Addressee::User(user) => {
+                match context.target {
+                    None => return Err(command.missing_argument("channels")),
+                    Some(Addressee::Channel(channel)) => patterns.push(Pattern::parse(channel)?),
+                    Some(Addressee::User(user)) => {
                         return Ok(ParsedLine::CloseDirect { user: user.clone() });
                     }
                 }
@@ -406,10 +396,8 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
         (Op::Topic, Some(first), _, Some(_))
             if !first.starts_with('#') && !context.joined.iter().any(|j| j == first) =>
         {
-            Some(format!(
-                "{command} {channel} {}",
-                line.trim_start()[command.len()..].trim()
-            ))
+            let topic = line.trim_start()[command.len()..].trim();
+            Some(format!("{command} {channel} {topic}"))
         }
         _ => None,
     }

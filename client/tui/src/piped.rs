@@ -5,9 +5,8 @@
 //! the process exits with the most severe of their exit codes.
 
 use crate::parser::InputMode;
-use crate::session::{ChatOutcome, ChatSession, Execution};
+use crate::session::{ChatSession, Execution, PendingOutcome};
 use futures::FutureExt;
-use futures::future::LocalBoxFuture;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::input;
@@ -65,10 +64,7 @@ impl Script {
     }
 
     /// Drives a command to completion, printing incoming messages in the meantime.
-    async fn execute(
-        &mut self,
-        mut future: LocalBoxFuture<'static, ChatOutcome>,
-    ) -> Result<(), Failure> {
+    async fn execute(&mut self, mut future: PendingOutcome) -> Result<(), Failure> {
         let mut outcome = loop {
             futures::select_biased! {
                 outcome = (&mut future).fuse() => break outcome,

@@ -6,7 +6,7 @@
 
 use crate::history::{HistoryFile, contains_secret};
 use crate::parser::{InputMode, needs_password_prompt};
-use crate::session::{ChatOutcome, ChatSession, Execution, connect_interactive};
+use crate::session::{ChatOutcome, ChatSession, Execution, PendingOutcome, connect_interactive};
 use async_signal::{Signal, Signals};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -19,7 +19,7 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use rustyline_async::{Readline, ReadlineError, ReadlineEvent, SharedWriter};
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 /// A second Ctrl-C within this interval quits.
@@ -28,6 +28,11 @@ const DOUBLE_INTERRUPT_WINDOW: Duration = Duration::from_secs(2);
 /// A command in flight. The flag in its output is `true` if the command was exclusive, meaning that
 /// later input lines had to wait for it.
 type CommandFuture = LocalBoxFuture<'static, (bool, ChatOutcome)>;
+
+/// Adds the flag of a [`CommandFuture`] to a command's outcome.
+fn tag(command: PendingOutcome, is_exclusive: bool) -> CommandFuture {
+    Box::pin(command.map(move |outcome| (is_exclusive, outcome)))
+}
 
 /// Runs until the user quits.
 pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
@@ -52,15 +57,9 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
     let mut in_flight: FuturesUnordered<CommandFuture> = FuturesUnordered::new();
     let mut exclusive_running = !join.is_empty();
     if exclusive_running {
-        in_flight.push(
-            session
-                .join(join)
-                .map(|outcome| (true, outcome))
-                .boxed_local(),
-        );
+        in_flight.push(tag(session.join(join), true));
     }
-    let opened = session.open_account();
-    in_flight.push(opened.map(|outcome| (false, outcome)).boxed_local());
+    in_flight.push(tag(session.open_account(), false));
     let mut interrupted_at: Option<Instant> = None;
     let mut pending_login: Option<String> = None;
     let exit = 'main: loop {
@@ -76,18 +75,13 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
             }
         }
 
-        while !exclusive_running {
-            let Some(line) = queued_lines.pop_front() else {
-                break;
-            };
+        while !exclusive_running && let Some(line) = queued_lines.pop_front() {
             match session.start(&line) {
                 Execution::Quit => break 'main Exit::Success,
-                Execution::Concurrent(future) => {
-                    in_flight.push(future.map(|outcome| (false, outcome)).boxed_local())
-                }
+                Execution::Concurrent(future) => in_flight.push(tag(future, false)),
                 Execution::Exclusive(future) => {
                     exclusive_running = true;
-                    in_flight.push(future.map(|outcome| (true, outcome)).boxed_local());
+                    in_flight.push(tag(future, true));
                 }
             }
         }
@@ -168,12 +162,9 @@ impl Printer {
         if lines.is_empty() {
             return;
         }
-        match self.writer.write_all(lines) {
-            // The writer has buffered the bytes and emits them with the next write.
-            Err(e) if e.kind() == ErrorKind::WouldBlock => {}
-            // Any other error means that the editor was dropped, so the main loop is ending.
-            _ => {}
-        }
+        // After `WouldBlock`, the writer has buffered the bytes and emits them with the next write.
+        // Any other error means that the editor was dropped, so the main loop is ending.
+        let _ = self.writer.write_all(lines);
     }
 
     fn print_line(&mut self, text: &str) {

@@ -145,7 +145,6 @@ pub(crate) async fn run(
         subscribing: FuturesUnordered::new(),
         queued_queries: VecDeque::new(),
         running_queries: FuturesUnordered::new(),
-        exclusive_running: false,
         exclusive_line: None,
         restored: false,
         dirty: true,
@@ -168,19 +167,15 @@ pub(crate) async fn run(
     let close_error = session.inbox.close_error();
     drop(screen);
     // Print unsent lines after the terminal is restored, so that they remain visible.
-    for line in exclusive_line.iter().filter(|line| !contains_secret(line)) {
-        print_notice(&format!(
-            "possibly not sent: {}",
-            label_direct_channels(line)
-        ));
+    let running = exclusive_line.map(|line| ("possibly not sent", line));
+    let queued = queued_lines
+        .into_iter()
+        .map(|(line, ..)| ("not sent", line));
+    for (status, line) in running.into_iter().chain(queued) {
+        if !contains_secret(&line) {
+            print_notice(&format!("{status}: {}", label_direct_channels(&line)));
+        }
     }
-    for (line, ..) in queued_lines
-        .iter()
-        .filter(|(line, ..)| !contains_secret(line))
-    {
-        print_notice(&format!("not sent: {}", label_direct_channels(line)));
-    }
-
     if !app.closed {
         session.close().await;
     }
@@ -189,6 +184,22 @@ pub(crate) async fn run(
         return Err(close_error);
     }
     Ok(Exit::Success)
+}
+
+/// Converts the outcome of a line for display. `was_offline` says whether the client was
+/// disconnected when the line started.
+fn line_result(outcome: ChatOutcome, was_offline: bool) -> LineResult {
+    // After a timeout or disconnect, the hub may or may not have received the line. But if the
+    // client was already offline when the line started, it was certainly not sent.
+    let is_in_doubt =
+        |failure: &Failure| matches!(failure.exit, Exit::Timeout | Exit::NoConnection);
+    LineResult {
+        output: String::from_utf8_lossy(&outcome.lines).into_owned(),
+        in_doubt: !was_offline && outcome.failures.iter().any(is_in_doubt),
+        failures: outcome.failures.into_iter().map(|f| f.message).collect(),
+        sent_direct: outcome.sent_direct,
+        published: outcome.published,
+    }
 }
 
 fn terminal_error(error: io::Error) -> Failure {
@@ -240,10 +251,7 @@ fn startup_channels(
         Pattern::parse(channel)
             .map_err(|error| Failure::usage(format!("--join: {}", error.message)))
     };
-    let cli_channels = cli_channels
-        .iter()
-        .map(parse)
-        .collect::<Result<Vec<_>, _>>()?;
+    let cli_channels: Vec<_> = cli_channels.iter().map(parse).collect::<Result<_, _>>()?;
     let mut channels: Vec<Pattern> = Vec::new();
     let previous: &[Pattern] = if config.rejoin { &saved.channels } else { &[] };
     for pattern in previous.iter().chain(&config.join).chain(&cli_channels) {
@@ -273,12 +281,11 @@ struct EventLoop {
     subscribing: FuturesUnordered<LocalBoxFuture<'static, (Subscribed, ChatOutcome)>>,
     queued_queries: VecDeque<HubQuery>,
     running_queries: FuturesUnordered<LocalBoxFuture<'static, QueryResult>>,
-    /// Whether an exclusive line is running. Later lines must wait until it completes.
-    exclusive_running: bool,
-    /// The text of the running exclusive line. It is reported if the user quits before it
-    /// completes.
+    /// The text of the running exclusive line, for which later lines must wait. It is reported if
+    /// the user quits before it completes.
     exclusive_line: Option<String>,
-    /// Whether the state saved by the previous session has been restored.
+    /// Whether the startup channels have been joined and the previous session has been restored.
+    /// No input line starts before then.
     restored: bool,
     /// Whether the state has changed since the last frame.
     dirty: bool,
@@ -290,28 +297,17 @@ impl EventLoop {
     /// Starts joining the startup `channels`. This runs like an exclusive input line with empty
     /// text.
     fn join(&mut self, channels: Vec<Pattern>) {
-        let line = String::new();
-        let target = None;
-        let source = ConversationKind::Hub;
-        self.exclusive_running = true;
-        let names: Vec<String> = channels
-            .iter()
-            .map(|pattern| pattern.as_str().to_owned())
-            .collect();
-        let joined = self.session.join(&names);
+        let joined = self.session.subscribe(channels.clone(), None);
         self.unjoined = channels;
-        self.running_lines.push(
-            joined
-                .map(move |outcome| CompletedLine {
-                    exclusive: true,
-                    offline: false,
-                    line,
-                    target,
-                    source,
-                    outcome,
-                })
-                .boxed_local(),
-        );
+        let completed = joined.map(|outcome| CompletedLine {
+            exclusive: true,
+            offline: false,
+            line: String::new(),
+            target: None,
+            source: ConversationKind::Hub,
+            outcome,
+        });
+        self.running_lines.push(completed.boxed_local());
     }
 
     async fn run(&mut self) -> io::Result<()> {
@@ -411,11 +407,7 @@ impl EventLoop {
         }
 
         let result = LineResult {
-            failures: outcome
-                .failures
-                .into_iter()
-                .map(|failure| failure.message)
-                .collect(),
+            failures: outcome.failures.into_iter().map(|f| f.message).collect(),
             ..LineResult::default()
         };
         self.app
@@ -428,19 +420,12 @@ impl EventLoop {
         if self.app.closed || self.app.connection.lost_at.is_some() {
             return;
         }
-        let pending = self
-            .app
-            .take_effects()
-            .into_iter()
-            .filter_map(|effect| match effect {
-                UiEffect::Query(query) => Some(query),
-                _ => None,
-            });
-        let changes = self
-            .queued_queries
-            .drain(..)
-            .chain(pending)
-            .filter(HubQuery::is_change);
+        for effect in self.app.take_effects() {
+            if let UiEffect::Query(query) = effect {
+                self.queued_queries.push_back(query);
+            }
+        }
+        let changes = self.queued_queries.drain(..).filter(HubQuery::is_change);
         let sent = join_all(changes.map(|query| run_query(self.session.client().clone(), query)));
         select(sent, Timer::after(FINAL_REPORT_TIMEOUT)).await;
     }
@@ -497,9 +482,7 @@ impl EventLoop {
                 return Ok(false);
             }
             self.dirty = true;
-            let has_unsubscribed = effects
-                .iter()
-                .any(|e| matches!(e, UiEffect::Unsubscribe(_)));
+            let mut has_unsubscribed = false;
             for effect in effects {
                 match effect {
                     UiEffect::Execute {
@@ -507,20 +490,7 @@ impl EventLoop {
                         target,
                         source,
                     } => self.queued_lines.push_back((line, target, source)),
-                    UiEffect::Query(query) if self.queued_queries.contains(&query) => {}
-                    UiEffect::Query(query) => {
-                        // Insert a normal query ahead of the low-priority ones. Queries of equal
-                        // priority keep their order.
-                        let first_low_priority = self
-                            .queued_queries
-                            .iter()
-                            .position(HubQuery::is_low_priority);
-                        let index = match first_low_priority {
-                            Some(index) if !query.is_low_priority() => index,
-                            _ => self.queued_queries.len(),
-                        };
-                        self.queued_queries.insert(index, query);
-                    }
+                    UiEffect::Query(query) => self.queue_query(query),
                     UiEffect::CancelQueries => {
                         for query in std::mem::take(&mut self.queued_queries) {
                             self.app
@@ -539,6 +509,7 @@ impl EventLoop {
                     }
                     UiEffect::Unsubscribe(pattern) => {
                         self.session.inbox.leave(&pattern);
+                        has_unsubscribed = true;
                     }
                     UiEffect::Replay {
                         pattern,
@@ -572,6 +543,19 @@ impl EventLoop {
         }
     }
 
+    /// Queues `query` unless it is already queued. A normal query goes ahead of the low-priority
+    /// ones, and queries of equal priority keep their order.
+    fn queue_query(&mut self, query: HubQuery) {
+        let queue = &mut self.queued_queries;
+        if queue.contains(&query) {
+            return;
+        }
+        match queue.iter().position(HubQuery::is_low_priority) {
+            Some(index) if !query.is_low_priority() => queue.insert(index, query),
+            _ => queue.push_back(query),
+        }
+    }
+
     /// Starts queued queries, up to [`MAX_CONCURRENT_QUERIES`].
     fn start_queries(&mut self) {
         while self.running_queries.len() < MAX_CONCURRENT_QUERIES {
@@ -584,7 +568,7 @@ impl EventLoop {
     }
 
     fn can_start_line(&self) -> bool {
-        !self.exclusive_running && !self.queued_lines.is_empty()
+        self.restored && self.exclusive_line.is_none() && !self.queued_lines.is_empty()
     }
 
     /// Starts the next queued line. Returns `true` if it is `/quit`.
@@ -602,17 +586,13 @@ impl EventLoop {
 
         // `/query NAME` switches to the direct conversation immediately, whereas `/join` waits for
         // the hub's confirmation.
-        let new_target = self
-            .session
-            .target()
-            .filter(|new| Some(*new) != target.as_ref())
-            .cloned();
-        if let Some(user @ Addressee::User(_)) = new_target {
-            self.app.activate_target(&user);
+        if let Some(user @ Addressee::User(_)) = self.session.target()
+            && Some(user) != target.as_ref()
+        {
+            self.app.activate_target(user);
             source = self.app.active().kind.clone();
         }
 
-        self.exclusive_running |= exclusive;
         if exclusive {
             self.exclusive_line = Some(line.clone());
             self.app.sending_since = Some(self.app.now());
@@ -644,41 +624,20 @@ impl EventLoop {
 
         let added = self.sync_channels();
         if completed.exclusive {
-            self.exclusive_running = false;
             self.exclusive_line = None;
             self.app.sending_since = None;
             let target = if target_changed {
-                self.session.target().cloned()
+                self.session.target()
             } else {
                 None
             };
             if self.restored && (target.is_some() || added.is_some()) {
                 self.app
-                    .switch_after_command(&completed.source, target.as_ref(), added);
+                    .switch_after_command(&completed.source, target, added);
             }
         }
 
-        let ChatOutcome {
-            lines,
-            failures,
-            sent_direct,
-            published,
-            ..
-        } = completed.outcome;
-        // After a timeout or disconnect, the hub may or may not have received the line. But if the
-        // client was already offline when the line started, it was certainly not sent.
-        let is_in_doubt =
-            |failure: &Failure| matches!(failure.exit, Exit::Timeout | Exit::NoConnection);
-        let result = LineResult {
-            output: String::from_utf8_lossy(&lines).into_owned(),
-            in_doubt: !completed.offline && failures.iter().any(is_in_doubt),
-            failures: failures
-                .into_iter()
-                .map(|failure| failure.message)
-                .collect(),
-            sent_direct,
-            published,
-        };
+        let result = line_result(completed.outcome, completed.offline);
         if !self.restored {
             self.restore();
         }

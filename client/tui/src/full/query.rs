@@ -28,17 +28,16 @@ const MAX_RETAINED_BYTES: usize = 400;
 
 /// Executes `query`, returning [`QueryResult::Failed`] on failure.
 pub(super) async fn run_query(client: Client, query: HubQuery) -> QueryResult {
-    match try_query(&client, &query).await {
-        Ok(result) => result,
+    let reason = match try_query(&client, &query).await {
+        Ok(result) => return result,
         Err(Error::Rejected(error)) if error.code == Code::Storage => {
-            QueryResult::Failed(query, Some("database error".to_owned()))
+            Some("database error".to_owned())
         }
-        Err(Error::Rejected(error)) => {
-            QueryResult::Failed(query, Some(label_direct_channels(&error.message)))
-        }
-        Err(Error::Timeout { .. } | Error::Disconnected { .. }) => QueryResult::Failed(query, None),
-        Err(error) => QueryResult::Failed(query, Some(error.to_string())),
-    }
+        Err(Error::Rejected(error)) => Some(label_direct_channels(&error.message)),
+        Err(Error::Timeout { .. } | Error::Disconnected { .. }) => None,
+        Err(error) => Some(error.to_string()),
+    };
+    QueryResult::Failed(query, reason)
 }
 
 async fn try_query(client: &Client, query: &HubQuery) -> Result<QueryResult, Error> {
@@ -50,22 +49,17 @@ async fn try_query(client: &Client, query: &HubQuery) -> Result<QueryResult, Err
         }
         HubQuery::Servers => {
             let reply: ServersReply = client.command("servers", ()).await?;
-            let alive = reply
-                .servers
-                .into_iter()
-                .filter(|server| server.state == "alive");
+            let alive = reply.servers.into_iter().filter(|it| it.state == "alive");
             QueryResult::Servers(alive.map(|server| server.name).collect())
         }
         HubQuery::UserServer(name) => {
             let args = json!({ "name": name });
-            let reply: Result<ClientInfo, Error> = client.command("whois", args).await;
-            match reply {
-                Ok(client) => QueryResult::UserServer(name.clone(), Some(client.server)),
-                Err(Error::Rejected(error)) if error.code == Code::NoSuchClient => {
-                    QueryResult::UserServer(name.clone(), None)
-                }
+            let server = match client.command::<ClientInfo>("whois", args).await {
+                Ok(client) => Some(client.server),
+                Err(Error::Rejected(error)) if error.code == Code::NoSuchClient => None,
                 Err(error) => return Err(error),
-            }
+            };
+            QueryResult::UserServer(name.clone(), server)
         }
         HubQuery::Members(channel) => {
             QueryResult::Members(channel.clone(), members(client, channel).await?)
@@ -130,23 +124,11 @@ async fn try_query(client: &Client, query: &HubQuery) -> Result<QueryResult, Err
         }
         HubQuery::Clients => {
             let reply: ClientsReply = client.command("clients", ()).await?;
-            QueryResult::Clients(
-                reply
-                    .clients
-                    .into_iter()
-                    .map(|client| client.name)
-                    .collect(),
-            )
+            QueryResult::Clients(reply.clients.into_iter().map(|it| it.name).collect())
         }
         HubQuery::Services => {
             let reply: ServicesReply = client.command("services", ()).await?;
-            QueryResult::Services(
-                reply
-                    .services
-                    .into_iter()
-                    .map(|service| service.name)
-                    .collect(),
-            )
+            QueryResult::Services(reply.services.into_iter().map(|it| it.name).collect())
         }
         HubQuery::SetAway(text) => {
             let info: ClientInfo = client.command("whoami", ()).await?;
@@ -220,6 +202,7 @@ async fn history_page(
     let channel = request.channel.as_str();
     let limit = request.limit;
     let before = |id: Option<_>, limit| client.history_before(channel, id.map(Since::from), limit);
+    let after = |id| client.history_after(channel, id, limit);
     let (older, newer) = match request.page {
         PageSpec::Latest => match before(None, limit).await {
             // The hub has no database, or fails to save the newest messages. In the latter case,
@@ -236,12 +219,9 @@ async fn history_page(
             page => (page?, HistoryReply::default()),
         },
         PageSpec::Before(id) => (before(Some(id), limit).await?, HistoryReply::default()),
-        PageSpec::After(id) => (
-            HistoryReply::default(),
-            client.history_after(channel, id, limit).await?,
-        ),
+        PageSpec::After(id) => (HistoryReply::default(), after(id).await?),
         PageSpec::Around(id) => {
-            let newer = client.history_after(channel, id, limit).await?;
+            let newer = after(id).await?;
             let first = newer.messages.first().and_then(|message| message.id);
             match before(first, limit / 4).await {
                 Err(Error::Rejected(_)) => (HistoryReply::default(), newer),
@@ -255,8 +235,6 @@ async fn history_page(
         newer: newer.until,
         expired: older.expired,
     };
-    Ok((
-        older.messages.into_iter().chain(newer.messages).collect(),
-        bounds,
-    ))
+    let messages = older.messages.into_iter().chain(newer.messages);
+    Ok((messages.collect(), bounds))
 }

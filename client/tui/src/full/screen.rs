@@ -86,13 +86,9 @@ impl Screen {
             self.terminal.resize(Rect::from((Position::ORIGIN, size)))?;
         }
 
-        let mut layout = None;
         self.terminal
-            .draw(|frame| layout = Some(view::draw(app, frame)))?;
+            .draw(|frame| app.last_frame = view::draw(app, frame))?;
         execute!(self.terminal.backend_mut(), EndSynchronizedUpdate)?;
-        if let Some(layout) = layout {
-            app.last_frame = layout;
-        }
 
         let title = sanitize_line(&app.title()).into_owned();
         if self.options.title && title != self.title {
@@ -151,22 +147,17 @@ impl Drop for Screen {
 fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
     enable_raw_mode()?;
     IN_RAW_MODE.store(true, Ordering::SeqCst);
+    enable_modes(options).inspect_err(|_| restore_terminal())
+}
+
+fn enable_modes(options: ScreenOptions) -> io::Result<()> {
     let mut out = io::stdout();
-    let result = execute!(
-        out,
-        Print(PUSH_TITLE),
-        EnterAlternateScreen,
-        EnableBracketedPaste,
-        EnableFocusChange
-    )
-    .and_then(|()| {
-        if options.mouse {
-            execute!(out, EnableMouseCapture)
-        } else {
-            Ok(())
-        }
-    });
-    result.inspect_err(|_| restore_terminal())
+    execute!(out, Print(PUSH_TITLE), EnterAlternateScreen)?;
+    execute!(out, EnableBracketedPaste, EnableFocusChange)?;
+    if options.mouse {
+        execute!(out, EnableMouseCapture)?;
+    }
+    Ok(())
 }
 
 /// Leaves raw mode and exits the process without writing to the terminal, which may be blocked.

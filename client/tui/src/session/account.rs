@@ -1,10 +1,11 @@
 //! Logging in, and the session's subscriptions to its account's channels.
 
-use super::{ChatChange, ChatOutcome, ChatSession, catch_errors, ok_line, rejected};
+use super::{
+    ChatChange, ChatOutcome, ChatSession, PendingOutcome, catch_errors, ok_line, rejected,
+};
 use crate::account;
 use crate::parser::{HubCommand, InputMode};
 use futures::FutureExt;
-use futures::future::LocalBoxFuture;
 use hubbub_client::{Message, ProtocolError};
 use hubbub_console::output::OutputFormat;
 use hubbub_shared::encoding::escape::escape_text;
@@ -17,7 +18,7 @@ const MAX_PENDING_ECHOES: usize = 16;
 
 impl ChatSession {
     /// Logs in, then retries the subscriptions that were denied.
-    pub(super) fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, ChatOutcome> {
+    pub(super) fn log_in(&mut self, command: &HubCommand) -> PendingOutcome {
         // If a password is given, the `token` argument holds the account name.
         let token = command.text("token").to_owned();
         let password = command.text("password").to_owned();
@@ -40,11 +41,8 @@ impl ChatSession {
                 "" => client.login_with_token(&token).await?,
                 password => client.login(&token, password).await?,
             }
-            let summary = client
-                .account()
-                .map_or("logged in as operator".to_owned(), |name| {
-                    format!("logged in as {name}")
-                });
+            let account = client.account();
+            let summary = format!("logged in as {}", account.as_deref().unwrap_or("operator"));
             let mut outcome = match resubscribe {
                 Some(resubscribe) => resubscribe.await,
                 None => ChatOutcome::default(),
@@ -61,10 +59,7 @@ impl ChatSession {
     }
 
     /// Starts subscribing to the account's channels, which `patterns` names.
-    pub(crate) fn subscribe_feeds(
-        &self,
-        patterns: Vec<Pattern>,
-    ) -> LocalBoxFuture<'static, ChatOutcome> {
+    pub(crate) fn subscribe_feeds(&self, patterns: Vec<Pattern>) -> PendingOutcome {
         let client = self.client.clone();
         catch_errors(async move {
             let feeds = account::subscribe_feeds(&client, patterns).await?;
@@ -78,7 +73,7 @@ impl ChatSession {
     /// Subscribes to the account's channels, and outputs its unread counts. Has no effect without
     /// an account, or if the hub cannot list its conversations. The full-screen interface does this
     /// itself, and scripts do not need it.
-    pub(crate) fn open_account(&self) -> LocalBoxFuture<'static, ChatOutcome> {
+    pub(crate) fn open_account(&self) -> PendingOutcome {
         let client = self.client.clone();
         let style = self.style;
         let is_line_mode = self.mode == InputMode::Interactive
@@ -123,8 +118,9 @@ impl ChatSession {
         let text = json::parse_string(message.data.get());
         let is_echo = |sent: &String| text.as_deref() == Some(sent.as_str());
         let index = self.pending_echoes.iter().position(is_echo);
-        index
-            .and_then(|index| self.pending_echoes.remove(index))
-            .is_some()
+        if let Some(index) = index {
+            self.pending_echoes.remove(index);
+        }
+        index.is_some()
     }
 }

@@ -134,12 +134,15 @@ enum ChatChange {
     Draining,
 }
 
+/// The future of a command that has been started.
+pub(crate) type PendingOutcome = LocalBoxFuture<'static, ChatOutcome>;
+
 /// A started command.
 pub(crate) enum Execution {
     /// Later lines must wait for this future.
-    Exclusive(LocalBoxFuture<'static, ChatOutcome>),
+    Exclusive(PendingOutcome),
     /// Later lines may run concurrently with this future.
-    Concurrent(LocalBoxFuture<'static, ChatOutcome>),
+    Concurrent(PendingOutcome),
     Quit,
 }
 
@@ -203,12 +206,6 @@ impl ChatSession {
         self.draining
     }
 
-    /// Returns `true` if a confirmation should be printed after a publish. Interactive users need
-    /// none, because they already see what they typed.
-    fn confirms_publishes(&self) -> bool {
-        self.mode == InputMode::Script && !self.quiet
-    }
-
     /// Parses `line` and starts executing it.
     pub(crate) fn start(&mut self, line: &str) -> Execution {
         let joined: Vec<String> = self.inbox.joined().map(Pattern::to_string).collect();
@@ -228,30 +225,24 @@ impl ChatSession {
     }
 
     /// Starts subscribing to `channels`.
-    pub(crate) fn join(&mut self, channels: &[String]) -> LocalBoxFuture<'static, ChatOutcome> {
+    pub(crate) fn join(&mut self, channels: &[String]) -> PendingOutcome {
         match channels.iter().map(|c| Pattern::parse(c)).collect() {
-            Ok(patterns) => self.perform(ParsedLine::Join {
-                patterns,
-                group: None,
-            }),
+            Ok(patterns) => self.subscribe(patterns, None),
             Err(error) => rejected(error),
         }
     }
 
     /// Starts subscribing to `patterns`, without making one of them the target.
-    pub(crate) fn join_in_background(
-        &mut self,
-        patterns: Vec<Pattern>,
-    ) -> LocalBoxFuture<'static, ChatOutcome> {
+    pub(crate) fn join_in_background(&mut self, patterns: Vec<Pattern>) -> PendingOutcome {
         let target = self.target.clone();
         let joined = self.subscribe(patterns, None);
         self.target = target;
         joined
     }
 
-    fn perform(&mut self, action: ParsedLine) -> LocalBoxFuture<'static, ChatOutcome> {
+    fn perform(&mut self, action: ParsedLine) -> PendingOutcome {
         match action {
-            ParsedLine::Empty | ParsedLine::Quit => async { ChatOutcome::default() }.boxed_local(),
+            ParsedLine::Empty | ParsedLine::Quit => completed(ChatOutcome::default()),
             ParsedLine::Publish { channel, text } => self.publish(channel, text),
             ParsedLine::Join { patterns, group } => self.subscribe(patterns, group),
             ParsedLine::Part { patterns } => self.unsubscribe(patterns),
@@ -265,12 +256,9 @@ impl ChatSession {
                 ));
                 catch_errors(async move {
                     let requests = client.serve(&service, &description).await?;
-                    let changes = vec![ChatChange::Serving(service, requests)];
-                    Ok(ChatOutcome {
-                        lines,
-                        changes,
-                        ..ChatOutcome::default()
-                    })
+                    let mut outcome = ChatOutcome::output(lines);
+                    outcome.changes.push(ChatChange::Serving(service, requests));
+                    Ok(outcome)
                 })
             }
             ParsedLine::Unserve { service } => {
@@ -287,11 +275,8 @@ impl ChatSession {
                     return rejected(ProtocolError::bad_argument(message));
                 };
                 let lines = self.ok_line(format!("responded to {request_id}"));
-                catch_errors(
-                    request
-                        .respond(text)
-                        .map_ok(|()| ChatOutcome::output(lines)),
-                )
+                let responded = request.respond(text);
+                catch_errors(responded.map_ok(|()| ChatOutcome::output(lines)))
             }
             ParsedLine::AckPages => {
                 let client = self.client.clone();
@@ -305,28 +290,24 @@ impl ChatSession {
             ParsedLine::Quiet(quiet) => {
                 self.quiet = quiet;
                 let lines = self.ok_line(format!("quiet {}", if quiet { "on" } else { "off" }));
-                async { ChatOutcome::output(lines) }.boxed_local()
+                completed(ChatOutcome::output(lines))
             }
             ParsedLine::SwitchTarget { target, text } => {
                 let action = text.map(|text| send_action(&target, &text));
                 self.target = Some(target);
                 match action {
                     Some(action) => self.perform(action),
-                    None => async { ChatOutcome::default() }.boxed_local(),
+                    None => completed(ChatOutcome::default()),
                 }
             }
             ParsedLine::CloseDirect { user } => {
                 self.target = None;
                 self.ensure_target();
-                let lines = self.ok_line(format!("closed conversation with {user}"));
-                async {
-                    ChatOutcome {
-                        lines,
-                        closed_direct: Some(user),
-                        ..ChatOutcome::default()
-                    }
-                }
-                .boxed_local()
+                completed(ChatOutcome {
+                    lines: self.ok_line(format!("closed conversation with {user}")),
+                    closed_direct: Some(user),
+                    ..ChatOutcome::default()
+                })
             }
             ParsedLine::Upload { target, path, text } => {
                 let client = self.client.clone();
@@ -335,18 +316,14 @@ impl ChatSession {
                 let is_typed = self.mode == InputMode::Interactive;
                 let sent = async move {
                     let file = LocalFile::read(&path)?;
-                    file.send(&client, &target, &text, is_typed)
-                        .await
-                        .map(|()| file)
-                };
-                sent.map(move |sent| match sent {
-                    Ok(_) if full_screen => ChatOutcome::default(),
-                    Ok(file) => {
-                        ChatOutcome::output(ok_line(format, format!("sent {}", file.summary())))
+                    file.send(&client, &target, &text, is_typed).await?;
+                    if full_screen {
+                        return Ok(ChatOutcome::default());
                     }
-                    Err(failure) => ChatOutcome::failed(failure),
-                })
-                .boxed_local()
+                    let summary = format!("sent {}", file.summary());
+                    Ok(ChatOutcome::output(ok_line(format, summary)))
+                };
+                sent.unwrap_or_else(ChatOutcome::failed).boxed_local()
             }
             ParsedLine::Local(op, _) => {
                 let row = LOCAL_COMMANDS.iter().find(|row| row.op == op);
@@ -364,9 +341,10 @@ impl ChatSession {
         }
     }
 
-    fn publish(&self, channel: String, text: String) -> LocalBoxFuture<'static, ChatOutcome> {
+    fn publish(&self, channel: String, text: String) -> PendingOutcome {
         let client = self.client.clone();
-        let confirm = self.confirms_publishes();
+        // Interactive users need no confirmation, because they already see what they typed.
+        let confirm = self.mode == InputMode::Script && !self.quiet;
         let format = self.format;
         let is_typed = self.mode == InputMode::Interactive;
         catch_errors(async move {
@@ -391,11 +369,12 @@ impl ChatSession {
         })
     }
 
-    fn subscribe(
+    /// Starts subscribing to `patterns`, and makes the last one without wildcards the target.
+    pub(crate) fn subscribe(
         &mut self,
         patterns: Vec<Pattern>,
         group: Option<String>,
-    ) -> LocalBoxFuture<'static, ChatOutcome> {
+    ) -> PendingOutcome {
         if let Some(channel) = last_channel(&patterns) {
             self.target = Some(Addressee::Channel(channel.as_str().to_owned()));
         }
@@ -447,25 +426,22 @@ impl ChatSession {
         .boxed_local()
     }
 
-    fn unsubscribe(&mut self, patterns: Vec<Pattern>) -> LocalBoxFuture<'static, ChatOutcome> {
+    fn unsubscribe(&mut self, patterns: Vec<Pattern>) -> PendingOutcome {
         let mut removed = Vec::new();
-        let mut failures = Vec::new();
+        let mut outcome = ChatOutcome::default();
         for pattern in patterns {
             match self.inbox.leave(&pattern) {
                 Some(subscription) => removed.push((pattern, subscription)),
                 None => {
                     let message = format!("not subscribed to {pattern}");
-                    failures.push(ProtocolError::new(Code::NotSubscribed, message).into());
+                    let error = ProtocolError::new(Code::NotSubscribed, message);
+                    outcome.failures.push(error.into());
                 }
             }
         }
         self.ensure_target();
         let format = self.format;
         async move {
-            let mut outcome = ChatOutcome {
-                failures,
-                ..ChatOutcome::default()
-            };
             let mut names = Vec::new();
             for (pattern, subscription) in removed {
                 match subscription.unsubscribe().await {
@@ -483,13 +459,12 @@ impl ChatSession {
         .boxed_local()
     }
 
-    fn forward(&self, mut command: HubCommand) -> LocalBoxFuture<'static, ChatOutcome> {
+    fn forward(&self, mut command: HubCommand) -> PendingOutcome {
         if command.op == Op::Help
             && self.mode == InputMode::Interactive
             && let Some(explanation) = help::explain(command.text("command"))
         {
-            let line = self.ok_line(explanation);
-            return async { ChatOutcome::output(line) }.boxed_local();
+            return completed(ChatOutcome::output(self.ok_line(explanation)));
         }
         let client = self.client.clone();
         let globals = self.globals.clone();
@@ -721,14 +696,19 @@ fn to_failure(error: Error) -> Failure {
 }
 
 /// Returns a future that fails immediately with `error`.
-fn rejected(error: ProtocolError) -> LocalBoxFuture<'static, ChatOutcome> {
-    async { ChatOutcome::failed(error.into()) }.boxed_local()
+fn rejected(error: ProtocolError) -> PendingOutcome {
+    completed(ChatOutcome::failed(error.into()))
+}
+
+/// Returns a future that is immediately ready with `outcome`.
+fn completed(outcome: ChatOutcome) -> PendingOutcome {
+    Box::pin(std::future::ready(outcome))
 }
 
 /// Boxes `future`, converting its error into a failed [`ChatOutcome`].
 fn catch_errors(
     future: impl std::future::Future<Output = Result<ChatOutcome, Error>> + 'static,
-) -> LocalBoxFuture<'static, ChatOutcome> {
+) -> PendingOutcome {
     future
         .map(|outcome| outcome.unwrap_or_else(|e| ChatOutcome::failed(to_failure(e))))
         .boxed_local()

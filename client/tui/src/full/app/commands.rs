@@ -15,6 +15,7 @@ use crate::upload::split_path;
 use hubbub_client::MessageId;
 use hubbub_client::conversation::NotifyLevel;
 use hubbub_console::render::level_name;
+use hubbub_shared::encoding::text::quoted;
 use hubbub_shared::encoding::text::split_command;
 use hubbub_shared::protocol::command::Op;
 
@@ -110,9 +111,9 @@ impl App {
 
     /// Appends an error to the active conversation, and scrolls to it.
     fn show_error(&mut self, text: String) {
-        let now = self.now;
-        self.active_mut().scroll_to_newest();
-        self.active_mut().push_error(now, &text);
+        let conversation = &mut self.conversations[self.active_index];
+        conversation.scroll_to_newest();
+        conversation.push_error(self.now, &text);
     }
 
     /// Submits `line`: runs it here if it is a local command, and otherwise emits an effect that
@@ -188,17 +189,12 @@ impl App {
         };
         match (hub_op(&line), &self.active().kind) {
             (Some(Op::Unsubscribe), ConversationKind::Channel(pattern)) if rest.is_empty() => {
-                format!(
-                    "/{word} {}",
-                    hubbub_shared::encoding::text::quoted(pattern.as_str())
-                )
+                format!("/{word} {}", quoted(pattern.as_str()))
             }
             (Some(Op::Msg), _) => {
                 let (name, text) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-                let target = self
-                    .find_direct(name)
-                    .and_then(|index| self.conversations[index].target());
-                match target {
+                let index = self.find_direct(name);
+                match index.and_then(|index| self.conversations[index].target()) {
                     Some(Addressee::User(qualified_name)) if !text.is_empty() => {
                         format!("/{word} {qualified_name} {text}")
                     }
@@ -242,7 +238,7 @@ impl App {
         line: &str,
         result: LineResult,
     ) {
-        let source_index = self.conversations.iter().position(|c| c.kind == *source);
+        let source_index = self.position(|c| c.kind == *source);
         // If the source was closed, use the conversation for hub notices, which is at index 0.
         let index = source_index.unwrap_or(0);
         let now = self.now;
@@ -272,9 +268,7 @@ impl App {
 
         let output = result.output.trim_end_matches('\n');
         // The text encoding ends a reply with an `ok` summary. Display that summary first.
-        let (rows, summary) = output
-            .rsplit_once('\n')
-            .map_or(("", output), |(rows, summary)| (rows, summary));
+        let (rows, summary) = output.rsplit_once('\n').unwrap_or(("", output));
         let summary = summary.strip_prefix("ok ").unwrap_or(summary);
         let summary = if summary == "ok" { "" } else { summary };
         let has_output = !rows.is_empty() || !summary.is_empty() || !result.failures.is_empty();
@@ -349,8 +343,7 @@ impl App {
                 if let Mode::Search(search) = &mut self.mode {
                     search.text = rest.to_owned();
                 }
-                let older = true;
-                self.find_next(older);
+                self.find_next(/* older */ true);
             }
             LocalOp::Keys => self.mode = Mode::Help(0),
         }
@@ -360,25 +353,19 @@ impl App {
     fn find_by_name(&self, name: &str) -> Option<usize> {
         let name = name.trim_matches('"').trim_start_matches('#');
         let number = name.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
-        let all = || self.conversations.iter();
-        let exact = all().position(|c| c.label() == name || c.name() == name);
-        let number = number.filter(|n| *n < self.conversations.len());
-        exact
-            .or_else(|| all().position(|c| c.name().eq_ignore_ascii_case(name)))
-            .or(number)
+        self.position(|c| c.label() == name || c.name() == name)
+            .or_else(|| self.position(|c| c.name().eq_ignore_ascii_case(name)))
+            .or(number.filter(|n| *n < self.conversations.len()))
     }
 
     fn activate_by_name(&mut self, name: &str) {
-        match self.find_by_name(name) {
-            Some(index) => self.activate(index),
-            None => {
-                let text = format!(
-                    "no conversation named {}; use /join CHANNEL or /query NAME",
-                    sanitize_line(name)
-                );
-                self.show_error(text);
-            }
+        if let Some(index) = self.find_by_name(name) {
+            return self.activate(index);
         }
+        let name = sanitize_line(name);
+        self.show_error(format!(
+            "no conversation named {name}; use /join CHANNEL or /query NAME"
+        ));
     }
 
     /// Toggles muting of the named conversation, or of the active one if `name` is empty.

@@ -119,26 +119,14 @@ impl App {
     /// Returns the index of the conversation for channel `name`. If the channel has no conversation
     /// of its own, returns the first one whose pattern matches it.
     pub(crate) fn find_channel(&self, name: &str) -> Option<usize> {
-        let is_exact = |conversation: &Conversation| match &conversation.kind {
-            ConversationKind::Channel(pattern) => pattern.as_str() == name,
-            _ => false,
-        };
+        let is_exact = |c: &Conversation| c.pattern().is_some_and(|p| p.as_str() == name);
         // Consecutive messages usually belong to the same channel.
-        if self
-            .conversations
-            .get(self.last_channel_index)
-            .is_some_and(is_exact)
-        {
-            return Some(self.last_channel_index);
+        let last = self.last_channel_index;
+        if self.conversations.get(last).is_some_and(is_exact) {
+            return Some(last);
         }
-        let matches_pattern = |conversation: &Conversation| match &conversation.kind {
-            ConversationKind::Channel(pattern) => pattern.matches(name),
-            _ => false,
-        };
-        let all = || self.conversations.iter();
-        all()
-            .position(is_exact)
-            .or_else(|| all().position(matches_pattern))
+        self.position(is_exact)
+            .or_else(|| self.position(|c| c.pattern().is_some_and(|p| p.matches(name))))
     }
 
     /// Returns the index of the direct conversation for `NAME` or `NAME@SERVER`.
@@ -148,23 +136,19 @@ impl App {
     pub(super) fn find_direct(&self, name: &str) -> Option<usize> {
         let (bare, server) = split_user(name);
         let is_named = |c: &Conversation, name: &str| {
-            c.kind
-                .user()
-                .is_some_and(|user| user.eq_ignore_ascii_case(name))
+            let user = c.kind.user();
+            user.is_some_and(|user| user.eq_ignore_ascii_case(name))
         };
-        let has_bare_name = |c: &Conversation| {
-            c.kind
-                .user()
-                .is_some_and(|user| split_user(user).0.eq_ignore_ascii_case(bare))
-        };
-        let all = || self.conversations.iter();
-        match server {
-            None => all().position(|c| is_named(c, bare)),
-            Some(server) => all()
-                .position(|c| has_bare_name(c) && c.server.as_deref() == Some(server))
-                .or_else(|| all().position(|c| is_named(c, name)))
-                .or_else(|| all().position(|c| is_named(c, bare) && c.server.is_none())),
+        if server.is_none() {
+            return self.position(|c| is_named(c, bare));
         }
+        let has_bare_name = |c: &Conversation| {
+            let user = c.kind.user();
+            user.is_some_and(|user| split_user(user).0.eq_ignore_ascii_case(bare))
+        };
+        self.position(|c| has_bare_name(c) && c.server.as_deref() == server)
+            .or_else(|| self.position(|c| is_named(c, name)))
+            .or_else(|| self.position(|c| is_named(c, bare) && c.server.is_none()))
     }
 
     /// Like [`Self::find_direct`], but creates the conversation if necessary.
@@ -224,19 +208,15 @@ impl App {
 
         // If the sender's previous server is no longer alive, assume that the same user has
         // reconnected to another server.
-        if let Some(index) = self.find_direct(name) {
-            let c = &self.conversations[index];
-            let server_is_dead = c
-                .server
-                .as_ref()
-                .is_some_and(|previous| !self.connection.live_servers.contains(previous));
-            if server_is_dead && c.draft.is_empty() {
-                let now = self.now;
-                let text = format!("{name} is now on {server}");
-                self.conversations[index].push_notice(now, text);
-                self.conversations[index].server = Some(server.to_owned());
-                return Some(index);
-            }
+        if let Some(index) = self.find_direct(name)
+            && let c = &mut self.conversations[index]
+            && let Some(previous) = &c.server
+            && !self.connection.live_servers.contains(previous)
+            && c.draft.is_empty()
+        {
+            c.push_notice(self.now, format!("{name} is now on {server}"));
+            c.server = Some(server.to_owned());
+            return Some(index);
         }
 
         if !self.reserve_direct_slot() {
@@ -253,10 +233,7 @@ impl App {
     /// Returns the index of the conversation shared by all anonymous senders, creating it if
     /// necessary.
     fn open_anonymous(&mut self) -> usize {
-        let existing = self
-            .conversations
-            .iter()
-            .position(|c| c.kind == ConversationKind::Anonymous);
+        let existing = self.position(|c| c.kind == ConversationKind::Anonymous);
         existing.unwrap_or_else(|| self.add_conversation(ConversationKind::Anonymous))
     }
 
@@ -268,10 +245,8 @@ impl App {
                 continue;
             };
             let index = self.open_anonymous();
-            self.conversations[index].scrollback.push(
-                saved.at,
-                EntryKind::Message(ChatMessage::new(&*saved.from, data)),
-            );
+            let message = EntryKind::Message(ChatMessage::new(&*saved.from, data));
+            self.conversations[index].scrollback.push(saved.at, message);
         }
     }
 
@@ -285,36 +260,24 @@ impl App {
         }
         let is_idle =
             |c: &Conversation| is_direct(c) && c.unread == 0 && c.draft.is_empty() && !c.pinned;
-        let candidates = self
-            .conversations
-            .iter()
-            .enumerate()
-            .filter(|(index, c)| is_idle(c) && *index != self.active_index);
-        let oldest =
-            candidates.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.timestamp));
-        match oldest.map(|(index, _)| index) {
-            Some(index) => self.remove_conversation(index),
-            None => return false,
-        }
+        let all = self.conversations.iter().enumerate();
+        let candidates = all.filter(|(index, c)| is_idle(c) && *index != self.active_index);
+        let oldest = candidates.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |e| e.timestamp));
+        let Some((index, _)) = oldest else {
+            return false;
+        };
+        self.remove_conversation(index);
         true
     }
 
     pub(super) fn add_conversation(&mut self, kind: ConversationKind) -> usize {
         // Channels are listed before direct conversations.
-        let is_channel = |kind: &ConversationKind| {
-            matches!(kind, ConversationKind::Hub | ConversationKind::Channel(_))
-        };
-        let channel_count = self
-            .conversations
-            .iter()
-            .take_while(|c| is_channel(&c.kind))
-            .count();
-        let index = if is_channel(&kind) {
-            channel_count
-        } else {
-            self.conversations.len()
-        };
         let mut conversation = Conversation::new(kind, self.config.scrollback);
+        let is_direct = |c: &Conversation| c.pattern().is_none() && c.kind != ConversationKind::Hub;
+        let index = match self.position(is_direct) {
+            Some(first_direct) if !is_direct(&conversation) => first_direct,
+            _ => self.conversations.len(),
+        };
         conversation.sync.stale = conversation.synced_channel().is_some();
         self.conversations.insert(index, conversation);
         if index <= self.active_index {
@@ -343,11 +306,8 @@ impl App {
     /// Adds and removes channel conversations to match the subscribed `patterns`. Returns the index
     /// of the last conversation added, if any.
     pub(crate) fn sync_channels(&mut self, patterns: &[Pattern]) -> Option<usize> {
-        let is_unsubscribed = |c: &Conversation| match &c.kind {
-            ConversationKind::Channel(pattern) => !patterns.contains(pattern),
-            _ => false,
-        };
-        while let Some(index) = self.conversations.iter().position(is_unsubscribed) {
+        let is_unsubscribed = |c: &Conversation| c.pattern().is_some_and(|p| !patterns.contains(p));
+        while let Some(index) = self.position(is_unsubscribed) {
             self.remove_conversation(index);
         }
 
@@ -403,10 +363,6 @@ impl App {
     /// it.
     pub(crate) fn saved_state(&self) -> SavedState {
         let all = || self.conversations.iter();
-        let channel = |c: &Conversation| match &c.kind {
-            ConversationKind::Channel(pattern) => Some(pattern.clone()),
-            _ => None,
-        };
         let saved_user = |c: &Conversation| match c.target() {
             _ if c.direct_channel.is_some() => None,
             // Generated names do not outlive their connection.
@@ -417,11 +373,9 @@ impl App {
         let newest_first = anonymous
             .into_iter()
             .flat_map(|c| c.scrollback.iter().rev());
-        let messages = newest_first.filter_map(|entry| match &entry.kind {
-            EntryKind::Message(message) => {
-                Some((entry.timestamp, &*message.from, message.data.get()))
-            }
-            _ => None,
+        let messages = newest_first.filter_map(|entry| {
+            let message = entry.message()?;
+            Some((entry.timestamp, &*message.from, message.data.get()))
         });
 
         let account = self.synced_account();
@@ -431,14 +385,10 @@ impl App {
             }
             Some((c.synced_channel()?.to_owned(), c.sync.saved_marker?))
         };
-        let labels_with = |level| {
-            all()
-                .filter(move |c| c.notify == level)
-                .map(Conversation::label)
-        };
+        let labels_with = |level| all().filter(move |c| c.notify == level).map(|c| c.label());
 
         SavedState {
-            channels: all().filter_map(channel).collect(),
+            channels: all().filter_map(Conversation::pattern).cloned().collect(),
             users: all().filter_map(saved_user).collect(),
             muted: labels_with(NotifyLevel::Muted).collect(),
             notify_all: labels_with(NotifyLevel::All).collect(),
@@ -453,7 +403,6 @@ impl App {
     /// the active conversation.
     pub(super) fn enforce_memory_limit(&mut self) {
         let size = |c: &Conversation| c.scrollback.bytes();
-        let now = self.now;
         while self.conversations.iter().map(size).sum::<usize>() > MAX_TOTAL_BYTES {
             let inactive = self
                 .conversations
@@ -469,7 +418,7 @@ impl App {
                 _ => largest.scrollback.trim_to(size(largest) / 2),
             }
             largest.push_notice(
-                now,
+                self.now,
                 "older messages were dropped: the total scrollback is limited to 128 MiB",
             );
         }

@@ -4,7 +4,7 @@ use super::{App, HubQuery, SessionIdentity};
 use crate::alerts::page_lines;
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
-use crate::full::model::entry::{ChatMessage, parse_timestamp, text_payload};
+use crate::full::model::entry::{ChatMessage, EntryKind, parse_timestamp, text_payload};
 use crate::full::text::mention;
 use crate::inbox::InboxItem;
 use crate::session::SentDirect;
@@ -76,10 +76,8 @@ impl App {
                 self.push_live(other, message.clone());
             }
         }
-        let alert_id = message
-            .headers
-            .get(alert::ID)
-            .and_then(|id| id.parse().ok());
+        let alert_id = message.headers.get(alert::ID);
+        let alert_id = alert_id.and_then(|id| id.parse().ok());
         if let Some(urgency) = self.push_live(index, message)
             && self.should_ring(index, urgency)
         {
@@ -178,15 +176,10 @@ impl App {
     /// Returns `true` if the JSON payload `raw` mentions the user, by the rule that the hub applies
     /// to counts and push notifications.
     fn is_mention(&self, raw: &str) -> bool {
-        let name = self
-            .identity
-            .account
-            .as_ref()
-            .unwrap_or(&self.identity.name);
-        let names = mentions::candidates(Payload::Json(raw));
-        names
-            .iter()
-            .any(|mentioned| mentioned.eq_ignore_ascii_case(name))
+        let SessionIdentity { account, name, .. } = &self.identity;
+        let name = account.as_ref().unwrap_or(name);
+        let mentioned = mentions::candidates(Payload::Json(raw));
+        mentioned.iter().any(|it| it.eq_ignore_ascii_case(name))
     }
 
     pub(super) fn is_own_name(&self, name: &str) -> bool {
@@ -202,25 +195,21 @@ impl App {
             .unwrap_or(0);
         let conversation = &mut self.conversations[index];
         conversation.sync.stale = conversation.synced_channel().is_some();
-        let now = self.now;
         if index == 0 {
-            return self.conversations[0].push_notice(now, render::gap(gap));
+            return conversation.push_notice(self.now, render::gap(gap));
         }
         // Unless the newest messages are loaded, paging through the history reveals the gap.
-        if self.conversations[index].scrollback.newer.is_none() {
+        if conversation.scrollback.newer.is_none() {
             let text = format!("{} missed", pluralize(gap.missed, "message"));
-            self.conversations[index].push_gap(now, text);
+            conversation.push_gap(self.now, text);
         }
     }
 
     fn handle_direct(&mut self, direct: Direct) {
         // `origin` identifies the sender's server, in the form `SERVER-XXXXXX` with six hex digits.
-        let server = direct
-            .origin
-            .rsplit_once('-')
-            .map(|(server, _)| server.to_owned());
+        let server = direct.origin.rsplit_once('-').map(|(server, _)| server);
         let timestamp = parse_timestamp(&direct.at);
-        let Some(index) = self.conversation_for_sender(&direct.from, server.as_deref()) else {
+        let Some(index) = self.conversation_for_sender(&direct.from, server) else {
             let text = wire::parse_string(direct.data.get()).unwrap_or(direct.data.get().into());
             let from = server
                 .map(|server| format!("{}@{server}", direct.from))
@@ -289,8 +278,7 @@ impl App {
             "request from {} to {}: {text}\nreply with /respond {} TEXT",
             request.from, request.service, request.request_id
         );
-        let now = self.now;
-        self.conversations[0].push_notice(now, notice);
+        self.conversations[0].push_notice(self.now, notice);
         self.notify_hub_conversation();
     }
 
@@ -323,53 +311,42 @@ impl App {
         }
 
         if let Some(text) = render::event(&event, Style::PLAIN) {
-            let now = self.now;
-            let text = text.trim_start_matches("* ").to_owned();
-            self.update_hub_and_active(|conversation| conversation.push_notice(now, text.clone()));
+            self.push_to_hub_and_active(EntryKind::Notice(text.trim_start_matches("* ").into()));
         }
     }
 
     /// Shows an error in the hub conversation and in the active one.
     fn report_error(&mut self, text: &str) {
-        let now = self.now;
-        self.update_hub_and_active(|conversation| conversation.push_error(now, text));
+        self.push_to_hub_and_active(EntryKind::Error(text.into()));
     }
 
-    /// Applies `update` to the hub conversation and to the active one.
-    fn update_hub_and_active(&mut self, mut update: impl FnMut(&mut super::Conversation)) {
-        update(&mut self.conversations[0]);
+    /// Appends an entry to the hub conversation and to the active one.
+    fn push_to_hub_and_active(&mut self, kind: EntryKind) {
+        let now = self.now;
         if self.active_index != 0 {
-            update(&mut self.conversations[self.active_index]);
+            self.active_mut().scrollback.push(now, kind.clone());
         }
+        self.conversations[0].scrollback.push(now, kind);
     }
 
     /// Handles a reconnect. Missed channel messages have already been replayed at this point.
     fn handle_reconnect(&mut self) {
         let lost_at = self.connection.lost_at.take().unwrap_or(self.now);
-        let now = self.now;
-        let seconds = (now - lost_at) as f64 / 1000.0;
-
+        let seconds = (self.now - lost_at) as f64 / 1000.0;
         // Direct messages cannot be replayed, unless the hub stores them.
-        let is_direct = |c: &&mut super::Conversation| {
-            c.direct_channel.is_none()
-                && matches!(
-                    c.kind,
-                    ConversationKind::Direct(_) | ConversationKind::Anonymous
-                )
-        };
-        for conversation in self.conversations.iter_mut().filter(is_direct) {
-            conversation.push_gap(
-                now,
-                format!("offline for {seconds:.1} s; messages sent meanwhile were lost"),
-            );
+        for c in &mut self.conversations {
+            let is_direct = c.kind.user().is_some() || c.kind == ConversationKind::Anonymous;
+            if is_direct && c.direct_channel.is_none() {
+                let text = format!("offline for {seconds:.1} s; messages sent meanwhile were lost");
+                c.push_gap(self.now, text);
+            }
         }
 
         self.resync();
         self.invalidate_topics();
         self.poll_times = super::queries::PollTimes::default();
         if let Some(away) = &self.away {
-            let text = away.text.clone();
-            self.send_query(HubQuery::SetWelcome(text));
+            self.send_query(HubQuery::SetWelcome(away.text.clone()));
         }
     }
 

@@ -10,7 +10,7 @@ use crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent,
 use hubbub_client::MessageId;
 use hubbub_shared::encoding::text::pluralize;
 use ratatui::layout::Position;
-use ratatui_textarea::CursorMove;
+use ratatui_textarea::{CursorMove, TextArea};
 
 /// Rows scrolled per mouse wheel step, as in most terminals.
 const WHEEL_ROWS: isize = 3;
@@ -56,10 +56,8 @@ impl App {
         let KeyCode::Char(c) = key.code else {
             return;
         };
-        if key
-            .modifiers
-            .intersects(KeyModifiers::CONTROL | KeyModifiers::ALT)
-        {
+        let command_modifiers = KeyModifiers::CONTROL | KeyModifiers::ALT;
+        if key.modifiers.intersects(command_modifiers) {
             return;
         }
         if let Mode::Completion(_) = self.mode {
@@ -142,17 +140,13 @@ impl App {
     fn handle_popup_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
         match (&mut self.mode, action, key.code) {
             (_, Some(KeyAction::Interrupt), _) | (_, _, KeyCode::Esc) => self.mode = Mode::Typing,
-            (Mode::Help(scroll_offset), Some(KeyAction::Up | KeyAction::ScrollUp), _) => {
-                *scroll_offset = scroll_offset.saturating_sub(1)
-            }
-            (Mode::Help(scroll_offset), Some(KeyAction::Down | KeyAction::ScrollDown), _) => {
-                *scroll_offset += 1
-            }
-            (Mode::Help(scroll_offset), Some(KeyAction::PageUp), _) => {
-                *scroll_offset = scroll_offset.saturating_sub(10)
-            }
-            (Mode::Help(scroll_offset), Some(KeyAction::PageDown), _) => *scroll_offset += 10,
-            (Mode::Help(_), ..) => self.mode = Mode::Typing,
+            (Mode::Help(top), ..) => match action {
+                Some(KeyAction::Up | KeyAction::ScrollUp) => *top = top.saturating_sub(1),
+                Some(KeyAction::Down | KeyAction::ScrollDown) => *top += 1,
+                Some(KeyAction::PageUp) => *top = top.saturating_sub(10),
+                Some(KeyAction::PageDown) => *top += 10,
+                _ => self.mode = Mode::Typing,
+            },
             (Mode::Confirm(_), Some(KeyAction::Send), _) => self.confirm(),
             (Mode::Confirm(_), _, KeyCode::Char('y' | 'Y')) => self.confirm(),
             (Mode::Confirm(_), _, KeyCode::Char('n' | 'N')) => self.mode = Mode::Typing,
@@ -205,36 +199,24 @@ impl App {
             KeyAction::HistoryEarlier => self.recall_history(true),
             KeyAction::HistoryLater => self.recall_history(false),
             KeyAction::HistorySearch => self.open_history_search(),
-            KeyAction::Left => self.move_cursor(CursorMove::Back),
-            KeyAction::Right => self.move_cursor(CursorMove::Forward),
-            KeyAction::WordLeft => self.move_cursor(CursorMove::WordBack),
-            KeyAction::WordRight => self.move_cursor(CursorMove::WordForward),
-            KeyAction::LineStart => self.move_cursor(CursorMove::Head),
+            KeyAction::Left => self.editor().move_cursor(CursorMove::Back),
+            KeyAction::Right => self.editor().move_cursor(CursorMove::Forward),
+            KeyAction::WordLeft => self.editor().move_cursor(CursorMove::WordBack),
+            KeyAction::WordRight => self.editor().move_cursor(CursorMove::WordForward),
+            KeyAction::LineStart => self.editor().move_cursor(CursorMove::Head),
             KeyAction::LineEnd => self.handle_line_end_key(key),
-            KeyAction::DeleteBack => {
-                self.active_mut().draft.editor_mut().delete_char();
-            }
+            KeyAction::DeleteBack => _ = self.editor().delete_char(),
             // As in a shell, Ctrl-D on an empty line means end of input.
             KeyAction::DeleteForward
                 if self.active().draft.is_empty() && key.code != KeyCode::Delete =>
             {
                 self.interrupt()
             }
-            KeyAction::DeleteForward => {
-                self.active_mut().draft.editor_mut().delete_next_char();
-            }
-            KeyAction::DeleteWord => {
-                self.active_mut().draft.editor_mut().delete_word();
-            }
-            KeyAction::DeleteToStart => {
-                self.active_mut().draft.editor_mut().delete_line_by_head();
-            }
-            KeyAction::DeleteToEnd => {
-                self.active_mut().draft.editor_mut().delete_line_by_end();
-            }
-            KeyAction::Undo => {
-                self.active_mut().draft.editor_mut().undo();
-            }
+            KeyAction::DeleteForward => _ = self.editor().delete_next_char(),
+            KeyAction::DeleteWord => _ = self.editor().delete_word(),
+            KeyAction::DeleteToStart => _ = self.editor().delete_line_by_head(),
+            KeyAction::DeleteToEnd => _ = self.editor().delete_line_by_end(),
+            KeyAction::Undo => _ = self.editor().undo(),
             KeyAction::Cancel => {
                 self.flash = None;
                 self.active_mut().highlighted = self.editing;
@@ -282,15 +264,11 @@ impl App {
             return self.emit(UiEffect::Quit);
         }
         self.interrupted_at = Some(self.now);
-        match self.mode {
-            Mode::Typing => {
-                let line = self.active_mut().draft.take();
-                self.stash_in_history(&line);
-            }
-            Mode::Copy(_) => self.exit_copy_mode(),
-            _ => self.close_list(),
+        if let Mode::Typing = self.mode {
+            let line = self.active_mut().draft.take();
+            self.stash_in_history(&line);
         }
-        self.mode = Mode::Typing;
+        self.close_list();
         let key = self.key_name(KeyAction::Interrupt);
         self.flash(format!("press {key} again to quit"));
     }
@@ -303,26 +281,19 @@ impl App {
     /// Activates the next unread conversation, preferring those with mentions.
     fn activate_next_unread(&mut self) {
         let count = self.conversations.len();
-        let other_indices = (1..count).map(|n| (self.active_index + n) % count);
-        let is_unread = |index: &usize| {
-            !self.conversations[*index].is_muted() && self.conversations[*index].unread > 0
-        };
-        let has_mention =
-            |index: &usize| is_unread(index) && self.conversations[*index].mentions > 0;
-        match other_indices
-            .clone()
-            .find(has_mention)
-            .or_else(|| other_indices.clone().find(is_unread))
-        {
+        let others = (1..count).map(|n| (self.active_index + n) % count);
+        let unread = others.filter(|index| {
+            let c = &self.conversations[*index];
+            !c.is_muted() && c.unread > 0
+        });
+        match unread.min_by_key(|index| self.conversations[*index].mentions == 0) {
             Some(index) => self.activate(index),
             None => self.flash("no unread messages"),
         }
     }
 
     fn page_rows(&self) -> isize {
-        isize::try_from(self.last_frame.messages.height.saturating_sub(2))
-            .unwrap_or(1)
-            .max(1)
+        (self.last_frame.messages.height as isize - 2).max(1)
     }
 
     /// Scrolls up by `rows_up` rows, or down if it is negative.
@@ -342,8 +313,7 @@ impl App {
         if self.active().scrollback.older.is_some() && self.connection.lost_at.is_none() {
             self.request_page(self.active_index, PageSpec::Around(MessageId::default()));
         }
-        let position = self.active_viewport().oldest();
-        self.active_mut().scroll = position;
+        self.active_mut().scroll = self.active_viewport().oldest();
     }
 
     /// Moves the cursor to the end of the line. If the key is End and there are unseen messages,
@@ -353,12 +323,13 @@ impl App {
         if key.code == KeyCode::End && has_unseen {
             self.active_mut().scroll_to_newest();
         } else {
-            self.move_cursor(CursorMove::End);
+            self.editor().move_cursor(CursorMove::End);
         }
     }
 
-    fn move_cursor(&mut self, to: CursorMove) {
-        self.active_mut().draft.editor_mut().move_cursor(to);
+    /// Returns the editor of the active conversation's draft.
+    fn editor(&mut self) -> &mut TextArea<'static> {
+        self.active_mut().draft.editor_mut()
     }
 
     /// Moves the cursor up or down one line. If the draft has no more lines in that direction,
@@ -367,14 +338,14 @@ impl App {
         if self.active().draft.is_at_edge(up) {
             self.recall_history(up);
         } else {
-            self.move_cursor(if up { CursorMove::Up } else { CursorMove::Down });
+            self.editor()
+                .move_cursor(if up { CursorMove::Up } else { CursorMove::Down });
         }
     }
 
     fn recall_history(&mut self, older: bool) {
-        let history = std::mem::take(&mut self.input_history);
-        self.active_mut().draft.recall(older, &history);
-        self.input_history = history;
+        let draft = &mut self.conversations[self.active_index].draft;
+        draft.recall(older, &self.input_history);
     }
 
     fn move_list_selection(&mut self, down: bool) {
@@ -403,11 +374,10 @@ impl App {
     fn erase(&mut self, all: bool) {
         if let Mode::Completion(_) = self.mode {
             self.accept_completion();
-            let editor = self.active_mut().draft.editor_mut();
             if all {
-                editor.delete_line_by_head();
+                self.editor().delete_line_by_head();
             } else {
-                editor.delete_char();
+                self.editor().delete_char();
             }
         } else if all {
             self.edit_query(String::clear);
@@ -425,27 +395,16 @@ impl App {
 
     /// Expands all entries, or folds them if any recent entry is expanded.
     fn toggle_expand_all(&mut self) {
-        let expand = !self
-            .active()
-            .scrollback
-            .iter()
-            .rev()
-            .take(500)
-            .any(|entry| entry.expanded);
+        let newest_first = self.active().scrollback.iter().rev();
+        let expand = !newest_first.take(500).any(|entry| entry.expanded);
         for entry in self.active_mut().scrollback.iter_mut() {
             entry.expanded = expand;
         }
     }
 
     fn enter_copy_mode(&mut self) {
-        let last_visible = self
-            .last_frame
-            .row_entries
-            .iter()
-            .rev()
-            .find_map(|row| *row);
         let newest = self.active().scrollback.last().map(|entry| entry.id);
-        let Some(cursor) = last_visible.or(newest) else {
+        let Some(cursor) = self.last_frame.bottom_entry().or(newest) else {
             return self.flash("nothing to copy");
         };
         self.mode = Mode::Copy(Selection { cursor, mark: None });
@@ -465,11 +424,8 @@ impl App {
         let Mode::Copy(selection) = &self.mode else {
             return;
         };
-        let index = self
-            .active()
-            .scrollback
-            .index_of(selection.cursor)
-            .unwrap_or(0);
+        let scrollback = &self.active().scrollback;
+        let index = scrollback.index_of(selection.cursor).unwrap_or(0);
         self.move_copy_cursor_to(if down {
             index + 1
         } else {
@@ -484,32 +440,25 @@ impl App {
         let Some(id) = scrollback.get(index.min(last)).map(|entry| entry.id) else {
             return;
         };
-        let position = self.active_viewport().showing(id);
-        let visible = self.last_frame.row_entries.contains(&Some(id));
         if let Mode::Copy(selection) = &mut self.mode {
             selection.cursor = id;
         }
-        if !visible {
-            self.active_mut().scroll = position;
+        if !self.last_frame.row_entries.contains(&Some(id)) {
+            self.active_mut().scroll = self.active_viewport().showing(id);
         }
     }
 
     /// Starts a range selection at the cursor, or cancels the current one.
     fn toggle_selection_mark(&mut self) {
         if let Mode::Copy(selection) = &mut self.mode {
-            selection.mark = if selection.mark.is_some() {
-                None
-            } else {
-                Some(selection.cursor)
-            };
+            selection.mark = selection.mark.is_none().then_some(selection.cursor);
         }
     }
 
     fn toggle_expanded_at_cursor(&mut self) {
-        let Mode::Copy(Selection { cursor, .. }) = self.mode else {
-            return;
-        };
-        self.toggle_expanded(cursor);
+        if let Mode::Copy(selection) = self.mode {
+            self.toggle_expanded(selection.cursor);
+        }
     }
 
     fn toggle_expanded(&mut self, id: u64) {
@@ -554,12 +503,8 @@ impl App {
             MouseEventKind::ScrollUp => self.scroll(WHEEL_ROWS),
             MouseEventKind::ScrollDown => self.scroll(-WHEEL_ROWS),
             MouseEventKind::Down(MouseButton::Left) => {
-                let row = self
-                    .last_frame
-                    .conversation_rows
-                    .iter()
-                    .find(|(area, _)| area.contains(pointer));
-                if let Some(&(_, index)) = row {
+                let mut rows = self.last_frame.conversation_rows.iter();
+                if let Some(&(_, index)) = rows.find(|(area, _)| area.contains(pointer)) {
                     return self.activate(index);
                 }
                 let messages = self.last_frame.messages;

@@ -97,7 +97,7 @@ pub(super) struct SessionIdentity {
 }
 
 /// Connection health, as displayed in the status line.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct ConnectionStatus {
     /// When the connection was lost, or `None` while connected.
     pub lost_at: Option<i64>,
@@ -209,6 +209,13 @@ pub(super) struct FrameLayout {
     pub conversation_rows: Vec<(Rect, usize)>,
 }
 
+impl FrameLayout {
+    /// Returns the ID of the lowest entry in the message pane.
+    fn bottom_entry(&self) -> Option<u64> {
+        self.row_entries.iter().rev().find_map(|id| *id)
+    }
+}
+
 /// The complete state of the full-screen interface.
 pub(super) struct App {
     pub config: TuiConfig,
@@ -301,10 +308,8 @@ impl App {
             theme,
             identity,
             connection: ConnectionStatus {
-                lost_at: None,
-                latency_us: None,
                 live_servers,
-                ping_pending_since: None,
+                ..ConnectionStatus::default()
             },
             conversations: vec![hub],
             active_index: 0,
@@ -401,6 +406,11 @@ impl App {
         &mut self.conversations[self.active_index]
     }
 
+    /// Returns the index of the first conversation for which `predicate` returns `true`.
+    fn position(&self, predicate: impl Fn(&Conversation) -> bool) -> Option<usize> {
+        self.conversations.iter().position(predicate)
+    }
+
     /// Returns the layout options for a message pane of `width` columns.
     pub(super) fn layout_options(&self, width: usize) -> LayoutOptions<'_> {
         let search = match &self.mode {
@@ -433,11 +443,8 @@ impl App {
 
     /// Returns the display name of the first key bound to `action`.
     pub(super) fn key_name(&self, action: KeyAction) -> String {
-        self.keymap
-            .keys_for(action)
-            .into_iter()
-            .next()
-            .unwrap_or_else(|| "(unbound)".to_owned())
+        let first = self.keymap.keys_for(action).into_iter().next();
+        first.unwrap_or_else(|| "(unbound)".to_owned())
     }
 
     /// Shows a transient message in the status line.
@@ -489,7 +496,7 @@ impl App {
     /// Activates the first existing conversation among `labels` other than the hub's. Moves any text
     /// typed during startup into it, because messages cannot be sent from the hub conversation.
     pub(super) fn activate_initial(&mut self, labels: &[String]) {
-        let index_of = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
+        let index_of = |label: &String| self.position(|c| c.label() == *label);
         let Some(index) = labels.iter().filter_map(index_of).find(|index| *index > 0) else {
             self.initial_label = Some(labels.first().cloned().unwrap_or_default());
             return;
@@ -512,13 +519,8 @@ impl App {
 
     /// Returns the window title, prefixed with the number of unread mentions.
     pub(super) fn title(&self) -> String {
-        let mentions: u64 = self
-            .conversations
-            .iter()
-            .filter(|c| !c.is_muted())
-            .map(|c| c.mentions)
-            .sum();
-        match mentions {
+        let unmuted = self.conversations.iter().filter(|c| !c.is_muted());
+        match unmuted.map(|c| c.mentions).sum::<u64>() {
             0 => format!("{} · hubbub", self.active().label()),
             n => format!("({n}) {} · hubbub", self.active().label()),
         }

@@ -6,7 +6,7 @@
 use super::sync::COUNT_RETRY_MS;
 use super::{App, Away, CountRequest, PageRequest};
 use crate::full::input::completion::ArgType;
-use crate::full::model::conversation::{ConversationKind, Participant};
+use crate::full::model::conversation::Participant;
 use crate::full::model::paging::PageBounds;
 use hubbub_client::conversation::{ConversationsReply, NotifyLevel};
 use hubbub_client::people::PersonInfo;
@@ -174,25 +174,22 @@ impl App {
     /// second.
     pub(crate) fn tick(&mut self) {
         let now = self.now;
-        self.flash.take_if(|(_, until)| *until < now);
+        if self.flash.as_ref().is_some_and(|(_, until)| *until < now) {
+            self.flash = None;
+        }
         self.enforce_memory_limit();
         self.save_markers(false);
-
-        if let Some(idle_limit) = self.config.away_after {
-            let idle_limit = i64::try_from(idle_limit.as_millis()).unwrap_or(i64::MAX);
-            if self.away.is_none()
-                && now - self.last_input_at >= idle_limit
-                && self.connection.lost_at.is_none()
-            {
-                let since = (self.clock)(self.last_input_at).format("%H:%M");
-                self.set_away(format!("away since {since}"));
-            }
-        }
 
         if self.connection.lost_at.is_some() {
             return;
         }
-
+        if let Some(idle_limit) = self.config.away_after
+            && self.away.is_none()
+            && now - self.last_input_at >= idle_limit.as_millis() as i64
+        {
+            let since = (self.clock)(self.last_input_at).format("%H:%M");
+            self.set_away(format!("away since {since}"));
+        }
         if now - self.poll_times.ping >= STATUS_POLL_INTERVAL_MS {
             self.poll_times.ping = now;
             self.connection.ping_pending_since = self.connection.ping_pending_since.or(Some(now));
@@ -307,10 +304,8 @@ impl App {
                 // If the user has already returned, restore the welcome text immediately.
                 match &mut self.away {
                     Some(away) => {
-                        *away = Away {
-                            text,
-                            previous_welcome: Some(previous_welcome),
-                        }
+                        away.text = text;
+                        away.previous_welcome = Some(previous_welcome);
                     }
                     None => self.send_query(HubQuery::SetWelcome(previous_welcome)),
                 }
@@ -365,22 +360,16 @@ impl App {
         let Some(index) = self.find_direct(name) else {
             return;
         };
-        let now = self.now;
         let conversation = &mut self.conversations[index];
         match server {
-            Some(server) if conversation.server.is_none() => conversation.server = Some(server),
-            None if conversation.server.is_none() => {
-                conversation.push_notice(now, format!("{name} is not connected"));
-            }
-            _ => {}
+            _ if conversation.server.is_some() => {}
+            Some(server) => conversation.server = Some(server),
+            None => conversation.push_notice(self.now, format!("{name} is not connected")),
         }
     }
 
     fn update_channel(&mut self, channel: &str, update: impl FnOnce(&mut super::Conversation)) {
-        let is_channel = |c: &super::Conversation| {
-            c.name() == channel && matches!(c.kind, ConversationKind::Channel(_))
-        };
-        if let Some(index) = self.conversations.iter().position(is_channel) {
+        if let Some(index) = self.position(|c| c.pattern().is_some() && c.name() == channel) {
             update(&mut self.conversations[index]);
         }
     }

@@ -116,11 +116,8 @@ impl App {
     fn place_unread_separator(&mut self, index: usize) {
         let c = &mut self.conversations[index];
         if c.unread > 0 && c.has_first_unread() {
-            c.first_unread = c
-                .scrollback
-                .iter()
-                .find(|entry| is_unread(entry))
-                .map(|entry| entry.id);
+            let first = c.scrollback.iter().find(|entry| is_unread(entry));
+            c.first_unread = first.map(|entry| entry.id);
         }
     }
 
@@ -132,8 +129,7 @@ impl App {
         let Some(entry) = scrollback.iter().find(|entry| is_target(entry)) else {
             return;
         };
-        let position = self.viewport(index, area).starting_at(entry.id);
-        self.conversations[index].scroll = position;
+        self.conversations[index].scroll = self.viewport(index, area).starting_at(entry.id);
     }
 
     /// Requests `page` for the conversation at `index`, replacing any request in flight. Has no
@@ -195,13 +191,9 @@ impl App {
     /// Returns the index of the conversation that is waiting for the request with this `serial`,
     /// and the page that it has requested.
     pub(super) fn find_loading(&self, serial: u64) -> Option<(usize, PageSpec)> {
-        self.conversations
-            .iter()
-            .enumerate()
-            .find_map(|(index, c)| {
-                let (page, loading) = c.paging.loading?;
-                (loading == serial).then_some((index, page))
-            })
+        let index = self.position(|c| c.paging.loading.is_some_and(|(_, own)| own == serial))?;
+        let (page, _) = self.conversations[index].paging.loading?;
+        Some((index, page))
     }
 
     pub(super) fn handle_page(
@@ -224,10 +216,8 @@ impl App {
         bounds: PageBounds,
     ) {
         let prepare = |message: Message| {
-            (
-                parse_timestamp(&message.at),
-                self.prepare_message(index, message),
-            )
+            let timestamp = parse_timestamp(&message.at);
+            (timestamp, self.prepare_message(index, message))
         };
         let messages = messages.into_iter().map(prepare).collect();
         self.conversations[index].merge_page(page, messages, bounds);
@@ -249,10 +239,8 @@ impl App {
         };
         let c = &mut self.conversations[index];
         c.fail_page();
-        let text = format!(
-            "history unavailable: {}",
-            reason.unwrap_or("no reply from the hub")
-        );
+        let reason = reason.unwrap_or("no reply from the hub");
+        let text = format!("history unavailable: {reason}");
         match page {
             PageSpec::Latest | PageSpec::Around(_) => c.push_gap(self.now, text),
             PageSpec::Before(_) | PageSpec::After(_) => self.flash(text),
@@ -284,7 +272,7 @@ impl App {
             return false;
         }
 
-        let bottom = self.last_frame.row_entries.iter().rev().find_map(|id| *id);
+        let bottom = self.last_frame.bottom_entry();
         if c.is_following() {
             self.active_mut().mark_read();
         } else if let Some(index) = bottom.and_then(|id| c.scrollback.index_of(id)) {

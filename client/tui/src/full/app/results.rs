@@ -56,10 +56,7 @@ pub(crate) struct Hit {
 impl SearchResults {
     /// Returns the words that were searched for.
     pub(crate) fn words(&self) -> &str {
-        self.args
-            .get("text")
-            .and_then(Value::as_str)
-            .unwrap_or_default()
+        self.args.get("text").and_then(Value::as_str).unwrap_or("")
     }
 }
 
@@ -203,18 +200,12 @@ impl App {
             return;
         };
         results.outdated = true;
-        let Some(index) = results
-            .hits
-            .iter()
-            .position(|hit| Some(hit.id) == message.id)
-        else {
+        let mut hits = results.hits.iter();
+        let Some(index) = hits.position(|hit| Some(hit.id) == message.id) else {
             return;
         };
-        match to_hit(
-            message.clone(),
-            results.words(),
-            self.identity.account.as_deref(),
-        ) {
+        let account = self.identity.account.as_deref();
+        match to_hit(message.clone(), results.words(), account) {
             Some(hit) => results.hits[index] = hit,
             None => drop(results.hits.remove(index)),
         }

@@ -5,8 +5,7 @@ use crate::full::input::completion::{
     CommandInfo, CompletionMenu, CompletionSources, arg_type_at_cursor, complete,
 };
 use crate::full::input::picker::Picker;
-use crate::full::model::conversation::ConversationKind;
-use crate::full::model::entry::EntryKind;
+use crate::full::model::entry::Entry;
 use crate::full::text::mention::find_ignore_case;
 
 impl App {
@@ -62,7 +61,7 @@ impl App {
             return;
         };
 
-        let selected = menu.selected().cloned();
+        let selected = menu.selected().map(|candidate| candidate.text.clone());
         let (line, cursor) = menu.clone().revert();
         let Some(mut menu) = self.build_menu(&line, cursor, &CommandInfo::all()) else {
             return;
@@ -71,10 +70,7 @@ impl App {
         // there was none.
         for _ in 0..menu.candidates().len() {
             menu.next();
-            if selected
-                .as_ref()
-                .is_none_or(|selected| menu.selected().is_some_and(|c| c.text == selected.text))
-            {
+            if selected.is_none() || menu.selected().map(|c| &c.text) == selected.as_ref() {
                 break;
             }
         }
@@ -110,42 +106,25 @@ impl App {
     /// Returns channel names for completion: the active channel, joined channels, then all others.
     fn channel_names(&self) -> Vec<String> {
         let active = self.active().channel();
-        let joined = self
-            .conversations
-            .iter()
-            .filter(|c| matches!(c.kind, ConversationKind::Channel(_)));
-        let joined = joined.map(|c| c.name().to_owned());
-        unique(
-            active
-                .into_iter()
-                .chain(joined)
-                .chain(self.name_cache.channels.iter().map(|c| c.name.clone())),
-        )
+        let joined = self.conversations.iter().filter_map(|c| c.pattern());
+        let joined = joined.map(|pattern| pattern.as_str().to_owned());
+        let others = self.name_cache.channels.iter().map(|c| c.name.clone());
+        unique(active.into_iter().chain(joined).chain(others))
     }
 
     /// Returns user names for completion, in this order: recent senders, users with a direct
     /// conversation, channel members, accounts and all other connected clients.
     fn user_names(&self) -> Vec<String> {
         let active = self.active();
-        let senders = active
-            .scrollback
-            .iter()
-            .rev()
-            .take(500)
-            .filter_map(|entry| match &entry.kind {
-                EntryKind::Message(message) if !message.own => Some(message.from.to_string()),
-                _ => None,
-            });
+        let recent = active.scrollback.iter().rev().take(500);
+        let received = recent.filter_map(Entry::message).filter(|m| !m.own);
+        let senders = received.map(|message| message.from.to_string());
         let members = active.members.iter().map(|member| member.name.clone());
-        let direct = self
-            .conversations
-            .iter()
-            .filter_map(|c| c.kind.user())
-            .map(str::to_owned);
+        let direct = self.conversations.iter().filter_map(|c| c.kind.user());
         let accounts = self.name_cache.people.iter().map(|p| p.name.clone());
         let connected = self.name_cache.users.iter().cloned();
         let names = senders
-            .chain(direct)
+            .chain(direct.map(str::to_owned))
             .chain(members)
             .chain(accounts)
             .chain(connected)
@@ -173,35 +152,29 @@ impl App {
         let Mode::Search(search) = &self.mode else {
             return;
         };
-        let text = search.text.clone();
-        let match_id = search.match_id;
-        if text.is_empty() {
+        if search.text.is_empty() {
             return;
         }
-
         let scrollback = &self.active().scrollback;
-        let from = match_id.and_then(|id| scrollback.index_of(id));
-        let is_hit = |index: &usize| {
-            scrollback
-                .get(*index)
-                .is_some_and(|entry| find_ignore_case(&entry.plain_text(), &text, 0).is_some())
-        };
+        let from = search.match_id.and_then(|id| scrollback.index_of(id));
+        let is_hit =
+            |entry: &&Entry| find_ignore_case(&entry.plain_text(), &search.text, 0).is_some();
         let hit = match (older, from) {
-            (true, from) => (0..from.unwrap_or(scrollback.len())).rev().find(is_hit),
-            (false, Some(from)) => (from + 1..scrollback.len()).find(is_hit),
+            (true, from) => scrollback
+                .iter()
+                .take(from.unwrap_or(usize::MAX))
+                .rfind(is_hit),
+            (false, Some(from)) => scrollback.iter().skip(from + 1).find(is_hit),
             (false, None) => None,
         };
-        let id = hit
-            .and_then(|index| scrollback.get(index))
-            .map(|entry| entry.id);
+        let id = hit.map(|entry| entry.id);
 
         if let Mode::Search(search) = &mut self.mode {
             search.exhausted = id.is_none();
             search.match_id = id.or(search.match_id);
         }
         if let Some(id) = id {
-            let position = self.active_viewport().showing(id);
-            self.active_mut().scroll = position;
+            self.active_mut().scroll = self.active_viewport().showing(id);
         }
     }
 
@@ -217,8 +190,7 @@ impl App {
         if search.text.is_empty() {
             self.active_mut().scroll = saved_scroll;
         }
-        let older = true;
-        self.find_next(older);
+        self.find_next(/* older */ true);
     }
 }
 

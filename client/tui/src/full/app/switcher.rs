@@ -49,7 +49,7 @@ impl App {
         self.mode = Mode::Typing;
         match choice {
             Choice::Show(label) => {
-                let index = self.conversations.iter().position(|c| c.label() == label);
+                let index = self.position(|c| c.label() == label);
                 self.activate(index.unwrap_or(self.active_index));
             }
             Choice::Person(name) => self.activate_target(&Addressee::User(name)),

@@ -69,13 +69,8 @@ impl App {
             return;
         }
         if self.sync.has_feeds {
-            let additions: Vec<HubQuery> = self
-                .conversations
-                .iter_mut()
-                .filter_map(take_addition)
-                .collect();
-            self.effects
-                .extend(additions.into_iter().map(UiEffect::Query));
+            let additions = self.conversations.iter_mut().filter_map(take_addition);
+            self.effects.extend(additions.map(UiEffect::Query));
         }
 
         // A new conversation cannot be shown before it is counted, so it does not wait its turn.
@@ -132,9 +127,8 @@ impl App {
                 Some(index) => self.apply_info(index, info, marker),
                 None if !self.sync.has_feeds => {}
                 None if is_direct_channel(&info.channel) => {
-                    if let Some(index) =
-                        self.open_stored_direct(&info.channel, info.with.as_deref())
-                    {
+                    let with = info.with.as_deref();
+                    if let Some(index) = self.open_stored_direct(&info.channel, with) {
                         self.apply_info(index, info, None);
                     }
                 }
@@ -148,11 +142,7 @@ impl App {
         }
 
         for channel in request.markers.keys() {
-            if !reply
-                .conversations
-                .iter()
-                .any(|info| info.channel == *channel)
-            {
+            if !reply.conversations.iter().any(|c| c.channel == *channel) {
                 self.handle_unlisted(channel);
             }
         }
@@ -273,13 +263,10 @@ impl App {
                 until,
             } => {
                 let time = |at: &str| (self.clock)(parse_timestamp(at)).format("%a %-d %b %H:%M");
-                let mut text = match until {
-                    Some(until) => format!(
-                        "{by} silenced {channel} from {} until {}",
-                        time(&since),
-                        time(&until)
-                    ),
-                    None => format!("{by} lifted the silence of {channel} from {}", time(&since)),
+                let since = time(&since);
+                let mut text = match until.as_deref().map(time) {
+                    Some(until) => format!("{by} silenced {channel} from {since} until {until}"),
+                    None => format!("{by} lifted the silence of {channel} from {since}"),
                 };
                 if !reason.is_empty() {
                     text += &format!(": {reason}");
@@ -397,7 +384,7 @@ impl App {
     /// Closes the conversations of the previous account, after the user has logged in.
     pub(super) fn switch_account(&mut self) {
         let is_previous = |c: &Conversation| c.sync.listed || c.direct_channel.is_some();
-        while let Some(index) = self.conversations.iter().position(is_previous) {
+        while let Some(index) = self.position(is_previous) {
             self.drop_conversation(index);
         }
         self.name_cache.people.clear();
@@ -426,8 +413,7 @@ impl App {
 
     /// Returns the index of the conversation that the hub knows as `channel`.
     pub(super) fn find_synced(&self, channel: &str) -> Option<usize> {
-        let mut all = self.conversations.iter();
-        all.position(|c| c.synced_channel() == Some(channel))
+        self.position(|c| c.synced_channel() == Some(channel))
     }
 
     /// Closes a conversation that is no longer among the account's.

@@ -226,18 +226,14 @@ fn parse_with_locations(
         Err((offset, message)) => report(offset, message),
         Ok(table) => {
             for (key, value) in table.iter() {
-                let Some((name, set)) = OPTIONS
-                    .iter()
-                    .find(|(name, _)| *name == key.get_ref().as_ref())
-                else {
-                    report(key.span().start, unknown_setting(key.get_ref()));
+                let name: &str = key.get_ref();
+                let Some((_, set)) = OPTIONS.iter().find(|(known, _)| *known == name) else {
+                    report(key.span().start, unknown_setting(name));
                     continue;
                 };
                 if let Err(ConfigError { span, message, key }) = set(&mut config, value) {
-                    report(
-                        span.start,
-                        format!("{}: {message}", key.as_deref().unwrap_or(name)),
-                    );
+                    let key = key.as_deref().unwrap_or(name);
+                    report(span.start, format!("{key}: {message}"));
                 }
             }
         }
@@ -247,11 +243,8 @@ fn parse_with_locations(
         return Ok(config);
     }
     errors.sort();
-    Err(errors
-        .into_iter()
-        .map(|(_, line)| line)
-        .collect::<Vec<_>>()
-        .join("\n"))
+    let lines: Vec<String> = errors.into_iter().map(|(_, line)| line).collect();
+    Err(lines.join("\n"))
 }
 
 fn unknown_setting(key: &str) -> String {

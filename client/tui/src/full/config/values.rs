@@ -46,10 +46,8 @@ fn describe(value: ConfigValue<'_>) -> String {
 
 /// Returns an "expected …, found …" error for `value`.
 fn mismatch(value: ConfigValue<'_>, expected: impl AsRef<str>) -> ConfigError {
-    ConfigError::new(
-        value.span(),
-        format!("expected {}, found {}", expected.as_ref(), describe(value)),
-    )
+    let message = format!("expected {}, found {}", expected.as_ref(), describe(value));
+    ConfigError::new(value.span(), message)
 }
 
 fn string<'a>(value: &'a Spanned<DeValue<'_>>, expected: &str) -> Result<&'a str, ConfigError> {
@@ -78,15 +76,13 @@ where
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).ok(),
         _ => None,
     };
-    let number = number
-        .and_then(|number| T::try_from(number).ok())
-        .filter(|number| bounds.contains(number));
-    number.ok_or_else(|| {
-        mismatch(
-            value,
-            format!("an integer from {} to {}", bounds.start(), bounds.end()),
-        )
-    })
+    if let Some(Ok(number)) = number.map(T::try_from)
+        && bounds.contains(&number)
+    {
+        return Ok(number);
+    }
+    let expected = format!("an integer from {} to {}", bounds.start(), bounds.end());
+    Err(mismatch(value, expected))
 }
 
 /// Parses one of the keywords in `words`, ignoring ASCII case.
@@ -94,22 +90,17 @@ pub(super) fn one_of<T: Copy>(
     value: ConfigValue<'_>,
     words: &[(&'static str, T)],
 ) -> Result<T, ConfigError> {
-    let all = words
-        .iter()
-        .map(|(word, _)| *word)
-        .collect::<Vec<_>>()
-        .join(", ");
-    let given = string(value, &format!("one of {all}"))?;
-    let word = words
-        .iter()
-        .find(|(word, _)| word.eq_ignore_ascii_case(given));
-    word.map(|(_, value)| *value).ok_or_else(|| {
-        let mut error = mismatch(value, format!("one of {all}"));
-        if let Some(suggestion) = closest_match(given, words.iter().map(|(word, _)| *word)) {
-            error.message += &format!("; did you mean {suggestion}?");
-        }
-        error
-    })
+    let names = || words.iter().map(|(word, _)| *word);
+    let expected = format!("one of {}", Vec::from_iter(names()).join(", "));
+    let given = string(value, &expected)?;
+    if let Some(index) = names().position(|word| word.eq_ignore_ascii_case(given)) {
+        return Ok(words[index].1);
+    }
+    let mut error = mismatch(value, expected);
+    if let Some(suggestion) = closest_match(given, names()) {
+        error.message += &format!("; did you mean {suggestion}?");
+    }
+    Err(error)
 }
 
 /// Parses a client name.
@@ -132,16 +123,11 @@ fn list<T>(
         .as_array()
         .ok_or_else(|| mismatch(value, expected))?;
     if items.len() > max_len {
-        return Err(ConfigError::new(
-            value.span(),
-            format!("too many items: {} (the limit is {max_len})", items.len()),
-        ));
+        let message = format!("too many items: {} (the limit is {max_len})", items.len());
+        return Err(ConfigError::new(value.span(), message));
     }
     let item = |item: &Spanned<DeValue<'_>>| {
-        let text = item
-            .get_ref()
-            .as_str()
-            .ok_or_else(|| mismatch(item, "a string"))?;
+        let text = string(item, "a string")?;
         convert(text).map_err(|message| ConfigError::new(item.span(), message))
     };
     items.iter().map(item).collect()
@@ -150,12 +136,8 @@ fn list<T>(
 /// Parses a list of channels and patterns.
 pub(super) fn patterns(value: ConfigValue<'_>) -> Result<Vec<Pattern>, ConfigError> {
     let check = |text: &str| Pattern::parse(text).map_err(|error| error.message.into());
-    list(
-        value,
-        MAX_JOIN_CHANNELS,
-        "a list of channels, such as [\"ops\", \"build.>\"]",
-        check,
-    )
+    let expected = "a list of channels, such as [\"ops\", \"build.>\"]";
+    list(value, MAX_JOIN_CHANNELS, expected, check)
 }
 
 /// Parses a list of highlight words.
@@ -171,12 +153,8 @@ pub(super) fn words(value: ConfigValue<'_>) -> Result<Vec<String>, ConfigError> 
         )),
         text => Ok(text.trim().to_owned()),
     };
-    list(
-        value,
-        MAX_HIGHLIGHT_WORDS,
-        "a list of words, such as [\"deploy\", \"outage\"]",
-        check,
-    )
+    let expected = "a list of words, such as [\"deploy\", \"outage\"]";
+    list(value, MAX_HIGHLIGHT_WORDS, expected, check)
 }
 
 /// Parses an idle duration, or `"never"`.
@@ -195,20 +173,13 @@ pub(super) fn away_after(value: ConfigValue<'_>) -> Result<Option<Duration>, Con
 /// Parses a `strftime` format and checks its maximum width.
 pub(super) fn time(value: ConfigValue<'_>) -> Result<String, ConfigError> {
     let format = string(value, "a time format such as \"%H:%M\"")?;
-    match max_time_width(format) {
-        Ok(columns) if columns <= MAX_TIME_COLUMNS => Ok(format.to_owned()),
-        Ok(columns) => Err(ConfigError::new(
-            value.span(),
-            format!(
-                "{} is up to {columns} columns wide (the limit is {MAX_TIME_COLUMNS})",
-                quote(format)
-            ),
-        )),
-        Err(message) => Err(ConfigError::new(
-            value.span(),
-            format!("{} {message}", quote(format)),
-        )),
-    }
+    let problem = match max_time_width(format) {
+        Ok(columns) if columns <= MAX_TIME_COLUMNS => return Ok(format.to_owned()),
+        Ok(columns) => format!("is up to {columns} columns wide (the limit is {MAX_TIME_COLUMNS})"),
+        Err(problem) => problem,
+    };
+    let message = format!("{} {problem}", quote(format));
+    Err(ConfigError::new(value.span(), message))
 }
 
 /// Returns the maximum width of a timestamp in this format.
@@ -261,20 +232,14 @@ pub(super) fn keys(value: ConfigValue<'_>) -> Result<Keymap, ConfigError> {
     };
     let mut overrides = BTreeMap::new();
     for (action, value) in table.iter() {
+        let expected = "a key such as \"ctrl-k\", or a list of keys";
         let keys = match value.get_ref() {
             DeValue::String(key) => Ok(vec![key.to_string()]),
             // Limit the list, because conflict detection is quadratic.
-            _ => list(
-                value,
-                20,
-                "a key such as \"ctrl-k\", or a list of keys",
-                |key| Ok(key.to_owned()),
-            ),
+            _ => list(value, 20, expected, |key| Ok(key.to_owned())),
         };
-        overrides.insert(
-            action.get_ref().to_string(),
-            keys.map_err(|error| with_key(action.get_ref(), error))?,
-        );
+        let keys = keys.map_err(|error| with_key(action.get_ref(), error))?;
+        overrides.insert(action.get_ref().to_string(), keys);
     }
 
     Keymap::with_overrides(&overrides).map_err(|error| {
@@ -288,12 +253,8 @@ pub(super) fn keys(value: ConfigValue<'_>) -> Result<Keymap, ConfigError> {
 
 /// Formats an action name for an error message, quoting it unless it is a short identifier.
 fn display_action(action: &str) -> String {
-    let is_identifier = !action.is_empty() && action.len() <= 40;
-    let is_identifier = is_identifier
-        && action
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
-    if is_identifier {
+    let is_word_byte = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
+    if (1..=40).contains(&action.len()) && action.bytes().all(is_word_byte) {
         action.to_owned()
     } else {
         quote(action)

@@ -69,26 +69,16 @@ impl Draft {
     /// Inserts `text` at the cursor, stripping control characters. Returns `false` and leaves the
     /// draft unchanged if it would exceed [`MAX_DRAFT_BYTES`].
     pub(crate) fn insert(&mut self, text: &str) -> bool {
-        if self
-            .editor
-            .lines()
-            .iter()
-            .map(|line| line.len() + 1)
-            .sum::<usize>()
-            + text.len()
-            > MAX_DRAFT_BYTES
-        {
+        let bytes: usize = self.lines().iter().map(|line| line.len() + 1).sum();
+        if bytes + text.len() > MAX_DRAFT_BYTES {
             return false;
         }
-        let text = text
+        let mut text = text
             .replace("\r\n", "\n")
             .replace('\r', "\n")
             .replace('\t', "    ");
-        let filtered: String = text
-            .chars()
-            .filter(|c| *c == '\n' || !c.is_control())
-            .collect();
-        self.editor.insert_str(filtered);
+        text.retain(|c| c == '\n' || !c.is_control());
+        self.editor.insert_str(text);
         true
     }
 
@@ -144,25 +134,14 @@ impl Draft {
             (Some(index), false) => index - 1,
         };
 
-        let Some(line) = history
-            .len()
-            .checked_sub(next + 1)
-            .and_then(|n| history.get(n))
-        else {
+        let nth_newest = |index| history.iter().rev().nth(index);
+        let Some(line) = nth_newest(next) else {
             return;
         };
         let stashed = match self.browsing.take() {
             // Keep the stashed draft if the recalled line is unchanged. If the user has edited that
             // line, stash the edited text instead.
-            Some((index, stashed))
-                if history
-                    .iter()
-                    .rev()
-                    .nth(index)
-                    .is_some_and(|line| *line == self.text()) =>
-            {
-                stashed
-            }
+            Some((index, stashed)) if nth_newest(index) == Some(&self.text()) => stashed,
             _ => self.text(),
         };
         self.set(line);
@@ -175,13 +154,8 @@ impl Draft {
         // Reserve a column for the cursor after the last character.
         let columns = columns.saturating_sub(1);
         let rows = |line: &String| count_rows(&sanitize(line), columns, columns).max(1);
-        self.editor
-            .lines()
-            .iter()
-            .take(max_rows)
-            .map(rows)
-            .sum::<usize>()
-            .clamp(1, max_rows.max(1))
+        let total: usize = self.lines().iter().take(max_rows).map(rows).sum();
+        total.clamp(1, max_rows.max(1))
     }
 }
 

@@ -22,9 +22,10 @@ const ANONYMOUS_NAME: &str = "(anonymous)";
 pub(crate) const PRIVATE_MARK: &str = "🔒";
 
 /// The other party of a conversation: the hub, a channel or other users.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) enum ConversationKind {
     /// The hub itself: notices, service requests and command output.
+    #[default]
     Hub,
     /// A channel, or all channels that match a pattern.
     Channel(Pattern),
@@ -80,7 +81,7 @@ pub(crate) struct SyncState {
 }
 
 /// The state of one entry in the conversation list.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Conversation {
     pub kind: ConversationKind,
     pub scrollback: Scrollback,
@@ -131,28 +132,8 @@ impl Conversation {
         Conversation {
             kind,
             scrollback: Scrollback::new(max_entries),
-            scroll: ScrollPosition::Newest,
-            unread: 0,
-            mentions: 0,
-            read: ReadState::default(),
-            paging: Paging::default(),
-            sync: SyncState::default(),
-            notify: NotifyLevel::default(),
-            private: false,
-            direct_channel: None,
-            topic: String::new(),
-            retained: None,
             retained_stale: true,
-            members: Vec::new(),
-            members_polled_at: 0,
-            topic_polled_at: 0,
-            draft: Draft::default(),
-            first_unread: None,
-            highlighted: None,
-            skipped: 0,
-            undrawn: 0,
-            server: None,
-            pinned: false,
+            ..Conversation::default()
         }
     }
 
@@ -195,20 +176,23 @@ impl Conversation {
         self.scroll.is_following() && self.scrollback.newer.is_none()
     }
 
-    /// Returns the pattern if the conversation is for one with wildcards.
-    pub(crate) fn wildcard(&self) -> Option<&Pattern> {
+    /// Returns the subscribed channel or pattern, if the conversation is for one.
+    pub(crate) fn pattern(&self) -> Option<&Pattern> {
         match &self.kind {
-            ConversationKind::Channel(pattern) if pattern.has_wildcards() => Some(pattern),
+            ConversationKind::Channel(pattern) => Some(pattern),
             _ => None,
         }
     }
 
+    /// Returns the pattern if the conversation is for one with wildcards.
+    pub(crate) fn wildcard(&self) -> Option<&Pattern> {
+        self.pattern().filter(|pattern| pattern.has_wildcards())
+    }
+
     /// Returns the channel whose history can be paged through, if any. A pattern has none.
     pub(crate) fn history_channel(&self) -> Option<&str> {
-        match &self.kind {
-            ConversationKind::Channel(pattern) if !pattern.has_wildcards() => {
-                Some(pattern.as_str())
-            }
+        match self.pattern() {
+            Some(pattern) if !pattern.has_wildcards() => Some(pattern.as_str()),
             _ => self.direct_channel.as_deref(),
         }
     }
@@ -216,30 +200,23 @@ impl Conversation {
     /// Returns the channel or pattern under which the hub counts the unread messages, if it does.
     /// Only this client counts those of the hub's own event channels.
     pub(crate) fn synced_channel(&self) -> Option<&str> {
-        match &self.kind {
-            ConversationKind::Channel(pattern) => {
-                Some(pattern.as_str()).filter(|name| !is_system_channel(name))
-            }
-            _ => self.direct_channel.as_deref(),
+        match self.pattern() {
+            Some(pattern) => Some(pattern.as_str()).filter(|name| !is_system_channel(name)),
+            None => self.direct_channel.as_deref(),
         }
     }
 
     /// Returns `true` if the messages of `channel` belong in this conversation.
     pub(crate) fn includes(&self, channel: &str) -> bool {
-        match &self.kind {
-            ConversationKind::Channel(pattern) => pattern.matches(channel),
-            _ => self.direct_channel.as_deref() == Some(channel),
+        match self.pattern() {
+            Some(pattern) => pattern.matches(channel),
+            None => self.direct_channel.as_deref() == Some(channel),
         }
     }
 
     /// Returns the channel name, or `None` if the conversation is not for exactly one channel.
     pub(crate) fn channel(&self) -> Option<String> {
-        match &self.kind {
-            ConversationKind::Channel(pattern) => pattern
-                .to_channel()
-                .map(|channel| channel.as_str().to_owned()),
-            _ => None,
-        }
+        Some(self.pattern()?.to_channel()?.as_str().to_owned())
     }
 
     /// Returns the recipient of text typed in this conversation.

@@ -58,7 +58,7 @@ pub(crate) enum EntryKind {
 }
 
 /// A channel message or direct message, prepared for display.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ChatMessage {
     /// The sender's name.
     pub from: Box<str>,
@@ -166,21 +166,8 @@ impl ChatMessage {
         ChatMessage {
             from: from.into(),
             data,
-            channel: None,
-            id: None,
-            origin_seq: None,
-            missing_before: 0,
-            own: false,
-            unread: false,
-            deleted: false,
-            mention: false,
-            important: false,
-            notifies: None,
-            alert: None,
             priority: DEFAULT_PRIORITY,
-            prefix: "".into(),
-            suffix: "".into(),
-            json_cache: JsonCache::default(),
+            ..ChatMessage::default()
         }
     }
 
@@ -228,11 +215,8 @@ impl ChatMessage {
     /// Returns the payload as syntax-highlighted JSON.
     pub(crate) fn highlighted_json(&self, expanded: bool) -> Rc<HighlightedText> {
         let raw = self.data.get();
-        if let Some((_, highlighted)) = self
-            .json_cache
-            .borrow()
-            .as_ref()
-            .filter(|(cached_expanded, _)| *cached_expanded == expanded)
+        if let Some((is_expanded, highlighted)) = &*self.json_cache.borrow()
+            && *is_expanded == expanded
         {
             return highlighted.clone();
         }

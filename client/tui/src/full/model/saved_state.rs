@@ -85,25 +85,17 @@ impl StateStore {
     }
 
     fn open_in(dir: Option<PathBuf>, server: &str) -> (StateStore, SavedState) {
-        let file = dir
-            .as_deref()
-            .and_then(|dir| read_file(dir).ok())
-            .flatten()
-            .unwrap_or_default();
-        let entry = file
-            .servers
-            .into_iter()
-            .find(|entry| entry.server == server);
+        let file = dir.as_deref().and_then(|dir| read_file(dir).ok()?);
+        let mut entries = file.unwrap_or_default().servers.into_iter();
+        let entry = entries.find(|entry| entry.server == server);
         let saved = entry.map(ServerEntry::into_state).unwrap_or_default();
-        (
-            StateStore {
-                dir,
-                server: server.to_owned(),
-                saved: saved.clone(),
-                failure_reported: false,
-            },
-            saved,
-        )
+        let store = StateStore {
+            dir,
+            server: server.to_owned(),
+            saved: saved.clone(),
+            failure_reported: false,
+        };
+        (store, saved)
     }
 
     /// Saves `state` if it has changed. If several saves fail in a row, only the first returns an
@@ -219,20 +211,18 @@ pub(crate) fn recent_messages<'a>(
     newest_first: impl Iterator<Item = (i64, &'a str, &'a str)>,
 ) -> Vec<SavedMessage> {
     let mut budget = MAX_MESSAGES_BYTES;
-    // Skip oversized messages instead of stopping at them.
-    let fits = |(_, from, data): &(i64, &str, &str)| {
-        let remaining = budget.checked_sub(from.len() + data.len());
-        budget = remaining.unwrap_or(budget);
-        remaining.is_some()
-    };
-    let messages = newest_first.take(MAX_MESSAGES).filter(fits);
-    let mut messages: Vec<SavedMessage> = messages
-        .map(|(at, from, data)| SavedMessage {
-            at,
-            from: from.to_owned(),
-            data: data.to_owned(),
-        })
-        .collect();
+    let mut messages = Vec::new();
+    for (at, from, data) in newest_first.take(MAX_MESSAGES) {
+        // Skip oversized messages instead of stopping at them.
+        if let Some(remaining) = budget.checked_sub(from.len() + data.len()) {
+            budget = remaining;
+            messages.push(SavedMessage {
+                at,
+                from: from.to_owned(),
+                data: data.to_owned(),
+            });
+        }
+    }
     messages.reverse();
     messages
 }

@@ -139,13 +139,11 @@ impl Viewport<'_> {
 
     /// Lays out the entry at `index` and returns its rows.
     fn entry_rows(&self, index: usize) -> Vec<ScreenRow> {
-        let previous = index
-            .checked_sub(1)
-            .and_then(|previous| self.scrollback.get(previous));
-        self.scrollback
-            .get(index)
-            .map(|entry| layout_entry(entry, previous, &self.options))
-            .unwrap_or_default()
+        let Some(entry) = self.scrollback.get(index) else {
+            return Vec::new();
+        };
+        let previous = index.checked_sub(1).and_then(|i| self.scrollback.get(i));
+        layout_entry(entry, previous, &self.options)
     }
 
     /// Returns the number of rows of the anchor's entry that are not hidden below the viewport.

@@ -14,7 +14,7 @@ const EXPIRED_LABEL: &str = "older messages have expired";
 const MAX_BYTES: usize = 8 << 20;
 
 /// The entries of one conversation, oldest first.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Scrollback {
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -39,13 +39,9 @@ pub(crate) enum Evict {
 impl Scrollback {
     pub(crate) fn new(max_entries: usize) -> Self {
         Scrollback {
-            entries: VecDeque::new(),
-            bytes: 0,
             next_id: 1,
             max_entries: max_entries.max(1),
-            older: None,
-            newer: None,
-            max_fetched: None,
+            ..Scrollback::default()
         }
     }
 
@@ -140,11 +136,8 @@ impl Scrollback {
             self.max_fetched = self.max_fetched.max(Some(id));
 
             let is_earlier = |entry: &Entry| entry.message_id().is_some_and(|other| other < id);
-            let start = self
-                .entries
-                .iter()
-                .rposition(is_earlier)
-                .map_or(0, |i| i + 1);
+            let previous = self.entries.iter().rposition(is_earlier);
+            let start = previous.map_or(0, |index| index + 1);
             // Entries without an id, such as notices, can be ordered only by time.
             let notices = self
                 .entries

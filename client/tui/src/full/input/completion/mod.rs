@@ -335,12 +335,7 @@ fn name_candidates(
 ) -> Vec<Candidate> {
     let mut best = best_matches(prefix, list);
     // Sort an exact match first and generated names last.
-    best.sort_by_key(|name| {
-        (
-            !name.eq_ignore_ascii_case(prefix),
-            name.starts_with("anon-"),
-        )
-    });
+    best.sort_by_key(|it| (!it.eq_ignore_ascii_case(prefix), it.starts_with("anon-")));
     best.into_iter()
         .map(|name| Candidate {
             text: format!("{sigil}{}{suffix}", text::quoted(name)),
@@ -454,17 +449,13 @@ impl CompletionMenu {
     /// candidate. Returns the original line and cursor if nothing is selected.
     pub(crate) fn apply(&self) -> (String, usize) {
         let Completions { start, end, .. } = self.completion;
-        match (
-            self.selected(),
-            self.line.get(..start),
-            self.line.get(end..),
-        ) {
-            (Some(candidate), Some(before), Some(after)) => (
-                format!("{before}{}{after}", candidate.text),
-                start + candidate.text.len(),
-            ),
-            _ => (self.line.clone(), self.cursor),
+        if let Some(Candidate { text, .. }) = self.selected()
+            && let Some(before) = self.line.get(..start)
+            && let Some(after) = self.line.get(end..)
+        {
+            return (format!("{before}{text}{after}"), start + text.len());
         }
+        (self.line.clone(), self.cursor)
     }
 
     /// Clears the selection and returns the original line and cursor.

@@ -73,15 +73,10 @@ pub(super) fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
 /// It is dropped for a symbol such as `!`, where the character itself already shows the effect of
 /// Shift.
 fn normalize_non_uppercase(c: char, modifiers: KeyModifiers) -> Chord {
-    let keep_shift = upper(c).is_some();
-    (
-        KeyCode::Char(c),
-        if keep_shift {
-            modifiers
-        } else {
-            modifiers - KeyModifiers::SHIFT
-        },
-    )
+    match upper(c) {
+        Some(_) => (KeyCode::Char(c), modifiers),
+        None => (KeyCode::Char(c), modifiers - KeyModifiers::SHIFT),
+    }
 }
 
 /// Returns the lowercase form of an uppercase letter, if the case mapping is one-to-one.
@@ -122,12 +117,9 @@ pub(crate) fn parse_key(text: &str) -> Result<Chord, String> {
         rest = tail;
     }
 
-    let named = NAMES
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(rest))
-        .map(|(_, code)| *code);
-    if let Some(code) = named {
-        return Ok(normalize(code, modifiers));
+    let mut named = NAMES.iter();
+    if let Some((_, code)) = named.find(|(name, _)| name.eq_ignore_ascii_case(rest)) {
+        return Ok(normalize(*code, modifiers));
     }
     if let Some(c) = single_char(rest.chars()) {
         if c.is_control() || c.is_whitespace() {
@@ -163,15 +155,10 @@ pub(crate) fn parse_key(text: &str) -> Result<Chord, String> {
 /// Splits `text` into a leading modifier, such as `ctrl-`, and the remainder. Returns `None` if
 /// there is no modifier or nothing follows it.
 fn strip_modifier(text: &str) -> Option<(KeyModifiers, &str)> {
-    MODIFIERS.iter().find_map(|(name, modifier)| {
-        let front = text
-            .get(..name.len())
-            .filter(|front| front.eq_ignore_ascii_case(name))?;
-        let tail = text[front.len()..]
-            .strip_prefix('-')
-            .filter(|tail| !tail.is_empty())?;
-        Some((*modifier, tail))
-    })
+    let (front, tail) = text.split_once('-').filter(|(_, tail)| !tail.is_empty())?;
+    let mut modifiers = MODIFIERS.iter();
+    let (_, modifier) = modifiers.find(|(name, _)| front.eq_ignore_ascii_case(name))?;
+    Some((*modifier, tail))
 }
 
 /// Formats a chord in the syntax of [`parse_key`].

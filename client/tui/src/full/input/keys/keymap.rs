@@ -21,6 +21,13 @@ pub(crate) struct KeymapError {
     pub message: String,
 }
 
+impl KeymapError {
+    fn new(action: &str, message: String) -> Self {
+        let action = action.to_owned();
+        KeymapError { action, message }
+    }
+}
+
 /// One row of the key help.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HelpLine {
@@ -46,17 +53,14 @@ impl Keymap {
     pub(crate) fn with_overrides(
         overrides: &BTreeMap<String, Vec<String>>,
     ) -> Result<Keymap, KeymapError> {
+        let names = || BINDINGS.iter().map(|binding| binding.name);
         for action in overrides.keys() {
-            if !BINDINGS.iter().any(|binding| binding.name == action) {
-                let message =
-                    match closest_match(action, BINDINGS.iter().map(|binding| binding.name)) {
-                        Some(suggestion) => format!("unknown action; did you mean {suggestion}?"),
-                        None => "unknown action; see the terminal guide for the list".to_owned(),
-                    };
-                return Err(KeymapError {
-                    action: action.clone(),
-                    message,
-                });
+            if !names().any(|name| name == action) {
+                let message = match closest_match(action, names()) {
+                    Some(suggestion) => format!("unknown action; did you mean {suggestion}?"),
+                    None => "unknown action; see the terminal guide for the list".to_owned(),
+                };
+                return Err(KeymapError::new(action, message));
             }
         }
 
@@ -80,15 +84,9 @@ impl Keymap {
                     } else {
                         (other, binding)
                     };
-                    let message = format!(
-                        "{} is already bound to {}",
-                        format_key(*conflict),
-                        conflicting.name
-                    );
-                    return Err(KeymapError {
-                        action: reported.name.to_owned(),
-                        message,
-                    });
+                    let key = format_key(*conflict);
+                    let message = format!("{key} is already bound to {}", conflicting.name);
+                    return Err(KeymapError::new(reported.name, message));
                 }
             }
         }
@@ -117,11 +115,10 @@ impl Keymap {
         // With Alt, an uppercase letter is more likely due to Caps Lock than to Shift.
         let may_be_caps_lock =
             modifiers.contains(KeyModifiers::ALT) && matches!(code, KeyCode::Char(_));
-        lookup(modifiers).or_else(|| {
-            may_be_caps_lock
-                .then(|| lookup(modifiers - KeyModifiers::SHIFT))
-                .flatten()
-        })
+        match lookup(modifiers) {
+            None if may_be_caps_lock => lookup(modifiers - KeyModifiers::SHIFT),
+            action => action,
+        }
     }
 
     /// Returns the display names of the keys bound to `action`.
@@ -180,10 +177,7 @@ fn resolve_chords(
     binding: &Binding,
     configured: Option<&Vec<String>>,
 ) -> Result<Vec<Chord>, KeymapError> {
-    let error = |message: String| KeymapError {
-        action: binding.name.to_owned(),
-        message,
-    };
+    let error = |message| KeymapError::new(binding.name, message);
     let Some(keys) = configured else {
         return default_chords(binding).map_err(error);
     };

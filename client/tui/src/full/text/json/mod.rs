@@ -148,15 +148,10 @@ pub(crate) fn expanded(raw: &str) -> HighlightedText {
         }
     }
 
-    if let Some(more) = lines
-        .checked_sub(MAX_EXPANDED_LINES)
-        .filter(|more| *more > 0)
-    {
+    if lines > MAX_EXPANDED_LINES {
+        let more = pluralize(lines - MAX_EXPANDED_LINES, "more line");
         out.text.push('\n');
-        out.push(
-            &format!("… {}", pluralize(more, "more line")),
-            Highlight::Punctuation,
-        );
+        out.push(&format!("… {more}"), Highlight::Punctuation);
     }
     out
 }
@@ -235,10 +230,8 @@ impl<'a> FoldWriter<'a> {
                 // Reject oversized numbers without measuring their width.
                 _ if token.len() > remaining => false,
                 TokenKind::Comma | TokenKind::Colon => {
-                    self.write(
-                        if kind == TokenKind::Comma { ", " } else { ": " },
-                        Highlight::Punctuation,
-                    );
+                    let piece = if kind == TokenKind::Comma { ", " } else { ": " };
+                    self.write(piece, Highlight::Punctuation);
                     true
                 }
                 _ => {
@@ -293,9 +286,8 @@ impl<'a> FoldWriter<'a> {
             if written > 0 {
                 self.write(", ", Highlight::Punctuation);
             }
-            let Some(end) =
-                self.write_member(pos, limit.saturating_sub(OMITTED_COUNT_COLUMNS), depth)
-            else {
+            let member_limit = limit.saturating_sub(OMITTED_COUNT_COLUMNS);
+            let Some(end) = self.write_member(pos, member_limit, depth) else {
                 self.rollback(checkpoint);
                 let mut lexer = Lexer { raw: self.raw, pos };
                 let omitted = lexer.skip_members();
@@ -307,13 +299,9 @@ impl<'a> FoldWriter<'a> {
                 self.write(&omitted_note, Highlight::Punctuation);
                 return lexer.pos;
             };
-            let mut lexer = Lexer {
-                raw: self.raw,
-                pos: end,
-            };
-            let more = lexer
-                .next()
-                .is_some_and(|(kind, _)| kind == TokenKind::Comma);
+            pos = end;
+            let mut lexer = Lexer { raw: self.raw, pos };
+            let more = matches!(lexer.next(), Some((TokenKind::Comma, _)));
             pos = lexer.pos;
             if !more {
                 break;
@@ -358,12 +346,8 @@ impl<'a> FoldWriter<'a> {
             remaining / 2
         };
         if depth < MAX_FOLDED_DEPTH && budget > OMITTED_COUNT_COLUMNS {
-            return Some(self.write_container(
-                token,
-                contents_start,
-                self.columns + budget,
-                depth + 1,
-            ));
+            let limit = self.columns + budget;
+            return Some(self.write_container(token, contents_start, limit, depth + 1));
         }
 
         let piece = format!("{token}…{members}{}", if token == "{" { "}" } else { "]" });
