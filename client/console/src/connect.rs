@@ -412,9 +412,10 @@ pub fn host_without_port(server: &str) -> Option<&str> {
 /// Returns the address at which the hub of a [host without a port](host_without_port) is found,
 /// and any other `server` unchanged. Blocks while it probes the ports.
 ///
-/// A saved login decides. Without one, `tls://HOST` is `https://HOST` if only that port is open, as on
-/// a hub with `--domain` or behind a proxy. `HOST` is not: whoever could open port 7411 would make
-/// a script that has always used HTTPS send its token unencrypted.
+/// An address with a saved login takes precedence. Otherwise, `tls://HOST` becomes `https://HOST`
+/// if only the HTTPS port is open, as on a hub with `--domain` or behind a proxy. A bare `HOST` is
+/// not probed: an attacker who opened port 7411 could then downgrade a script from HTTPS to
+/// plaintext, and read its token.
 pub fn locate(server: &str) -> String {
     let Some(host) = host_without_port(server) else {
         return server.to_owned();

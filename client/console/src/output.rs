@@ -81,8 +81,8 @@ impl Output {
     }
 }
 
-/// Prints the result of a command: `value` as one line of JSON if `json` is set, and otherwise
-/// whatever `print` writes.
+/// Prints the result of a command: `value` as one line of JSON if `json` is set, and otherwise the
+/// output of `print`.
 pub fn print_result(
     json: bool,
     value: &impl Serialize,

@@ -117,8 +117,8 @@ pub fn alert_of(message: &Message) -> Option<(u64, AlertState)> {
     Some((message.headers.get(alert::ID)?.parse().ok()?, state))
 }
 
-/// Returns the priority in whose style a message is shown. An open [alert](alert_of) never looks
-/// less urgent than a plain message, and any other never more.
+/// Returns the priority in whose style a message is shown. It is at least the default priority for
+/// an open [alert](alert_of), and at most the default for an acknowledged or resolved one.
 pub fn emphasis(alert: Option<(u64, AlertState)>, priority: u8) -> u8 {
     match alert {
         Some((_, AlertState::Open)) => priority.max(DEFAULT_PRIORITY),

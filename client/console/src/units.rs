@@ -49,8 +49,8 @@ pub fn parse_delay(text: &str) -> Result<Duration, String> {
     })
 }
 
-/// Like [`parse_delay`], for what usually lasts far longer than seconds. A small number needs a unit,
-/// because whoever writes `--every 24` does not mean seconds.
+/// Like [`parse_delay`], for periods of minutes or more. Rejects a positive number below 120
+/// without a unit, because `--every 24` is unlikely to mean seconds.
 pub fn parse_period(text: &str) -> Result<Duration, String> {
     let is_ambiguous = text.parse().is_ok_and(|it: f64| it > 0.0 && it < 120.0);
     match parse_delay(text) {

@@ -479,7 +479,8 @@ async fn retry_loop(shared: &ClientShared) -> Disconnect {
         // that sends them runs in the same task.
         shared.send_buffer.retry_needed.listen().await;
         for round in 0.. {
-            // If the server turns its senders away, the next attempt learns of that.
+            // Limit the delay to one second, so that the client soon notices if the server starts
+            // to turn senders away.
             let delay = shared.options.backoff.delay(round, fastrand::f64());
             rt::sleep(delay.min(Duration::from_secs(1))).await;
             let mut is_retrying = false;

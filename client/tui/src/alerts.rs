@@ -44,7 +44,8 @@ pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
     [summary, format!("acknowledge with {command}")]
 }
 
-/// Acknowledges the occurrences with these `ids`, and says what that has done.
+/// Acknowledges the alerts with these `ids`. Returns a summary that counts the alerts that were
+/// acknowledged, were refused, or have fired again.
 pub(crate) async fn acknowledge(client: &Client, ids: BTreeSet<u64>) -> Result<String, Error> {
     let mut count = 0;
     let mut refused = 0;
@@ -77,7 +78,8 @@ pub(crate) async fn acknowledge(client: &Client, ids: BTreeSet<u64>) -> Result<S
 /// the current channel. `args` is the text after the name of the command `op`.
 ///
 /// A single argument is a channel instead of a key if it starts with `#` or is one of `joined`.
-/// `/ack` is free for this purpose, because the terminal client never receives jobs.
+/// `/ack` replaces the hub's command for acknowledging jobs, which the terminal client never
+/// receives.
 pub(crate) fn expand(op: Op, args: &str, channel: &str, joined: &[String]) -> Option<String> {
     let mut words = split_arguments(args);
     let action = match op {

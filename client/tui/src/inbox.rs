@@ -183,7 +183,8 @@ impl Inbox {
             return Err("the pattern was joined with a group");
         }
 
-        // The new subscription goes last, because only the older ones have every message.
+        // Of several matching subscriptions, only the first one yields a message. Put the new one
+        // last, because it misses the messages that arrive before it is live.
         let mut joined = self.subscriptions.remove(index);
         let replayed = replay(client.clone(), pattern, since);
         joined.source = InboxSource::Replay(serial, replayed.boxed_local());

@@ -75,7 +75,8 @@ impl LocalFile {
     }
 
     /// Uploads the file and sends it to `target` with `text`, or with its name if `text` is empty.
-    /// `is_typed` says whether a person has asked for that, and not a script.
+    /// `is_typed` is `true` in an interactive session, and sets the [`TYPED`] header of a channel
+    /// message.
     pub(crate) async fn send(
         &self,
         client: &Client,

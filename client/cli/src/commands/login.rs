@@ -105,7 +105,7 @@ pub(crate) async fn save_login(
             from_password: false,
         },
         // If an earlier password login saved a token that is still valid, keep that token.
-        // Replacing it would revoke it, and log out whatever else uses it.
+        // Replacing it would revoke it, and log out the other programs that use it.
         (None, Some(previous))
             if previous.from_password
                 && previous.account == account
@@ -238,7 +238,8 @@ pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Fa
         )));
     };
 
-    // The hub can end only a session token without revoking everything that was created with it.
+    // Revoke only a token from a password login. Revoking any other token would also revoke the
+    // credentials that were created with it.
     let notice = if login.from_password {
         let error = revoke_token(&globals, &login).await.err();
         error.map(|error| {

@@ -69,7 +69,7 @@ struct CompletedLine {
 
 type LineFuture = LocalBoxFuture<'static, CompletedLine>;
 
-/// What the interface has subscribed to without a command from the user.
+/// A subscription that the interface has made in the background, without a command from the user.
 enum Subscribed {
     /// Channels that are among the account's conversations.
     Channels(Vec<Pattern>),

@@ -49,7 +49,8 @@ impl ChatSession {
             };
             outcome.lines.splice(..0, ok_line(format, summary));
 
-            // The previous account's channels are no longer of use.
+            // Unsubscribe from the previous account's channels, even if the new ones are
+            // unavailable.
             let opened = open_account.await;
             outcome.changes.push(ChatChange::Feeds(Vec::new()));
             outcome.changes.extend(opened.changes);

@@ -62,7 +62,8 @@ const QUEUE_CAPACITY: usize = 1_000_000;
 pub(crate) async fn connect_interactive(globals: &Globals) -> Result<Client, Failure> {
     let configure = |options: Options| {
         options
-            // The hub recognizes a person by this, and no monitor counts their messages.
+            // This user agent tells the hub that a person is typing, so that monitors do not count
+            // the messages as activity.
             .agent(concat!("hubbub chat ", env!("CARGO_PKG_VERSION")))
             .direct_messages(true)
             .queue_capacity(QUEUE_CAPACITY)

@@ -199,7 +199,8 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
     change_or_preview(globals, Op::Account, params, message, args.dry_run).await
 }
 
-/// Runs an admin's command and prints `message`, or previews that.
+/// Runs a command as an admin and prints `message`. With `is_dry_run`, the hub saves nothing, and
+/// `message` is marked as a preview.
 async fn change_or_preview(
     globals: &Globals,
     op: Op,

@@ -156,7 +156,8 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
     Ok(())
 }
 
-/// Applies `action` to each selected alert. One that the hub refuses does not stop the others.
+/// Applies `action` to each selected alert. If the hub refuses one, continues with the others and
+/// fails at the end.
 async fn change(
     runner: &Runner<'_>,
     action: &str,
@@ -206,7 +207,8 @@ async fn select(
         return Ok(vec![only_one(&candidates, list.truncated)?]);
     };
 
-    // A channel comes first. A script that resolves one must never hit a key of the same name.
+    // If the first name can be a channel or a key, prefer the channel. Only `ack` accepts a key
+    // without a channel, so that `resolve CHANNEL` never resolves an alert whose key is that name.
     let is_key = is_ack && candidates.iter().any(|alert| alert.key == *first);
     let is_listed = list.alerts.iter().any(|alert| alert.channel == *first);
     if is_listed || !is_key && first.parse::<u64>().is_err() {
@@ -404,7 +406,8 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
             outcome,
         }
     });
-    // The sort is stable, so a skip precedes the page that it has brought forward.
+    // The sort is stable, so a skipped recipient is listed before a page that was sent at the same
+    // time.
     let mut rows: Vec<_> = skipped.chain(sent).collect();
     rows.sort_by_key(|row| DateTime::parse_from_rfc3339(row.at).ok());
 
@@ -417,7 +420,8 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
         .render(style)
 }
 
-/// Prints an alert's state after `ack`, `escalate` or `resolve`. Somebody else may have been first.
+/// Prints an alert's state after `ack`, `escalate` or `resolve`. The line says so if the alert was
+/// already in that state.
 fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     let alert = &reply.alert;
     let (state, by) = match alert.state {

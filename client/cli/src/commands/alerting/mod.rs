@@ -61,7 +61,8 @@ async fn require_new(hub: &Runner<'_>, list: Op, noun: &str, name: &str) -> Resu
     Ok(())
 }
 
-/// Runs a command that deletes `what`, or previews that.
+/// Runs a command that deletes the item described by `what`, and prints a confirmation. With
+/// `is_dry_run`, the confirmation is worded as a preview.
 async fn confirm_deletion(
     hub: Runner<'_>,
     op: Op,

@@ -66,7 +66,8 @@ pub(crate) async fn run(globals: &Globals, args: OncallArgs) -> Result<(), Failu
     .await
 }
 
-/// Returns `true` if nobody has begun to set up paging, which is not a problem.
+/// Returns `true` if paging has never been set up: there is only the default policy, and no admin
+/// has a contact method.
 fn is_unconfigured(reply: &OncallReply) -> bool {
     let ([_], [], [problem]) = (&*reply.policies, &*reply.rotations, &*reply.problems) else {
         return false;

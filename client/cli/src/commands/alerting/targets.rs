@@ -1,4 +1,4 @@
-//! What the commands for routes, contact methods and escalation policies have in common.
+//! Options and output shared by the commands for routes, contact methods and escalation policies.
 
 use super::time_cell;
 use crate::commands::messaging::publish::parse_priority;

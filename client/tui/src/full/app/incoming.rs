@@ -145,7 +145,8 @@ impl App {
         let is_direct = conversation.kind.user().is_some();
         let is_wildcard = !is_direct && conversation.name() != message.channel;
         let channel = is_wildcard.then(|| message.channel.as_str().into());
-        // The user's scripts are senders like any other, unless they write to somebody else.
+        // A message under the user's name counts as the user's own only if it was typed, or is a
+        // direct message to another user. Other messages from the user's scripts can notify.
         let is_to_other = (conversation.kind.user()).is_some_and(|name| !self.is_own_name(name));
         let is_typed = message.headers.get(TYPED).is_some();
         let own = self.is_own_name(&message.from) && (is_typed || is_to_other);

@@ -6,8 +6,9 @@ use crate::full::model::entry::{Entry, id_before, parse_timestamp};
 use crate::full::model::paging::{PageBounds, PageSpec};
 use hubbub_client::{Message, MessageId};
 
-/// How long after the last input messages still become read. If it is too long, the hub cancels a
-/// notification that was needed. Matches `server/web/core/attention.js`.
+/// How long after the last input messages still become read. Marking a message as read cancels its
+/// notification, so a longer time would make an absent user miss notifications. Matches
+/// `server/web/core/attention.js`.
 const IDLE_AFTER_MS: u64 = 30_000;
 
 /// The number of messages in a page that is loaded by scrolling: several screens.

@@ -73,7 +73,8 @@ impl App {
             self.effects.extend(additions.map(UiEffect::Query));
         }
 
-        // A new conversation cannot be shown before it is counted, so it does not wait its turn.
+        // A new conversation cannot be shown before it is counted, so it is exempt from the minimum
+        // interval between requests.
         let is_new = |c: &Conversation| c.sync.stale && !c.sync.settled;
         let is_urgent = self.conversations.iter().any(is_new);
         if !self.sync.busy && (is_urgent || self.now >= self.sync.next_count_at) {
@@ -163,7 +164,7 @@ impl App {
         let c = &mut self.conversations[index];
         let counted_from = if self.sync.has_feeds {
             if !std::mem::replace(&mut c.sync.listed, true) {
-                // What was read without the account says nothing about the account.
+                // Discard the marker from before the login, so that the account's marker applies.
                 c.read.marker = None;
             }
             if !c.sync.unsaved {
@@ -210,7 +211,8 @@ impl App {
     pub(super) fn handle_counts_failed(&mut self) {
         self.mark_all_stale();
         self.sync.busy = false;
-        // A reconnect retries at once. Otherwise, one failure may be a coincidence.
+        // Retry at once after the first failure, and with a delay after consecutive ones. A
+        // reconnect resets the delay.
         let is_repeated = std::mem::replace(&mut self.sync.failed, true);
         self.sync.next_count_at = self.now + if is_repeated { COUNT_RETRY_MS } else { 0 };
         for conversation in &mut self.conversations {

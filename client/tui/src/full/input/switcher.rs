@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashSet};
 /// Up to this many matches among the other channels are listed instead of being collapsed.
 const MAX_UNGROUPED_MATCHES: usize = 8;
 
-/// What selecting a row does.
+/// The action of a row of the switcher.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Choice {
     /// Shows the open conversation with this label.
@@ -36,7 +36,7 @@ pub(crate) struct SwitcherItem {
     pub choice: Choice,
 }
 
-/// Everything that the switcher can offer.
+/// The conversations, people and channels that the switcher lists.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     /// Conversations, people and people's channels, in order of preference.

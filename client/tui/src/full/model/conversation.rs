@@ -59,7 +59,7 @@ impl Participant {
     }
 }
 
-/// How a conversation relates to what the hub stores about it.
+/// The state of a conversation's synchronization with the hub.
 #[derive(Debug, Default)]
 pub(crate) struct SyncState {
     /// Whether the first request for its unread counts has completed or failed.

@@ -22,7 +22,7 @@ pub(crate) enum PageSpec {
     After(MessageId),
 }
 
-/// What the history contains beyond the ends of a page.
+/// The cursors of the adjacent pages of history, if there are any.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PageBounds {
     /// The id before which there are older messages.

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 /// one round trip to the hub.
 const MAX_LIVE_MESSAGES: usize = 1_000;
 
-/// What is known about the messages that the user has not read.
+/// A conversation's read marker, and the state from which its unread counts are computed.
 #[derive(Debug, Default)]
 pub(crate) struct ReadState {
     /// The read marker: messages with a greater id are unread.
@@ -41,7 +41,8 @@ impl Conversation {
     }
 
     /// Starts counting at the first live message of a channel that was just joined without an
-    /// account. The hub's first marker is its newest message, and may have overtaken that one.
+    /// account. The hub sets the initial marker to its newest message, which may be `id` or a later
+    /// one. The marker is then moved back to just before `id`.
     pub(crate) fn start_at_first_message(&mut self, id: Option<MessageId>) {
         let read = &mut self.read;
         let was_overtaken = std::mem::take(&mut read.is_provisional) && id <= read.marker;
