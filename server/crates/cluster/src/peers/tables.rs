@@ -4,7 +4,8 @@
 //! Each table has a digest that does not depend on the order of its rows. Heartbeats carry the
 //! digests, so that peers can verify their replicas.
 
-use hubbub_hub::Owner;
+use hubbub_hub::{Interest, Owner};
+use hubbub_services::Offer;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 
@@ -39,14 +40,71 @@ pub struct ClosedRow {
     pub messages_out: u64,
 }
 
-/// Returns the 64-bit FNV-1a hash of an entry's JSON, which is the same on all servers.
+/// A value that can be stored in a [`ReplicatedTable`].
+pub trait TableRow: PartialEq {
+    /// Hashes the fields that a replica must match. The result must be stable across servers and
+    /// releases.
+    fn digest(&self, hasher: &mut Fnv);
+}
+
+impl TableRow for Interest {
+    fn digest(&self, hasher: &mut Fnv) {
+        hasher.write_u64(u64::from(self.ungrouped));
+        for (group, members) in &self.groups {
+            hasher.write_str(group);
+            hasher.write_u64(u64::from(*members));
+        }
+    }
+}
+
+impl TableRow for Offer {
+    fn digest(&self, hasher: &mut Fnv) {
+        hasher.write_str(&self.description);
+        hasher.write_u64(u64::from(self.providers));
+    }
+}
+
+impl TableRow for ClientRow {
+    fn digest(&self, hasher: &mut Fnv) {
+        hasher.write_str(&self.name);
+        hasher.write_u64(self.since_ms as u64);
+        if let Some(account) = &self.account {
+            hasher.write_str(account);
+        }
+    }
+}
+
+/// A 64-bit FNV-1a hasher, chosen because its output is the same on all servers.
 ///
-/// FNV is not collision resistant, but a collision here only delays a resync.
-fn digest_of(key: &str, row: &impl Serialize) -> u64 {
-    let json = serde_json::to_vec(&(key, row)).expect("rows serialize to JSON");
-    json.into_iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
+/// It is not collision resistant, but a collision here only delays a resync.
+pub struct Fnv(u64);
+
+impl Fnv {
+    fn new() -> Fnv {
+        Fnv(0xcbf2_9ce4_8422_2325)
+    }
+
+    fn write(&mut self, data: &[u8]) {
+        for byte in data {
+            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+        }
+    }
+
+    fn write_str(&mut self, value: &str) {
+        self.write(value.as_bytes());
+        self.write(&[0xff]);
+    }
+
+    fn write_u64(&mut self, value: u64) {
+        self.write(&value.to_be_bytes());
+    }
+}
+
+fn digest_of(key: &str, row: &impl TableRow) -> u64 {
+    let mut hash = Fnv::new();
+    hash.write_str(key);
+    row.digest(&mut hash);
+    hash.0
 }
 
 /// A map of rows with an incrementally maintained digest.
@@ -68,7 +126,7 @@ impl<R> Default for ReplicatedTable<R> {
     }
 }
 
-impl<R: PartialEq + Serialize> ReplicatedTable<R> {
+impl<R: TableRow> ReplicatedTable<R> {
     /// Sets a row, or removes it if `row` is `None`. Returns whether the table changed and, if so,
     /// the previous row.
     pub fn set(&mut self, key: &str, row: Option<R>) -> (bool, Option<R>) {
@@ -129,7 +187,6 @@ impl<R: PartialEq + Serialize> ReplicatedTable<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_hub::Interest;
     use proptest::prelude::*;
 
     fn interest(ungrouped: u32) -> Interest {
