@@ -328,7 +328,10 @@ impl ReplayFilter {
         }
 
         if self.windows.len() >= MAX_SENDERS
-            && let Some((&oldest, _)) = self.windows.iter().min_by_key(|(_, it)| it.last_used)
+            && let Some((&oldest, _)) = self
+                .windows
+                .iter()
+                .min_by_key(|(_, window)| window.last_used)
         {
             self.windows.remove(&oldest);
         }

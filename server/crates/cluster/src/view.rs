@@ -302,8 +302,10 @@ impl ClusterView {
     /// Returns the names of the linked peers that are not draining.
     pub fn serving_peer_names(&self) -> Vec<Arc<str>> {
         let mut peers = self.peers.all();
-        for status in self.members.lock().iter().filter(|it| it.load.draining) {
-            peers.retain(|peer| peer.member.id != status.member.id);
+        for status in self.members.lock().iter() {
+            if status.load.draining {
+                peers.retain(|peer| peer.member.id != status.member.id);
+            }
         }
         peers.iter().map(|peer| peer.name.clone()).collect()
     }

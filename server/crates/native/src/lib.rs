@@ -97,7 +97,7 @@ impl PendingBatch<'_> {
     fn is_for(&self, grant: &PublishGrant) -> bool {
         self.grant
             .as_ref()
-            .is_some_and(|it| it.is_same_channel(grant))
+            .is_some_and(|current| current.is_same_channel(grant))
     }
 }
 

@@ -471,8 +471,14 @@ impl Writer {
         loop {
             let mut chunk = match recipient.outbox().next_chunk(completed) {
                 NextWrite::Chunk(chunk) => chunk,
-                NextWrite::Idle => break recipient.on_drained(),
-                NextWrite::Ended => break shutdown_write(recipient),
+                NextWrite::Idle => {
+                    recipient.on_drained();
+                    break;
+                }
+                NextWrite::Ended => {
+                    shutdown_write(recipient);
+                    break;
+                }
             };
             let length = chunk.remaining();
             let status = self.try_write(recipient, &mut chunk);
@@ -480,9 +486,13 @@ impl Writer {
             match status {
                 WriteStatus::Complete => completed = chunk,
                 WriteStatus::Blocked => {
-                    break rt::spawn(self.clone().drain(recipient.clone(), chunk));
+                    rt::spawn(self.clone().drain(recipient.clone(), chunk));
+                    break;
                 }
-                WriteStatus::Failed => break abort(recipient),
+                WriteStatus::Failed => {
+                    abort(recipient);
+                    break;
+                }
             }
         }
         bytes

@@ -106,8 +106,10 @@ impl ServiceDispatcher {
     }
 
     pub(super) fn remove_if_unused(&mut self, name: &str) {
-        let is_unused = self.services.get(name).is_some_and(|it| !it.is_offered());
-        if is_unused && find_builtin(name).is_none() {
+        if let Some(service) = self.services.get(name)
+            && !service.is_offered()
+            && find_builtin(name).is_none()
+        {
             self.services.remove(name);
             self.departed.push_back(name.into());
             if self.departed.len() > MAX_DEPARTED {

@@ -87,7 +87,8 @@ impl Service {
         if self.providers.is_empty() && builtin.is_none() {
             return None;
         }
-        let uses_builtin = builtin.is_some_and(|it| !it.replaceable || !self.is_offered());
+        let uses_builtin =
+            builtin.is_some_and(|builtin| !builtin.replaceable || !self.is_offered());
         Some(ServiceInfo {
             name: name.to_owned(),
             description: self.description.clone(),

@@ -94,7 +94,7 @@ impl Membership {
         self.foca.iter_members().any(|m| m.id() == new) && self.on_member_up(now, new)
     }
 
-    /// Forgets the departed members that have expired, and their loads.
+    /// Forgets the departed members that have expired or exceed the limit, and their loads.
     fn prune_departed(&mut self, now: Now) {
         while let Some(run_id) = self.roster.pop_expired(now.instant) {
             if !self.roster.contains(run_id) {

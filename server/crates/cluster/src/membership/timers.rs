@@ -59,7 +59,7 @@ pub(super) struct Timers {
 impl Timers {
     pub(super) fn add(&mut self, deadline: Instant, kind: TimerKind) {
         let index = self.queue.partition_point(|(at, other)| {
-            *at < deadline || *at == deadline && !kind.precedes(other)
+            *at < deadline || (*at == deadline && !kind.precedes(other))
         });
         self.queue.insert(index, (deadline, kind));
     }

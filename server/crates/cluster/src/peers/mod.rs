@@ -204,7 +204,7 @@ impl Peers {
             send(peer, &Control::SnapshotEnd, turn);
             let heartbeat = tables.heartbeat(hub, self.clock_us(turn.now), turn.now);
             send(peer, &heartbeat, turn);
-            if let Some(sent_us) = snapshot.take().and_then(|it| it.pending_heartbeat) {
+            if let Some(sent_us) = snapshot.take().and_then(|sent| sent.pending_heartbeat) {
                 send_heartbeat_ack(hub, peer, sent_us, turn);
             }
             return;
@@ -292,7 +292,8 @@ impl Peers {
 
         let mut rows = Vec::new();
         for pattern in hub.channels.interest.take() {
-            let interest = Some(hub.channels.interest(&pattern)).filter(|it| !it.is_empty());
+            let interest = hub.channels.interest(&pattern);
+            let interest = (!interest.is_empty()).then_some(interest);
             if tables.interest.set(pattern.as_str(), interest.clone()).0 {
                 rows.push(RowUpdate::Interest(pattern.to_string(), interest));
             }

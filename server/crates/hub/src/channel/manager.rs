@@ -485,7 +485,7 @@ impl ChannelManager {
             Some(interests) => interests.clone(),
             None => self.matcher.remote(pattern),
         };
-        let on_peers = remote.iter().map(|it| it.interest.member_count(group));
+        let on_peers = remote.iter().map(|peer| peer.interest.member_count(group));
         self.interest(pattern).member_count(group) + on_peers.sum::<u32>()
     }
 

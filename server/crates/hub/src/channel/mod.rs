@@ -743,7 +743,10 @@ impl ChannelInner {
         let exact = self.remote.iter().flat_map(|interests| interests.iter());
         let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
         let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
-        let groups = interests.clone().map(|it| it.interest.groups.len()).sum();
+        let groups = interests
+            .clone()
+            .map(|entry| entry.interest.groups.len())
+            .sum();
         (remote::forward(batch, interests, served, turn), groups)
     }
 

@@ -142,7 +142,10 @@ impl State {
         id: u64,
         entry: Option<(Weak<Client>, usize)>,
     ) -> Option<Weak<Client>> {
-        let rank = |it: &Network| Some((it.weight, Reverse(*it.connections.keys().next()?), addr));
+        let rank = |network: &Network| {
+            let oldest = *network.connections.keys().next()?;
+            Some((network.weight, Reverse(oldest), addr))
+        };
         let weight = |bytes: usize| bytes / WEIGHT_BYTES + 1;
         let network = self.networks.entry(addr).or_default();
         if let Some(rank) = rank(network) {

@@ -94,7 +94,8 @@ struct Targets<'a>(SmallVec<[ForwardTarget<'a>; 4]>);
 
 impl<'a> Targets<'a> {
     fn get_or_insert(&mut self, peer: &'a Arc<dyn Remote>) -> &mut ForwardTarget<'a> {
-        if let Some(index) = self.0.iter().position(|it| it.peer.key() == peer.key()) {
+        let key = peer.key();
+        if let Some(index) = self.0.iter().position(|target| target.peer.key() == key) {
             return &mut self.0[index];
         }
         self.0.push(ForwardTarget {
@@ -129,7 +130,10 @@ pub(crate) fn forward<'a>(
             receivers += u64::from(interest.ungrouped);
         }
         for group in interest.groups.keys() {
-            if served.as_ref().is_none_or(|it| !it.contains(&**group)) {
+            let is_served = served
+                .as_ref()
+                .is_some_and(|names| names.contains(&**group));
+            if !is_served {
                 candidates.push((group, entry));
             }
         }

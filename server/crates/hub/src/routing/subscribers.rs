@@ -237,9 +237,14 @@ impl Subscribers {
 
     /// Returns up to `limit` subscribers, including group members.
     pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
-        let plain = self.encoding_groups.iter().flat_map(|g| g.clients.values());
-        let members = self.groups.iter().flat_map(|g| g.members.values());
-        let others = members.chain(self.with_handler()).map(|it| &it.client);
+        let plain = self
+            .encoding_groups
+            .iter()
+            .flat_map(|group| group.clients.values());
+        let members = self.groups.iter().flat_map(|group| group.members.values());
+        let others = members
+            .chain(self.with_handler())
+            .map(|member| &member.client);
         plain.chain(others).take(limit).cloned().collect()
     }
 }
