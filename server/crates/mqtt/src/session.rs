@@ -222,7 +222,9 @@ impl LiveSession {
             let message = format!("a client may have at most {max} subscriptions");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
-        state.superseded.retain(|(it, _)| *it != filter.number);
+        state
+            .superseded
+            .retain(|(number, _)| *number != filter.number);
         if existing.is_none() && filter.retained_pending && peers_share_retained {
             state.unconfirmed.insert(filter.number);
         } else if existing.is_none() {

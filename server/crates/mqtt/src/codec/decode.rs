@@ -315,12 +315,15 @@ impl<'a> PacketReader<'a> {
             password: &[],
         };
         if flag(WILL) {
+            let properties = self.message_properties(WILL_DELAY)?;
+            let topic = self.read_utf8()?;
+            let payload = self.read_binary()?;
             connect.will = Some(ApplicationMessage {
+                topic,
                 qos,
                 retain: flag(WILL_RETAIN),
-                properties: self.message_properties(WILL_DELAY)?,
-                topic: self.read_utf8()?,
-                payload: self.read_binary()?,
+                properties,
+                payload,
             });
         }
         if flag(USER_NAME) {
@@ -459,8 +462,10 @@ impl<'a> PacketReader<'a> {
 
     #[inline]
     fn take(&mut self, length: usize) -> Result<&'a [u8]> {
-        let field = self.rest.split_off(..length);
-        field.map_or_else(|| malformed("packet ends in the middle of a field"), Ok)
+        match self.rest.split_off(..length) {
+            Some(field) => Ok(field),
+            None => malformed("packet ends in the middle of a field"),
+        }
     }
 
     #[inline]

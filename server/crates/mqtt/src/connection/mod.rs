@@ -60,7 +60,7 @@ struct ActiveConnection {
     is_closing: bool,
 }
 
-/// What a connection knows about its server's index of persistent sessions, which must be current
+/// A connection's view of its server's index of persistent sessions, which must be current
 /// before a message with QoS 1 or 2 is published.
 #[derive(Clone, Copy, PartialEq)]
 enum IndexState {

@@ -125,8 +125,8 @@ impl ActiveConnection {
                 wire.push_framed(out, |out| out.extend(packets))
             });
         }
-        let message = "the database could not store a message";
         if must_disconnect {
+            let message = "the database could not store a message";
             return Err(MqttError(UNSPECIFIED, message.into()));
         }
         Ok(())

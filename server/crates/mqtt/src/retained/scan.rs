@@ -62,7 +62,10 @@ impl RetainedScan {
         let Some((channel, mut message)) = retained.candidate(&self.search) else {
             return ScanStep::Done;
         };
-        let awaited = self.unsettled.take().filter(|(it, _)| *it == channel);
+        let awaited = self
+            .unsettled
+            .take()
+            .filter(|(awaited, _)| *awaited == channel);
         turn.consume_budget(MESSAGE_COST / 4 * self.search.lookups());
         if self.matches(session, &channel) {
             // Check `is_settled` before `is_superseded`. In the other order, the live message could

@@ -129,7 +129,11 @@ impl SessionWrite {
     fn bytes(&self) -> usize {
         match self {
             SessionWrite::Enqueue(batch) => {
-                let content: usize = batch.messages.iter().map(|(.., it)| it.byte_len()).sum();
+                let content: usize = batch
+                    .messages
+                    .iter()
+                    .map(|(.., message)| message.byte_len())
+                    .sum();
                 content + OVERHEAD_BYTES * (batch.messages.len() + batch.targets.len())
             }
             SessionWrite::Progress(_, QueueProgress { add, update, .. }) => {
@@ -230,7 +234,10 @@ impl WriteBuffer {
     pub(crate) fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<SessionWrite>> {
         let mut transactions = VecDeque::<Vec<SessionWrite>>::new();
         let mut state = self.state.lock();
-        if state.write_at.is_none() || now.is_some() && state.write_at > now {
+        let is_due = state
+            .write_at
+            .is_some_and(|at| now.is_none_or(|now| at <= now));
+        if !is_due {
             return transactions;
         }
         state.write_at = None;

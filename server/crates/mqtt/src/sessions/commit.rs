@@ -125,7 +125,11 @@ fn decode_payloads(write: &SessionWrite) -> Vec<Cow<'_, [u8]>> {
     let SessionWrite::Enqueue(batch) = write else {
         return Vec::new();
     };
-    Vec::from_iter(batch.messages.iter().map(|(.., it)| it.to_bytes()))
+    batch
+        .messages
+        .iter()
+        .map(|(.., message)| message.to_bytes())
+        .collect()
 }
 
 /// Encodes a batch for one target's queue. `payloads` holds the decoded payload of each message.

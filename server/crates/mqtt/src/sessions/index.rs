@@ -318,7 +318,10 @@ impl SessionIndex {
         added: Vec<StoredSubscription>,
     ) {
         let mut subscriptions = session.subscriptions.write();
-        for old in removed.iter().filter_map(|it| subscriptions.remove(it)) {
+        for old in removed
+            .iter()
+            .filter_map(|number| subscriptions.remove(number))
+        {
             self.usage.remove(session.owner, old.bytes());
             for target in old.targets(session) {
                 self.remove_target(&target);

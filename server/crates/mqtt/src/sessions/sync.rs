@@ -434,12 +434,21 @@ impl SessionSync {
 
     /// Returns the keys of the sessions that no longer exist after `changes`.
     fn deleted_keys(&self, changes: &FeedChanges<SessionUpdate>) -> Vec<SessionKey> {
-        let mut keys = Vec::from_iter(changes.deleted.iter().flat_map(|it| SessionKey::parse(it)));
-        if changes.is_snapshot {
-            keys = Vec::from_iter(self.mqtt.index.read().all().iter().map(|it| it.key));
-        }
-        let present = changes.rows.iter().map(|row| &row.session.identity.key);
-        let present: HashSet<_> = present.flat_map(|it| SessionKey::parse(it)).collect();
+        let mut keys: Vec<SessionKey> = if changes.is_snapshot {
+            let indexed = self.mqtt.index.read().all();
+            indexed.iter().map(|session| session.key).collect()
+        } else {
+            changes
+                .deleted
+                .iter()
+                .filter_map(|key| SessionKey::parse(key))
+                .collect()
+        };
+        let present: HashSet<_> = changes
+            .rows
+            .iter()
+            .filter_map(|row| SessionKey::parse(&row.session.identity.key))
+            .collect();
         keys.retain(|key| !present.contains(key));
         keys
     }
