@@ -391,9 +391,10 @@ pub(crate) async fn resolve_all(call: &Arc<OwnedCall>, ids: &[AlertId]) -> Resul
     for ids in ids.chunks(BATCH).map(<[_]>::to_vec) {
         let alerts = call.query(move |sql, _| alerts::load(sql, &ids)).await?;
         let published: Result<Vec<_>> = call.turn(|turn| {
-            let messages = alerts.iter().map(|it| resolution_for_deletion(call, it));
-            messages
-                .map(|it| call.server.publish_hub_message(it, turn))
+            alerts
+                .iter()
+                .map(|alert| resolution_for_deletion(call, alert))
+                .map(|message| call.server.publish_hub_message(message, turn))
                 .collect()
         });
         try_join_all(published?).await?;
@@ -552,12 +553,13 @@ impl Server {
 
         let reload = transition::reloader(alert);
         let changes_acked = change.state == AlertState::Resolved || change.ack_for_s.is_some();
-        let mut message =
-            HubMessage::new(&alert.channel, item, move |sql| {
-                let state = reload(sql)?.map(|alert| alert.state());
-                Ok(state == Some(AlertState::Open)
-                    || state == Some(AlertState::Acked) && changes_acked)
-            });
+        let mut message = HubMessage::new(&alert.channel, item, move |sql| {
+            Ok(match reload(sql)?.map(|alert| alert.state()) {
+                Some(AlertState::Open) => true,
+                Some(AlertState::Acked) => changes_acked,
+                Some(AlertState::Resolved) | None => false,
+            })
+        });
         message.from = change.from;
         message.author.tenant = Some(change.tenant);
         message.author.actor = Some(change.by);

@@ -221,10 +221,8 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     let person = definition.person.clone().unwrap_or_default();
 
     let old_filter = old.as_ref().map(|old| old.filter.clone());
-    definition.conditions = to_json(&arguments::filter(
-        command,
-        &old_filter.unwrap_or_default(),
-    )?);
+    let filter = arguments::filter(command, &old_filter.unwrap_or_default())?;
+    definition.conditions = to_json(&filter);
     if let Some(text) = command.text("after")? {
         definition.after_s =
             arguments::parse_seconds("after", &text, Duration::ZERO..=MAX_FIRST_PAGE_DELAY)?;

@@ -50,7 +50,9 @@ pub(crate) async fn oncall(call: Arc<OwnedCall>) -> Result<Reply> {
     let priority = arguments::priority(command)?;
     let max_bytes = lists::max_bytes(&call.caller)? / 3;
 
-    let read = view(&call, move |it| describe(it, channel.as_deref(), priority));
+    let read = view(&call, move |viewer| {
+        describe(viewer, channel.as_deref(), priority)
+    });
     let mut reply = read.await?;
     reply.truncated = lists::truncate(&mut reply.policies, max_bytes)
         | lists::truncate(&mut reply.rotations, max_bytes)

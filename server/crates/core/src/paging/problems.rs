@@ -328,7 +328,9 @@ impl Inspection<'_> {
         if channels.is_empty() {
             return Ok(None);
         }
-        let names = channels.iter().map(|(it, _)| self.server.public_name(it));
+        let names = channels
+            .iter()
+            .map(|(name, _)| self.server.public_name(name));
         let unpaged = alerts::unpaged(sql, since_ms, MAX_ALERT_MEMBERS)?;
         Ok(Problem::group(
             "unpaged-alerts",
@@ -516,7 +518,9 @@ fn lost_redundancy(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         redundancy::REPLICA => "the database's replica".to_owned(),
         name => format!("the server {name}, which is down or cannot reach the database"),
     });
-    let members = lost.iter().map(|it| Affected::new(it, Consequence::Minor));
+    let members = lost
+        .iter()
+        .map(|name| Affected::new(name, Consequence::Minor));
     Ok(Problem::group(
         REDUNDANCY_KEY,
         "The hub has lost redundancy",

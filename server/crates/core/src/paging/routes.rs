@@ -40,8 +40,9 @@ pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
     let read = call.query(move |sql, call| {
         let table = call.server.delivery.current_table(sql)?;
         let filter = filter.as_ref().map(Pattern::as_str);
-        let is_listed =
-            |source: &Pattern| filter.is_none_or(|it| overlap(it, source.as_str()).is_some());
+        let is_listed = |source: &Pattern| {
+            filter.is_none_or(|filter| overlap(filter, source.as_str()).is_some())
+        };
         let all = table.destinations();
         let listed = all.filter(|route| route.source().is_some_and(is_listed));
         let ids: Vec<_> = listed.map(|it| it.id).take(lists::READ_ROWS).collect();

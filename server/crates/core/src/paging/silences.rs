@@ -26,7 +26,7 @@ use hubbub_store::{Sql, Transaction, Urgency};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a `silence` command does.
+/// The effect of a `silence` command.
 struct Change {
     pattern: Pattern,
     /// The silence to set, unless the command lifts one.

@@ -32,7 +32,9 @@ const RING_INTERVAL: Duration = Duration::from_millis(500);
 /// Starts the tasks. Call this after the server has connected to its peers.
 pub(crate) async fn start(server: &Arc<Server>) {
     let servers = server.cluster.list(&server.hub, Now::read());
-    let is_alone = servers.iter().all(|it| it.is_self || it.state != "alive");
+    let is_alone = servers
+        .iter()
+        .all(|peer| peer.is_self || peer.state != "alive");
     // If this fails, the outage lasts until the next stamp.
     let _ = stamp(server, is_alone).await;
     set_available(server, true);

@@ -24,7 +24,7 @@ pub struct Destination {
     pub was_working: bool,
 }
 
-/// What a destination is for.
+/// The role of a destination: a route, a contact method or the target of a policy.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Purpose {
     /// Forwards the messages of the channels that match a pattern. It belongs to the hub.
@@ -50,14 +50,17 @@ impl Destination {
         let definition = stored.definition;
         let corrupt = |error: serde_json::Error| ProtocolError::bad_argument(error.to_string());
         let author = definition.author.account();
-        let fully = stored.followed.iter().filter(|it| it.1 == NotifyLevel::All);
+        let followed_fully = stored
+            .followed
+            .iter()
+            .filter(|(_, level)| *level == NotifyLevel::All);
         let purpose = match (&definition.source, &definition.person) {
             (Some(source), _) => Purpose::Route(Pattern::parse(source)?),
             (None, Some(person)) => Purpose::ContactMethod {
                 person: person.as_str().into(),
                 is_own: author.is_some_and(|id| id.name.eq_ignore_ascii_case(person)),
                 followed: parse_patterns(stored.followed.iter()),
-                followed_fully: parse_patterns(fully),
+                followed_fully: parse_patterns(followed_fully),
             },
             (None, None) => Purpose::PolicyTarget,
         };

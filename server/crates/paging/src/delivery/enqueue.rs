@@ -169,10 +169,10 @@ pub fn enqueue_messages(
     }
 
     for ((destination, _), batch) in batches {
-        let jobs = batch
+        let jobs: Vec<_> = batch
             .iter()
-            .map(|it| it.delivery.encode(Some(channel), it.item.item()));
-        let jobs = Vec::from_iter(jobs);
+            .map(|pending| pending.delivery.encode(Some(channel), pending.item.item()))
+            .collect();
         write(transaction, destination, &jobs, wakeups)?;
     }
     Ok(())

@@ -152,8 +152,9 @@ impl Forecast {
         while at_ms < end_ms {
             let change_ms = table.next_change_ms(Some(policy), channel, at_ms);
             let mut period = at_ms..change_ms.min(end_ms);
-            let priority = [DEFAULT_ALERT_PRIORITY, 5, 3, 2, 1].into_iter().find(|it| {
-                let selected = table.policies.select(channel, *it, at_ms);
+            let priorities = [DEFAULT_ALERT_PRIORITY, 5, 3, 2, 1];
+            let priority = priorities.into_iter().find(|priority| {
+                let selected = table.policies.select(channel, *priority, at_ms);
                 selected.is_some_and(|selected| selected.name == policy.name)
             });
             let steps = priority.map_or_else(Vec::new, |priority| {
@@ -235,7 +236,7 @@ fn causes(policy: &Policy, steps: &[StepCoverage<'_>], channel: &str) -> BTreeSe
             let is_admins = *reach.recipient == Recipient::Admins;
             let obstacle = match reach.obstacle {
                 // Hours and priority filters are intended, so they are a problem only if nobody is
-                // paged. An unreachable admin is none if the step reaches somebody else.
+                // paged. An unreachable admin is ignored if the step reaches somebody else.
                 Some(Obstacle::OffHours | Obstacle::QuietHours | Obstacle::BelowPriority)
                     if !is_gap =>
                 {

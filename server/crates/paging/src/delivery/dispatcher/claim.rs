@@ -113,9 +113,14 @@ fn lease(
         queue::claim_many(sql, &queues, MAX_CLAIM_BYTES, LEASE_DURATION, order)
     };
     // Pages that people read are leased one at a time, because each may bundle the others.
-    let queues = destinations
-        .iter()
-        .map(|&(it, max_jobs)| (it.id, if it.can_bundle() { 1 } else { max_jobs }));
+    let queues = destinations.iter().map(|&(destination, max_jobs)| {
+        let count = if destination.can_bundle() {
+            1
+        } else {
+            max_jobs
+        };
+        (destination.id, count)
+    });
     let mut leased = claim(queues.collect(), ClaimOrder::Priority)?;
 
     let (queues, slots): (_, Vec<_>) = std::iter::zip(destinations, &mut leased)

@@ -283,7 +283,8 @@ impl Dispatcher {
         let table = self.service.table();
         let now = Now::read();
         self.scheduler.prune(now.instant);
-        self.buckets.retain(|_, it| !it.are_full(now.unix_ms));
+        self.buckets
+            .retain(|_, buckets| !buckets.are_full(now.unix_ms));
         self.unmeasured.retain(|id, _| table.get(*id).is_some());
         self.failing.retain(|id| table.get(*id).is_some());
     }
