@@ -118,7 +118,8 @@ impl MessageCounter {
         let rate = messages as f64 / elapsed.as_secs_f64();
         let text = format!("{messages} messages, {rate:.0}/s");
         // Discard the current bar if it is of the wrong kind.
-        if self.bar.as_ref().and_then(ProgressBar::length).is_some() != fraction.is_some() {
+        let shows_fraction = self.bar.as_ref().is_some_and(|bar| bar.length().is_some());
+        if shows_fraction != fraction.is_some() {
             self.bar = None;
         }
         match fraction {

@@ -233,7 +233,10 @@ impl ClientSession {
     /// in flight, because that attempt may still succeed.
     pub(crate) fn retry_error(&self, id: u64) -> Option<ProtocolError> {
         let resend = self.pending.get(&id)?.resend.as_ref()?;
-        resend.is_rejected.then(|| resend.error.clone())?
+        if !resend.is_rejected {
+            return None;
+        }
+        resend.error.clone()
     }
 
     /// Returns the error of the oldest adopted publish, if any.

@@ -308,7 +308,7 @@ impl Inbox {
     fn remove_revoked(&mut self, notice: &Notice) {
         if let Some(channel) = &notice.channel {
             self.subscriptions
-                .retain(|it| it.pattern.as_str() != channel);
+                .retain(|joined| joined.pattern.as_str() != channel);
         }
         if let Some(service) = &notice.service {
             self.unserve(service);

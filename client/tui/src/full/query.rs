@@ -49,7 +49,8 @@ async fn try_query(client: &Client, query: &HubQuery) -> Result<QueryResult, Err
         }
         HubQuery::Servers => {
             let reply: ServersReply = client.command("servers", ()).await?;
-            let alive = reply.servers.into_iter().filter(|it| it.state == "alive");
+            let servers = reply.servers.into_iter();
+            let alive = servers.filter(|server| server.state == "alive");
             QueryResult::Servers(alive.map(|server| server.name).collect())
         }
         HubQuery::UserServer(name) => {
@@ -124,11 +125,13 @@ async fn try_query(client: &Client, query: &HubQuery) -> Result<QueryResult, Err
         }
         HubQuery::Clients => {
             let reply: ClientsReply = client.command("clients", ()).await?;
-            QueryResult::Clients(reply.clients.into_iter().map(|it| it.name).collect())
+            let names = reply.clients.into_iter().map(|client| client.name);
+            QueryResult::Clients(names.collect())
         }
         HubQuery::Services => {
             let reply: ServicesReply = client.command("services", ()).await?;
-            QueryResult::Services(reply.services.into_iter().map(|it| it.name).collect())
+            let names = reply.services.into_iter().map(|service| service.name);
+            QueryResult::Services(names.collect())
         }
         HubQuery::SetAway(text) => {
             let info: ClientInfo = client.command("whoami", ()).await?;

@@ -262,7 +262,8 @@ impl App {
             |c: &Conversation| is_direct(c) && c.unread == 0 && c.draft.is_empty() && !c.pinned;
         let all = self.conversations.iter().enumerate();
         let candidates = all.filter(|(index, c)| is_idle(c) && *index != self.active_index);
-        let oldest = candidates.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |e| e.timestamp));
+        let oldest =
+            candidates.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.timestamp));
         let Some((index, _)) = oldest else {
             return false;
         };

@@ -180,7 +180,9 @@ impl App {
         let SessionIdentity { account, name, .. } = &self.identity;
         let name = account.as_ref().unwrap_or(name);
         let mentioned = mentions::candidates(Payload::Json(raw));
-        mentioned.iter().any(|it| it.eq_ignore_ascii_case(name))
+        mentioned
+            .iter()
+            .any(|other| other.eq_ignore_ascii_case(name))
     }
 
     pub(super) fn is_own_name(&self, name: &str) -> bool {

@@ -286,6 +286,7 @@ impl App {
             let c = &self.conversations[*index];
             !c.is_muted() && c.unread > 0
         });
+        // `false` sorts first, and the first of equal keys is chosen.
         match unread.min_by_key(|index| self.conversations[*index].mentions == 0) {
             Some(index) => self.activate(index),
             None => self.flash("no unread messages"),

@@ -138,7 +138,9 @@ impl EntryLayout<'_> {
         } else {
             theme.name(from)
         };
-        let is_handled = message.alert.is_some_and(|it| it.1 != AlertState::Open);
+        let is_handled = message
+            .alert
+            .is_some_and(|(_, state)| state != AlertState::Open);
         let text_style = match emphasis(message.alert, message.priority) {
             ..=DEFAULT_PRIORITY if message.important && !is_handled => theme.mention,
             priority => theme.priority(priority),

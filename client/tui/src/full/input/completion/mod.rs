@@ -335,7 +335,12 @@ fn name_candidates(
 ) -> Vec<Candidate> {
     let mut best = best_matches(prefix, list);
     // Sort an exact match first and generated names last.
-    best.sort_by_key(|it| (!it.eq_ignore_ascii_case(prefix), it.starts_with("anon-")));
+    best.sort_by_key(|name| {
+        (
+            !name.eq_ignore_ascii_case(prefix),
+            name.starts_with("anon-"),
+        )
+    });
     best.into_iter()
         .map(|name| Candidate {
             text: format!("{sigil}{}{suffix}", text::quoted(name)),

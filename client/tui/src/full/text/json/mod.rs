@@ -299,8 +299,10 @@ impl<'a> FoldWriter<'a> {
                 self.write(&omitted_note, Highlight::Punctuation);
                 return lexer.pos;
             };
-            pos = end;
-            let mut lexer = Lexer { raw: self.raw, pos };
+            let mut lexer = Lexer {
+                raw: self.raw,
+                pos: end,
+            };
             let more = matches!(lexer.next(), Some((TokenKind::Comma, _)));
             pos = lexer.pos;
             if !more {
