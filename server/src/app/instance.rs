@@ -175,6 +175,7 @@ async fn drain_clients(server: &Server, deadline: Instant) {
         if clients.count() == 0 || !skip_busy {
             break;
         }
+        // After the timeout, a last pass closes the busy clients too.
         skip_busy = rt::timeout_at(force_close_at, progress).await.is_some();
     }
 

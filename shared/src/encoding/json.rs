@@ -35,7 +35,9 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         } else if members[..count].iter().any(|(k, _)| *k == key) {
             key_error.get_or_insert_with(|| format!("duplicate key {}", quote(key)));
         } else if count == MAX_COMMAND_KEYS {
-            key_error.get_or_insert_with(|| format!("a command may have at most {count} keys"));
+            key_error.get_or_insert_with(|| {
+                format!("a command may have at most {MAX_COMMAND_KEYS} keys")
+            });
         } else {
             members[count] = (key, value);
             count += 1;

@@ -123,7 +123,7 @@ pub enum Outgoing<'a> {
     Error(Option<&'a str>, &'a ProtocolError),
 }
 
-/// Something that the hub has taken from a client. `Display` writes the text of the notice.
+/// A subscription or service that the hub has ended. `Display` writes the text of the notice.
 #[derive(Debug, Clone, Copy)]
 pub enum Revocation<'a> {
     /// The subscription to this channel or pattern, which the client may no longer read.

@@ -25,12 +25,15 @@ pub fn encode_response(random: &[u8; RANDOM_LEN]) -> [u8; RESPONSE_LEN] {
 
 /// Decodes two points from four little-endian `u32` values, each mapped linearly onto [-1, 1].
 pub fn decode_points(random: &[u8; RANDOM_LEN]) -> [[f64; 2]; 2] {
-    let (words, _) = random.as_chunks();
-    [[0, 1], [2, 3]].map(|point| {
-        point.map(|index| {
-            f64::from(u32::from_le_bytes(words[index])) / f64::from(u32::MAX) * 2.0 - 1.0
-        })
-    })
+    let (words, _) = random.as_chunks::<4>();
+    let coordinate = |index: usize| {
+        let integer = u32::from_le_bytes(words[index]);
+        f64::from(integer) / f64::from(u32::MAX) * 2.0 - 1.0
+    };
+    [
+        [coordinate(0), coordinate(1)],
+        [coordinate(2), coordinate(3)],
+    ]
 }
 
 #[cfg(test)]

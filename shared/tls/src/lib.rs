@@ -23,7 +23,7 @@ use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 /// If they all have the same name, webpki tries every permutation.
 const MAX_INTERMEDIATES: usize = 4;
 
-/// What is required of a server's certificate. The handshake's signature is always checked.
+/// The requirements for a server's certificate. The handshake's signature is always checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verification {
     /// Nothing, as with psql if it has no root certificate.

@@ -201,11 +201,11 @@ fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolErr
         first.get_or_insert((key, value));
         count += 1;
     });
-    let (Some((key, value)), 1, Ok(()) | Err(ScanError::NumberTooLarge(_))) =
-        (first, count, scanned)
-    else {
+    let is_object = matches!(scanned, Ok(()) | Err(ScanError::NumberTooLarge(_)));
+    if !is_object || count != 1 {
         return Err(invalid());
-    };
+    }
+    let (key, value) = first.ok_or_else(invalid)?;
 
     // A key may contain escapes.
     let quoted_key = format!("\"{key}\"");

@@ -31,7 +31,7 @@ pub struct SendOutcome {
     pub is_outage: bool,
 }
 
-/// What to do after an attempt.
+/// The classification of an attempt, which decides whether it is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// The service accepted the notification.

@@ -102,7 +102,7 @@ impl Sender {
     /// no mail, and blocks for up to [`SEND_TIMEOUT`].
     pub fn probe_mail(&self, providers: &Providers) -> bool {
         let relay = self.relay(providers);
-        relay.is_ok_and(|relay| relay.send(None).verdict == crate::Verdict::Accepted)
+        relay.is_ok_and(|relay| relay.probe().verdict == crate::Verdict::Accepted)
     }
 
     /// Returns the URL under which links to the hub are built.

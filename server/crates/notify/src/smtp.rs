@@ -201,9 +201,17 @@ impl Relay {
         }
     }
 
-    /// Submits a formatted message over a new connection, and returns within the timeout. Without a
-    /// `mail`, only checks that the relay would take one from the hub.
-    pub(crate) fn send(&self, mail: Option<(Address, &[u8])>) -> SendOutcome {
+    /// Submits a formatted message over a new connection. Returns within the timeout.
+    pub(crate) fn send(&self, to: Address, message: &[u8]) -> SendOutcome {
+        self.session(Some((to, message)))
+    }
+
+    /// Checks that the relay would take a mail from the hub, without sending one.
+    pub(crate) fn probe(&self) -> SendOutcome {
+        self.session(None)
+    }
+
+    fn session(&self, mail: Option<(Address, &[u8])>) -> SendOutcome {
         let deadline = clock::now() + self.options.timeout;
         let time_left = || deadline.saturating_duration_since(clock::now());
         let Some(_permit) = self.acquire(deadline) else {

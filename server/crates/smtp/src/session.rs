@@ -46,7 +46,7 @@ pub(crate) struct SmtpSession {
     mail_deadline: Instant,
 }
 
-/// What the session is waiting for.
+/// The input or task that the session is waiting for.
 enum State {
     Command,
     /// The TLS handshake that follows `STARTTLS`.

@@ -73,7 +73,11 @@ pub(super) fn text_if(condition: bool, text: &str) -> &str {
 
 /// Returns ` — TEXT`, or an empty string if there is no text.
 pub(super) fn remark(text: &str) -> String {
-    format!("{}{text}", text_if(!text.is_empty(), " — "))
+    if text.is_empty() {
+        String::new()
+    } else {
+        format!(" — {text}")
+    }
 }
 
 /// Returns the summary of a list: its length, and why it is incomplete. `missing` names the servers

@@ -249,7 +249,7 @@ impl StreamRequest {
     pub(crate) fn scheduled_patterns(&self, request: &HttpRequest<'_>) -> Option<Vec<Pattern>> {
         let is_requested = !matches!(self.since, NtfySince::Now)
             && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
-        let patterns = self.subscriptions.iter().map(|it| it.pattern.clone());
+        let patterns = self.subscriptions.iter().map(|sub| sub.pattern.clone());
         is_requested.then(|| patterns.collect())
     }
 

@@ -130,7 +130,7 @@ impl Protocol for FleetConnection {
             }
         }
         // The assignment of an id restarts the idle timeout.
-        if self.has_work() {
+        if !self.has_seen_id && self.member.has_id() {
             self.has_seen_id = true;
             self.last_activity = turn.now.instant;
         }
@@ -158,7 +158,6 @@ impl Protocol for FleetConnection {
 
     fn deadline(&self) -> Option<Instant> {
         let is_exempt = self.is_closed || self.member.is_queued();
-
         (!is_exempt).then(|| self.last_activity + self.idle_timeout())
     }
 

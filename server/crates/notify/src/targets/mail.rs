@@ -38,7 +38,7 @@ impl Notifier for Mail {
             &self.0,
         )
         .map_err(|error| SendOutcome::rejected(&format!("could not compose the mail: {error}")))?;
-        Ok(relay.send(Some((self.0.clone(), &message.formatted()))))
+        Ok(relay.send(self.0.clone(), &message.formatted()))
     }
 
     fn masked(&self) -> String {

@@ -279,6 +279,7 @@ impl Coordinator {
     fn next_run_name(&mut self, now: Now) -> String {
         let is_invalid = |ch: char| !ch.is_ascii_alphanumeric() && ch != '_';
         let server = self.server.replace(is_invalid, "-");
+        // The first 19 characters of an RFC 3339 time end with the seconds.
         let timestamp = format!("{:.19}", now.timestamp().as_str()).replace(['-', ':'], "");
         let name = format!("{server}-{timestamp}Z");
         let number = if self.last_run_name.0 == name {
