@@ -309,8 +309,8 @@ impl AccessControl {
         })
     }
 
-    /// Returns `true` if `test` accepts the restrictions of the caller's token, if it has any, and
-    /// the caller's rules, unless it has the admin role.
+    /// Returns `true` if `test` accepts both the restrictions of the caller's token and the
+    /// caller's rules. An unrestricted token skips the first test, and an admin skips the second.
     fn test_rules<'a>(
         &self,
         cache: &'a AclCache,
@@ -644,7 +644,9 @@ impl AccessControl {
         now_ms: i64,
     ) -> (bool, String) {
         let cache = self.cache();
-        let login = cache.password_principal(grantee).map(|it| self.login(it));
+        let login = cache
+            .password_principal(grantee)
+            .map(|principal| self.login(principal));
         let login = login.as_ref();
         if let Err(error) = cache.check_not_banned(grantee, now_ms) {
             return (false, error.message.into_owned());

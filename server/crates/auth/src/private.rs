@@ -19,12 +19,15 @@ impl AclCache {
     /// Returns `true` if `subject` is a private channel, and the caller is neither one of its
     /// members nor an admin.
     pub(super) fn is_outsider(&self, login: Option<&Login>, subject: &Subject) -> bool {
+        if subject.kind != SubjectKind::Channel {
+            return false;
+        }
         let Some(channel) = self.private_channel(&subject.pattern) else {
             return false;
         };
         let account = login.and_then(Login::account);
         let is_member = account.is_some_and(|name| channel.has_member(name));
-        subject.kind == SubjectKind::Channel && !is_member && !self.has_admin_role(login)
+        !is_member && !self.has_admin_role(login)
     }
 }
 

@@ -450,7 +450,11 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
         "acl_rule",
         "SELECT grantee, subject, access FROM acl_rule",
         "grantee",
-        |keys| keys.rules.iter().map(|(it, _)| it.clone()).collect(),
+        |keys| keys
+            .rules
+            .iter()
+            .map(|(grantee, _)| grantee.clone())
+            .collect(),
         <(String, String)>::from_row
     );
     for (grantee, (subject, access)) in rules {

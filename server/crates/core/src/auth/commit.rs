@@ -109,7 +109,9 @@ fn adds_rows(cache: &AclCache, changes: &AclChanges) -> bool {
     let mut bans = changes.bans.iter();
     accounts.any(|(name, new)| new.is_some() && cache.account(name).is_none())
         || tokens.any(|(id, new)| new.is_some() && cache.token(id).is_none())
-        || rules.any(|((to, subject), new)| new.is_some() && cache.rule(to, subject).is_none())
+        || rules.any(|((grantee, subject), new)| {
+            new.is_some() && cache.rule(grantee, subject).is_none()
+        })
         || bans.any(|(target, new)| new.is_some() && cache.ban(target).is_none())
 }
 

@@ -210,7 +210,8 @@ impl Server {
         // account.
         let issued_ms = 1000 * not_before_s as i64;
         let account = self.access.cache().account(&name).cloned();
-        let account = account.filter(|it| it.name_reused_ms.is_none_or(|ms| ms < issued_ms));
+        let account =
+            account.filter(|account| account.name_reused_ms.is_none_or(|ms| ms < issued_ms));
         let Some(account) = account else {
             let message = "the certificate names no account, or predates the deletion of an \
                            account of this name";

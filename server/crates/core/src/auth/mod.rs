@@ -535,7 +535,10 @@ pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
         (None, Some(own)) if !call.is_admin() => Some(own.name.to_string()),
         (None, _) => None,
     };
-    if !grantee.as_ref().is_some_and(|it| call.is_own_account(it)) {
+    let is_own = grantee
+        .as_ref()
+        .is_some_and(|name| call.is_own_account(name));
+    if !is_own {
         call.require_admin("viewing the permissions of other accounts")?;
     }
     if let Some(grantee) = &grantee {

@@ -83,7 +83,7 @@ pub struct AuthorizationRequest {
     verifier: String,
 }
 
-/// What a browser presents when it returns from the provider.
+/// The values that a browser presents when it returns from the provider.
 #[derive(Deserialize)]
 pub struct AuthorizationResponse {
     code: String,

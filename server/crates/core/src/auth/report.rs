@@ -210,7 +210,8 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
         }
     }
     let mut sessions = 0;
-    for (id, token) in cache.tokens_of(key).filter(|(_, it)| it.is_active(*now_ms)) {
+    let tokens = cache.tokens_of(key);
+    for (id, token) in tokens.filter(|(_, token)| token.is_active(*now_ms)) {
         let name = token.describe(id);
         if token.is_session() {
             sessions += 1;
@@ -268,10 +269,10 @@ fn added_by(
         }
     }
     let mut targets = Vec::new();
-    for it in change.table.destinations() {
-        let row = &it.definition;
-        if !row.is_device && is_listed(&row.author, row.token.as_deref(), it.person()) {
-            targets.push(describe_destination(it));
+    for destination in change.table.destinations() {
+        let row = &destination.definition;
+        if !row.is_device && is_listed(&row.author, row.token.as_deref(), destination.person()) {
+            targets.push(describe_destination(destination));
         }
     }
     let entries = acl::authored_by(sql, name, token)?;

@@ -508,7 +508,11 @@ impl UpdatePlan {
     /// but the hub's.
     fn check_quota(&self, sql: &mut dyn Sql) -> SqlResult<()> {
         self.reservation.as_ref().map_err(ProtocolError::clone)?;
-        let (Some(identity), false) = (&self.privileges.identity, self.is_default) else {
+        if self.is_default {
+            return Ok(());
+        }
+        // An admin has no identity.
+        let Some(identity) = &self.privileges.identity else {
             return Ok(());
         };
         let tenant = self.tenant;

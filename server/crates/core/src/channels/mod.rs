@@ -62,7 +62,10 @@ impl Server {
         let login = login.as_deref();
         for subscription in subscriptions {
             let pattern = subscription.pattern.as_str();
-            let filter = subscription.handler.as_ref().and_then(|it| it.filter());
+            let filter = subscription
+                .handler
+                .as_ref()
+                .and_then(|handler| handler.filter());
             if filter.is_some() && access.may_read_some_channels(login, pattern) {
                 continue;
             }

@@ -223,7 +223,9 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
         (Some(server), _) => {
             let targets = peer_by_name(local_server, server)?;
             let mut locations = remote.iter();
-            let Some(location) = locations.find(|it| it.server.eq_ignore_ascii_case(server)) else {
+            let Some(location) =
+                locations.find(|location| location.server.eq_ignore_ascii_case(server))
+            else {
                 // The peer may not have announced the client yet.
                 return Ok(UserConnections {
                     name: bare_name.to_owned(),
@@ -254,7 +256,10 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
         local.clear();
     }
     remote.retain(|location| location.owner == owner);
-    let peers: Vec<_> = remote.iter().filter_map(|it| it.peer.clone()).collect();
+    let peers: Vec<_> = remote
+        .iter()
+        .filter_map(|location| location.peer.clone())
+        .collect();
     if local.is_empty()
         && peers.is_empty()
         && let Some(location) = remote.first()

@@ -220,7 +220,7 @@ impl AmendRequest {
         let is_identified = own.account().is_some() || !self.call.server.access.has_accounts();
         Ok(is_ping
             && is_identified
-            && monitors::get(sql, &self.channel)?.is_some_and(|it| it.owner == Some(own)))
+            && monitors::get(sql, &self.channel)?.is_some_and(|monitor| monitor.owner == Some(own)))
     }
 
     /// Returns `true` if the caller has sent `message`. Once a hub has accounts, a name proves that

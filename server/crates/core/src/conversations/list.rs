@@ -131,7 +131,7 @@ impl UnreadCounter {
         for batch in channels.chunks(CHANNELS_PER_QUERY) {
             let parts = batch
                 .iter()
-                .map(|it| (it.clone(), vec![it.channel.clone()]));
+                .map(|row| (row.clone(), vec![row.channel.clone()]));
             rows.extend(self.query(parts.collect()).await?);
         }
 

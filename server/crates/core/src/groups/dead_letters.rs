@@ -61,7 +61,9 @@ impl DeadLetterQuotas {
             reason: reason.to_owned(),
             attempts,
         };
-        match envelope::update(&metadata, |it: &mut Envelope| it.failure = Some(failure)) {
+        match envelope::update(&metadata, |envelope: &mut Envelope| {
+            envelope.failure = Some(failure)
+        }) {
             Some(metadata) if fits => {
                 groups::dead_letter(sql, lease.job, &metadata).map(|()| StageOutcome::Queued)
             }

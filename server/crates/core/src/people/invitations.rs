@@ -337,7 +337,9 @@ pub fn parse_channels(text: &str) -> std::result::Result<Vec<String>, String> {
     let mut channels = Vec::new();
     let items = text.split(',').map(str::trim);
     for item in items.filter(|item| !matches!(*item, "" | "none")) {
-        let channel = Pattern::parse(item).map_err(|it| it.message)?.to_string();
+        let channel = Pattern::parse(item)
+            .map_err(|error| error.message)?
+            .to_string();
         if is_system_channel(&channel) {
             return Err(format!(
                 "{}: expected a channel such as general",

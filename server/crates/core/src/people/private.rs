@@ -231,7 +231,8 @@ impl PrivacyChange {
         };
         self.add_to(private, changes)?;
         for name in other_followers {
-            if cache.account(name).is_none_or(|it| it.role != Role::Admin) {
+            let role = cache.account(name).map(|account| account.role);
+            if role != Some(Role::Admin) {
                 changes.unfollowed.insert((name.clone(), channel.clone()));
             }
         }
@@ -368,7 +369,7 @@ impl PrivacyChange {
         let monitor = monitors::get(sql, channel)?;
         Ok(StoredUse {
             is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
-            has_other_users: monitor.is_some_and(|it| it.owner.as_ref() != Some(&own))
+            has_other_users: monitor.is_some_and(|monitor| monitor.owner.as_ref() != Some(&own))
                 || alerts::has_other_reporters(sql, channel, call.tenant())?
                 || schedule::has_other_owners(sql, channel, &call.caller.principal().namespace())?,
             has_user_retention: stored.metadata.disk_share.is_some(),

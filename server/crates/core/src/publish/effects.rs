@@ -260,7 +260,7 @@ impl BatchEffects {
         let mut published = Vec::new();
         for (index, record) in records.iter().enumerate() {
             let state = alert_state(channel, &record.item);
-            let (Some(state), false) = (state, is_duplicate(index)) else {
+            let Some(state) = state.filter(|_| !is_duplicate(index)) else {
                 published.push(None);
                 continue;
             };

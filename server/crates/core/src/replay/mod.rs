@@ -75,7 +75,7 @@ impl ReplayStart {
         }
     }
 
-    /// Returns the cursor that the client has sent, if it has.
+    /// Returns the cursor that the client has sent, or `None` for any other start.
     fn client_cursor(self) -> Option<Cursor> {
         match self {
             ReplayStart::AfterClientCursor(cursor) => Some(cursor),
@@ -202,10 +202,10 @@ impl<'a> Replay<'a> {
         let server = &call.server;
         let hub = &server.hub;
         let Cursor { id, position } = start.cursor();
-        let gap_cursor = start.client_cursor();
+        let client_cursor = start.client_cursor();
         let is_peer_id = id.position().is_none() && id.server != hub.channels.history.server();
         let may_be_from_peer =
-            gap_cursor.is_some() && (is_peer_id || server.cluster.peers.has_links());
+            client_cursor.is_some() && (is_peer_id || server.cluster.peers.has_links());
         let allows_for_skew = may_be_from_peer
             && !subscriptions
                 .iter()
@@ -213,7 +213,7 @@ impl<'a> Replay<'a> {
 
         let position = match position {
             Some(position) => position,
-            None if gap_cursor.is_some() && id.position().is_none() => {
+            None if client_cursor.is_some() && id.position().is_none() => {
                 let estimate = Position::from_hlc(rewind(id).hlc);
                 match hub.channels.tail.lock().position_at(id.hlc) {
                     Some(recorded) if may_be_from_peer => recorded.min(estimate),
@@ -228,7 +228,7 @@ impl<'a> Replay<'a> {
             client: &call.client,
             subscriptions,
             start,
-            gap_cursor,
+            gap_cursor: client_cursor,
             allows_for_skew,
             sent_position: position,
             live_position: Position::ZERO,
@@ -407,11 +407,8 @@ impl<'a> Replay<'a> {
         {
             return Ok(());
         }
-        if self
-            .start
-            .client_cursor()
-            .is_none_or(|it| it.position.is_none())
-        {
+        let client_cursor = self.start.client_cursor();
+        if client_cursor.is_none_or(|cursor| cursor.position.is_none()) {
             return Err(read_error());
         }
         self.database_skipped = true;
@@ -534,9 +531,10 @@ impl<'a> Replay<'a> {
         }
         let subscriptions = self.subscriptions.iter();
         let matching = subscriptions.filter(|it| it.pattern.matches(&message.channel));
+        // Prefer a subscription to the channel itself to one with wildcards.
         let (via, number) = match matching.min_by_key(|it| it.pattern.has_wildcards()) {
-            Some(it) if it.pattern.has_wildcards() => (Some(it.pattern.as_str()), it.number),
-            Some(it) => (None, it.number),
+            Some(exact) if !exact.pattern.has_wildcards() => (None, exact.number),
+            Some(wildcard) => (Some(wildcard.pattern.as_str()), wildcard.number),
             None => (None, 0),
         };
         queue_replayed(message, via, number, self.call, turn);

@@ -143,7 +143,11 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
         let mut over_capacity = Vec::new();
         let mut storage_failed = Vec::new();
         for (lease, schedule, receipt) in receipts {
-            let Err(error) = async { receipt?.await }.await else {
+            let published = match receipt {
+                Ok(receipt) => receipt.await,
+                Err(error) => Err(error),
+            };
+            let Err(error) = published else {
                 continue;
             };
             log_failure(&schedule, &error);

@@ -77,7 +77,10 @@ impl Engine {
             history::newest(sql, &name, HlcRange::ALL, 1, 0)
         });
         let newest = newest.await?;
-        let until = newest.iter().next().map_or(Hlc::ZERO, |(_, it)| it.hlc);
+        let until = newest
+            .iter()
+            .next()
+            .map_or(Hlc::ZERO, |(_, letter)| letter.hlc);
         let mut retried = 0;
 
         while let Some(after) = self

@@ -475,13 +475,14 @@ impl PageSearch<'_> {
         // `server + 0` stops the planner from choosing the HLC index.
         let (ids, select_nth, select) = if source == HlcIndex::Durable {
             (
-                self.channels.ids(|it| it.last_hlc > after),
+                self.channels.ids(|channel| channel.last_hlc > after),
                 select_nth!("server + 0 = 0 AND hlc <= $4"),
                 select_keys!("message WHERE channel = ANY($4) AND server + 0 = 0"),
             )
         } else {
             (
-                self.channels.ids(|it| it.write_behind_hlc > after),
+                self.channels
+                    .ids(|channel| channel.write_behind_hlc > after),
                 select_nth!(
                     "server + 0 <> 0
                     AND hlc <= CASE WHEN write_behind_hlc < $4 THEN write_behind_hlc ELSE $4 END"

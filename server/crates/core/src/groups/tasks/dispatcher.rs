@@ -70,7 +70,7 @@ enum JobUpdate {
     Retry(Duration),
     /// Returns the job to the queue immediately.
     Release,
-    /// Has the reason for the last failure, and the number of attempts.
+    /// Dead-letters the job, with the reason for its last failure and the number of attempts.
     DeadLetter(String, u32, DeadLetterQuotas),
 }
 

@@ -75,7 +75,6 @@ async fn last_excess_job(
 async fn evict(server: &Server, group: &ConsumerGroup, last: JobOrder) -> Result<()> {
     loop {
         let id = group.id;
-
         let quotas = server.dead_letter_quotas(group);
         let evict = server.store.transact_without_fsync(move |sql| {
             let mut staged = Vec::new();

@@ -268,7 +268,8 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
 
     let mut version = None;
     if changes.iter().any(Mutation::affects_cache) {
-        let next = *version.insert(feed::advance(sql, FEED)?);
+        let next = feed::advance(sql, FEED)?;
+        version = Some(next);
         let update = "UPDATE mqtt_session SET version = $2 WHERE id = $1";
         sql.execute(update, &[&id, &next.number])?;
         let unsubscribed = changes.iter().filter_map(|change| match change {
