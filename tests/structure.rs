@@ -364,7 +364,7 @@ fn protocols_do_not_depend_on_each_other() {
 fn publishing_has_single_entry_point() {
     let mut callers =
         files_where(|text| text.contains("hub.publish(") || text.contains("channels.publish("));
-    callers.retain(|path| path.starts_with("server") && !path.starts_with("server/crates/hub"));
+    callers.retain(|path| path.starts_with("server") && !path.starts_with("server/crates/broker"));
     assert_eq!(
         callers,
         [Path::new("server/crates/core/src/publish/mod.rs")]
@@ -402,9 +402,9 @@ fn json_values_use_checked_parser() {
 }
 
 #[test]
-fn hub_crate_has_no_io_or_runtime() {
+fn broker_has_no_io_or_runtime() {
     let manifest =
-        std::fs::read_to_string(workspace_root().join("server/crates/hub/Cargo.toml")).unwrap();
+        std::fs::read_to_string(workspace_root().join("server/crates/broker/Cargo.toml")).unwrap();
     for dependency in [
         "async-std",
         "async-io",
@@ -415,10 +415,11 @@ fn hub_crate_has_no_io_or_runtime() {
     ] {
         assert!(
             !manifest.contains(dependency),
-            "the hub depends on {dependency}"
+            "the broker depends on {dependency}"
         );
     }
-    for path in source_files(&workspace_root().join("server/crates/hub/src/lib.rs")).into_keys() {
+    for path in source_files(&workspace_root().join("server/crates/broker/src/lib.rs")).into_keys()
+    {
         let text = std::fs::read_to_string(&path).unwrap();
         let text = text.split("#[cfg(test)]\nmod ").next().unwrap();
         for forbidden in [

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use cap::Cap;
 use clap::ArgMatches;
-use hubbub_hub::quota::memory;
+use hubbub_broker::quota::memory;
 use hubbub_runtime::files;
 use hubbub_runtime::logging::{self, LogFormat};
 use hubbub_server::app::reload::Reloader;

@@ -4,11 +4,11 @@
 //! Protocols never import each other.
 
 use futures::future::BoxFuture;
+use hubbub_broker::Format;
+use hubbub_broker::outbox::format;
 use hubbub_core::Server;
 use hubbub_engine::attachments::Attachments;
 use hubbub_http::{HttpConnection, HttpContext, WebConfig};
-use hubbub_hub::Format;
-use hubbub_hub::outbox::format;
 use hubbub_legacy::{blob, fleet, persistent, points};
 use hubbub_net::listener::{Port, ProtocolDetector, ProtocolFactory};
 use hubbub_runtime::rt;

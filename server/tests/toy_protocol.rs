@@ -5,9 +5,9 @@
 //! `pub CHANNEL TEXT`. They receive `msg NUMBER CHANNEL TEXT`, where `NUMBER` identifies the
 //! subscription, and `no CODE` for errors.
 
+use hubbub_broker::{Client, ClientSubscription, CloseReason, Format, Item, TurnContext};
 use hubbub_core::{Caller, Messages, Server};
 use hubbub_http::WebConfig;
-use hubbub_hub::{Client, ClientSubscription, CloseReason, Format, Item, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
 use hubbub_server::protocols::Protocols;

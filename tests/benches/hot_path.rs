@@ -5,16 +5,16 @@
 
 use divan::counter::{BytesCount, ItemsCount};
 use divan::{Bencher, black_box};
+use hubbub_broker::outbox::block::{Block, EncodedBlock};
+use hubbub_broker::outbox::{NextWrite, Outbox, PushResult, format};
+use hubbub_broker::{
+    ChannelManager, Client, ClientManager, ClientSubscription, DeliveryScope, Item, Now, Publisher,
+    TurnContext,
+};
 use hubbub_cluster::Member;
 use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::link::handshake::{
     Decryptor, Encryptor, HandshakeConfig, Initiator, Responder, take_message,
-};
-use hubbub_hub::outbox::block::{Block, EncodedBlock};
-use hubbub_hub::outbox::{NextWrite, Outbox, PushResult, format};
-use hubbub_hub::{
-    ChannelManager, Client, ClientManager, ClientSubscription, DeliveryScope, Item, Now, Publisher,
-    TurnContext,
 };
 use hubbub_shared::encoding::{
     Decoded, Decoder, Encoding, MessageRef, Payload, PublishPrefix, Utf8Window,

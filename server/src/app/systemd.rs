@@ -1,7 +1,7 @@
 //! systemd integration: socket activation, readiness notification and the watchdog. Does nothing
 //! when not running under systemd.
 
-use hubbub_hub::Hub;
+use hubbub_broker::Hub;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use listenfd::ListenFd;

@@ -4,7 +4,7 @@
 //! was set.
 
 use bytesize::ByteSize;
-use hubbub_hub::{Retention, retention};
+use hubbub_broker::{Retention, retention};
 use hubbub_shared::duration;
 use hubbub_shared::names::{ClientName, Pattern, closest_match, quote};
 use std::fmt::Display;

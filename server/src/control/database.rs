@@ -5,7 +5,7 @@ use super::find::{IN_MEMORY_ERROR, database_dir};
 use super::owner::act_as_owner;
 use crate::config::{ServerSelector, StoreConfig};
 use anyhow::{Context, bail};
-use hubbub_hub::Timestamp;
+use hubbub_broker::Timestamp;
 use hubbub_runtime::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database};
 use hubbub_shared::encoding::escape::hex;
 use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};

@@ -4,8 +4,8 @@
 
 use crate::checks::DeliveryLog;
 use crate::world::{Event, MS, World, trace};
-use hubbub_hub::outbox::{Chunk, NextWrite, format};
-use hubbub_hub::{Client, CloseReason};
+use hubbub_broker::outbox::{Chunk, NextWrite, format};
+use hubbub_broker::{Client, CloseReason};
 use hubbub_native::NativeSession;
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_shared::names::Pattern;

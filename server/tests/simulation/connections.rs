@@ -4,12 +4,12 @@
 //! and its two endpoints observe a close at different times.
 
 use crate::world::{Event, MS, SEC, Time, World, trace};
+use hubbub_broker::Remote;
+use hubbub_broker::outbox::{Chunk, NextWrite};
 use hubbub_cluster::link::arbiter::DialError;
 use hubbub_cluster::link::frame::{self, Frame};
 use hubbub_cluster::link::handshake::RejectCode;
 use hubbub_cluster::{Member, Peer};
-use hubbub_hub::Remote;
-use hubbub_hub::outbox::{Chunk, NextWrite};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -5,6 +5,8 @@
 
 use crate::tasks::Tasks;
 use crate::world::{Event, MS, SEC, Time, World, trace};
+use hubbub_broker::outbox::block::{Block, EncodedBlock};
+use hubbub_broker::{Now, Remote, SysEvent, TurnContext};
 use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::link::frame;
 use hubbub_cluster::membership::{GossipConfig, MemberState};
@@ -13,8 +15,6 @@ use hubbub_cluster::peers::enqueue;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{Load, Member, Peer};
 use hubbub_core::Server;
-use hubbub_hub::outbox::block::{Block, EncodedBlock};
-use hubbub_hub::{Now, Remote, SysEvent, TurnContext};
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -538,7 +538,7 @@ impl World {
             p.links.values().map(|(peer, ..)| peer.clone()).collect()
         });
         for peer in linked_peers {
-            if peer.outbox.close(false, |_| {}) == hubbub_hub::outbox::PushResult::Flush {
+            if peer.outbox.close(false, |_| {}) == hubbub_broker::outbox::PushResult::Flush {
                 let remote: Arc<dyn Remote> = peer;
                 self.flush_peer(host, &remote);
             }

@@ -1,8 +1,8 @@
 //! The MQTT and NATS fuzz harness. It passes a connection's input directly to an in-process server,
 //! without using sockets.
 
+use hubbub_broker::{CloseReason, Now, TurnContext};
 use hubbub_core::Server;
-use hubbub_hub::{CloseReason, Now, TurnContext};
 use hubbub_net::connection_handler::Input;
 use hubbub_server::protocols::Protocols;
 use std::sync::{Arc, LazyLock};

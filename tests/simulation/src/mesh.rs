@@ -3,11 +3,11 @@
 
 use crate::executor::{self, ProcessId};
 use crate::{Pipe, SECOND};
+use hubbub_broker::{Now, TurnContext};
 use hubbub_cluster::link::frame;
 use hubbub_cluster::membership::MemberState;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{ClusterView, Load, Member, Peer};
-use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use std::cell::RefCell;

@@ -1,7 +1,7 @@
 //! An in-memory connection with unbounded buffers.
 
 use crate::executor;
-use hubbub_hub::Stream;
+use hubbub_broker::Stream;
 use hubbub_net::tcp::SocketGuard;
 use hubbub_tests::client::socket::Transport;
 use hubbub_tests::wait::DEFAULT_TIMEOUT;

@@ -9,7 +9,7 @@ mod order;
 mod renewal;
 
 use anyhow::Context;
-use hubbub_hub::quota::Tenant;
+use hubbub_broker::quota::Tenant;
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_net::tls::certificates::ensure_placeholder;
 use hubbub_persistence::Store;

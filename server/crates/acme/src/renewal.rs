@@ -6,7 +6,7 @@
 use crate::client::AuthorityClient;
 use crate::{AcmeConfig, POLL_INTERVAL, order};
 use anyhow::Context;
-use hubbub_hub::Timestamp;
+use hubbub_broker::Timestamp;
 use hubbub_net::tls::certificates::pem_validity;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;

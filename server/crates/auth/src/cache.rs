@@ -5,7 +5,7 @@
 use super::records::{Account, AclChanges, Ban, EVERYONE, Invitation, PrivateChannel, Role, Token};
 use super::reserved_names::ReservedNames;
 use super::rules;
-use hubbub_hub::{AccountId, Principal};
+use hubbub_broker::{AccountId, Principal};
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use hubbub_shared::protocol::error::{Code, ProtocolError};

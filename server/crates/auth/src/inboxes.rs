@@ -4,12 +4,12 @@
 //! must know that ID: a wildcard cannot stand for it, and lists do not show it.
 
 use super::{AccessControl, AclCache};
-use hubbub_hub::Login;
+use hubbub_broker::Login;
 use hubbub_shared::names::{Pattern, is_nats_inbox};
 use hubbub_shared::protocol::access::{Subject, SubjectKind};
 
 impl AccessControl {
-    /// Like [`hubbub_hub::PrivateChannels::matches`], for a pattern that may not have been authorized,
+    /// Like [`hubbub_broker::PrivateChannels::matches`], for a pattern that may not have been authorized,
     /// such as a stored MQTT filter. It matches an inbox only if the caller may subscribe to it.
     pub fn matches(&self, login: Option<&Login>, pattern: &Pattern, channel: &str) -> bool {
         self.private.matches(pattern, channel)

@@ -29,8 +29,8 @@ pub use secrets::{
 pub use visibility::Visibility;
 
 use event_listener::Event;
-use hubbub_hub::quota::TenantLimits;
-use hubbub_hub::{Client, Login, Principal, PrivateChannels};
+use hubbub_broker::quota::TenantLimits;
+use hubbub_broker::{Client, Login, Principal, PrivateChannels};
 use hubbub_shared::names::{
     ClientName, has_prefix, is_dead_letter_channel, is_system_channel, quote, strip_hash,
 };

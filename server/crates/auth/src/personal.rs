@@ -2,7 +2,7 @@
 //! changes to an account's conversations. Rules and the admin role do not apply to them.
 
 use super::AccessControl;
-use hubbub_hub::{AccountId, Login};
+use hubbub_broker::{AccountId, Login};
 use hubbub_shared::names::direct::{self, ACCOUNT_PREFIX, participants};
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
 

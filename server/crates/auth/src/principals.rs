@@ -5,7 +5,7 @@
 
 use super::records::{AclChanges, Invitation, Role};
 use super::{AccessControl, AclCache, not_allowed, secrets};
-use hubbub_hub::{Credential, Login, Principal};
+use hubbub_broker::{Credential, Login, Principal};
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};

@@ -2,11 +2,11 @@
 //!
 //! Privacy only restricts: a caller needs the permission of the rules, and must also be a member or
 //! an admin. It does not affect the authorization of a pattern, because wildcards never match a
-//! private channel (see [`hubbub_hub::PrivateChannels`]).
+//! private channel (see [`hubbub_broker::PrivateChannels`]).
 
 use super::records::{Account, Role};
 use super::{AccessControl, AclCache, rules};
-use hubbub_hub::Login;
+use hubbub_broker::Login;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 
 impl AclCache {

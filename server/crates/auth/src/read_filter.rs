@@ -4,7 +4,7 @@
 //! The filter is consulted for every message batch, so a rule change applies from the next message.
 
 use super::AccessControl;
-use hubbub_hub::{ChannelFilter, Client, Login, TurnContext};
+use hubbub_broker::{ChannelFilter, Client, Login, TurnContext};
 use hubbub_shared::names::{Pattern, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //! transaction makes to them and to the rules.
 
 use super::AclCache;
-use hubbub_hub::{AccountId, Credential, Principal};
+use hubbub_broker::{AccountId, Credential, Principal};
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject};
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,7 +7,7 @@
 use super::OPERATOR_NAME;
 use super::records::Account;
 use super::visibility::HIDDEN_NAME;
-use hubbub_hub::{ANONYMOUS_PREFIX, Principal};
+use hubbub_broker::{ANONYMOUS_PREFIX, Principal};
 use hubbub_shared::names::{HUB_DISPLAY_NAME, fold_case};
 use std::collections::{BTreeSet, HashMap};
 use unicode_normalization::UnicodeNormalization;

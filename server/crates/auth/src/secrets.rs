@@ -6,7 +6,7 @@
 use argon2::password_hash::phc::{Output, Salt};
 use argon2::password_hash::{self, try_generate_salt};
 use argon2::{Algorithm, Argon2, Params, PasswordHash, Version};
-use hubbub_hub::quota::memory;
+use hubbub_broker::quota::memory;
 use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::protocol::access::{
     PING_KEY_PREFIX, SECRET_ALPHABET, SECRET_BYTES, TOKEN_PREFIX,

@@ -17,7 +17,7 @@
 //! throttled, so a misconfigured device affects no other client.
 
 use super::secrets::{constant_time_eq, hash_token};
-use hubbub_hub::quota::network;
+use hubbub_broker::quota::network;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use std::collections::hash_map::{HashMap, RandomState};

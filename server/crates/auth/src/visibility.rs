@@ -5,7 +5,7 @@
 //! then hides the names and totals within the remaining rows.
 
 use super::AccessControl;
-use hubbub_hub::{Login, Principal};
+use hubbub_broker::{Login, Principal};
 use hubbub_shared::names::{HUB_SENDER, RELAY_SENDER};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::delivery::AlertInfo;

@@ -1,6 +1,6 @@
 //! The settings of a cluster.
 
-use hubbub_hub::Now;
+use hubbub_broker::Now;
 use hubbub_net::tls::TlsAcceptor;
 use std::fmt;
 use std::net::SocketAddr;

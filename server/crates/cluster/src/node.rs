@@ -11,7 +11,7 @@ use super::membership::member::{Load, Member};
 use super::membership::{
     GossipConfig, GossipEffect, GossipTraffic, MemberEvent, MemberRef, Membership,
 };
-use hubbub_hub::Now;
+use hubbub_broker::Now;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

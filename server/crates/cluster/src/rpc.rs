@@ -11,7 +11,7 @@ use crate::view::ClusterView;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, join_all};
-use hubbub_hub::{Remote, TurnContext};
+use hubbub_broker::{Remote, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

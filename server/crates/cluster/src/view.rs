@@ -9,7 +9,7 @@ use super::peers::Peers;
 use super::peers::peer::Peer;
 use super::rpc::Targets;
 use hubbub_auth::AccessControl;
-use hubbub_hub::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};
+use hubbub_broker::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_services::Services;
 use hubbub_shared::fingerprint::Fingerprint;
@@ -418,7 +418,7 @@ impl Observer for ClusterView {
             .replicate_client_close(info, info.reason.as_deref().unwrap_or_default(), turn);
     }
 
-    fn batch_committed(&self, batch: &hubbub_hub::MessageBatch<'_>, turn: &mut TurnContext) {
+    fn batch_committed(&self, batch: &hubbub_broker::MessageBatch<'_>, turn: &mut TurnContext) {
         self.peers.send_committed(batch, turn);
     }
 

@@ -3,7 +3,7 @@
 
 use crate::context::Server;
 use crate::publish::incoming::PublishIncoming;
-use hubbub_hub::Now;
+use hubbub_broker::Now;
 use hubbub_shared::clock;
 use hubbub_store::{Error, Replication, Watch};
 use std::sync::Arc;

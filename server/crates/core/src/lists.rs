@@ -5,8 +5,8 @@
 
 use crate::context::{OwnedCall, Result, Server};
 use hubbub_auth::Visibility;
+use hubbub_broker::{ENTRY_COST, Principal, TurnContext};
 use hubbub_cluster::rpc::{Procedure, Responses, Targets};
-use hubbub_hub::{ENTRY_COST, Principal, TurnContext};
 use hubbub_shared::protocol::limits::Limits;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

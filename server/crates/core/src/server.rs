@@ -1,8 +1,8 @@
 //! Commands that inspect or control the server itself.
 
 use super::context::{Call, Outcome, OwnedCall, Result, Server, reply_done};
-use hubbub_hub::quota::memory;
-use hubbub_hub::{Now, Principal};
+use hubbub_broker::quota::memory;
+use hubbub_broker::{Now, Principal};
 use hubbub_shared::protocol::command::{COMMANDS, CommandSpec, Encodings, two_word_aliases};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{

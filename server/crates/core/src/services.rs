@@ -6,8 +6,8 @@ use super::context::{
 };
 use super::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
 use hubbub_auth::Visibility;
+use hubbub_broker::{Client, TurnContext};
 use hubbub_cluster::rpc::Procedure;
-use hubbub_hub::{Client, TurnContext};
 use hubbub_services::NewRequest;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::validate_channel_name;

@@ -3,9 +3,9 @@
 
 #![allow(clippy::unwrap_used)]
 
+use hubbub_broker::outbox::format;
+use hubbub_broker::{Client, TurnContext};
 use hubbub_core::{BlockingTask, Server};
-use hubbub_hub::outbox::format;
-use hubbub_hub::{Client, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
 use hubbub_net::writer::Writer;

@@ -3,8 +3,8 @@
 //! The private types have the same test in their own modules.
 
 use hubbub_auth::records::Role;
-use hubbub_hub::quota::{Tenant, Tier};
-use hubbub_hub::{AccountId, Credential, Principal};
+use hubbub_broker::quota::{Tenant, Tier};
+use hubbub_broker::{AccountId, Credential, Principal};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::{account_key, direct_channel, other_participant};

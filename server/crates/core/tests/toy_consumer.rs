@@ -4,10 +4,10 @@
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
+use hubbub_broker::{Principal, Retention};
 use hubbub_core::{Caller, Server};
 use hubbub_engine::Engine;
 use hubbub_engine::history::{ForwardRead, read_before};
-use hubbub_hub::{Principal, Retention};
 use hubbub_persistence::RetentionPolicy;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::message::{Headers, ItemBuf};

@@ -5,13 +5,13 @@
 use futures::FutureExt;
 use futures::executor::block_on;
 use hubbub_auth::records::{AclChanges, EVERYONE};
+use hubbub_broker::outbox::format;
+use hubbub_broker::quota::{Tenant, Tier};
+use hubbub_broker::{Client, CloseReason, Format, Now, Principal, TurnContext};
 use hubbub_cluster::link::frame::Frame;
 use hubbub_cluster::rpc::{Procedure, Responses};
 use hubbub_cluster::{Member, Peer};
 use hubbub_core::{BlockingTask, Call, Caller, Outcome, Result, Server};
-use hubbub_hub::outbox::format;
-use hubbub_hub::quota::{Tenant, Tier};
-use hubbub_hub::{Client, CloseReason, Format, Now, Principal, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::encoding::Payload;

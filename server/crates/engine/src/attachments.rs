@@ -5,8 +5,8 @@
 use super::Engine;
 use bytes::Bytes;
 use hubbub_auth::random_secret;
-use hubbub_hub::quota::{self, Tenant};
-use hubbub_hub::{ClockMonitor, Now};
+use hubbub_broker::quota::{self, Tenant};
+use hubbub_broker::{ClockMonitor, Now};
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

@@ -2,9 +2,9 @@
 
 use super::conversations::Conversations;
 use super::{Engine, Follower, Hint, POLL_INTERVAL};
+use hubbub_broker::quota::{Quotas, Resource, Tenant};
+use hubbub_broker::{Hub, Now};
 use hubbub_cluster::ClusterView;
-use hubbub_hub::quota::{Quotas, Resource, Tenant};
-use hubbub_hub::{Hub, Now};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::stored_rules;
 use hubbub_runtime::rt;
@@ -241,7 +241,7 @@ impl ChannelSync {
     fn apply(self: &Arc<Self>, channel: StoredChannel, is_first_load: bool) {
         let StoredChannel { name, metadata, .. } = channel;
         let tenant = metadata.tenant.unwrap_or_default();
-        let metadata = hubbub_hub::Metadata {
+        let metadata = hubbub_broker::Metadata {
             is_permanent: metadata.is_permanent,
             topic: metadata.topic,
             retention: metadata.retention,

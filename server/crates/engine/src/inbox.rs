@@ -9,8 +9,8 @@
 use super::{ClaimOutcome, Engine, POLL_INTERVAL};
 use event_listener::Event;
 use futures::future::{Either, select};
+use hubbub_broker::{AccountId, Client, Hub, Timestamp, TurnContext};
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_hub::{AccountId, Client, Hub, Timestamp, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;

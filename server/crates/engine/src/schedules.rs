@@ -3,8 +3,8 @@
 //! Authorization and the publishing of due messages are the caller's responsibility.
 
 use super::{Engine, Queue};
-use hubbub_hub::Principal;
-use hubbub_hub::quota::{Tenant, exceeded, memory, network};
+use hubbub_broker::Principal;
+use hubbub_broker::quota::{Tenant, exceeded, memory, network};
 use hubbub_persistence::Store;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
@@ -344,7 +344,7 @@ fn check_quota(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_hub::quota::Tier;
+    use hubbub_broker::quota::Tier;
 
     #[test]
     fn anonymous_tenants_cannot_exhaust_account_quota() {

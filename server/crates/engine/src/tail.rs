@@ -3,11 +3,11 @@
 //! Every server delivers durable messages in the order of their *positions*, which the database
 //! assigns. A server's `tail` is the position up to which it has delivered them. If a message is
 //! lost or arrives out of order, the server reads it from the database instead. See
-//! [`hubbub_hub::channel::tail`].
+//! [`hubbub_broker::channel::tail`].
 
 use super::POLL_INTERVAL;
-use hubbub_hub::quota::Tenant;
-use hubbub_hub::{CloseReason, Hub, MessageBatch, Timestamp, TurnContext};
+use hubbub_broker::quota::Tenant;
+use hubbub_broker::{CloseReason, Hub, MessageBatch, Timestamp, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;

@@ -4,7 +4,7 @@ use super::error::HttpError;
 use super::transport::SharedSocket;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hubbub_hub::quota::QuotaLease;
+use hubbub_broker::quota::QuotaLease;
 use hubbub_net::connection_handler::lease_buffer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

@@ -6,7 +6,7 @@ use super::response::Response;
 use super::session::{HttpContext, HttpSession, Successor};
 use super::transport::{HttpActivity, SharedSocket, Transport};
 use futures::future::{BoxFuture, FutureExt};
-use hubbub_hub::{Client, Stream, TurnContext};
+use hubbub_broker::{Client, Stream, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, TakeoverOutcome};
 use hubbub_net::writer::{WriteTarget, Writer};
 use hubbub_runtime::{rt, supervisor};

@@ -2,7 +2,7 @@
 //!
 //! hyper parses requests and frames responses. Each connection is still a hub client with quotas.
 //! Handlers receive the replies to their commands as values. A message stream passes through the
-//! client's outbox, which is written to a [`hubbub_hub::Pipe`] instead of the socket.
+//! client's outbox, which is written to a [`hubbub_broker::Pipe`] instead of the socket.
 
 mod body;
 mod config;
@@ -23,7 +23,7 @@ pub use connection::HttpConnection;
 pub use detect::{detect, detect_and_reject};
 pub use session::HttpContext;
 
-use hubbub_hub::Format;
+use hubbub_broker::Format;
 
 /// The output format of an HTTP client that is not streaming. It encodes nothing, so if the hub
 /// closes the client between requests, no response is sent.

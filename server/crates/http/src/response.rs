@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
-use hubbub_hub::{CommandResult, HttpReply};
+use hubbub_broker::{CommandResult, HttpReply};
 use hyper::StatusCode;
 use hyper::body::Frame;
 use hyper::header::{self, HeaderValue, IntoHeaderName};

@@ -1,7 +1,7 @@
 //! Adapts a client's socket to hyper's I/O traits.
 
 use bytes::{Buf, Bytes};
-use hubbub_hub::{Client, Hub, Pipe, Stream};
+use hubbub_broker::{Client, Hub, Pipe, Stream};
 use hubbub_net::connection_handler::{classify_read_error, return_read_buffer, take_read_buffer};
 use hubbub_net::writer::WriteTarget;
 use hubbub_shared::clock;

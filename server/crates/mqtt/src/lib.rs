@@ -19,7 +19,7 @@ mod sessions;
 pub use sessions::Mqtt;
 
 use connection::handshake::Handshake;
-use hubbub_hub::Format;
+use hubbub_broker::Format;
 use hubbub_net::connection_handler::Detection;
 use hubbub_net::listener::{ProtocolDetector, ProtocolFactory};
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use super::codec::packet::{PUBACK, PUBCOMP, PUBREC, reason};
 use super::filter::TopicFilter;
 use super::session::is_live_only;
 use super::sessions::hold::AckHold;
-use hubbub_hub::Item;
+use hubbub_broker::Item;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Capacity limits and per-tenant accounting for stored MQTT state.
 
-use hubbub_hub::quota::{self, Tenant, memory};
+use hubbub_broker::quota::{self, Tenant, memory};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{Limits, MAX_MQTT_BYTES};
 use std::collections::HashMap;

@@ -5,14 +5,14 @@
 
 mod idempotency;
 
+use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
+use hubbub_broker::outbox::buffers::ReceiveBuffer;
+use hubbub_broker::outbox::format;
+use hubbub_broker::{Client, CloseReason, Item, Now, TurnContext, check_size};
 use hubbub_core::{
     Acks, Call, Caller, CommandSlot, Messages, Outcome, PublishGrant, Published, Segment, Server,
     reply_done, validate_short_text,
 };
-use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
-use hubbub_hub::outbox::buffers::ReceiveBuffer;
-use hubbub_hub::outbox::format;
-use hubbub_hub::{Client, CloseReason, Item, Now, TurnContext, check_size};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESHOLD, Protocol};
 use hubbub_shared::encoding::{
     Decoded, Decoder, Outgoing, ParseError, Payload, PublishPrefix, PublishedRef, Utf8Window,

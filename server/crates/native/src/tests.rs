@@ -1,8 +1,8 @@
 //! Checks that batching and the fast path do not change the effect of a publish.
 
 use super::*;
-use hubbub_hub::ClientSubscription;
-use hubbub_hub::outbox::NextWrite;
+use hubbub_broker::ClientSubscription;
+use hubbub_broker::outbox::NextWrite;
 use hubbub_shared::names::Pattern;
 use proptest::prelude::*;
 use std::net::SocketAddr;

@@ -11,9 +11,9 @@ use super::services::{
 };
 use super::subscription::send;
 use super::{NatsSession, SUBSCRIPTION_SCAN_COST, has_empty_token, is_literal_subject};
+use hubbub_broker::{Handler, TurnContext, check_size};
 use hubbub_core::translate::SUBJECTS;
 use hubbub_core::{Call, NewRequest, PublishBatch};
-use hubbub_hub::{Handler, TurnContext, check_size};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::command::{Command, Op};

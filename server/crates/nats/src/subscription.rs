@@ -6,9 +6,9 @@ use super::encode::{
 };
 use super::services::{RESPONSE_PREFIX, ReplyTarget};
 use hubbub_auth::ReadFilter;
+use hubbub_broker::outbox::format::ZeroCopyEncoder;
+use hubbub_broker::{ChannelFilter, Client, Format, Handler, HandlerAction, TurnContext};
 use hubbub_core::translate::SUBJECTS;
-use hubbub_hub::outbox::format::ZeroCopyEncoder;
-use hubbub_hub::{ChannelFilter, Client, Format, Handler, HandlerAction, TurnContext};
 use hubbub_net::websocket::{push_binary, rewrite_binary};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Revocation};
 use hubbub_shared::names::Pattern;

@@ -7,9 +7,9 @@
 use super::listener::Port;
 use super::writer::{PendingFlush, Writer};
 use futures::future::BoxFuture;
-use hubbub_hub::outbox::buffers::{MAX_PINNED_RATIO, ReceiveBuffer};
-use hubbub_hub::quota::{QuotaLease, memory};
-use hubbub_hub::{Client, CloseReason, Hub, Now, Stream, TurnContext};
+use hubbub_broker::outbox::buffers::{MAX_PINNED_RATIO, ReceiveBuffer};
+use hubbub_broker::quota::{QuotaLease, memory};
+use hubbub_broker::{Client, CloseReason, Hub, Now, Stream, TurnContext};
 use hubbub_runtime::logging::audit;
 use hubbub_runtime::{rt, supervisor};
 use hubbub_shared::clock;

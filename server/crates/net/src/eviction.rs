@@ -1,9 +1,9 @@
-//! Keeps the [provisional connections](hubbub_hub::quota::ProvisionalConnections) within their share
+//! Keeps the [provisional connections](hubbub_broker::quota::ProvisionalConnections) within their share
 //! of the memory, and makes room for new clients.
 
 use super::writer::Writer;
-use hubbub_hub::quota::{memory, network};
-use hubbub_hub::{Client, CloseReason};
+use hubbub_broker::quota::{memory, network};
+use hubbub_broker::{Client, CloseReason};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::net::Shutdown;

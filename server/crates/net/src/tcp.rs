@@ -1,7 +1,7 @@
 //! The TCP implementation of [`Stream`], and a counter of open client sockets.
 
 use event_listener::Event;
-use hubbub_hub::Stream;
+use hubbub_broker::Stream;
 use hubbub_runtime::rt::Socket;
 use rustix::buffer::spare_capacity;
 use std::io::{self, ErrorKind, IoSlice, Write};

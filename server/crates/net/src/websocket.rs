@@ -4,7 +4,7 @@
 //! because that type owns a read buffer per connection, allocates a frame's declared length up
 //! front, and encodes a message separately for each recipient.
 
-use hubbub_hub::Client;
+use hubbub_broker::Client;
 use hubbub_shared::protocol::error::Code;
 use std::io::Cursor;
 use tungstenite::protocol::frame::FrameHeader;

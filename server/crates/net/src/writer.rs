@@ -12,8 +12,8 @@ use super::input_gate::InputGate;
 use super::tcp::SocketCounter;
 use futures::future::{BoxFuture, FutureExt};
 use futures::task::AtomicWaker;
-use hubbub_hub::outbox::{Chunk, NextWrite, Outbox};
-use hubbub_hub::{
+use hubbub_broker::outbox::{Chunk, NextWrite, Outbox};
+use hubbub_broker::{
     Client, CloseReason, DirtyOutboxes, Hub, MAX_WORK, Now, Remote, Stream, TurnContext,
 };
 use hubbub_runtime::rt;
@@ -464,7 +464,7 @@ impl Writer {
     /// Writes as much of an outbox as its stream accepts without blocking, and returns the number
     /// of bytes written.
     ///
-    /// Must be called by the task whose push returned [`hubbub_hub::outbox::PushResult::Flush`].
+    /// Must be called by the task whose push returned [`hubbub_broker::outbox::PushResult::Flush`].
     pub fn flush(self: &Arc<Self>, recipient: &impl WriteTarget) -> usize {
         let mut completed = Chunk::default();
         let mut bytes = 0;

@@ -8,7 +8,7 @@
 use super::people;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
 use hubbub_auth::{AccessControl, AclCache};
-use hubbub_hub::Principal;
+use hubbub_broker::Principal;
 use hubbub_shared::names::fold_case;
 use hubbub_store::repository::{self, destinations, feed, inbox, lock_hub, monitors, queue};
 use hubbub_store::{Error, FromRow, Reader, Row, Sql, SqlExt};

@@ -10,7 +10,7 @@ use super::{Callback, StoreShared, WriteOp};
 use async_channel::Sender;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::EVERYONE;
-use hubbub_hub::{Hub, Now, SysEvent};
+use hubbub_broker::{Hub, Now, SysEvent};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};

@@ -6,7 +6,7 @@
 
 use super::StoreShared;
 use super::pacer::Pacer;
-use hubbub_hub::Hub;
+use hubbub_broker::Hub;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_store::Database;

@@ -29,8 +29,8 @@ use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use history_writer::{NextTick, Writer};
 use hubbub_auth::AccessControl;
-use hubbub_hub::quota::memory;
-use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
+use hubbub_broker::quota::memory;
+use hubbub_broker::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_runtime::rt;
 use hubbub_services::fair_queue::FairQueue;
@@ -333,7 +333,7 @@ impl Store {
 
     /// Returns `true` if data may currently be expired by age. See [`Hub::may_expire`].
     pub fn may_expire(&self) -> bool {
-        self.hub.may_expire(hubbub_hub::Now::read())
+        self.hub.may_expire(hubbub_broker::Now::read())
     }
 
     /// Returns the total size of the queued writes, in bytes.

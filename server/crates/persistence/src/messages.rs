@@ -1,7 +1,7 @@
 //! Converts between stored records and the messages that clients see.
 
 use crate::flush::history_limits;
-use hubbub_hub::{Hub, Timestamp};
+use hubbub_broker::{Hub, Timestamp};
 use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::event::Message;
@@ -41,7 +41,7 @@ pub fn import(
         let Some((at_ms, hlc)) = timestamp_and_hlc(message) else {
             continue;
         };
-        if at_ms < hub.expired_before(&message.channel, hubbub_hub::Now::read()) {
+        if at_ms < hub.expired_before(&message.channel, hubbub_broker::Now::read()) {
             continue;
         }
         let text = json::parse_string(message.data.get());

@@ -1,6 +1,6 @@
 //! Pauses between the runs of background work.
 
-use hubbub_hub::Hub;
+use hubbub_broker::Hub;
 use hubbub_shared::clock;
 use std::ops::Range;
 use std::time::{Duration, Instant};

@@ -3,7 +3,7 @@
 //! The options are stored in the `access` table under [`KEY_PREFIX`]. They are resolved once at
 //! startup, before the writer thread starts.
 
-use hubbub_hub::{History, Retention};
+use hubbub_broker::{History, Retention};
 use hubbub_shared::names::Pattern;
 use hubbub_store::repository::channels;
 use hubbub_store::{ChannelRow, Database, Durability, Error, Sql, SqlExt, WriteIntent};

@@ -15,9 +15,9 @@ pub use remote::{Offer, RemoteRequest, RemoteServer};
 
 use dispatch::{ServiceDispatcher, builtins, find_builtin, reply};
 use event_listener::Event;
+use hubbub_broker::quota::memory;
+use hubbub_broker::{Client, Hub, NANOS_PER_WORK_UNIT, Observer, TurnContext, check_size};
 use hubbub_builtin::{Builtin, Cost, Task};
-use hubbub_hub::quota::memory;
-use hubbub_hub::{Client, Hub, NANOS_PER_WORK_UNIT, Observer, TurnContext, check_size};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::names::{is_system_channel, validate_channel_name};

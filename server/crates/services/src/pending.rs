@@ -6,8 +6,8 @@
 
 use super::RemoteServer;
 use super::pool::JobHandle;
-use hubbub_hub::Client;
-use hubbub_hub::quota::QuotaLease;
+use hubbub_broker::Client;
+use hubbub_broker::quota::QuotaLease;
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::limits::MAX_ORPHANED_REQUEST_BYTES;

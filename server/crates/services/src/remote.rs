@@ -4,7 +4,7 @@ use super::Services;
 use super::dispatch::push_reply;
 use super::pending::{Pending, ReplyTo};
 use super::service::Service;
-use hubbub_hub::{Hub, Remote, TurnContext};
+use hubbub_broker::{Hub, Remote, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -3,8 +3,8 @@
 use super::dispatch::find_builtin;
 use super::remote::{Offer, RemoteServer};
 use hdrhistogram::Histogram;
-use hubbub_hub::Client;
-use hubbub_hub::quota::QuotaLease;
+use hubbub_broker::Client;
+use hubbub_broker::quota::QuotaLease;
 use hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT;
 use hubbub_shared::protocol::reply::ServiceInfo;
 use indexmap::IndexMap;

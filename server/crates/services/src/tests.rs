@@ -1,8 +1,8 @@
 //! Tests for built-in services, the worker pool and provider failover.
 
 use super::*;
-use hubbub_hub::outbox::{NextWrite, format};
-use hubbub_hub::{CloseReason, Now};
+use hubbub_broker::outbox::{NextWrite, format};
+use hubbub_broker::{CloseReason, Now};
 use hubbub_shared::protocol::limits::Limits;
 use std::net::SocketAddr;
 

@@ -1,6 +1,6 @@
 //! Replies to errors, with the enhanced status codes of RFC 3463.
 
-use hubbub_hub::Format;
+use hubbub_broker::Format;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 

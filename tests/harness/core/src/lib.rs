@@ -5,9 +5,9 @@ mod inert;
 pub use inert::inert_server;
 
 use hubbub_auth::AccessControl;
+use hubbub_broker::Now;
 use hubbub_cluster::LocalServer;
 use hubbub_core::{Server, ServerConfig};
-use hubbub_hub::Now;
 use hubbub_store::Sqlite;
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,16 +8,16 @@ use async_std::task::{self, JoinHandle};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{new_token, token_id_and_hash};
+use hubbub_broker::{
+    AccountId, Audience, CloseReason, Credential, DeliveryScope, Item, MessageBatch, Now,
+    Principal, Publisher, TurnContext,
+};
 use hubbub_client::Client;
 use hubbub_cluster::membership::MemberState;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{Load, Member};
 use hubbub_core::Server;
 use hubbub_http::WebConfig;
-use hubbub_hub::{
-    AccountId, Audience, CloseReason, Credential, DeliveryScope, Item, MessageBatch, Now,
-    Principal, Publisher, TurnContext,
-};
 use hubbub_net::listener::Listener;
 use hubbub_server::protocols;
 use hubbub_shared::encoding::Payload;
@@ -87,7 +87,7 @@ impl Hub {
 
     /// Runs `f` with a new [`TurnContext`], the state of one scheduling slice. Then flushes the
     /// client output that `f` queued.
-    fn with_turn<T>(&self, f: impl FnOnce(&hubbub_hub::Hub, &mut TurnContext) -> T) -> T {
+    fn with_turn<T>(&self, f: impl FnOnce(&hubbub_broker::Hub, &mut TurnContext) -> T) -> T {
         let mut turn = self.server.writer.turn();
         let result = f(&self.server.hub, &mut turn);
         drop(turn);

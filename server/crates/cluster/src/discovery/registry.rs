@@ -6,7 +6,7 @@
 use crate::Member;
 use crate::crypto::KeyRing;
 use crate::driver::NodeDriver;
-use hubbub_hub::quota::Tenant;
+use hubbub_broker::quota::Tenant;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

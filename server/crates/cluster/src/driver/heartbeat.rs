@@ -4,7 +4,7 @@
 use super::{NodeDriver, member_statuses};
 use crate::Load;
 use crate::link::frame::{Control, StoreStatus};
-use hubbub_hub::{Now, TurnContext};
+use hubbub_broker::{Now, TurnContext};
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

@@ -5,8 +5,8 @@
 
 use crate::peers::hints::Hint;
 use crate::peers::tables::{ClientRow, ClosedRow};
-use hubbub_hub::dedup::IdempotencyKeys;
-use hubbub_hub::{self as hub, Audience, Interest, Item};
+use hubbub_broker::dedup::IdempotencyKeys;
+use hubbub_broker::{self as hub, Audience, Interest, Item};
 use hubbub_services::{Offer, RemoteRequest};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;

@@ -18,7 +18,7 @@ use crate::Member;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use futures::{AsyncReadExt, AsyncWriteExt};
-use hubbub_hub::{Hub, Remote, Stream};
+use hubbub_broker::{Hub, Remote, Stream};
 use hubbub_net::tcp::Tcp;
 use hubbub_runtime::rt::{self, Socket};
 use hubbub_runtime::supervisor::isolate_task;

@@ -30,7 +30,7 @@ use super::crypto::{
 use bytes::{Buf, BufMut};
 use codec::{Codec, FocaId};
 use foca::{BroadcastHandler as _, Codec as _, Config, Foca, PeriodicParams, Timer, TimerToken};
-use hubbub_hub::Now;
+use hubbub_broker::Now;
 use loads::{LoadHandler, LoadTable};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;

@@ -5,7 +5,7 @@
 //! They are removed when the server leaves or is declared dead.
 
 use super::tables::{ClientRow, ReplicatedTable};
-use hubbub_hub::{Owner, SysEvent};
+use hubbub_broker::{Owner, SysEvent};
 use hubbub_shared::names::fold_case;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -146,7 +146,7 @@ impl ClientDirectory {
     /// client's owner.
     ///
     /// If several owners use the name on one server, only the most recent is returned, as in
-    /// [`hubbub_hub::ClientManager::find`].
+    /// [`hubbub_broker::ClientManager::find`].
     pub fn servers_of(&self, name: &str) -> Vec<(Uuid, Arc<str>, Owner)> {
         let entries = self.by_name.get(&*fold_case(name)).into_iter().flatten();
         let owners = BTreeMap::from_iter(entries.map(|entry| (entry.server, &entry.owner)));

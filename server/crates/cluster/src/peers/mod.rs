@@ -22,9 +22,9 @@ use super::link::frame::{self, Control, Frame, MAX_ROWS, RowUpdate};
 use super::rpc::Handlers;
 use crate::config::LocalServer;
 use event_listener::Event;
-use hubbub_hub::dedup::PublishReceipt;
-use hubbub_hub::outbox::block::{Block, EncodedBlock};
-use hubbub_hub::{
+use hubbub_broker::dedup::PublishReceipt;
+use hubbub_broker::outbox::block::{Block, EncodedBlock};
+use hubbub_broker::{
     Audience, Client, Hub, Interest, MessageBatch, Now, PublishOutcome, Remote, SysEvent,
     Timestamp, TurnContext, seconds,
 };

@@ -6,7 +6,7 @@
 
 use super::client_row;
 use crate::link::frame::RowUpdate;
-use hubbub_hub::{Client, Hub, Interest, is_server_local};
+use hubbub_broker::{Client, Hub, Interest, is_server_local};
 use hubbub_services::Services;
 use hubbub_shared::names::Pattern;
 use std::ops::Bound;

@@ -4,7 +4,7 @@
 //! Each table has a digest that does not depend on the order of its rows. Heartbeats carry the
 //! digests, so that peers can verify their replicas.
 
-use hubbub_hub::{Interest, Owner};
+use hubbub_broker::{Interest, Owner};
 use hubbub_services::Offer;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};

@@ -3,12 +3,12 @@
 //! Servers can be started, suspended, killed and restarted. Each one records its events with
 //! timestamps.
 
+use hubbub_broker::Now;
 use hubbub_cluster::Member;
 use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::membership::{
     GossipConfig, GossipEffect, MemberEvent, MemberState, Membership,
 };
-use hubbub_hub::Now;
 use hubbub_shared::clock;
 use hubbub_testkit::network::{Conditions, Network};
 use std::cmp::Reverse;

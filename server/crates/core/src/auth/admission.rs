@@ -5,11 +5,11 @@
 //!
 //! A connection's account is unknown until it logs in, so an anonymous connection is never rejected
 //! outright. If it has no permissions, or its address is over quota, it may log in, but is closed
-//! after a timeout. Until then, it is [provisional](hubbub_hub::quota::ProvisionalConnections).
+//! after a timeout. Until then, it is [provisional](hubbub_broker::quota::ProvisionalConnections).
 
 use crate::context::{Caller, Result, Server};
-use hubbub_hub::quota::{self, QuotaLease, Resource, Tenant, Tier, network};
-use hubbub_hub::{Admission, Client, CloseReason, Login, Principal, TurnContext};
+use hubbub_broker::quota::{self, QuotaLease, Resource, Tenant, Tier, network};
+use hubbub_broker::{Admission, Client, CloseReason, Login, Principal, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use sha2::{Digest, Sha256};

@@ -5,7 +5,7 @@ use crate::context::{OwnedCall, Result, format_time};
 use crate::paging::silences;
 use hubbub_auth::records::{Account, AclChanges};
 use hubbub_auth::{AccessControl, AclCache};
-use hubbub_hub::{Client, Credential, Principal};
+use hubbub_broker::{Client, Credential, Principal};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -3,8 +3,8 @@
 
 use crate::context::{Caller, Server, default_name};
 use hubbub_auth::AUTHORIZATION_COST;
-use hubbub_hub::groups::GroupKey;
-use hubbub_hub::{ANONYMOUS_PREFIX, Client, CloseReason, TurnContext};
+use hubbub_broker::groups::GroupKey;
+use hubbub_broker::{ANONYMOUS_PREFIX, Client, CloseReason, TurnContext};
 use hubbub_shared::encoding::{Outgoing, Revocation};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -89,7 +89,7 @@ impl Server {
     ) {
         let mut caller = Caller::new(client.clone());
         // A generated name may already be in use, so keep generating names until one is free.
-        let fallbacks = std::iter::from_fn(hubbub_hub::random_name);
+        let fallbacks = std::iter::from_fn(hubbub_broker::random_name);
         for name in name.into_iter().chain(fallbacks) {
             if self.rename(&mut caller, name, turn).is_ok() {
                 break;

@@ -2,7 +2,7 @@
 
 use super::passwords::Verification;
 use crate::context::{Call, Caller, Outcome, Result, Server, default_name, text_reply};
-use hubbub_hub::{
+use hubbub_broker::{
     ANONYMOUS_PREFIX, Client, Credential, Login, Now, Principal, Stream, TurnContext, random_name,
 };
 use hubbub_persistence::acl::SecretName;

@@ -25,8 +25,8 @@ use hubbub_auth::rules::sort;
 use hubbub_auth::{
     AclCache, OPERATOR_NAME, hash_password, is_localhost, new_token, token_id_and_hash,
 };
-use hubbub_hub::quota::memory;
-use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Principal};
+use hubbub_broker::quota::memory;
+use hubbub_broker::{ANONYMOUS_PREFIX, Credential, Principal};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::{

@@ -6,7 +6,7 @@
 
 use super::revocation::Comparison;
 use hubbub_auth::records::{Account, Role, Token};
-use hubbub_hub::{AccountId, Principal};
+use hubbub_broker::{AccountId, Principal};
 use hubbub_paging::delivery::{DeliveryTable, Destination};
 use hubbub_paging::oncall::policy::Recipient;
 use hubbub_persistence::acl;

@@ -9,7 +9,7 @@ use crate::paging::change::to_json;
 use crate::paging::oncall::reduction_warning;
 use hubbub_auth::records::{AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
-use hubbub_hub::Principal;
+use hubbub_broker::Principal;
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{
     DeliveryService, DeliveryTable, Destination, Notice, Wakeups, hand_over, respond_permission,

@@ -2,7 +2,7 @@
 
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, EVERYONE, Role};
-use hubbub_hub::{ChannelManager, Login};
+use hubbub_broker::{ChannelManager, Login};
 use hubbub_shared::protocol::access::{Access, Permission, Subject, SubjectKind, is_push_topic};
 use std::ops::Bound;
 

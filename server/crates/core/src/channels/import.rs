@@ -3,7 +3,7 @@
 use super::metadata::ChannelUpdate;
 use crate::context::{OwnedCall, Result};
 use futures::future::try_join_all;
-use hubbub_hub::{Now, check_size};
+use hubbub_broker::{Now, check_size};
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::message::{Headers, Seq};

@@ -12,9 +12,9 @@ use crate::context::{
 use crate::conversations::derived::{AmendedContent, cascade};
 use crate::paging::alerts::resolve_all;
 use futures::TryFutureExt;
+use hubbub_broker::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
+use hubbub_broker::{Now, Retention, retention};
 use hubbub_engine::channel_sync::ChannelChange;
-use hubbub_hub::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
-use hubbub_hub::{Now, Retention, retention};
 use hubbub_persistence::acl::channel_owner_name;
 use hubbub_shared::Topic;
 use hubbub_shared::names::{HUB_SENDER, is_system_channel};

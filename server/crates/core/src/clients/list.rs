@@ -3,8 +3,8 @@
 use crate::context::{OwnedCall, Result, Server, no_such_channel};
 use crate::lists::{self, BoundedRows, ListRequest, truncate_rows};
 use hubbub_auth::{AUTHORIZATION_COST, Visibility};
+use hubbub_broker::ENTRY_COST;
 use hubbub_cluster::rpc::{Procedure, Targets};
-use hubbub_hub::ENTRY_COST;
 use hubbub_net::writer::Turn;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN_BYTES};

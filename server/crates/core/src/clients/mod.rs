@@ -11,8 +11,8 @@ use super::context::{
 };
 use futures::TryFutureExt;
 use hubbub_auth::{resembles_label, skeleton};
+use hubbub_broker::{Client, CloseReason, ENTRY_COST, Hub, TurnContext, seconds};
 use hubbub_cluster::rpc::{Procedure, Responses, Targets};
-use hubbub_hub::{Client, CloseReason, ENTRY_COST, Hub, TurnContext, seconds};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{ClientName, is_system_channel, quote, validate_client_name};
 use hubbub_shared::protocol::access::Permission;

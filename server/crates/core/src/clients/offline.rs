@@ -3,9 +3,9 @@
 
 use super::direct::{OutgoingDirect, with_attachment_url};
 use crate::context::{OwnedCall, Result, SqlResult};
+use hubbub_broker::quota::Tenant;
+use hubbub_broker::{Item, Now};
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Item, Now};
 use hubbub_paging::delivery::job::message_job_key;
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use hubbub_shared::clock;

@@ -16,18 +16,18 @@ use super::publish::effects::EffectContext;
 use event_listener::Event;
 use futures::future::BoxFuture;
 use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
+use hubbub_broker::outbox::format;
+use hubbub_broker::quota::{Quotas, RateLimiter, Tenant, WindowQuota};
+use hubbub_broker::{
+    ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, Timestamp,
+    TurnContext, random_name,
+};
 use hubbub_cluster::rpc::{Procedure, Rpc};
 use hubbub_cluster::{ClusterView, LocalServer};
 use hubbub_engine::channel_sync::ChannelSync;
 use hubbub_engine::conversations::Conversations;
 use hubbub_engine::schedules::Schedules;
 use hubbub_engine::{AclSync, Engine, Inboxes, run_store_callbacks};
-use hubbub_hub::outbox::format;
-use hubbub_hub::quota::{Quotas, RateLimiter, Tenant, WindowQuota};
-use hubbub_hub::{
-    ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, Timestamp,
-    TurnContext, random_name,
-};
 use hubbub_net::writer::Writer;
 use hubbub_paging::delivery::DeliveryService;
 use hubbub_paging::delivery::health::PagingHealth;

@@ -4,7 +4,7 @@
 //! before they allocate anything, so clients that stop reading delay only their own tenant.
 
 use futures::channel::oneshot;
-use hubbub_hub::Client;
+use hubbub_broker::Client;
 use hubbub_runtime::rt;
 use hubbub_shared::protocol::limits::{MAX_BULK_READS, MEMORY_PER_BULK_READ};
 use parking_lot::Mutex;

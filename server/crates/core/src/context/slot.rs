@@ -1,7 +1,7 @@
 //! Makes a connection's next command wait for the one that is running.
 
 use super::{Caller, Outcome, Server};
-use hubbub_hub::{Client, TurnContext};
+use hubbub_broker::{Client, TurnContext};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::sync::Arc;

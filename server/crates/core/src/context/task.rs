@@ -5,7 +5,7 @@
 use super::Server;
 use super::owned::until_closed;
 use futures::channel::oneshot;
-use hubbub_hub::{Client, PendingCommand};
+use hubbub_broker::{Client, PendingCommand};
 use hubbub_runtime::{rt, supervisor};
 use hubbub_services::fair_queue::Flow;
 use hubbub_services::pool::{JobHandle, WorkerPool};

@@ -8,9 +8,9 @@ use super::derived::{AlertContent, AmendedContent, cascade, tombstone, tombstone
 use super::parse_id;
 use crate::clients::direct::charge_storage;
 use crate::context::{OwnedCall, Result, SqlResult, payload, text_reply};
+use hubbub_broker::quota::exceeded;
+use hubbub_broker::{Now, Principal, Timestamp, check_size};
 use hubbub_engine::Hint;
-use hubbub_hub::quota::exceeded;
-use hubbub_hub::{Now, Principal, Timestamp, check_size};
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT};

@@ -8,7 +8,7 @@ pub(super) mod list;
 
 use super::context::{OwnedCall, Result, text_reply};
 use hubbub_auth::account_key;
-use hubbub_hub::AccountId;
+use hubbub_broker::AccountId;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{self, is_personal_channel};

@@ -3,9 +3,9 @@
 use super::ADD_GROUPS;
 use crate::auth::ownership::{already_owned, outranks};
 use crate::context::{OwnedCall, Result, SqlResult};
+use hubbub_broker::groups::{GroupDefinition, GroupKey};
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_engine::{ALL_CHANNELS, POLL_INTERVAL};
-use hubbub_hub::groups::{GroupDefinition, GroupKey};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;

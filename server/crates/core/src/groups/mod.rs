@@ -5,12 +5,12 @@ pub(crate) mod dead_letters;
 pub(crate) mod tasks;
 
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, reply_done, text_reply};
+use hubbub_broker::PendingCommand;
+use hubbub_broker::groups::GroupDefinition;
+use hubbub_broker::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
+use hubbub_broker::{MemberConfig, is_server_local};
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_cluster::rpc::Procedure;
-use hubbub_hub::PendingCommand;
-use hubbub_hub::groups::GroupDefinition;
-use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
-use hubbub_hub::{MemberConfig, is_server_local};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::message::id::Hlc;

@@ -5,10 +5,10 @@
 
 use super::{AFTER, AfterQuery};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
+use hubbub_broker::is_server_local;
 use hubbub_cluster::rpc::{Responses, Targets};
 use hubbub_engine::history::ForwardRead;
 use hubbub_engine::history::page::HistoryPage;
-use hubbub_hub::is_server_local;
 use hubbub_persistence::{READ_TIMEOUT, read_error};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

@@ -9,8 +9,8 @@ use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, optional_patt
 use crate::publish::parse_headers;
 use crate::publish::submission::PublishFuture;
 use futures::future::try_join_all;
-use hubbub_hub::TurnContext;
-use hubbub_hub::quota::Tenant;
+use hubbub_broker::TurnContext;
+use hubbub_broker::quota::Tenant;
 use hubbub_paging::alerts::clock::elapsed_ms;
 use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};

@@ -2,7 +2,7 @@
 
 use crate::context::{OwnedCall, Result};
 use hubbub_auth::records::Account;
-use hubbub_hub::AccountId;
+use hubbub_broker::AccountId;
 use hubbub_paging::time::{Filter, Zone, parse_next_time};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::text::delivery::format_seconds;

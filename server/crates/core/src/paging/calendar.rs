@@ -6,7 +6,7 @@ use crate::context::{OwnedCall, Result, Server};
 use chrono::DateTime;
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, digest, random_secret};
-use hubbub_hub::Principal;
+use hubbub_broker::Principal;
 use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::time::DAY_MS;
 use hubbub_persistence::acl;

@@ -5,7 +5,7 @@ use super::{arguments, lists, targets};
 use crate::auth::by_other;
 use crate::context::{OwnedCall, Result, SqlResult, validate_short_text};
 use hubbub_auth::{digest, random_secret};
-use hubbub_hub::Principal;
+use hubbub_broker::Principal;
 use hubbub_notify::OutboundKind;
 use hubbub_paging::delivery::{DeliveryTable, Destination, Notice, Purpose, SigningKeys};
 use hubbub_runtime::rt;

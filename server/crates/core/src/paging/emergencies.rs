@@ -8,7 +8,7 @@
 use super::timers::HubMessage;
 use crate::context::{Result, Server};
 use futures::{StreamExt, stream};
-use hubbub_hub::quota::Tenant;
+use hubbub_broker::quota::Tenant;
 use hubbub_notify::EMERGENCY_DURATION;
 use hubbub_paging::delivery::coverage::Coverage;
 use hubbub_paging::delivery::emergency::EmergencyTimer;

@@ -8,7 +8,7 @@ use super::alerts::{AlertChange, describe};
 use crate::context::{Result, Server};
 use futures::future::try_join_all;
 use hubbub_auth::digest;
-use hubbub_hub::Login;
+use hubbub_broker::Login;
 use hubbub_notify::LinkKey;
 use hubbub_paging::delivery::ack_denial;
 use hubbub_runtime::logging::audit::Actor;

@@ -1,7 +1,7 @@
 //! Helpers for building the replies of this module.
 
 use crate::context::{Caller, Result};
-use hubbub_hub::{Principal, Timestamp};
+use hubbub_broker::{Principal, Timestamp};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::DEFAULT_LIST_ROWS;
 use hubbub_shared::protocol::reply::Done;

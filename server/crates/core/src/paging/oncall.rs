@@ -3,7 +3,7 @@
 use super::{arguments, lists};
 use crate::context::{OwnedCall, Result, optional_pattern};
 use hubbub_auth::{AccessControl, Visibility};
-use hubbub_hub::{AccountId, Login};
+use hubbub_broker::{AccountId, Login};
 use hubbub_paging::delivery::DeliveryTable;
 use hubbub_paging::delivery::coverage::{Coverage, Reach};
 use hubbub_paging::delivery::forecast::{Forecast, Observations, example_channel, is_shadowed};

@@ -9,7 +9,7 @@ use crate::context::{Caller, Result, Server};
 use crate::publish::submission::PublishFuture;
 use hubbub_auth::records::Role;
 use hubbub_auth::{constant_time_eq, token_id_and_hash};
-use hubbub_hub::{AccountId, Login, Principal, TurnContext};
+use hubbub_broker::{AccountId, Login, Principal, TurnContext};
 use hubbub_paging::alerts::monitor::Source;
 use hubbub_persistence::acl::SecretName;
 use hubbub_shared::clock;

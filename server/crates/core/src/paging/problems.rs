@@ -14,7 +14,7 @@ use crate::publish::submission::PublishFuture;
 use crate::schedules::scheduler::Rejection;
 use hubbub_auth::digest;
 use hubbub_auth::records::Role;
-use hubbub_hub::Principal;
+use hubbub_broker::Principal;
 use hubbub_paging::alerts::{quota, transition};
 use hubbub_paging::delivery::forecast::{Forecast, Observations};
 use hubbub_paging::delivery::{DeliveryTable, Destination, Purpose, watchdog};

@@ -3,7 +3,7 @@
 use super::change::{Draft, change};
 use super::{arguments, lists, targets};
 use crate::context::{OwnedCall, Result, Server, SqlResult};
-use hubbub_hub::quota::Tenant;
+use hubbub_broker::quota::Tenant;
 use hubbub_notify::{OutboundKind, Provider};
 use hubbub_paging::delivery::{DeliveryTable, Destination};
 use hubbub_runtime::rt;

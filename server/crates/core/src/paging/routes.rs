@@ -3,7 +3,7 @@
 use super::change::{Draft, change, to_json};
 use super::{arguments, lists, targets};
 use crate::context::{OwnedCall, Result, SqlResult, optional_pattern, text_reply};
-use hubbub_hub::is_server_local;
+use hubbub_broker::is_server_local;
 use hubbub_paging::delivery::{DeliveryTable, Destination, watchdog};
 use hubbub_paging::time::Filter;
 use hubbub_shared::encoding::text::delivery::format_conditions;

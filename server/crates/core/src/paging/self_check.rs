@@ -7,7 +7,7 @@
 use super::problems::{Inspection, REDUNDANCY_KEY};
 use super::providers;
 use crate::context::{Result, Server};
-use hubbub_hub::quota::{Tenant, memory};
+use hubbub_broker::quota::{Tenant, memory};
 use hubbub_paging::delivery::health::{self, PagingHealth};
 use hubbub_paging::delivery::watchdog::{self, Watchdog, WatchdogUrl};
 use hubbub_runtime::rt;

@@ -4,8 +4,8 @@
 use super::timers::HubMessage;
 use crate::context::{Result, Server};
 use futures::future::join_all;
-use hubbub_hub::Now;
-use hubbub_hub::quota::Tenant;
+use hubbub_broker::Now;
+use hubbub_broker::quota::Tenant;
 use hubbub_paging::delivery::emergency;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

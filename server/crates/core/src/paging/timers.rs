@@ -7,7 +7,7 @@ use crate::context::{Result, Server, SqlResult};
 use crate::publish::effects::AlertAuthor;
 use crate::publish::single::SingleMessage;
 use crate::publish::submission::PublishFuture;
-use hubbub_hub::TurnContext;
+use hubbub_broker::TurnContext;
 use hubbub_paging::alerts::escalation::{Pager, expiry_ms};
 use hubbub_paging::alerts::monitor::{self, Step};
 use hubbub_paging::alerts::transition;

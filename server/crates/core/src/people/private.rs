@@ -8,7 +8,7 @@ use crate::channels::team::TEAM_RETENTION;
 use crate::context::{OwnedCall, Result, Server, SqlResult};
 use hubbub_auth::records::{AclChanges, EVERYONE, Invitation, PrivateChannel, Role};
 use hubbub_auth::{AccessControl, AclCache};
-use hubbub_hub::{Now, SubscriberSet};
+use hubbub_broker::{Now, SubscriberSet};
 use hubbub_shared::names::{fold_case, is_inbox, is_system_channel, overlap, quote};
 use hubbub_shared::protocol::access::{Access, Permission, Rule, SubjectKind, is_push_topic};
 use hubbub_shared::protocol::conversation::ConversationChange;

@@ -7,14 +7,14 @@ use super::deliver;
 use super::effects::{BatchEffects, alert_state};
 use super::enqueue::matching_groups;
 use super::submission::{Partition, Submission};
-use hubbub_engine::{Envelope, GroupJob};
-use hubbub_hub::channel::tail::LocalPublisher;
-use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
-use hubbub_hub::groups::GroupId;
-use hubbub_hub::{
+use hubbub_broker::channel::tail::LocalPublisher;
+use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
+use hubbub_broker::groups::GroupId;
+use hubbub_broker::{
     AcceptedBatch, CloseReason, CommitInfo, CommitReceipt, DeliveryScope, Hub, PendingCommand,
     PublishOutcome, Publisher, TurnContext,
 };
+use hubbub_engine::{Envelope, GroupJob};
 use hubbub_persistence::{WriteOp, to_stored_record};
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;

@@ -3,11 +3,11 @@
 
 use super::submission::Submission;
 use hubbub_auth::AccessControl;
+use hubbub_broker::quota::{Quotas, Tenant};
+use hubbub_broker::{Hub, Item, Principal, RecordBuffer};
 use hubbub_cluster::ClusterView;
 use hubbub_engine::Envelope;
 use hubbub_engine::channel_sync::ChannelSync;
-use hubbub_hub::quota::{Quotas, Tenant};
-use hubbub_hub::{Hub, Item, Principal, RecordBuffer};
 use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, AlertMessage};
 use hubbub_paging::alerts::{make_durable, monitor, quota};

@@ -4,9 +4,9 @@
 //! committed. On a durable channel, the jobs are committed together with the messages instead.
 
 use super::submission::Submission;
+use hubbub_broker::groups::GroupId;
+use hubbub_broker::{Hub, Item, PublishOutcome, TurnContext};
 use hubbub_engine::{Envelope, GroupJob};
-use hubbub_hub::groups::GroupId;
-use hubbub_hub::{Hub, Item, PublishOutcome, TurnContext};
 use hubbub_paging::delivery::{DeliveryService, Wakeups, enqueue_messages};
 use hubbub_persistence::WriteOp;
 use hubbub_shared::message::id::MessageId;

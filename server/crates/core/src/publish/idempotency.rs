@@ -10,9 +10,9 @@ use super::submission::{Submission, submit};
 use super::{Messages, PublishGrant, Published, Segment};
 use crate::context::{Caller, Result, Server};
 use hubbub_auth::digest;
-use hubbub_hub::dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
-use hubbub_hub::quota::network;
-use hubbub_hub::{Channel, DeliveryScope, Item, Principal, Publisher, TurnContext};
+use hubbub_broker::dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
+use hubbub_broker::quota::network;
+use hubbub_broker::{Channel, DeliveryScope, Item, Principal, Publisher, TurnContext};
 use hubbub_shared::protocol::access::Permission;
 use std::borrow::Cow;
 

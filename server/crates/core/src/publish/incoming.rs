@@ -9,8 +9,8 @@
 use super::durable::{DurableBatch, InDoubtCommit};
 use super::effects::{AlertAuthor, BatchEffects, EffectContext};
 use super::submission::Submission;
-use hubbub_hub::quota::Tenant;
-use hubbub_hub::{
+use hubbub_broker::quota::Tenant;
+use hubbub_broker::{
     AcceptedBatch, Channel, DeliveryScope, Hub, Item, Principal, Publisher, Timestamp, TurnContext,
 };
 use hubbub_paging::alerts::monitor::Source;

@@ -23,9 +23,9 @@ use self::submission::{Acks, Submission, submit};
 use super::context::{Caller, Outcome, Server, payload};
 use hubbub_auth::changes_channel;
 use hubbub_auth::records::Account;
-use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
-use hubbub_hub::outbox::buffers::ReceiveBuffer;
-use hubbub_hub::{
+use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
+use hubbub_broker::outbox::buffers::ReceiveBuffer;
+use hubbub_broker::{
     Channel, CommitReceipt, DeliveryScope, Hub, Item, Now, PublishOutcome, Publisher, TurnContext,
     check_size,
 };

@@ -2,9 +2,9 @@
 
 use super::idempotency::scope_keys;
 use crate::context::{Caller, Result, Server};
+use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
+use hubbub_broker::{Hub, PublishOutcome};
 use hubbub_cluster::rpc::Procedure;
-use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
-use hubbub_hub::{Hub, PublishOutcome};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use serde::{Deserialize, Serialize};

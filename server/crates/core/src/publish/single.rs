@@ -7,9 +7,9 @@ use super::enqueue::EnqueueJobs;
 use super::submission::{PublishFuture, Submission};
 use crate::context::{Caller, Result, Server};
 use futures::future::FutureExt;
-use hubbub_hub::dedup::IdempotencyKeys;
-use hubbub_hub::quota::Tenant;
-use hubbub_hub::{
+use hubbub_broker::dedup::IdempotencyKeys;
+use hubbub_broker::quota::Tenant;
+use hubbub_broker::{
     Channel, DeliveryScope, Item, Now, PublishOutcome, Publisher, TurnContext, check_size,
 };
 use hubbub_paging::alerts::monitor::Source;

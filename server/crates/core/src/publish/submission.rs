@@ -4,9 +4,9 @@
 use crate::context::Server;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use hubbub_hub::dedup::IdempotencyKeys;
-use hubbub_hub::quota::memory;
-use hubbub_hub::{
+use hubbub_broker::dedup::IdempotencyKeys;
+use hubbub_broker::quota::memory;
+use hubbub_broker::{
     Channel, Client, Hub, Item, PendingCommand, PublishOutcome, Publisher, RecordBuffer, Timestamp,
     TurnContext,
 };

@@ -2,8 +2,8 @@
 
 use super::{ReplayMode, ReplayStart, catch_up, queue_replayed};
 use crate::context::{OwnedCall, Result};
+use hubbub_broker::{ClientSubscription, ReadStart};
 use hubbub_engine::history::page::latest_cached;
-use hubbub_hub::{ClientSubscription, ReadStart};
 use hubbub_persistence::to_message;
 use hubbub_shared::clock;
 use hubbub_shared::message::cursor::Cursor;

@@ -3,10 +3,10 @@
 //! A page of the cache usually reaches further than the page of the database that it is merged with,
 //! so it is reused for as many pages as possible.
 
+use hubbub_broker::quota::memory;
+use hubbub_broker::{Hub, TurnContext};
 use hubbub_engine::history::cache_scan::{CacheScan, PAGE_MESSAGES};
 use hubbub_engine::history::page::HistoryPage;
-use hubbub_hub::quota::memory;
-use hubbub_hub::{Hub, TurnContext};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::Pattern;
 
@@ -91,7 +91,7 @@ impl MemoryPages {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use hubbub_hub::{DeliveryScope, Item, Now, Publisher};
+    use hubbub_broker::{DeliveryScope, Item, Now, Publisher};
     use hubbub_shared::encoding::Payload;
     use hubbub_shared::protocol::limits::Limits;
 

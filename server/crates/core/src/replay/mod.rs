@@ -21,10 +21,12 @@ use self::memory_pages::MemoryPages;
 use super::channels::subscribe_reply;
 use super::history::reader::{self, DATABASE_SOURCE};
 use crate::context::{OwnedCall, Result, Server};
+use hubbub_broker::quota::memory;
+use hubbub_broker::{
+    Client, ClientSubscription, Handler, HandlerAction, Hub, Timestamp, TurnContext,
+};
 use hubbub_engine::history::ForwardRead;
 use hubbub_engine::history::page::{HistoryPage, message_bytes, resume_hlc};
-use hubbub_hub::quota::memory;
-use hubbub_hub::{Client, ClientSubscription, Handler, HandlerAction, Hub, Timestamp, TurnContext};
 use hubbub_persistence::read_error;
 use hubbub_runtime::rt;
 use hubbub_shared::encoding::{MessageRef, Outgoing};

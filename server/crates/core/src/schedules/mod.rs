@@ -12,9 +12,9 @@ use super::context::{
 use super::publish::parse_message;
 use super::publish::submission::PublishFuture;
 use hubbub_auth::AccessControl;
+use hubbub_broker::quota::{Tenant, network};
+use hubbub_broker::{ANONYMOUS_PREFIX, Principal, Timestamp, TurnContext, check_size};
 use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, ScheduleSender, scoped_key};
-use hubbub_hub::quota::{Tenant, network};
-use hubbub_hub::{ANONYMOUS_PREFIX, Principal, Timestamp, TurnContext, check_size};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};

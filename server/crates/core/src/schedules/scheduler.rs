@@ -9,10 +9,10 @@
 
 use crate::context::Server;
 use futures::future::{Either, select};
+use hubbub_broker::quota::Tenant;
+use hubbub_broker::{Principal, escaped_len};
 use hubbub_engine::schedules::Schedule;
 use hubbub_engine::{Consumer, POLL_INTERVAL};
-use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Principal, escaped_len};
 use hubbub_paging::alerts::transition::requested_priority;
 use hubbub_runtime::rt;
 use hubbub_shared::message::Headers;

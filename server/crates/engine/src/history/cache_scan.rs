@@ -5,8 +5,10 @@
 //! and stops when one is exhausted. The pages are then a k-way merge of the channels that it found.
 
 use super::page::{HistoryPage, message_bytes, to_messages};
-use hubbub_hub::quota::memory;
-use hubbub_hub::{ActivityIndex, Channel, ENTRY_COST, Hub, ReadStart, RecordBuffer, TurnContext};
+use hubbub_broker::quota::memory;
+use hubbub_broker::{
+    ActivityIndex, Channel, ENTRY_COST, Hub, ReadStart, RecordBuffer, TurnContext,
+};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::Pattern;
 use std::collections::BTreeSet;

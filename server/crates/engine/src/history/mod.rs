@@ -6,7 +6,7 @@ pub mod cache_scan;
 pub mod page;
 
 use self::page::{HistoryPage, RetentionWindow};
-use hubbub_hub::{ReadStart, is_server_local};
+use hubbub_broker::{ReadStart, is_server_local};
 use hubbub_persistence::to_message;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::names::Pattern;

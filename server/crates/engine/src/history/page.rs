@@ -1,6 +1,8 @@
 //! Pages of history, and reads of the messages in this server's cache.
 
-use hubbub_hub::{CachedRecord, Channel, ENTRY_COST, HistoryLimits, Hub, ReadStart, TurnContext};
+use hubbub_broker::{
+    CachedRecord, Channel, ENTRY_COST, HistoryLimits, Hub, ReadStart, TurnContext,
+};
 use hubbub_persistence::{to_message, to_stored_record};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};

@@ -7,9 +7,9 @@
 use super::group_job::{Envelope, GroupJob, JobFailure};
 use crate::Engine;
 use crate::history::ForwardRead;
+use hubbub_broker::PrivateChannels;
+use hubbub_broker::groups::ConsumerGroup;
 use hubbub_cluster::peers::hints::Hint;
-use hubbub_hub::PrivateChannels;
-use hubbub_hub::groups::ConsumerGroup;
 use hubbub_persistence::Pending;
 use hubbub_shared::clock;
 use hubbub_shared::message::amendment::SOURCE_ID;

@@ -6,8 +6,8 @@ pub(crate) mod backfill;
 pub(crate) mod group_job;
 
 use super::{Engine, POLL_INTERVAL};
+use hubbub_broker::quota::Tenant;
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
-use hubbub_hub::quota::Tenant;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;

@@ -7,8 +7,8 @@
 use super::publication::{parameter_names, parse_priority};
 use crate::error::HttpError;
 use crate::request::HttpRequest;
-use hubbub_hub::Client;
-use hubbub_hub::quota::{QuotaLease, Resource};
+use hubbub_broker::Client;
+use hubbub_broker::quota::{QuotaLease, Resource};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;

@@ -2,7 +2,7 @@
 //! *topic*.
 
 use super::publication::Publication;
-use hubbub_hub::HttpReply;
+use hubbub_broker::HttpReply;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::id::MessageId;

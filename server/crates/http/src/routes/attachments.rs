@@ -8,11 +8,11 @@ use crate::error::HttpError;
 use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use crate::session::HttpSession;
+use hubbub_broker::Now;
 use hubbub_engine::attachments::{
     Attachments, CHUNK_BYTES, StoredAttachment, UNKNOWN_TYPE, UPLOAD_IDLE_TIMEOUT_MS, Upload,
     UploadTarget,
 };
-use hubbub_hub::Now;
 use hubbub_net::connection_handler::{lease_buffer, wait_until};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

@@ -1,8 +1,8 @@
 //! Exports server metrics in the OpenMetrics format. No label value is client-controlled, so
 //! cardinality is bounded.
 
+use hubbub_broker::{Hub, Traffic};
 use hubbub_core::Server;
-use hubbub_hub::{Hub, Traffic};
 use hubbub_runtime::logging::audit;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

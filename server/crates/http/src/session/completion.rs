@@ -7,7 +7,7 @@ use super::HttpSession;
 use crate::error::HttpError;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
-use hubbub_hub::{Stream, TurnContext};
+use hubbub_broker::{Stream, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol, wait_until};
 use std::net::Shutdown;
 

@@ -13,7 +13,7 @@ mod shared;
 pub use shared::Fleet;
 
 use coordinator::LineOutcome;
-use hubbub_hub::{Client, CloseReason, Format, TurnContext};
+use hubbub_broker::{Client, CloseReason, Format, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use line::FleetLine;

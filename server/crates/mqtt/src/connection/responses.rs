@@ -3,7 +3,7 @@
 use super::ActiveConnection;
 use crate::codec::packet::reason::UNSPECIFIED;
 use crate::codec::packet::{MqttError, PINGRESP, PUBREC};
-use hubbub_hub::{CommitReceipt, TurnContext};
+use hubbub_broker::{CommitReceipt, TurnContext};
 
 /// The number of socket reads allowed while responses wait for a commit. Reading ahead lets the
 /// server notice a `DISCONNECT`. The limit exists because each new packet may delay the responses

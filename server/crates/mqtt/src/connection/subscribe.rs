@@ -11,7 +11,7 @@ use crate::filter::{NO_LOCAL, RETAIN_AS_PUBLISHED, TopicFilter};
 use crate::retained::scan::{RetainedScan, ScanStep};
 use crate::session::LiveSession;
 use crate::sessions::index::filter_bytes;
-use hubbub_hub::{MAX_WORK, TurnContext};
+use hubbub_broker::{MAX_WORK, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::mqtt::sessions::Mutation;

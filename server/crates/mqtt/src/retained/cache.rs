@@ -3,7 +3,7 @@
 use super::super::quota::TenantBytes;
 use super::index::{ChannelMap, index_bytes};
 use crate::codec::message::MessageAttributes;
-use hubbub_hub::quota::Tenant;
+use hubbub_broker::quota::Tenant;
 use hubbub_shared::clock;
 use hubbub_shared::message::ItemBuf;
 use hubbub_store::repository::mqtt::retained::Retained;

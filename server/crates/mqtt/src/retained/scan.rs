@@ -9,7 +9,7 @@ use crate::codec::message::MessageAttributes;
 use crate::filter::{ParsedFilter, TopicFilter};
 use crate::queue::QueueEntry;
 use crate::session::{LiveSession, MESSAGE_COST};
-use hubbub_hub::TurnContext;
+use hubbub_broker::TurnContext;
 use std::sync::Arc;
 
 /// A cursor over the retained messages that a subscription has yet to receive.

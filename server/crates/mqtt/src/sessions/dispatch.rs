@@ -15,12 +15,12 @@ use super::index::{SessionIndex, SessionTarget, StoredSession};
 use super::packet_ids::PacketIds;
 use super::record::SessionKey;
 use crate::codec::message::MessageAttributes;
-use hubbub_engine::{CommitHook, Hint, WriteOp};
-use hubbub_hub::quota::memory;
-use hubbub_hub::{
+use hubbub_broker::quota::memory;
+use hubbub_broker::{
     AcceptedBatch, Audience, Client, ClientSubscription, Handler, HandlerAction, Item, Now,
     PendingCommand, PublishHook, TurnContext,
 };
+use hubbub_engine::{CommitHook, Hint, WriteOp};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
@@ -65,7 +65,7 @@ impl PublishHook for Mqtt {
 
     fn on_forwarded(
         &self,
-        batch: &hubbub_hub::MessageBatch<'_>,
+        batch: &hubbub_broker::MessageBatch<'_>,
         audience: Audience<'_>,
         turn: &mut TurnContext,
     ) {

@@ -5,7 +5,7 @@
 //! acknowledges it. If a hold expires, or is dropped without being released, the publish fails. No
 //! code path can therefore acknowledge a message while a copy exists only in memory.
 
-use hubbub_hub::PendingCommand;
+use hubbub_broker::PendingCommand;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::sync::Arc;

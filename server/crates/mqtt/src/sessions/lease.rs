@@ -13,8 +13,8 @@
 use super::Mqtt;
 use super::index::StoredSession;
 use futures::future::join_all;
+use hubbub_broker::{Client, PendingCommand};
 use hubbub_engine::Procedure;
-use hubbub_hub::{Client, PendingCommand};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_store::repository::mqtt::sessions::SessionRow;

@@ -8,7 +8,7 @@
 use super::buffer::{SessionWrite, WriteBuffer};
 use super::record::SessionKey;
 use crate::session::LiveSession;
-use hubbub_hub::{CommitCallback, CommitReceipt, PendingCommand};
+use hubbub_broker::{CommitCallback, CommitReceipt, PendingCommand};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};

@@ -3,7 +3,7 @@
 use crate::codec::message::PublishFields;
 use crate::filter::TopicFilter;
 use crate::queue::{EntryId, QueueEntry, SharedGroup};
-use hubbub_hub::Principal;
+use hubbub_broker::Principal;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::tenant::Tenant;

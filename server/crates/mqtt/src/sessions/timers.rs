@@ -6,9 +6,9 @@ use super::Mqtt;
 use super::record::PendingWill;
 use crate::codec::message::{self, MessageAttributes};
 use futures::future::join_all;
+use hubbub_broker::TurnContext;
 use hubbub_core::{Caller, PublishFuture};
 use hubbub_engine::{Engine, Hint};
-use hubbub_hub::TurnContext;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::mqtt::sessions;
@@ -129,8 +129,8 @@ pub(super) async fn expire_sessions(engine: Engine) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use hubbub_broker::Hub;
     use hubbub_engine::ClaimOutcome;
-    use hubbub_hub::Hub;
     use hubbub_net::writer::Writer;
     use hubbub_persistence::Store;
     use hubbub_runtime::rt;
@@ -199,9 +199,9 @@ mod tests {
                 ..resume
             };
             // A jump of the wall clock pauses expiry.
-            hub.may_expire(hubbub_hub::Now {
+            hub.may_expire(hubbub_broker::Now {
                 unix_ms: 0,
-                ..hubbub_hub::Now::read()
+                ..hubbub_broker::Now::read()
             });
 
             let is_due = |claimed: Result<_, _>| matches!(claimed.unwrap(), ClaimOutcome::Jobs(_));

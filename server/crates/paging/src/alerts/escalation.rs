@@ -12,8 +12,8 @@ use crate::delivery::job::{
 use crate::delivery::{DeliveryService, DeliveryTable, Destination, Skip, Wakeups, reminder};
 use crate::oncall::policy::Policy;
 use hubbub_auth::AccessControl;
+use hubbub_broker::Item;
 use hubbub_engine::Envelope;
-use hubbub_hub::Item;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::conversation::PageEvent;

@@ -15,8 +15,8 @@ pub mod quota;
 pub mod schedule;
 pub mod transition;
 
-use hubbub_hub::quota::{Tenant, exceeded};
-use hubbub_hub::{Hub, Retention};
+use hubbub_broker::quota::{Tenant, exceeded};
+use hubbub_broker::{Hub, Retention};
 use hubbub_shared::protocol::limits::{
     Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, TEAM_HISTORY_BYTES,
 };

@@ -8,7 +8,7 @@
 use super::schedule::CronSchedule;
 use crate::delivery::Wakeups;
 use crate::time::Zone;
-use hubbub_hub::Item;
+use hubbub_broker::Item;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{HEARTBEAT, RUN_ID};

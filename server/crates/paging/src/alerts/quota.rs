@@ -1,8 +1,8 @@
 //! The limits on unresolved alerts, and the reserve that keeps room for urgent ones.
 
 use super::transition::{key_of, requested_priority};
-use hubbub_hub::Item;
-use hubbub_hub::quota::Tenant;
+use hubbub_broker::Item;
+use hubbub_broker::quota::Tenant;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -7,7 +7,7 @@ use super::DeliveryTable;
 use super::destination::{Destination, authorize_person};
 use crate::oncall::policy::{Policy, Recipient};
 use hubbub_auth::AccessControl;
-use hubbub_hub::AccountId;
+use hubbub_broker::AccountId;
 use hubbub_shared::names::{HUB_ALERTS, fold_case};
 use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::repository::alerts::Alert;

@@ -2,7 +2,7 @@
 
 use crate::time::Filter;
 use hubbub_auth::AccessControl;
-use hubbub_hub::{AccountId, Login, Principal};
+use hubbub_broker::{AccountId, Login, Principal};
 use hubbub_notify::{Network, Target};
 use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::names::{Pattern, display_name, quote};

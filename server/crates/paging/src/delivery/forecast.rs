@@ -7,7 +7,7 @@ use crate::oncall::policy::{DEFAULT_POLICY, Policy, Recipient};
 use crate::time::{DAY_MS, WEEK_MS};
 use hubbub_auth::records::EVERYONE;
 use hubbub_auth::{AccessControl, digest, random_secret};
-use hubbub_hub::{AccountId, Timestamp};
+use hubbub_broker::{AccountId, Timestamp};
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};

@@ -12,7 +12,7 @@ use crate::alerts::transition;
 use crate::oncall::rotation::Rotation;
 use crate::time::DAY_MS;
 use hubbub_auth::{Visibility, digest};
-use hubbub_hub::{AccountId, Item};
+use hubbub_broker::{AccountId, Item};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::names::{display_name, fold_case};

@@ -5,7 +5,7 @@ use super::{DeliveryService, DeliveryTable};
 use crate::alerts::quota;
 use futures::{StreamExt, stream};
 use hubbub_auth::AccessControl;
-use hubbub_hub::quota::Tenant;
+use hubbub_broker::quota::Tenant;
 use hubbub_notify::{OutboundKind, OutboundMessage, Verdict};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;

@@ -31,10 +31,10 @@ pub use wakeups::Wakeups;
 
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, changes_channel};
+use hubbub_broker::quota::Tenant;
+use hubbub_broker::{Channel, Hub, Item};
 use hubbub_cluster::ClusterView;
 use hubbub_engine::{Engine, Follower};
-use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Channel, Hub, Item};
 use hubbub_net::writer::Writer;
 use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, SenderConfig};
 use hubbub_runtime::supervisor;

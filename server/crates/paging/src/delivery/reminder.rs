@@ -6,7 +6,7 @@ use crate::alerts::escalation::Pager;
 use crate::alerts::transition;
 use crate::time::DAY_MS;
 use hubbub_auth::AccessControl;
-use hubbub_hub::AccountId;
+use hubbub_broker::AccountId;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::names::{HUB_ALERTS, display_name};
 use hubbub_store::Error;

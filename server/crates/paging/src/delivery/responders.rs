@@ -1,7 +1,7 @@
 //! Who may respond to an alert, and the record of those whom its escalation has skipped.
 
 use hubbub_auth::AccessControl;
-use hubbub_hub::Login;
+use hubbub_broker::Login;
 use hubbub_shared::names::{HUB_ALERTS, fold_case};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;

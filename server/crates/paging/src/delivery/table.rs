@@ -10,7 +10,7 @@ use crate::oncall::rotation::Rotation;
 use crate::time::Zone;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, Role};
-use hubbub_hub::{PatternTree, PrivateChannels};
+use hubbub_broker::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, Provider, Providers, VapidKey};
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_store::repository::alerts::Alert;

@@ -6,7 +6,7 @@
 use super::DeliveryTable;
 use super::job::{DeliveryJob, JobSubject};
 use super::wakeups::Wakeups;
-use hubbub_hub::{Item, Principal};
+use hubbub_broker::{Item, Principal};
 use hubbub_notify::{Invalid, Target, new_signing_secret};
 use hubbub_shared::encoding::Payload;
 use hubbub_store::repository::destinations::{self, Definition, StoredDestination};

@@ -2,7 +2,7 @@
 
 use crate::time::Filter;
 use hubbub_auth::digest;
-use hubbub_hub::AccountId;
+use hubbub_broker::AccountId;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_store::repository::destinations::DestinationId;

@@ -5,7 +5,7 @@
 //! lies wholly outside the schedule's hours.
 
 use crate::time::{DAY_MS, Hours, LocalTime, TimeSpec, WEEK_MS, Zone};
-use hubbub_hub::AccountId;
+use hubbub_broker::AccountId;
 use hubbub_shared::duration::whole_months;
 use serde::{Deserialize, Serialize};
 use std::iter::successors;

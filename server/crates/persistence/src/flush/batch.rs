@@ -1,7 +1,7 @@
 //! Writes the changes of channels in batches, one transaction each.
 
 use crate::history_writer::Writer;
-use hubbub_hub::{CachedRecord, Channel, Hub, RecordBuffer, UnsavedState};
+use hubbub_broker::{CachedRecord, Channel, Hub, RecordBuffer, UnsavedState};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
 use hubbub_store::repository::history;

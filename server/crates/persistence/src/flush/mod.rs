@@ -13,7 +13,7 @@ use super::Store;
 use super::history_writer::{RETRY_DELAY, Writer};
 use futures::FutureExt;
 use futures::channel::oneshot;
-use hubbub_hub::Channel;
+use hubbub_broker::Channel;
 use hubbub_shared::clock;
 use hubbub_store::Error;
 use std::collections::HashSet;

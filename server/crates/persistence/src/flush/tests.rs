@@ -4,7 +4,7 @@
 
 use super::*;
 use crate::{StoreShared, WriteOp};
-use hubbub_hub::{DeliveryScope, Hub, Item, Metadata, Now, Publisher, TurnContext};
+use hubbub_broker::{DeliveryScope, Hub, Item, Metadata, Now, Publisher, TurnContext};
 use hubbub_shared::clock::{self, Reading};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::Hlc;

@@ -1,6 +1,6 @@
 //! Audit logging of failed logins, and of changes to access and paging. Secrets are never logged.
 
-use hubbub_hub::{Client, LogLimit, Principal};
+use hubbub_broker::{Client, LogLimit, Principal};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 use super::model::{HOUR_S, HOURS, Method, MethodKey, POLICIES, ROTATION_START, Recipient};
 use super::waking::Escalation;
 use super::{ADMIN, Alert, SERVERS, Week, now_s, path, pick, seconds};
-use hubbub_hub::Timestamp;
+use hubbub_broker::Timestamp;
 use hubbub_shared::clock;
 use hubbub_simulation::{DatabaseFault, HOUR, MINUTE, Receiver, SECOND};
 use hubbub_tests::environment::receiver::Response;

@@ -10,7 +10,7 @@ mod model;
 mod waking;
 
 use crate::fixture::text;
-use hubbub_hub::Timestamp;
+use hubbub_broker::Timestamp;
 use hubbub_shared::clock;
 use hubbub_shared::names::HUB_ALERTS;
 use hubbub_simulation::{DAY, HOUR, Hub, MINUTE, Receiver, SECOND, World, seeds};

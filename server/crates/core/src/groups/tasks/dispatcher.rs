@@ -6,15 +6,15 @@
 //! claims as many jobs as the members have capacity for.
 //!
 //! A retried job returns to the queue with a delay and may then be claimed by any server. The
-//! choice between retrying and dead-lettering is made in [`hubbub_hub::groups`].
+//! choice between retrying and dead-lettering is made in [`hubbub_broker::groups`].
 
 use crate::context::Server;
 use crate::groups::dead_letters::{DeadLetterQuotas, StageOutcome};
 use futures::future::{Either, FutureExt, select};
+use hubbub_broker::groups::{ConsumerGroup, Disposition, FinishedJob, GroupId, LeasedJob};
+use hubbub_broker::{Timestamp, TurnContext};
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
 use hubbub_engine::Envelope;
-use hubbub_hub::groups::{ConsumerGroup, Disposition, FinishedJob, GroupId, LeasedJob};
-use hubbub_hub::{Timestamp, TurnContext};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::MessageRef;

@@ -9,9 +9,9 @@
 
 use crate::context::{Result, Server};
 use crate::groups::dead_letters::StageOutcome;
+use hubbub_broker::groups::{ConsumerGroup, GroupId};
+use hubbub_broker::quota::Tenant;
 use hubbub_engine::POLL_INTERVAL;
-use hubbub_hub::groups::{ConsumerGroup, GroupId};
-use hubbub_hub::quota::Tenant;
 use hubbub_runtime::rt;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE, JobOrder};
 use std::sync::Arc;

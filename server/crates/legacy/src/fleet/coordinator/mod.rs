@@ -8,7 +8,7 @@
 //! assigned when it becomes active. Ids start at 100 in each run.
 
 use super::line::FleetLine;
-use hubbub_hub::{Now, Timestamp, seconds};
+use hubbub_broker::{Now, Timestamp, seconds};
 use hubbub_shared::legacy::fleet::{ClientReport, FleetEvent, FleetReport, FleetStatus};
 use std::collections::VecDeque;
 use std::time::Instant;
