@@ -365,10 +365,7 @@ fn publishing_has_single_entry_point() {
     let mut callers =
         files_where(|text| text.contains("hub.publish(") || text.contains("channels.publish("));
     callers.retain(|path| path.starts_with("server") && !path.starts_with("server/crates/broker"));
-    assert_eq!(
-        callers,
-        [Path::new("server/crates/core/src/publish/mod.rs")]
-    );
+    assert_eq!(callers, [Path::new("server/crates/app/src/publish/mod.rs")]);
 }
 
 /// Durations must be parsed with `hubbub_shared::duration`. The parser in `humantime` can panic,

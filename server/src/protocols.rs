@@ -1,12 +1,12 @@
 //! Client protocols, and the ports that serve them.
 //!
-//! Each protocol translates between its wire format and the functions in [`hubbub_core`].
+//! Each protocol translates between its wire format and the functions in [`hubbub_app`].
 //! Protocols never import each other.
 
 use futures::future::BoxFuture;
+use hubbub_app::Server;
 use hubbub_broker::Format;
 use hubbub_broker::outbox::format;
-use hubbub_core::Server;
 use hubbub_engine::attachments::Attachments;
 use hubbub_http::{HttpConnection, HttpContext, WebConfig};
 use hubbub_legacy::{blob, fleet, persistent, points};

@@ -5,8 +5,8 @@
 //! `pub CHANNEL TEXT`. They receive `msg NUMBER CHANNEL TEXT`, where `NUMBER` identifies the
 //! subscription, and `no CODE` for errors.
 
+use hubbub_app::{Caller, Messages, Server};
 use hubbub_broker::{Client, ClientSubscription, CloseReason, Format, Item, TurnContext};
-use hubbub_core::{Caller, Messages, Server};
 use hubbub_http::WebConfig;
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
@@ -128,7 +128,7 @@ impl Protocol for ToyProtocol {
 
 /// Starts a server and returns the addresses of its toy and native listeners.
 fn serve() -> [SocketAddr; 2] {
-    let server = hubbub_test_core::server(hubbub_test_core::config("alpha"));
+    let server = hubbub_test_app::server(hubbub_test_app::config("alpha"));
     let writer = server.writer.clone();
     let web = WebConfig::default();
     let protocols = futures::executor::block_on(Protocols::start(&server, &web, Path::new("")));

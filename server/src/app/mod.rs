@@ -16,10 +16,10 @@ use crate::control::{self, ReadyInfo, skip_if_full};
 use anyhow::Context;
 use futures::channel::oneshot;
 use futures::future::{Either, OptionFuture, join_all, select};
+use hubbub_app::Server;
 use hubbub_broker::Now;
 use hubbub_cluster::peer_port::on_loopback;
 use hubbub_cluster::server_manager::{Discovery, ServerManager};
-use hubbub_core::Server;
 use hubbub_net::listener::Listener;
 use hubbub_runtime::{logging, rt, supervisor};
 use hubbub_shared::clock;
@@ -119,7 +119,7 @@ async fn serve(
             // Start the watcher only after connecting to the peers, so that messages published
             // through SQL also reach queue groups on those peers.
             let server = server.clone();
-            rt::unblock(move || hubbub_core::watch_database(watch, server))
+            rt::unblock(move || hubbub_app::watch_database(watch, server))
                 .await
                 .context("cannot start the database watcher")?;
         }

@@ -3,7 +3,7 @@
 use super::reload::Reloader;
 use async_signal::{Signal, Signals};
 use futures::StreamExt;
-use hubbub_core::Server;
+use hubbub_app::Server;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use std::sync::Arc;

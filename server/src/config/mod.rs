@@ -97,11 +97,11 @@ pub struct Config {
     pub tls: Option<TlsConfig>,
     pub web: WebConfig,
     /// `None` if single sign-on is disabled.
-    pub oidc: Option<hubbub_core::OidcConfig>,
+    pub oidc: Option<hubbub_app::OidcConfig>,
     /// The networks whose connections must start with a PROXY protocol header.
     pub proxy_protocol: Vec<ipnet::IpNet>,
     /// The outside monitor to ping while the hub can page.
-    pub watchdog: Option<hubbub_core::WatchdogUrl>,
+    pub watchdog: Option<hubbub_app::WatchdogUrl>,
     /// Whether the server runs a restore drill, in which it is alone and sends nothing.
     pub is_drill: bool,
     /// Additional listeners that each serve one protocol, as pairs of protocol name and address.

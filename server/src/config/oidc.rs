@@ -2,7 +2,7 @@
 
 use super::Resolver;
 use super::options::{self, Key};
-use hubbub_core::OidcConfig;
+use hubbub_app::OidcConfig;
 
 impl Resolver {
     /// Returns `None` unless an identity provider is configured.

@@ -7,9 +7,9 @@ use super::parsers::*;
 use super::values::*;
 use clap::{Arg, ArgAction, Command};
 use hubbub_acme::DEFAULT_DIRECTORY;
+use hubbub_app::WatchdogUrl;
 use hubbub_broker::Retention;
 use hubbub_cluster::config::{JoinAddr, Secret};
-use hubbub_core::WatchdogUrl;
 use hubbub_runtime::logging::LogFormat;
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::text::wrap_words;
@@ -163,7 +163,7 @@ options! {
     "insecure" "BOOL" ["false"] INSECURE: bool = scalar(boolean),
         "Accept clients from other machines without authentication. For trusted networks only";
     "default-channels" "CHANNEL" ["general"] (many)
-        DEFAULT_CHANNELS: Vec<String> = whole_list(hubbub_core::parse_channels),
+        DEFAULT_CHANNELS: Vec<String> = whole_list(hubbub_app::parse_channels),
         "Channels that an invited person starts with, unless the invitation names others";
     "allow-origin" "URL" ["none"] (many)
         ALLOW_ORIGIN: Vec<String> = list(parse_allowed_origin),

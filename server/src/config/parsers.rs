@@ -2,8 +2,8 @@
 
 use super::values::{self, ParseResult, format_list, listen, split_list};
 use hubbub_acme::DEFAULT_DIRECTORY;
+use hubbub_app::{WatchdogUrl, check_oidc_url};
 use hubbub_cluster::config::JoinAddr;
-use hubbub_core::{WatchdogUrl, check_oidc_url};
 use hubbub_notify::Invalid;
 use hubbub_shared::legacy::{LEGACY_PROTOCOLS, LegacyProtocol};
 use hubbub_shared::names::quote;

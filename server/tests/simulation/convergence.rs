@@ -3,10 +3,10 @@
 use crate::chaos::{CHANNELS, GROUPS};
 use crate::clients::Role;
 use crate::world::{SEC, World, trace};
+use hubbub_app::Server;
 use hubbub_broker::{Channel, Interest, is_server_local};
 use hubbub_cluster::peers;
 use hubbub_cluster::peers::tables::{ClientRow, ReplicatedTable};
-use hubbub_core::Server;
 use hubbub_services::Offer;
 use hubbub_shared::names::Pattern;
 use serde_json::Value;

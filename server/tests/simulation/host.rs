@@ -5,6 +5,7 @@
 
 use crate::tasks::Tasks;
 use crate::world::{Event, MS, SEC, Time, World, trace};
+use hubbub_app::Server;
 use hubbub_broker::outbox::block::{Block, EncodedBlock};
 use hubbub_broker::{Now, Remote, SysEvent, TurnContext};
 use hubbub_cluster::crypto::KeyRing;
@@ -14,7 +15,6 @@ use hubbub_cluster::node::{Node, NodeEffect};
 use hubbub_cluster::peers::enqueue;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{Load, Member, Peer};
-use hubbub_core::Server;
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -124,10 +124,10 @@ impl World {
             version: "0.1.0".into(),
         };
 
-        let mut config = hubbub_test_core::config(&name);
+        let mut config = hubbub_test_app::config(&name);
         config.local.id = id;
         config.local.started = now;
-        let server = hubbub_test_core::inert_server(config);
+        let server = hubbub_test_app::inert_server(config);
         server.cluster.set_addrs(client_addr, Some(addr));
         let settings = GossipConfig {
             seed: Some(self.rng.u64(..)),

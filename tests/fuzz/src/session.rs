@@ -1,17 +1,17 @@
 //! The MQTT and NATS fuzz harness. It passes a connection's input directly to an in-process server,
 //! without using sockets.
 
+use hubbub_app::Server;
 use hubbub_broker::{CloseReason, Now, TurnContext};
-use hubbub_core::Server;
 use hubbub_net::connection_handler::Input;
 use hubbub_server::protocols::Protocols;
 use std::sync::{Arc, LazyLock};
 
 /// All inputs share one server, because creating a database takes far longer than one input.
 static SERVER: LazyLock<(Arc<Server>, Protocols)> = LazyLock::new(|| {
-    let mut config = hubbub_test_core::config("alpha");
+    let mut config = hubbub_test_app::config("alpha");
     config.limits = crate::limits();
-    let server = hubbub_test_core::server(config);
+    let server = hubbub_test_app::server(config);
     let protocols =
         futures::executor::block_on(Protocols::start(&server, &Default::default(), "".as_ref()));
     (server, protocols.expect("the database is readable"))

@@ -5,8 +5,8 @@
 //! therefore reject HTTP requests.
 
 use super::{HttpConnection, HttpContext};
+use hubbub_app::Server;
 use hubbub_broker::{Client, CloseReason, TurnContext};
-use hubbub_core::Server;
 use hubbub_net::connection_handler::{Detection, Input, Protocol};
 use hubbub_net::request_line::{FirstLine, classify_first_line, rejection_response};
 use hubbub_shared::protocol::error::{Code, ProtocolError};

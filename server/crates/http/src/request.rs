@@ -3,7 +3,7 @@
 use super::error::HttpError;
 use bytes::Bytes;
 use charset::Charset;
-use hubbub_core::decode_words;
+use hubbub_app::decode_words;
 use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::alert;

@@ -4,8 +4,8 @@
 //! bare by interactive clients such as `nc`. The response uses the same framing.
 
 use super::HALF_CLOSE_TIMEOUT;
+use hubbub_app::{NewRequest, Server};
 use hubbub_broker::{Client, CloseReason, Format, TurnContext};
-use hubbub_core::{NewRequest, Server};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_shared::encoding::json::{self, StringTracker};
 use hubbub_shared::encoding::scan::{ScanError, Scanner};

@@ -8,8 +8,8 @@
 //! While one is pending, further frames remain in the read buffer and the socket.
 
 use super::HALF_CLOSE_TIMEOUT;
+use hubbub_app::{DEFAULT_DRAIN_TIMEOUT, NewRequest, Server};
 use hubbub_broker::{Client, CloseReason, Format, TurnContext};
-use hubbub_core::{DEFAULT_DRAIN_TIMEOUT, NewRequest, Server};
 use hubbub_net::connection_handler::{
     CLOSED_BY_CLIENT, Detection, Input, LARGE_FRAME_THRESHOLD, Protocol,
 };

@@ -1,8 +1,8 @@
 //! The legacy points protocol. As soon as a client connects, the server sends it the coordinates of
 //! two random points, embedded in fixed text, and closes the connection.
 
+use hubbub_app::{NewRequest, Server};
 use hubbub_broker::{Client, CloseReason, Format, TurnContext};
-use hubbub_core::{NewRequest, Server};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::legacy::points::{RANDOM_LEN, encode_response};

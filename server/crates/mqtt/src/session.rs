@@ -16,12 +16,12 @@ use super::filter::{NO_LOCAL, RETAIN_AS_PUBLISHED, TopicFilter};
 use super::queue::{AckOutcome, EntryId, OutboundQueue, QueueEntry, SharedGroup};
 use super::sessions::buffer::{QueueProgress, SessionWrite, WriteBuffer};
 use super::sessions::record::{PendingWill, SessionKey, Will};
+use hubbub_app::{Caller, Server};
 use hubbub_auth::ReadFilter;
 use hubbub_broker::quota::memory;
 use hubbub_broker::{
     ChannelFilter, Client, ClientSubscription, Handler, HandlerAction, Item, Login, TurnContext,
 };
-use hubbub_core::{Caller, Server};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::names::{is_dead_letter_channel, is_system_channel};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};

@@ -5,9 +5,9 @@
 //! client's commands then block during a *peer lookup*, which asks the peers for their receipts.
 
 use super::{NativeSession, PendingBatch};
+use hubbub_app::PublishGrant;
 use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::{Item, TurnContext};
-use hubbub_core::PublishGrant;
 use hubbub_shared::encoding::PublishPrefix;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;

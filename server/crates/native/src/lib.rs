@@ -5,14 +5,14 @@
 
 mod idempotency;
 
+use hubbub_app::{
+    Acks, Call, Caller, CommandSlot, Messages, Outcome, PublishGrant, Published, Segment, Server,
+    reply_done, validate_short_text,
+};
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
 use hubbub_broker::outbox::format;
 use hubbub_broker::{Client, CloseReason, Item, Now, TurnContext, check_size};
-use hubbub_core::{
-    Acks, Call, Caller, CommandSlot, Messages, Outcome, PublishGrant, Published, Segment, Server,
-    reply_done, validate_short_text,
-};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESHOLD, Protocol};
 use hubbub_shared::encoding::{
     Decoded, Decoder, Outgoing, ParseError, Payload, PublishPrefix, PublishedRef, Utf8Window,
@@ -198,7 +198,7 @@ impl NativeSession {
                 self.close_after_turn(CloseReason::Silent(CLOSED_BY_CLIENT));
                 reply_done("bye")
             }
-            _ => hubbub_core::run(self.call(command, turn)),
+            _ => hubbub_app::run(self.call(command, turn)),
         };
 
         match result {
@@ -379,7 +379,7 @@ impl NativeSession {
         }
 
         let channel = strip_hash(&name);
-        let is_alone = hubbub_core::needs_own_batch(headers);
+        let is_alone = hubbub_app::needs_own_batch(headers);
         if is_alone || batch.channel() != Some(channel) {
             if !self.flush_in_order(batch, turn) {
                 return Ok(false);

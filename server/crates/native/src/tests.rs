@@ -18,9 +18,9 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let now = Now::read();
-        let mut config = hubbub_test_core::config("alpha");
+        let mut config = hubbub_test_app::config("alpha");
         config.local.id = uuid::Uuid::nil();
-        let server = hubbub_test_core::inert_server(config);
+        let server = hubbub_test_app::inert_server(config);
         let addr = SocketAddr::from(([127, 0, 0, 1], 9));
         let open = |format| server.hub.clients.open(addr, None, format, now);
         let subscriber = open(&format::TEXT);

@@ -2,8 +2,8 @@
 
 use super::subscription::{is_websocket, send};
 use event_listener::Event;
+use hubbub_app::Server;
 use hubbub_broker::{Client, TurnContext};
-use hubbub_core::Server;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use parking_lot::Mutex;

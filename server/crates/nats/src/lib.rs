@@ -17,10 +17,10 @@ pub use subscription::FORMAT;
 
 use decode::Op;
 use encode::{permissions_violation, push_error};
+use hubbub_app::translate::{self, SUBJECTS};
+use hubbub_app::{Caller, CommandSlot, PendingLogin, PublishBatch, Server, validate_short_text};
 use hubbub_auth::ReadFilter;
 use hubbub_broker::{Client, ClientSubscription, CloseReason, Handler, TurnContext};
-use hubbub_core::translate::{self, SUBJECTS};
-use hubbub_core::{Caller, CommandSlot, PendingLogin, PublishBatch, Server, validate_short_text};
 use hubbub_net::connection_handler::{Input, LARGE_FRAME_THRESHOLD, Protocol};
 use hubbub_net::listener::ProtocolFactory;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -11,9 +11,9 @@ use super::services::{
 };
 use super::subscription::send;
 use super::{NatsSession, SUBSCRIPTION_SCAN_COST, has_empty_token, is_literal_subject};
+use hubbub_app::translate::SUBJECTS;
+use hubbub_app::{Call, NewRequest, PublishBatch};
 use hubbub_broker::{Handler, TurnContext, check_size};
-use hubbub_core::translate::SUBJECTS;
-use hubbub_core::{Call, NewRequest, PublishBatch};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::command::{Command, Op};
@@ -256,7 +256,7 @@ impl NatsSession {
             id: Some(id),
             ..Command::new(Op::Services)
         };
-        match hubbub_core::run(Call {
+        match hubbub_app::run(Call {
             server: &self.server,
             caller: &mut self.caller,
             command: &command,

@@ -5,10 +5,10 @@ use super::encode::{
     push_message,
 };
 use super::services::{RESPONSE_PREFIX, ReplyTarget};
+use hubbub_app::translate::SUBJECTS;
 use hubbub_auth::ReadFilter;
 use hubbub_broker::outbox::format::ZeroCopyEncoder;
 use hubbub_broker::{ChannelFilter, Client, Format, Handler, HandlerAction, TurnContext};
-use hubbub_core::translate::SUBJECTS;
 use hubbub_net::websocket::{push_binary, rewrite_binary};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Revocation};
 use hubbub_shared::names::Pattern;

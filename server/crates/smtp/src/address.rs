@@ -1,8 +1,8 @@
 //! Addresses of the form `CHANNEL[+SECRET][+SIGNAL]@DOMAIN`, and their authorization.
 
 use crate::Smtp;
+use hubbub_app::{Caller, PingSignal, Result};
 use hubbub_broker::{Client, Now, Principal};
-use hubbub_core::{Caller, PingSignal, Result};
 use hubbub_shared::names::{is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::{
     PING_KEY_PREFIX, Permission, SECRET_ALPHABET, SECRET_BYTES, SubjectKind, TOKEN_PREFIX,

@@ -1,8 +1,8 @@
 //! Reads the content that follows a `DATA` command.
 
+use hubbub_app::Result;
 use hubbub_broker::Client;
 use hubbub_broker::quota::QuotaLease;
-use hubbub_core::Result;
 use hubbub_net::connection_handler::lease_buffer;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_MAIL_BYTES;

@@ -13,7 +13,7 @@ mod session;
 pub use mail::InboundMail;
 pub use reply::FORMAT;
 
-use hubbub_core::Server;
+use hubbub_app::Server;
 use hubbub_engine::attachments::Attachments;
 use hubbub_net::listener::ProtocolFactory;
 use hubbub_services::pool::{Priority, WorkerPool};

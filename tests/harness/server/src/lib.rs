@@ -6,6 +6,7 @@
 use async_std::net::{TcpListener, TcpStream};
 use async_std::task::{self, JoinHandle};
 use futures::{AsyncReadExt, AsyncWriteExt};
+use hubbub_app::Server;
 use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{new_token, token_id_and_hash};
 use hubbub_broker::{
@@ -16,7 +17,6 @@ use hubbub_client::Client;
 use hubbub_cluster::membership::MemberState;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{Load, Member};
-use hubbub_core::Server;
 use hubbub_http::WebConfig;
 use hubbub_net::listener::Listener;
 use hubbub_server::protocols;
@@ -62,10 +62,10 @@ impl Hub {
     pub fn with_limits(name: &str, limits: Limits) -> Hub {
         let listener = Listener::bind(hubbub_testkit::port::reserve()).unwrap();
         let addr = listener.local_addr().unwrap();
-        let mut config = hubbub_test_core::config(name);
+        let mut config = hubbub_test_app::config(name);
         config.limits = limits;
         config.local.client_addr = addr;
-        let server = hubbub_test_core::server(config);
+        let server = hubbub_test_app::server(config);
         let web = WebConfig::default();
         let protocols = protocols::Protocols::start(&server, &web, Path::new(""));
         let port = Arc::new(

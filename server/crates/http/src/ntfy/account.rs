@@ -1,8 +1,8 @@
 //! Response types of ntfy's account and server information endpoints.
 
 use crate::error::HttpError;
+use hubbub_app::{Caller, Server};
 use hubbub_broker::Timestamp;
-use hubbub_core::{Caller, Server};
 use hubbub_shared::protocol::reply::{StatsReply, StoreInfo};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

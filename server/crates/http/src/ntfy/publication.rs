@@ -7,7 +7,7 @@ use crate::body::MAX_TEXT;
 use crate::error::HttpError;
 use crate::request::{HttpRequest, check_json_size, is_truthy};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use hubbub_core::{DueTime, parse_due};
+use hubbub_app::{DueTime, parse_due};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{lossy, tree};
 use hubbub_shared::message::alert::{self, AlertState};

@@ -10,12 +10,12 @@ use super::filter::{FilterHandle, matches_filter};
 use super::message::{JsonEvent, control_event, push_message};
 use crate::error::HttpError;
 use crate::request::HttpRequest;
-use hubbub_broker::quota::QuotaLease;
-use hubbub_broker::{Client, ClientSubscription, CloseReason, Format, Hub, TurnContext};
-use hubbub_core::{
+use hubbub_app::{
     Call, Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, Server, confirm_subscriptions,
     replay, replay_latest,
 };
+use hubbub_broker::quota::QuotaLease;
+use hubbub_broker::{Client, ClientSubscription, CloseReason, Format, Hub, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use hubbub_net::websocket::{self, WsDecoded};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};

@@ -1,8 +1,8 @@
 //! Exports server metrics in the OpenMetrics format. No label value is client-controlled, so
 //! cardinality is bounded.
 
+use hubbub_app::Server;
 use hubbub_broker::{Hub, Traffic};
-use hubbub_core::Server;
 use hubbub_runtime::logging::audit;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
@@ -79,7 +79,7 @@ impl Metrics {
             registry.sub_registry_with_prefix("protocol"),
         )
         .await;
-        hubbub_core::register_delivery_metrics(&mut registry);
+        hubbub_app::register_delivery_metrics(&mut registry);
         let can_page = ConstGauge::new(i64::from(server.paging_health().is_ok()));
         let help = "Whether the database accepts alerts, and no timer or page is overdue";
         registry.register("can_page", help, can_page);

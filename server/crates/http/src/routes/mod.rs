@@ -35,8 +35,8 @@ use crate::ntfy::publication::{self, Publication, PublishDraft};
 use crate::ntfy::stream::{self, StreamRequest};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use hubbub_app::{BlockingTask, Call, Outcome};
 use hubbub_broker::{DeliveryScope, HttpReply, Now, TurnContext};
-use hubbub_core::{BlockingTask, Call, Outcome};
 use hubbub_engine::attachments::{RETENTION_MS, Upload};
 use hubbub_runtime::rt;
 use hubbub_shared::names::validate_channel_name;
@@ -283,7 +283,7 @@ impl HttpSession {
                 self.authorize(Permission::Write, validate_channel_name(topic)?)?;
             }
             (_, Some(topics), _) => {
-                hubbub_core::check_channel_count(
+                hubbub_app::check_channel_count(
                     topics.split(',').count(),
                     server.hub.limits.max_subscriptions,
                 )?;
@@ -508,11 +508,11 @@ impl HttpSession {
         if stream_request.reads_history_only() {
             // Check up front, because an HTTP status is the only error signal that all clients
             // understand.
-            self.wait_for(hubbub_core::check_database(&server, &self.caller))
+            self.wait_for(hubbub_app::check_database(&server, &self.caller))
                 .await?;
         }
         if let Some(patterns) = stream_request.scheduled_patterns(request) {
-            let scheduled = hubbub_core::list_scheduled(&server, &self.caller, patterns);
+            let scheduled = hubbub_app::list_scheduled(&server, &self.caller, patterns);
             stream_request.add_scheduled(&self.wait_for(scheduled).await?);
         }
 
@@ -548,7 +548,7 @@ impl HttpSession {
     /// Returns the server's statistics, if the caller is permitted to read them.
     async fn stats(&mut self) -> Result<StatsReply, HttpError> {
         self.run_turn(|Self { shared, caller, .. }, turn| {
-            match hubbub_core::run(Call {
+            match hubbub_app::run(Call {
                 server: &shared.server,
                 caller,
                 command: &Command::new(Op::Stats),
@@ -622,7 +622,7 @@ impl HttpSession {
                 call.caller.rate = None;
             }
             match due {
-                Some(due) => hubbub_core::schedule_notification(call, due),
+                Some(due) => hubbub_app::schedule_notification(call, due),
                 None => run_publish(call, scope),
             }
         });
@@ -677,12 +677,12 @@ impl HttpSession {
     async fn delete(&mut self, topic: &str, sequence_id: &str) -> Result<Response, HttpError> {
         let event = publication::control_message(topic, "message_delete", sequence_id)?;
         let server = &self.shared.server;
-        let canceled = hubbub_core::cancel_notification(server, &self.caller, topic, sequence_id);
+        let canceled = hubbub_app::cancel_notification(server, &self.caller, topic, sequence_id);
         let was_never_published = self.wait_for(canceled).await?;
         let command = publish_command(Op::Publish, &event, None);
         let deleted = self.execute(&command, |call| {
             if was_never_published {
-                return hubbub_core::reply_done("");
+                return hubbub_app::reply_done("");
             }
             run_publish(call, DeliveryScope::Cluster)
         });
@@ -724,7 +724,7 @@ impl HttpSession {
         }
         let result = self.execute(command, |call| match spec.op {
             Op::Publish => run_publish(call, DeliveryScope::Cluster),
-            _ => hubbub_core::run(call),
+            _ => hubbub_app::run(call),
         });
         Ok(response::reply(result.await?))
     }
@@ -823,9 +823,9 @@ fn publish_command<'a>(op: Op, message: &'a Publication<'_>, key: Option<&'a str
     build_command(op, &arguments)
 }
 
-/// Runs a `publish` command, which [`hubbub_core::run`] leaves to the protocols.
+/// Runs a `publish` command, which [`hubbub_app::run`] leaves to the protocols.
 fn run_publish(call: Call<'_>, scope: DeliveryScope) -> Result<Outcome, ProtocolError> {
-    hubbub_core::publish_command(call.server, call.caller, call.command, scope, call.turn)
+    hubbub_app::publish_command(call.server, call.caller, call.command, scope, call.turn)
 }
 
 /// Returns the response to a successful publish.

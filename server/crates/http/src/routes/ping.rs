@@ -7,7 +7,7 @@ use crate::error::HttpError;
 use crate::request::{HttpRequest, is_truthy};
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
-use hubbub_core::{MAX_PING_BYTES, PingSignal, text_reply};
+use hubbub_app::{MAX_PING_BYTES, PingSignal, text_reply};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::{ItemBuf, alert};
@@ -160,7 +160,7 @@ impl HttpSession {
             .map(|(name, value)| (name, Some(Value::Text(value))))
             .collect();
         let command = build_command(Op::Monitor, &arguments);
-        self.execute(&command, hubbub_core::run).await??;
+        self.execute(&command, hubbub_app::run).await??;
         Ok(())
     }
 }

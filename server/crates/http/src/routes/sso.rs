@@ -5,7 +5,7 @@ use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use crate::session::HttpSession;
 use crate::web;
-use hubbub_core::finish_sso;
+use hubbub_app::finish_sso;
 use hubbub_shared::{Command, Op};
 use hyper::header;
 use serde_json::json;

@@ -12,7 +12,7 @@ const CHANNEL: &str = "a";
 
 /// Returns a task that saves only when the test calls it.
 fn task() -> RetainedSync {
-    let server = hubbub_test_core::server(hubbub_test_core::config("alpha"));
+    let server = hubbub_test_app::server(hubbub_test_app::config("alpha"));
     let engine = server.engine.clone();
     RetainedSync {
         retained: RetainedStore::new(&server),

@@ -5,7 +5,7 @@
 //! due and sets a timer for the next ones ([`escalation`]). A heartbeat [`monitor`] opens and
 //! resolves an alert in the same way.
 //!
-//! The timers are handled in `hubbub_core::paging::timers`.
+//! The timers are handled in `hubbub_app::paging::timers`.
 
 pub mod clock;
 pub mod escalation;

@@ -1,7 +1,7 @@
 //! The timers of emergency messages, which Pushover repeats by itself.
 //!
 //! A timer exists from before its message is sent for as long as that may ring. Its key is the
-//! message's tag. `hubbub_core::paging::emergencies` handles the timers.
+//! message's tag. `hubbub_app::paging::emergencies` handles the timers.
 
 use super::Destination;
 use hubbub_auth::digest;

@@ -8,7 +8,7 @@ mod part;
 
 use crate::address::find_secret;
 use bytes::Bytes;
-use hubbub_core::Result;
+use hubbub_app::Result;
 use hubbub_engine::attachments::{MAX_FILENAME_BYTES, MIN_CHARGE};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};

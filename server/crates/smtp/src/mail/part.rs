@@ -6,7 +6,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use charset::{Charset, decode_latin1};
-use hubbub_core::{Result, decode_words};
+use hubbub_app::{Result, decode_words};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_MAIL_HEADER_BYTES;
 use mailparse::body::Body;

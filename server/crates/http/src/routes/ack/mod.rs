@@ -10,7 +10,7 @@ use crate::error::HttpError;
 use crate::request::{HttpRequest, MAX_HEAD};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
-use hubbub_core::AckLink;
+use hubbub_app::AckLink;
 use hubbub_shared::encoding::text::pluralize;
 
 impl HttpSession {

@@ -4,7 +4,7 @@
 use crate::response::{self, Response, ResponseExt};
 use crate::web::DRILL_BANNER;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use hubbub_core::{AckLink, LinkedAlert};
+use hubbub_app::{AckLink, LinkedAlert};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::encoding::text::delivery::alert_summary;

@@ -4,6 +4,7 @@
 
 use futures::FutureExt;
 use futures::executor::block_on;
+use hubbub_app::{BlockingTask, Call, Caller, Outcome, Result, Server};
 use hubbub_auth::records::{AclChanges, EVERYONE};
 use hubbub_broker::outbox::format;
 use hubbub_broker::quota::{Tenant, Tier};
@@ -11,7 +12,6 @@ use hubbub_broker::{Client, CloseReason, Format, Now, Principal, TurnContext};
 use hubbub_cluster::link::frame::Frame;
 use hubbub_cluster::rpc::{Procedure, Responses};
 use hubbub_cluster::{Member, Peer};
-use hubbub_core::{BlockingTask, Call, Caller, Outcome, Result, Server};
 use hubbub_runtime::rt;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::encoding::Payload;
@@ -59,7 +59,7 @@ fn turn() -> TurnContext {
 
 impl Fixture {
     fn new() -> Fixture {
-        let mut config = hubbub_test_core::config("alpha");
+        let mut config = hubbub_test_app::config("alpha");
         config.has_shared_database = true;
         let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
         let server = Server::new(config, database).unwrap();
@@ -110,7 +110,7 @@ impl Fixture {
             let index = spec.args.iter().position(|arg| arg.name == *name).unwrap();
             command.values[index] = Some(Value::Text(value));
         }
-        hubbub_core::run(Call {
+        hubbub_app::run(Call {
             server: &self.server,
             caller: &mut Caller::new(self.client.clone()),
             command: &command,
@@ -274,7 +274,7 @@ fn refusal_rolls_back_only_its_own_part_of_a_group_commit() {
 
 #[test]
 fn direct_message_to_a_slow_recipient_slows_its_sender() {
-    let server = hubbub_test_core::inert_server(hubbub_test_core::config("alpha"));
+    let server = hubbub_test_app::inert_server(hubbub_test_app::config("alpha"));
     let addr = ([127, 0, 0, 1], 9).into();
     let recipient = server
         .hub
@@ -296,7 +296,7 @@ fn direct_message_to_a_slow_recipient_slows_its_sender() {
 
 /// Calls a procedure on the peer `beta`, which returns `result`.
 fn call_peer(result: Result<Payload<'_>>) -> Responses<()> {
-    let server = hubbub_test_core::inert_server(hubbub_test_core::config("alpha"));
+    let server = hubbub_test_app::inert_server(hubbub_test_app::config("alpha"));
     let addr = ([127, 0, 0, 1], 9).into();
     let member = Member {
         id: uuid::Uuid::now_v7(),

@@ -4,10 +4,10 @@ mod inert;
 
 pub use inert::inert_server;
 
+use hubbub_app::{Server, ServerConfig};
 use hubbub_auth::AccessControl;
 use hubbub_broker::Now;
 use hubbub_cluster::LocalServer;
-use hubbub_core::{Server, ServerConfig};
 use hubbub_store::Sqlite;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 
 #![allow(clippy::unwrap_used)]
 
+use hubbub_app::{BlockingTask, Server};
 use hubbub_broker::outbox::format;
 use hubbub_broker::{Client, TurnContext};
-use hubbub_core::{BlockingTask, Server};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
 use hubbub_net::writer::Writer;
@@ -77,7 +77,7 @@ impl Protocol for FaultyProtocol {
 }
 
 fn serve() -> (SocketAddr, Arc<Writer>) {
-    let server = hubbub_test_core::server(hubbub_test_core::config("alpha"));
+    let server = hubbub_test_app::server(hubbub_test_app::config("alpha"));
     let writer = server.writer.clone();
     let port = Port {
         format: &format::TEXT,

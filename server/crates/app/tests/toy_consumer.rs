@@ -4,8 +4,8 @@
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
+use hubbub_app::{Caller, Server};
 use hubbub_broker::{Principal, Retention};
-use hubbub_core::{Caller, Server};
 use hubbub_engine::Engine;
 use hubbub_engine::history::{ForwardRead, read_before};
 use hubbub_persistence::RetentionPolicy;
@@ -23,7 +23,7 @@ use std::time::Duration;
 fn start() -> Arc<Server> {
     let database = Sqlite::in_memory(1 << 24).unwrap();
     let rules = [(Pattern::parse(">").unwrap(), Retention::default())];
-    let mut config = hubbub_test_core::config("alpha");
+    let mut config = hubbub_test_app::config("alpha");
     config.has_shared_database = true;
     config.retention = RetentionPolicy::load(&database, &rules).unwrap();
     Server::new(config, Box::new(database)).unwrap()

@@ -1,7 +1,7 @@
 //! A server that does nothing in the background.
 
 use futures::future::{BoxFuture, pending};
-use hubbub_core::{Server, ServerConfig};
+use hubbub_app::{Server, ServerConfig};
 use hubbub_runtime::rt;
 use hubbub_shared::message::id::Hlc;
 use hubbub_store::sql::SqlDialect;
