@@ -408,7 +408,7 @@ fn broker_has_no_io_or_runtime() {
         "socket2",
         "rustix",
         "tokio",
-        "hubbub-runtime",
+        "hubbub-net",
     ] {
         assert!(
             !manifest.contains(dependency),

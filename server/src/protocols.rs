@@ -11,7 +11,7 @@ use hubbub_engine::attachments::Attachments;
 use hubbub_http::{HttpConnection, HttpContext, WebConfig};
 use hubbub_legacy::{blob, fleet, persistent, points};
 use hubbub_net::listener::{Port, ProtocolDetector, ProtocolFactory};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

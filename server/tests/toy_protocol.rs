@@ -148,7 +148,7 @@ fn serve() -> [SocketAddr; 2] {
     [toy, native].map(|port| {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let addr = listener.local_addr().expect("the listener is bound");
-        hubbub_runtime::rt::spawn(listener.run(Arc::new(port), writer.clone()));
+        hubbub_net::rt::spawn(listener.run(Arc::new(port), writer.clone()));
         addr
     })
 }

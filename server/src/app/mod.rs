@@ -21,7 +21,7 @@ use hubbub_broker::Now;
 use hubbub_cluster::peer_port::on_loopback;
 use hubbub_cluster::server_manager::{Discovery, ServerManager};
 use hubbub_net::listener::Listener;
-use hubbub_runtime::{logging, rt, supervisor};
+use hubbub_net::{logging, rt, supervisor};
 use hubbub_shared::clock;
 use hubbub_shared::fingerprint::Fingerprint;
 use sd_notify::NotifyState;

@@ -5,7 +5,7 @@
 
 use crate::app::systemd;
 use crate::config::{ConfigErrors, LoadedConfig, Setting};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use sd_notify::NotifyState;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use super::reload::Reloader;
 use async_signal::{Signal, Signals};
 use futures::StreamExt;
 use hubbub_app::Server;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +84,7 @@ pub(super) async fn watch(
         }
         if std::mem::replace(&mut is_stopping, true) {
             log::warn!(signal:? = signal; "second stop signal received; exiting immediately");
-            hubbub_runtime::logging::finish();
+            hubbub_net::logging::finish();
             std::process::exit(1);
         }
         log::info!(signal:? = signal; "stop signal received");

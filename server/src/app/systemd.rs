@@ -2,7 +2,7 @@
 //! when not running under systemd.
 
 use hubbub_broker::Hub;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use listenfd::ListenFd;
 use sd_notify::NotifyState;

@@ -31,7 +31,7 @@ pub use tls::TlsConfig;
 use hubbub_acme::AcmeConfig;
 use hubbub_cluster::config::ClusterConfig;
 use hubbub_http::WebConfig;
-use hubbub_runtime::logging::LogFormat;
+use hubbub_net::logging::LogFormat;
 
 use clap::ArgMatches;
 use hubbub_broker::Retention;

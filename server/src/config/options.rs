@@ -10,7 +10,7 @@ use hubbub_acme::DEFAULT_DIRECTORY;
 use hubbub_app::WatchdogUrl;
 use hubbub_broker::Retention;
 use hubbub_cluster::config::{JoinAddr, Secret};
-use hubbub_runtime::logging::LogFormat;
+use hubbub_net::logging::LogFormat;
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::text::wrap_words;
 use hubbub_shared::names::Pattern;

@@ -6,7 +6,7 @@ use super::owner::act_as_owner;
 use crate::config::{ServerSelector, StoreConfig};
 use anyhow::{Context, bail};
 use hubbub_broker::Timestamp;
-use hubbub_runtime::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database};
+use hubbub_net::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database};
 use hubbub_shared::encoding::escape::hex;
 use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
 use hubbub_store::{CheckReport, Database, Durability, Postgres, Sqlite, SqliteReader};
@@ -142,7 +142,7 @@ fn sqlite_dir(
     }
     let data_dir = database_dir(selector)?;
     act_as_owner(&data_dir)?;
-    let db_dir = hubbub_runtime::files::data_dir::resolve(&data_dir)?;
+    let db_dir = hubbub_net::files::data_dir::resolve(&data_dir)?;
     if let Some(Location::Postgres(store)) = Marker::new(&db_dir).location()? {
         bail!("this server stores its data in {store}; {postgres_advice}");
     }

@@ -7,7 +7,7 @@ use super::pid_file::{self, PidFileState};
 use crate::config::{ServerSelector, StoreConfig};
 use anyhow::{Context, bail};
 use hubbub_cluster::discovery::runtime_dir::RuntimeDir;
-use hubbub_runtime::files::data_dir::Marker;
+use hubbub_net::files::data_dir::Marker;
 use hubbub_shared::run_file::{PID_FILE, RunFile, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
 

@@ -20,7 +20,7 @@ pub use port_owner::describe_port_owner;
 pub use shutdown::shutdown;
 pub use status::status;
 
-use hubbub_runtime::files;
+use hubbub_net::files;
 use std::io;
 use std::path::Path;
 

@@ -7,7 +7,7 @@
 
 use super::ReadyInfo;
 use anyhow::{Context, bail};
-use hubbub_runtime::files;
+use hubbub_net::files;
 use hubbub_shared::clock;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};

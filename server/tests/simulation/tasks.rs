@@ -2,7 +2,7 @@
 //! peers. Its timers follow the injected clock.
 
 use futures::future::{BoxFuture, pending, poll_fn};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;

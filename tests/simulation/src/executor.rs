@@ -2,7 +2,7 @@
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, LocalBoxFuture};
-use hubbub_runtime::rt::{self, BoxTimer};
+use hubbub_net::rt::{self, BoxTimer};
 use hubbub_shared::clock::{self, Reading};
 use parking_lot::Mutex;
 use std::cell::RefCell;

@@ -106,7 +106,7 @@ impl World {
         dump::dump(&self.storage)
     }
 
-    /// Starts a task, such as a concurrent client. It can use [`hubbub_runtime::rt`] for timers, and
+    /// Starts a task, such as a concurrent client. It can use [`hubbub_net::rt`] for timers, and
     /// must not call functions that run the simulation.
     pub fn spawn(&self, future: impl Future<Output = ()> + 'static) {
         ProcessId::default().spawn(future);

@@ -10,11 +10,11 @@ mod renewal;
 
 use anyhow::Context;
 use hubbub_broker::quota::Tenant;
+use hubbub_net::files::{with_suffix, write_atomic};
+use hubbub_net::rt;
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_net::tls::certificates::ensure_placeholder;
 use hubbub_persistence::Store;
-use hubbub_runtime::files::{with_suffix, write_atomic};
-use hubbub_runtime::rt;
 use hubbub_store::repository::certificates::{self, CertificateState};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 use crate::AcmeConfig;
 use crate::client::AuthorityClient;
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use hubbub_net::rt;
 use hubbub_persistence::Store;
-use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_store::repository::certificates;

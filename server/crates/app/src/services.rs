@@ -212,6 +212,6 @@ fn service_bytes(service: &ServiceInfo) -> usize {
 }
 
 pub(super) fn reverse(call: Call<'_>) -> Result<Outcome> {
-    let text = hubbub_builtin::text::reversed(&call.command.required("text")?);
+    let text = hubbub_services::builtin::text::reversed(&call.command.required("text")?);
     Ok(Outcome::Reply(Reply::Text(TextReply { text })))
 }

@@ -9,7 +9,7 @@ use hubbub_broker::{Client, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
 use hubbub_net::writer::Writer;
-use hubbub_runtime::{rt, supervisor};
+use hubbub_net::{rt, supervisor};
 use hubbub_shared::clock;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

@@ -3,7 +3,7 @@
 //! Any user who can read that file can log in as the operator.
 
 use super::secrets::constant_time_eq;
-use hubbub_runtime::files;
+use hubbub_net::files;
 use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::run_file::TOKEN_FILE;
 use std::fs::File;

@@ -13,6 +13,7 @@ mod client;
 mod commit;
 mod counters;
 pub mod dedup;
+pub mod fair_queue;
 pub mod groups;
 mod history;
 mod message;

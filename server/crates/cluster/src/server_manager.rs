@@ -2,15 +2,16 @@
 
 use crate::config::ClusterConfig;
 use crate::crypto::KeyRing;
+use crate::discovery;
 use crate::discovery::registry::{self, PeerRegistry};
-use crate::discovery::{self, runtime_dir::RuntimeDir};
+use crate::discovery::runtime_dir::RuntimeDir;
 use crate::driver::NodeDriver;
 use crate::peer_port::{PeerPort, advertised_addr};
 use crate::{ClusterView, Member};
 use anyhow::Context;
+use hubbub_net::rt;
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
-use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use std::net::SocketAddr;
 use std::sync::Arc;

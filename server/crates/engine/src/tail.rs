@@ -8,9 +8,9 @@
 use super::POLL_INTERVAL;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{CloseReason, Hub, MessageBatch, Timestamp, TurnContext};
+use hubbub_net::rt;
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
-use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hubbub_broker::quota::QuotaLease;
 use hubbub_net::connection_handler::lease_buffer;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hyper::body::{Body as _, Incoming};
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, FutureExt};
 use hubbub_broker::{Client, Stream, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, TakeoverOutcome};
 use hubbub_net::writer::{WriteTarget, Writer};
-use hubbub_runtime::{rt, supervisor};
+use hubbub_net::{rt, supervisor};
 use hubbub_shared::clock;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;

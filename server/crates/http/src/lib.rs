@@ -7,7 +7,7 @@
 mod body;
 mod config;
 mod connection;
-mod detect;
+pub mod detect;
 mod endpoint;
 pub(crate) mod error;
 mod ntfy;

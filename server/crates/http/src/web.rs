@@ -12,7 +12,7 @@ use super::response::{self, Response, ResponseExt};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hyper::{StatusCode, header};
 use std::hash::{BuildHasher, Hash};
 use std::io::Write;

@@ -13,7 +13,7 @@ use hubbub_broker::{Client, CloseReason, Format, TurnContext};
 use hubbub_net::connection_handler::{
     CLOSED_BY_CLIENT, Detection, Input, LARGE_FRAME_THRESHOLD, Protocol,
 };
-use hubbub_runtime::logging::audit;
+use hubbub_net::logging::audit;
 use hubbub_shared::encoding::{Decoded, Decoder, Outgoing, Payload};
 use hubbub_shared::legacy::persistent::{
     CLOSE, Dialect, LegacyMessage, OPEN, PING, SHUTDOWN, classes, push_error, push_response,

@@ -4,7 +4,7 @@ use super::subscription::{is_websocket, send};
 use event_listener::Event;
 use hubbub_app::Server;
 use hubbub_broker::{Client, TurnContext};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use parking_lot::Mutex;
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! Presents hub services through the NATS service API: replies, error headers and `$SRV` discovery.
 
 use super::encode::{one_line, push_hub_message};
-use hubbub_builtin::BUILTINS;
+use hubbub_services::builtin::BUILTINS;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::ServiceInfo;

@@ -6,12 +6,12 @@
 
 use super::listener::Port;
 use super::writer::{PendingFlush, Writer};
+use crate::logging::audit;
+use crate::{rt, supervisor};
 use futures::future::BoxFuture;
 use hubbub_broker::outbox::buffers::{MAX_PINNED_RATIO, ReceiveBuffer};
 use hubbub_broker::quota::{QuotaLease, memory};
 use hubbub_broker::{Client, CloseReason, Hub, Now, Stream, TurnContext};
-use hubbub_runtime::logging::audit;
-use hubbub_runtime::{rt, supervisor};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::cell::RefCell;

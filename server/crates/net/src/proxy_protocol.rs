@@ -3,8 +3,8 @@
 //! A TCP proxy sends a header with the client's address before the client's first byte. See
 //! <https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>.
 
+use crate::rt::{self, Socket};
 use hubbub_broker::LogLimit;
-use hubbub_runtime::rt::{self, Socket};
 use hubbub_shared::clock;
 use ipnet::IpNet;
 use parking_lot::Mutex;

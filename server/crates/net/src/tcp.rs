@@ -1,8 +1,8 @@
 //! The TCP implementation of [`Stream`], and a counter of open client sockets.
 
+use crate::rt::Socket;
 use event_listener::Event;
 use hubbub_broker::Stream;
-use hubbub_runtime::rt::Socket;
 use rustix::buffer::spare_capacity;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::{Shutdown, SocketAddr};

@@ -10,13 +10,13 @@
 
 use super::input_gate::InputGate;
 use super::tcp::SocketCounter;
+use crate::rt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::task::AtomicWaker;
 use hubbub_broker::outbox::{Chunk, NextWrite, Outbox};
 use hubbub_broker::{
     Client, CloseReason, DirtyOutboxes, Hub, MAX_WORK, Now, Remote, Stream, TurnContext,
 };
-use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use super::history_writer::Writer;
 use super::{Callback, StoreShared, WriteOp, health};
-use hubbub_runtime::files::data_dir::Marker;
+use hubbub_net::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::token_bucket::{Rate, TokenBucket};

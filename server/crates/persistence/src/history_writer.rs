@@ -11,7 +11,7 @@ use async_channel::Sender;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::EVERYONE;
 use hubbub_broker::{Hub, Now, SysEvent};
-use hubbub_runtime::files::data_dir::Marker;
+use hubbub_net::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::token_bucket::{Rate, TokenBucket};

@@ -7,7 +7,7 @@
 use super::StoreShared;
 use super::pacer::Pacer;
 use hubbub_broker::Hub;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_store::Database;
 use hubbub_store::repository::search;

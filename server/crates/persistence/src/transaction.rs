@@ -4,8 +4,8 @@
 use super::{ReadOp, Store, WriteOp};
 use futures::FutureExt;
 use futures::channel::oneshot;
+use hubbub_broker::fair_queue::Flow;
 use hubbub_broker::{Hub, TurnContext};
-use hubbub_services::fair_queue::Flow;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::{Durability, Error, Reader, Transaction, WriteIntent};
 use std::pin::Pin;

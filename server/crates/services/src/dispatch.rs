@@ -1,13 +1,13 @@
 //! Routes service requests to providers and sends replies to callers.
 
-use super::fair_queue::Flow;
 use super::pending::{Pending, PendingReplies, ReplyTo};
 use super::pool::WorkerPool;
 use super::remote::{RemoteRequest, RemoteServer};
 use super::service::Service;
 use super::{Authorizer, MAX_DEPARTED, POOL_KEY};
+use crate::builtin::{BUILTINS, Builtin, CancellationFlag, Cost, Task};
+use hubbub_broker::fair_queue::Flow;
 use hubbub_broker::{Client, Hub, Remote, TurnContext};
-use hubbub_builtin::{BUILTINS, Builtin, CancellationFlag, Cost, Task};
 use hubbub_shared::encoding::{Outgoing, Payload, json};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

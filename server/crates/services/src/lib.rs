@@ -1,11 +1,11 @@
 //! Request-reply services.
 //!
-//! Built-in services ([`hubbub_builtin`]) run inline or in the worker [`pool`]. Requests for other
+//! Built-in services ([`builtin`]) run inline or in the worker [`pool`]. Requests for other
 //! services are forwarded to the clients that provide them. The [`pending`] table tracks the
 //! requests that await a response.
 
+pub mod builtin;
 mod dispatch;
-pub mod fair_queue;
 mod pending;
 pub mod pool;
 mod remote;
@@ -13,11 +13,11 @@ mod service;
 
 pub use remote::{Offer, RemoteRequest, RemoteServer};
 
+use builtin::{Builtin, Cost, Task};
 use dispatch::{ServiceDispatcher, builtins, find_builtin, reply};
 use event_listener::Event;
 use hubbub_broker::quota::memory;
 use hubbub_broker::{Client, Hub, NANOS_PER_WORK_UNIT, Observer, TurnContext, check_size};
-use hubbub_builtin::{Builtin, Cost, Task};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::names::{is_system_channel, validate_channel_name};

@@ -4,10 +4,10 @@
 //! priority by default, and take no hub locks. Results return to the executor through a channel.
 //! Dropping a [`JobHandle`] cancels its job, even after it has started.
 
-use super::fair_queue::{EntryKey, FairQueue, Flow};
+use crate::builtin::CancellationFlag;
 use event_listener::Event;
-use hubbub_builtin::CancellationFlag;
-use hubbub_runtime::{rt, supervisor};
+use hubbub_broker::fair_queue::{EntryKey, FairQueue, Flow};
+use hubbub_net::{rt, supervisor};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -10,14 +10,15 @@ use futures::FutureExt;
 use hubbub_app::{ClientTask, PendingLogin, Result};
 use hubbub_broker::{Client, CloseReason, PendingCommand, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
-use hubbub_runtime::supervisor;
+use hubbub_net::supervisor;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_FAILED_LOGINS, MAX_MAIL_BYTES, MAX_MAIL_RECIPIENTS, MAX_MAIL_TIME, MAX_SMTP_LINE_BYTES,
 };
 use smtp_proto::{AUTH_LOGIN, AUTH_PLAIN, MailFrom, RcptTo, Request};
 use std::borrow::Cow;
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 const OK: &str = "250 2.0.0 OK";

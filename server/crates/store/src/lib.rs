@@ -28,7 +28,7 @@
 //! # }
 //! ```
 
-mod copy;
+pub mod copy;
 mod error;
 mod key_expiry;
 mod migrations;

@@ -8,10 +8,10 @@ use crate::config::{Config, StoreConfig};
 use anyhow::{Context, anyhow, bail};
 use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::timeline;
-use hubbub_persistence::RetentionPolicy;
-use hubbub_runtime::files::data_dir::{
+use hubbub_net::files::data_dir::{
     Location, Marker, SQLITE_FILE, has_own_database, restrict_permissions,
 };
+use hubbub_persistence::RetentionPolicy;
 use hubbub_shared::clock;
 use hubbub_shared::run_file::RunFile;
 use hubbub_store::repository::{has_acl, peers};
@@ -245,7 +245,7 @@ fn ignored_sqlite_file(
         (None, Some(directory)) if !has_own_database(data_dir)? => directory.clone(),
         _ => data_dir.to_owned(),
     };
-    let db_dir = hubbub_runtime::files::data_dir::resolve(&db_dir)?;
+    let db_dir = hubbub_net::files::data_dir::resolve(&db_dir)?;
     let marker = Marker::new(&db_dir);
     let file = db_dir.join(SQLITE_FILE);
     if let Some(Location::Postgres(_)) = marker.location()? {

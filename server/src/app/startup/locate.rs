@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use anyhow::{Context, bail};
-use hubbub_runtime::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
+use hubbub_net::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use hubbub_shared::run_file::RunFile;
 use hubbub_store::{ErrorKind, SqliteReader};
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ pub(super) fn locate(
         }
         (Some(directory), ..) => {
             check_no_other_database(data_dir, directory)?;
-            hubbub_runtime::files::create_private_dir(directory)?;
+            hubbub_net::files::create_private_dir(directory)?;
             (directory.clone(), false)
         }
         (None, Some(Location::Shared(directory)), _) => (resolve(&directory)?, true),

@@ -18,10 +18,10 @@ use hubbub_auth::{AccessControl, AnonymousPolicy};
 use hubbub_cluster::discovery::runtime_dir::{RunFileLock, RuntimeDir};
 use hubbub_cluster::membership::member::origin;
 use hubbub_cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, bind_with_fallback, routable_addr};
+use hubbub_net::files::data_dir::Marker;
 use hubbub_net::listener::Listener;
 use hubbub_net::proxy_protocol::ProxyProtocol;
 use hubbub_net::tls::certificates::{self, TlsFiles};
-use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::legacy::LegacyProtocol;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::run_file::{PID_FILE, RunFile};
@@ -91,10 +91,10 @@ pub(crate) fn start(
         .clone()
         .unwrap_or_else(|| data_dir.join(PID_FILE));
     let pid_file = PidFile::acquire(&pid_path)?;
-    hubbub_runtime::files::create_private_dir(&data_dir)
+    hubbub_net::files::create_private_dir(&data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
-    let data_dir_lock = hubbub_runtime::files::data_dir::lock(&data_dir)?;
-    hubbub_runtime::files::data_dir::restrict_permissions(&data_dir)
+    let data_dir_lock = hubbub_net::files::data_dir::lock(&data_dir)?;
+    hubbub_net::files::data_dir::restrict_permissions(&data_dir)
         .with_context(|| format!("cannot read {}", data_dir.display()))?;
     let database = database::open(config, &data_dir, &name, &running)?;
 

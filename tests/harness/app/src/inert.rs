@@ -2,7 +2,7 @@
 
 use futures::future::{BoxFuture, pending};
 use hubbub_app::{Server, ServerConfig};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::message::id::Hlc;
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{

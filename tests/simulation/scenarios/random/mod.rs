@@ -13,7 +13,7 @@ mod retained;
 mod revocation;
 mod schedules;
 
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_simulation::{HOUR, Hub, Pipe, SECOND, World, seeds};
 use hubbub_tests::{Backend, Client};

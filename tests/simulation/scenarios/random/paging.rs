@@ -3,7 +3,7 @@
 
 use super::client::{Connection, text};
 use super::{Check, Run, up_to};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_simulation::{Receiver, SECOND, World};
 use hubbub_tests::environment::receiver::Response;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 
 use super::client::{Connection, text};
 use super::{Check, Run, up_to};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::Position;

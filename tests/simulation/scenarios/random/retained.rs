@@ -2,7 +2,7 @@
 
 use super::mqtt::{blocking_client, publish};
 use super::{Check, Run, up_to};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_simulation::{SECOND, World};
 use std::rc::Rc;
 

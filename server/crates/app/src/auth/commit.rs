@@ -6,7 +6,7 @@ use crate::paging::silences;
 use hubbub_auth::records::{Account, AclChanges};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::{Client, Credential, Principal};
-use hubbub_runtime::logging::audit::Actor;
+use hubbub_net::logging::audit::Actor;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::{Done, Reply};

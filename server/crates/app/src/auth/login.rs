@@ -5,8 +5,8 @@ use crate::context::{Call, Caller, Outcome, Result, Server, default_name, text_r
 use hubbub_broker::{
     ANONYMOUS_PREFIX, Client, Credential, Login, Now, Principal, Stream, TurnContext, random_name,
 };
+use hubbub_net::logging::audit;
 use hubbub_persistence::acl::SecretName;
-use hubbub_runtime::logging::audit;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::{HelloReply, Reply};

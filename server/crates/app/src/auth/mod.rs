@@ -27,7 +27,7 @@ use hubbub_auth::{
 };
 use hubbub_broker::quota::memory;
 use hubbub_broker::{ANONYMOUS_PREFIX, Credential, Principal};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,

@@ -4,7 +4,7 @@ use crate::context::task::BlockingTask;
 use hubbub_auth::throttle::{LoginAttempt, Throttle};
 use hubbub_auth::verify_password;
 use hubbub_broker::Client;
-use hubbub_runtime::logging::audit;
+use hubbub_net::logging::audit;
 use hubbub_services::pool::{Priority, WorkerPool};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -5,7 +5,7 @@
 
 use futures::channel::oneshot;
 use hubbub_broker::Client;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::protocol::limits::{MAX_BULK_READS, MEMORY_PER_BULK_READ};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -5,9 +5,9 @@
 use super::Server;
 use super::owned::until_closed;
 use futures::channel::oneshot;
+use hubbub_broker::fair_queue::Flow;
 use hubbub_broker::{Client, PendingCommand};
-use hubbub_runtime::{rt, supervisor};
-use hubbub_services::fair_queue::Flow;
+use hubbub_net::{rt, supervisor};
 use hubbub_services::pool::{JobHandle, WorkerPool};
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::Mutex;

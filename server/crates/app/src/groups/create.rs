@@ -6,13 +6,14 @@ use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_broker::groups::{GroupDefinition, GroupKey};
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_engine::{ALL_CHANNELS, POLL_INTERVAL};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS, MAX_CONSUMER_GROUPS_PER_ACCOUNT};
+use hubbub_store::Sql;
+use hubbub_store::repository;
 use hubbub_store::repository::groups::{self, Backfill, GroupRow};
-use hubbub_store::{Sql, repository};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,20 +3,20 @@
 //! `alert` is a convenience: it composes a message with the `alert` header, publishes it, and
 //! replies with the alert's new state.
 
-use super::timers::{HubMessage, alert_item};
-use super::{arguments, lists, timers};
+use super::timers::{self, HubMessage, alert_item};
+use super::{arguments, lists};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, optional_pattern};
 use crate::publish::parse_headers;
 use crate::publish::submission::PublishFuture;
 use futures::future::try_join_all;
 use hubbub_broker::TurnContext;
 use hubbub_broker::quota::Tenant;
+use hubbub_net::logging::audit::Actor;
 use hubbub_paging::alerts::clock::elapsed_ms;
 use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
 use hubbub_paging::delivery::coverage::Coverage;
 use hubbub_paging::delivery::{DeliveryTable, Skip, Wakeups, ack_denial, respond_permission};
-use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};

@@ -17,9 +17,9 @@ pub(crate) mod timer_tasks;
 
 mod arguments;
 pub(crate) mod change;
-mod emergencies;
+pub mod emergencies;
 mod lists;
 mod policy_warnings;
 mod problems;
 mod targets;
-mod timers;
+pub mod timers;

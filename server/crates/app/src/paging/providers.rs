@@ -4,9 +4,9 @@ use super::change::{Draft, change};
 use super::{arguments, lists, targets};
 use crate::context::{OwnedCall, Result, Server, SqlResult};
 use hubbub_broker::quota::Tenant;
+use hubbub_net::rt;
 use hubbub_notify::{OutboundKind, Provider};
 use hubbub_paging::delivery::{DeliveryTable, Destination};
-use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::protocol::delivery::{

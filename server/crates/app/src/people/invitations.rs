@@ -13,7 +13,7 @@ use crate::context::{
 };
 use hubbub_auth::records::{Account, AclChanges, Invitation, Role};
 use hubbub_auth::{constant_time_eq, random_secret, resembles_official, token_id_and_hash};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, Pattern, fold_case, is_system_channel, quote};
 use hubbub_shared::protocol::command::Command;

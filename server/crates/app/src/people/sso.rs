@@ -13,7 +13,7 @@ use crate::context::{Call, Outcome, OwnedCall, Result, Server, format_time};
 use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{AclCache, new_token, token_id_and_hash};
 use hubbub_broker::Client;
-use hubbub_runtime::logging::audit::{self, Actor};
+use hubbub_net::logging::audit::{self, Actor};
 use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};

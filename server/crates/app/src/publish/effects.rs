@@ -8,6 +8,7 @@ use hubbub_broker::{Hub, Item, Principal, RecordBuffer};
 use hubbub_cluster::ClusterView;
 use hubbub_engine::Envelope;
 use hubbub_engine::channel_sync::ChannelSync;
+use hubbub_net::logging::audit::Actor;
 use hubbub_paging::alerts::escalation::Pager;
 use hubbub_paging::alerts::transition::{self, AlertMessage};
 use hubbub_paging::alerts::{make_durable, monitor, quota};
@@ -15,7 +16,6 @@ use hubbub_paging::delivery::{
     DeliveryService, Wakeups, ack_denial, enqueue_messages, enqueue_stored_direct,
 };
 use hubbub_persistence::acl;
-use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{ACK_FOR, AlertState};
 use hubbub_shared::message::id::MessageId;

@@ -13,9 +13,9 @@ use hubbub_broker::quota::Tenant;
 use hubbub_broker::{
     AcceptedBatch, Channel, DeliveryScope, Hub, Item, Principal, Publisher, Timestamp, TurnContext,
 };
+use hubbub_net::logging::audit::Actor;
 use hubbub_paging::alerts::monitor::Source;
 use hubbub_persistence::WriteOp;
-use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;

@@ -27,8 +27,8 @@ use hubbub_broker::{
 };
 use hubbub_engine::history::ForwardRead;
 use hubbub_engine::history::page::{HistoryPage, message_bytes, resume_hlc};
+use hubbub_net::rt;
 use hubbub_persistence::read_error;
-use hubbub_runtime::rt;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};

@@ -14,7 +14,7 @@ use super::crypto::SEAL_OVERHEAD;
 use super::driver::NodeDriver;
 use super::peer_port::on_loopback;
 use crate::config::ClusterConfig;
-use hubbub_runtime::rt::{self, DatagramSocket};
+use hubbub_net::rt::{self, DatagramSocket};
 use hubbub_shared::run_file::RunFile;
 use std::io;
 use std::net::SocketAddr;

@@ -6,7 +6,7 @@
 //!
 //! All functions in this module block.
 
-use hubbub_runtime::files;
+use hubbub_net::files;
 use hubbub_shared::clock;
 use hubbub_shared::run_file::{MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile};
 use rustix::fs::{Mode, OFlags};

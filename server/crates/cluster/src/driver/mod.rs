@@ -6,10 +6,11 @@
 mod heartbeat;
 mod tasks;
 
+use super::ClusterView;
 use super::crypto::{KeyRing, PacketError};
 use super::link::arbiter::DialError;
-use super::link::frame;
 use super::link::handshake::RejectCode;
+use super::link::{self, frame};
 use super::membership::member::{Load, Member};
 use super::membership::{self, GossipConfig};
 use super::node::{Node, NodeEffect};
@@ -17,14 +18,13 @@ use super::peer_port::PeerPort;
 use super::peers::peer::Peer;
 use super::peers::{enqueue, local_subscribers, notify_gap};
 use super::view::MemberStatus;
-use super::{ClusterView, link};
 use event_listener::Event;
 use hubbub_broker::outbox::PushResult;
 use hubbub_broker::outbox::block::{Block, EncodedBlock};
 use hubbub_broker::{Hub, Now, Remote, SysEvent, TurnContext};
+use hubbub_net::rt::{self, Acceptor, DatagramSocket};
 use hubbub_net::writer::{PendingFlush, Writer};
 use hubbub_persistence::Store;
-use hubbub_runtime::rt::{self, Acceptor, DatagramSocket};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;

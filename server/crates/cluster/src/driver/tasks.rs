@@ -3,7 +3,7 @@
 use super::{MAX_PACKET, NodeDriver};
 use crate::{link, timeline};
 use futures::channel::oneshot;
-use hubbub_runtime::rt::{self, Acceptor};
+use hubbub_net::rt::{self, Acceptor};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;

@@ -28,7 +28,7 @@ use hubbub_broker::{
     Audience, Client, Hub, Interest, MessageBatch, Now, PublishOutcome, Remote, SysEvent,
     Timestamp, TurnContext, seconds,
 };
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_services::{Offer, RemoteServer, Services};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{Pattern, validate_channel_name, validate_client_name};

@@ -8,7 +8,7 @@ pub(crate) mod group_job;
 use super::{Engine, POLL_INTERVAL};
 use hubbub_broker::quota::Tenant;
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::lock_hub;

@@ -14,7 +14,7 @@ use hubbub_engine::attachments::{
     UploadTarget,
 };
 use hubbub_net::connection_handler::{lease_buffer, wait_until};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::names::is_system_channel;

@@ -3,8 +3,8 @@
 
 use hubbub_app::Server;
 use hubbub_broker::{Hub, Traffic};
-use hubbub_runtime::logging::audit;
-use hubbub_runtime::rt;
+use hubbub_net::logging::audit;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::reply::StatsReply;
 use hubbub_store::repository::{alerts, destinations, monitors, queue, redundancy, schedule};

@@ -38,7 +38,7 @@ use futures::{StreamExt, TryStreamExt};
 use hubbub_app::{BlockingTask, Call, Outcome};
 use hubbub_broker::{DeliveryScope, HttpReply, Now, TurnContext};
 use hubbub_engine::attachments::{RETENTION_MS, Upload};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 use hubbub_shared::protocol::command::{Command, CommandSpec, Value};

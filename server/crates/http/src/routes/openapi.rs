@@ -13,7 +13,7 @@ use crate::ntfy::account::{
 use crate::ntfy::message::JsonEvent;
 use crate::ntfy::stream::{self, STREAM_KINDS};
 use crate::response::JSON;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::Op;
 use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Semantics};
 use hubbub_shared::protocol::reply;

@@ -21,7 +21,7 @@ use hubbub_broker::{
 use hubbub_engine::attachments::Attachments;
 use hubbub_net::connection_handler::{PUBLISHER_PAUSE, Protocol, wait_until};
 use hubbub_net::listener::ProtocolFactory;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;

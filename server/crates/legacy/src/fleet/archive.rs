@@ -4,7 +4,7 @@
 //! Files are written atomically and old reports are pruned. All functions block, so they must not
 //! run on an executor thread.
 
-use hubbub_runtime::files;
+use hubbub_net::files;
 use hubbub_shared::legacy::fleet::FleetReport;
 use std::path::{Path, PathBuf};
 use std::{fs, io};

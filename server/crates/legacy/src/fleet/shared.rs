@@ -8,7 +8,7 @@ use super::coordinator::{ClientIdentity, Coordinator, FleetEffect, LineOutcome};
 use super::line::FleetLine;
 use hubbub_app::{Caller, ChannelUpdate, Messages, Server};
 use hubbub_broker::{Client, Item, LogLimit, Now, TurnContext};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::legacy::fleet::{FleetReport, REPORTS_CHANNEL};
 use hubbub_shared::names::quote;

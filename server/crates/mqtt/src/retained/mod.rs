@@ -32,7 +32,7 @@ use hubbub_auth::Visibility;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Client, CommitCallback, CommitReceipt, Now, PendingCommand};
 use hubbub_engine::{Engine, Hint, POLL_INTERVAL, Poller, Procedure};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::{Pattern, is_system_channel};

@@ -36,7 +36,7 @@ use hubbub_app::Server;
 use hubbub_broker::quota::{Tenant, Tier, exceeded};
 use hubbub_broker::{Client, CloseReason, LogLimit, TurnContext};
 use hubbub_engine::{Hint, await_commits};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -15,7 +15,7 @@ use super::{Mqtt, record};
 use crate::codec::message::{self, MessageAttributes};
 use hubbub_broker::{AcceptedBatch, Item, MessageBatch, Principal, TurnContext};
 use hubbub_engine::Hint;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Position;

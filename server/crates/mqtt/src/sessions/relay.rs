@@ -11,7 +11,7 @@ use super::hold::{AckHold, AckWaiter};
 use super::record::SessionKey;
 use hubbub_broker::TurnContext;
 use hubbub_engine::Procedure;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_store::repository::mqtt::sessions::{Fence, SessionId};
 use serde::{Deserialize, Serialize};
 use std::future::Future;

@@ -17,7 +17,7 @@ use futures::future::select;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Now, PendingCommand, TurnContext};
 use hubbub_engine::{Hint, POLL_INTERVAL, Poller, RefreshTrigger};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -131,9 +131,9 @@ mod tests {
     use super::*;
     use hubbub_broker::Hub;
     use hubbub_engine::ClaimOutcome;
+    use hubbub_net::rt;
     use hubbub_net::writer::Writer;
     use hubbub_persistence::Store;
-    use hubbub_runtime::rt;
     use hubbub_store::Sqlite;
     use hubbub_store::repository::mqtt::sessions::{AttachRequest, MqttIdentity, Mutation};
 

@@ -1,7 +1,7 @@
 //! Loading and validation of TLS certificates, and generation of a self-signed one.
 
+use crate::files::write_atomic;
 use anyhow::{Context, anyhow, bail};
-use hubbub_runtime::files::write_atomic;
 use hubbub_shared::clock;
 use hubbub_shared::fingerprint::Fingerprint;
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};

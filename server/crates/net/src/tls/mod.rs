@@ -7,11 +7,11 @@ pub mod certificates;
 
 use super::request_line::{FirstLine, classify_first_line, rejection_response};
 use super::tcp::Tcp;
+use crate::rt;
 use crate::tls::certificates::{FileVersions, LoadedTls, TlsFiles};
 use futures::future::BoxFuture;
 use hubbub_broker::Stream;
 use hubbub_broker::outbox::format;
-use hubbub_runtime::rt;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -1,7 +1,7 @@
 //! The SQLite backend: a single file, `hubbub.db`, shared by the servers on one machine.
 
 mod channel_cache;
-mod check;
+pub(crate) mod check;
 mod database;
 mod dialect;
 mod files;

@@ -15,7 +15,7 @@ use hubbub_broker::groups::{ConsumerGroup, Disposition, FinishedJob, GroupId, Le
 use hubbub_broker::{Timestamp, TurnContext};
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
 use hubbub_engine::Envelope;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_store::repository::envelope;

@@ -15,7 +15,7 @@ use hubbub_broker::groups::GroupId;
 use hubbub_broker::quota::Tenant;
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_engine::{ALL_CHANNELS, ClaimOutcome, Consumer, Engine, POLL_INTERVAL, Poller};
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::Code;

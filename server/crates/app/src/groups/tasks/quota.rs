@@ -12,7 +12,7 @@ use crate::groups::dead_letters::StageOutcome;
 use hubbub_broker::groups::{ConsumerGroup, GroupId};
 use hubbub_broker::quota::Tenant;
 use hubbub_engine::POLL_INTERVAL;
-use hubbub_runtime::rt;
+use hubbub_net::rt;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE, JobOrder};
 use std::sync::Arc;
 use std::time::Duration;

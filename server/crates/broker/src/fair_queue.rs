@@ -17,7 +17,7 @@ pub struct Flow {
 }
 
 /// A job's flow, and a sequence number that orders the jobs within that flow.
-pub(crate) type EntryKey = (Flow, u64);
+pub type EntryKey = (Flow, u64);
 
 /// A queue that is FIFO within each [`Flow`] and round-robin across flows.
 pub struct FairQueue<T> {
@@ -43,7 +43,7 @@ impl<T> FairQueue<T> {
     ///
     /// Under this rule, one caller can occupy at most half of the queue, and two concurrent callers
     /// at most a third each. It takes about a dozen callers to fill the queue.
-    pub(crate) fn has_capacity_for(&self, flow: Flow) -> bool {
+    pub fn has_capacity_for(&self, flow: Flow) -> bool {
         let queued = self.counts.get(&flow).copied().unwrap_or_default();
         queued < MAX_WAITING.saturating_sub(self.waiting.len())
     }
@@ -55,7 +55,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes a job by its key.
-    pub(crate) fn remove(&mut self, key: EntryKey) -> Option<T> {
+    pub fn remove(&mut self, key: EntryKey) -> Option<T> {
         let job = self.waiting.remove(&key)?;
         if let Some(count) = self.counts.get_mut(&key.0) {
             *count -= 1;
@@ -77,11 +77,11 @@ impl<T> FairQueue<T> {
         Some((key, self.remove(key)?))
     }
 
-    pub(super) fn contains(&self, key: EntryKey) -> bool {
+    pub fn contains(&self, key: EntryKey) -> bool {
         self.waiting.contains_key(&key)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.waiting.len()
     }
 }

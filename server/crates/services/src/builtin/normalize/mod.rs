@@ -5,7 +5,7 @@
 //! irregular spellings: `MACARTHUR` becomes `Macarthur`. Non-European names are only trimmed and
 //! capitalized. A client can replace the service with a better implementation.
 
-use crate::task::{Task, to_json};
+use crate::builtin::task::{Task, to_json};
 use hubbub_shared::encoding::{Payload, json};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! The `echo`, `palindrome` and `reverse` services.
 
-use crate::task::{Task, to_json};
+use crate::builtin::task::{Task, to_json};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::error::ProtocolError;
 use unicode_segmentation::UnicodeSegmentation;

@@ -1,6 +1,6 @@
 //! The `points` and `uuid` services.
 
-use crate::task::{Task, to_json};
+use crate::builtin::task::{Task, to_json};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::legacy::points::RANDOM_LEN;

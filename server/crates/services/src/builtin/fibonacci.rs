@@ -1,6 +1,6 @@
 //! The `fibonacci` service: arbitrary-precision Fibonacci numbers, with F(0) = 0 and F(1) = 1.
 
-use crate::task::{CancellationFlag, Cost, Task};
+use crate::builtin::task::{CancellationFlag, Cost, Task};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use num_bigint::BigUint;
 
@@ -39,7 +39,7 @@ fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
 /// L(2k) = L(k)² ± 2.
 ///
 /// Fails if canceled. Formatting the result takes longer than computing it, and cannot be canceled.
-pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, ProtocolError> {
+pub(crate) fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, ProtocolError> {
     let mut f = BigUint::ZERO;
     let mut l = BigUint::from(2_u8);
     let bits = u64::BITS - n.leading_zeros();

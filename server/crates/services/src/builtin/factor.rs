@@ -3,7 +3,7 @@
 //! Small factors are found by trial division, and the rest by Pollard's rho algorithm. The worst
 //! case, a product of two 32-bit primes, takes a few milliseconds, so cancellation is not checked.
 
-use crate::task::{Cost, Task};
+use crate::builtin::task::{Cost, Task};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// The bound for trial division, beyond which Pollard's rho is expected to be faster.
@@ -47,7 +47,7 @@ fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
 
 /// Returns the prime factors of `n` in ascending order, with multiplicity. The result is empty for
 /// 0 and 1.
-pub fn factorize(n: u64) -> Vec<u64> {
+pub(crate) fn factorize(n: u64) -> Vec<u64> {
     let mut factors = Vec::new();
     let mut rest = n.max(1);
     for d in std::iter::once(2).chain((3..TRIAL_DIVISION_LIMIT).step_by(2)) {
@@ -73,7 +73,7 @@ pub fn factorize(n: u64) -> Vec<u64> {
 
 /// Tests `n` for primality with the Miller–Rabin test. With the first twelve primes as bases, the
 /// test is deterministic below 3·10^23 (Sorenson and Webster, 2015).
-pub fn is_prime(n: u64) -> bool {
+pub(crate) fn is_prime(n: u64) -> bool {
     const BASES: [u64; 12] = [2, 3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37];
     if n < 2 || BASES.iter().any(|base| n.is_multiple_of(*base)) {
         return BASES.contains(&n);

@@ -4,8 +4,8 @@
 //! and the time for a UUID. The server chooses the thread to run it on, based on its estimated
 //! [`Cost`].
 
-pub mod factor;
-pub mod fibonacci;
+mod factor;
+mod fibonacci;
 mod normalize;
 mod random;
 mod task;
