@@ -40,7 +40,7 @@ impl Protocols {
             // Attachments must not fill an in-memory database.
             budget = budget.min(server.hub.limits.max_memory / 8);
         }
-        let attachments = Arc::new(Attachments::new(&server.engine, budget));
+        let attachments = Arc::new(Attachments::new(&server.store, budget));
         let files = (budget > 0 && server.has_shared_database()).then(|| attachments.clone());
         rt::spawn(async move { attachments.run_cleanup().await });
 

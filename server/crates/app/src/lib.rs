@@ -12,7 +12,7 @@ mod context;
 mod conversations;
 mod database_watcher;
 mod encoded_words;
-mod groups;
+pub mod groups;
 mod history;
 mod lists;
 mod mqtt;

@@ -1,7 +1,7 @@
 //! Commands that list and delete MQTT's retained messages and persistent sessions.
 
 use super::context::{OwnedCall, Result, RetainedChannels, Server, format_time, text_reply};
-use hubbub_engine::Hint;
+use hubbub_persistence::hints::Hint;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
 use hubbub_shared::names::{Pattern, quote};
@@ -86,7 +86,7 @@ pub(super) async fn unretain(call: Arc<OwnedCall>) -> Result<Reply> {
     let existed = delete.await?;
     // Notify all servers even if the database had no retained message, because a server that
     // did not respond may hold one that it has not written yet.
-    call.server.cluster.peers.hints.broadcast(Hint::Retained);
+    call.server.store.hints.broadcast(Hint::Retained);
     if !existed {
         let message = format!("{channel} has no retained message; use retained to list them");
         return Err(ProtocolError::bad_argument(message));
@@ -132,7 +132,7 @@ pub(super) async fn discard(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(not_found);
     }
     call.audit(&format!("session/{id}"), "deleted");
-    call.server.cluster.peers.hints.broadcast(Hint::Sessions);
+    call.server.store.hints.broadcast(Hint::Sessions);
     Ok(text_reply(format!("discarded session {id}")))
 }
 

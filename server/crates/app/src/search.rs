@@ -6,8 +6,8 @@
 
 use super::context::{OwnedCall, Result, SqlResult, parse_time};
 use crate::lists::truncate_rows;
-use hubbub_engine::ALL_CHANNELS;
 use hubbub_engine::history::page::message_bytes;
+use hubbub_persistence::ALL_CHANNELS;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::direct::is_direct_channel;

@@ -53,7 +53,7 @@ impl Tasks {
         server.conversations.start().await?;
         server.delivery.start().await?;
         let inboxes = server.inboxes.clone();
-        rt::spawn(inboxes.run(server.engine.clone(), writer.clone()));
+        rt::spawn(inboxes.run(server.store.clone(), writer.clone()));
 
         let (guard, routes_stopped) = oneshot::channel();
         // In a drill, the deliveries stay in their queues, with all of their attempts left.
@@ -102,9 +102,8 @@ impl Tasks {
 async fn dispatch_routes(server: Arc<Server>, _guard: oneshot::Sender<()>) {
     let delivery = server.delivery.clone();
     let max_backlog_bytes = MAX_ROUTE_BACKLOG_BYTES.min(server.hub.limits.max_job_bytes);
-    let engine = server.engine.clone();
     let stop = async move { server.drain_requested().await };
-    delivery::dispatcher::run(delivery, engine, max_backlog_bytes, stop).await;
+    delivery::dispatcher::run(delivery, max_backlog_bytes, stop).await;
 }
 
 /// Closes provisional connections, which have not logged in yet, when their login timeout expires.

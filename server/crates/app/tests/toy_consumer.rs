@@ -1,14 +1,13 @@
 //! Verifies that an in-process task can publish, read history and consume queues through the
-//! engine, without a socket.
+//! store, without a socket.
 
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
 use hubbub_app::{Caller, Server};
 use hubbub_broker::{Principal, Retention};
-use hubbub_engine::Engine;
 use hubbub_engine::history::{ForwardRead, read_before};
-use hubbub_persistence::RetentionPolicy;
+use hubbub_persistence::{RetentionPolicy, Store};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, Pattern};
@@ -33,9 +32,9 @@ fn start() -> Arc<Server> {
 const END: MessageId = MessageId::durable(Position::MAX);
 
 /// Reads the first page of matching messages after an HLC value.
-fn read_after(engine: &Engine, filter: &str, hlc: Hlc) -> Vec<(MessageId, ItemBuf<'static>)> {
+fn read_after(store: &Arc<Store>, filter: &str, hlc: Hlc) -> Vec<(MessageId, ItemBuf<'static>)> {
     let read = ForwardRead::new(Pattern::parse(filter).unwrap(), hlc);
-    let page = block_on(engine.store.query(0, move |sql| read.records(sql))).unwrap();
+    let page = block_on(store.query(0, move |sql| read.records(sql))).unwrap();
     page.iter()
         .map(|(_, record)| (record.id(), record.item().to_message()))
         .collect()
@@ -43,16 +42,14 @@ fn read_after(engine: &Engine, filter: &str, hlc: Hlc) -> Vec<(MessageId, ItemBu
 
 /// Returns the IDs of all messages before `id`, which it reads backward in pages of `limit`.
 fn ids_before(
-    engine: &Engine,
+    store: &Arc<Store>,
     channel: &'static str,
     id: MessageId,
     limit: usize,
 ) -> Vec<MessageId> {
-    let read = engine
-        .store
-        .query(0, move |sql| read_before(sql, channel, id, limit, 0));
+    let read = store.query(0, move |sql| read_before(sql, channel, id, limit, 0));
     let page = block_on(read).unwrap();
-    let older = page.older.map(|id| ids_before(engine, channel, id, limit));
+    let older = page.older.map(|id| ids_before(store, channel, id, limit));
     let ids = page.messages.iter().filter_map(|message| message.id);
     older.into_iter().flatten().chain(ids).collect()
 }
@@ -85,17 +82,17 @@ fn task_publishes_and_reads_history_in_both_directions() {
         Code::NotAllowed
     );
 
-    let engine = &server.engine;
-    assert_eq!(read_after(engine, "photos.*", Hlc::ZERO), sent);
-    assert_eq!(read_after(engine, "photos.new", sent[0].0.hlc), sent[1..]);
+    let store = &server.store;
+    assert_eq!(read_after(store, "photos.*", Hlc::ZERO), sent);
+    assert_eq!(read_after(store, "photos.new", sent[0].0.hlc), sent[1..]);
     let ids: Vec<_> = sent.iter().map(|(id, _)| *id).collect();
-    assert_eq!(ids_before(engine, "photos.new", END, 3), ids);
-    assert_eq!(ids_before(engine, "photos.new", ids[1], 3), ids[..1]);
+    assert_eq!(ids_before(store, "photos.new", END, 3), ids);
+    assert_eq!(ids_before(store, "photos.new", ids[1], 3), ids[..1]);
 }
 
 #[test]
 fn paging_includes_messages_with_equal_hlc() {
-    let engine = start().engine.clone();
+    let store = start().store.clone();
     let at_ms = clock::unix_ms();
     let first_hlc = Hlc::at(clock::unix_ms());
     // Three of these IDs have the same hybrid logical clock (HLC) value and differ only in
@@ -104,7 +101,7 @@ fn paging_includes_messages_with_equal_hlc() {
         hlc: first_hlc + n,
         server,
     });
-    let import = engine.store.transact(move |transaction| {
+    let import = store.transact(move |transaction| {
         for MessageId { hlc, server } in ids {
             let origin = &format!("server-{server}");
             let server = Some(server);
@@ -125,19 +122,19 @@ fn paging_includes_messages_with_equal_hlc() {
     });
     block_on(import).unwrap();
 
-    let forward = read_after(&engine, "ops", Hlc::ZERO);
+    let forward = read_after(&store, "ops", Hlc::ZERO);
     assert!(forward.iter().map(|(id, _)| id).eq(&ids));
     for limit in 1..=3 {
-        assert_eq!(ids_before(&engine, "ops", END, limit), ids);
-        assert_eq!(ids_before(&engine, "ops", ids[2], limit), ids[..2]);
+        assert_eq!(ids_before(&store, "ops", END, limit), ids);
+        assert_eq!(ids_before(&store, "ops", ids[2], limit), ids[..2]);
     }
 }
 
 #[test]
 fn task_consumes_queue_and_retries_failed_job() {
-    let engine = start().engine.clone();
+    let store = start().store.clone();
     let attempts = block_on(async {
-        let queue = engine.queue("thumbnails");
+        let queue = store.queue("thumbnails");
         let consumer = queue.consumer();
         for name in ["a.png", "b.png"] {
             let job = NewJob {

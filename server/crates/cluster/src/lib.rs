@@ -15,6 +15,7 @@ pub mod config;
 pub mod crypto;
 pub mod discovery;
 pub mod driver;
+pub mod follower;
 pub mod link;
 pub mod membership;
 pub mod node;

@@ -1,12 +1,11 @@
 //! Commits access control changes and keeps this server's ACL cache in sync with the database.
 
-use super::follower::SYNC_TIMEOUT;
-use super::{Engine, Follower, RefreshTrigger};
 use futures::channel::oneshot;
 use hubbub_auth::records::AclChanges;
 use hubbub_auth::{AccessControl, token_id_and_hash};
 use hubbub_broker::quota::Tenant;
 use hubbub_cluster::ClusterView;
+use hubbub_cluster::follower::{Follower, RefreshTrigger, SYNC_TIMEOUT};
 use hubbub_net::rt;
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
@@ -62,10 +61,10 @@ struct SecretUses {
 impl AclSync {
     /// Creates a synchronizer for the ACL cache of `cluster`. Updates begin with
     /// [`AclSync::start`].
-    pub fn new(cluster: Arc<ClusterView>, engine: Engine, writer: &Arc<Writer>) -> AclSync {
+    pub fn new(cluster: Arc<ClusterView>, store: Arc<Store>, writer: &Arc<Writer>) -> AclSync {
         AclSync {
             follower: Follower::new("acl", &cluster, writer),
-            store: engine.store,
+            store,
             cluster,
             update_lock: rt::Mutex::new(false),
             enforcement_waiters: Mutex::default(),

@@ -2,7 +2,6 @@
 //!
 //! Authorization is the caller's responsibility.
 
-use super::Engine;
 use bytes::Bytes;
 use hubbub_auth::random_secret;
 use hubbub_broker::quota::{self, Tenant};
@@ -79,11 +78,11 @@ pub struct Upload {
 }
 
 impl Attachments {
-    /// Creates an attachment store of at most `budget` bytes in the engine's database.
-    pub fn new(engine: &Engine, budget: usize) -> Attachments {
+    /// Creates an attachment store of at most `budget` bytes in `store`.
+    pub fn new(store: &Arc<Store>, budget: usize) -> Attachments {
         Attachments {
             budget,
-            store: engine.store.clone(),
+            store: store.clone(),
             write_lock: futures::lock::Mutex::new(()),
             in_flight_bytes: Mutex::default(),
         }

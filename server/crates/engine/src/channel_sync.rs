@@ -1,13 +1,14 @@
 //! Commits channel metadata changes and keeps this server's cache in sync with the database.
 
 use super::conversations::Conversations;
-use super::{Engine, Follower, Hint, POLL_INTERVAL};
 use hubbub_broker::quota::{Quotas, Resource, Tenant};
 use hubbub_broker::{Hub, Now};
 use hubbub_cluster::ClusterView;
+use hubbub_cluster::follower::Follower;
 use hubbub_net::rt;
 use hubbub_net::writer::Writer;
-use hubbub_persistence::stored_rules;
+use hubbub_persistence::hints::{Hint, POLL_INTERVAL};
+use hubbub_persistence::{Store, stored_rules};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::FeedCursor;
 use hubbub_store::repository::channels::{self, StoredChannel, StoredMetadata};
@@ -27,7 +28,7 @@ pub enum ChannelChange {
 /// Synchronizes a server's channel metadata with the database.
 pub struct ChannelSync {
     hub: Arc<Hub>,
-    engine: Engine,
+    store: Arc<Store>,
     conversations: Arc<Conversations>,
     quotas: Arc<Quotas>,
     /// How far the cache has read the database's log of channel changes, or `None` before the first
@@ -49,14 +50,14 @@ impl ChannelSync {
     /// Creates a synchronizer. [`ChannelSync::start`] loads the cache.
     pub fn new(
         cluster: &Arc<ClusterView>,
-        engine: Engine,
+        store: Arc<Store>,
         writer: &Arc<Writer>,
         conversations: Arc<Conversations>,
         quotas: Arc<Quotas>,
     ) -> ChannelSync {
         ChannelSync {
             hub: writer.hub.clone(),
-            engine,
+            store,
             conversations,
             quotas,
             cursor: Mutex::default(),
@@ -107,7 +108,7 @@ impl ChannelSync {
         // Do a dry run first, so that a rejected command takes no lock. On PostgreSQL, locking a
         // channel creates its row.
         let dry_run = plan.clone();
-        let store = &self.engine.store;
+        let store = &self.store;
         store.query(tenant, move |sql| dry_run(sql)).await?;
 
         let transaction = store.transact_channels(vec![name.clone()], move |sql| {
@@ -132,7 +133,7 @@ impl ChannelSync {
             ChannelChange::Put(new) => new.retention != previous.metadata.retention,
             ChannelChange::Delete => {
                 // Signal to all servers that the channel's retained MQTT message has been deleted.
-                self.engine.hints.broadcast(Hint::Retained);
+                self.store.hints.broadcast(Hint::Retained);
                 true
             }
         };
@@ -164,8 +165,7 @@ impl ChannelSync {
         self: &Arc<Self>,
     ) -> impl Future<Output = Result<(), ProtocolError>> + Send + use<> {
         let this = self.clone();
-        self.engine
-            .store
+        self.store
             .query(Tenant::default().id, move |sql| this.update(sql))
     }
 

@@ -5,14 +5,16 @@
 //! the edits and deletions in the database, and passes them on to its history cache and its
 //! subscribers.
 
-use super::{Follower, POLL_INTERVAL, Procedure, Rpc};
 use futures::FutureExt;
 use futures::future::join_all;
 use futures::lock::Mutex;
 use hubbub_broker::quota::Tenant;
 use hubbub_cluster::ClusterView;
+use hubbub_cluster::follower::Follower;
+use hubbub_cluster::rpc::{Procedure, Rpc};
 use hubbub_net::rt;
 use hubbub_net::writer::Writer;
+use hubbub_persistence::hints::POLL_INTERVAL;
 use hubbub_persistence::{ALL_CHANNELS, Store, to_message};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;

@@ -6,14 +6,14 @@
 //! Until then the message is leased (reserved in the database for a limited time), so that no other
 //! connection receives it.
 
-use super::{ClaimOutcome, Engine, POLL_INTERVAL};
 use event_listener::Event;
 use futures::future::{Either, select};
 use hubbub_broker::{AccountId, Client, Hub, Timestamp, TurnContext};
-use hubbub_cluster::peers::hints::Hint;
 use hubbub_net::rt;
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
+use hubbub_persistence::consumer::ClaimOutcome;
+use hubbub_persistence::hints::{Hint, POLL_INTERVAL};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::DirectRef;
 use hubbub_shared::names::fold_case;
@@ -89,15 +89,13 @@ impl Inboxes {
     }
 
     /// Starts a delivery task for each account that needs one. Never returns.
-    pub async fn run(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
-        let hints = engine
-            .hints
-            .subscribe(|hint| matches!(hint, Hint::Inbox(_)));
+    pub async fn run(self: Arc<Self>, store: Arc<Store>, writer: Arc<Writer>) {
+        let hints = store.hints.subscribe(|hint| matches!(hint, Hint::Inbox(_)));
         loop {
             let account_added = self.account_added.listen();
             for account in std::mem::take(&mut *self.new_accounts.lock()) {
                 let this = self.clone();
-                rt::spawn(this.deliver_all(account, engine.clone(), writer.clone()));
+                rt::spawn(this.deliver_all(account, store.clone(), writer.clone()));
             }
 
             // An inbox hint is a notification that a message was stored. Its recipient may have
@@ -117,15 +115,20 @@ impl Inboxes {
     }
 
     /// Delivers messages until the inbox is empty or the account has no local connection.
-    async fn deliver_all(self: Arc<Self>, account: AccountId, engine: Engine, writer: Arc<Writer>) {
+    async fn deliver_all(
+        self: Arc<Self>,
+        account: AccountId,
+        store: Arc<Store>,
+        writer: Arc<Writer>,
+    ) {
         let mut is_empty = false;
         while let Some(client) = self.next_reader(&account, is_empty) {
-            let claimed = claim(&engine, &account, &client).await;
+            let claimed = claim(&store, &account, &client).await;
             is_empty = matches!(claimed, Ok(ClaimOutcome::Empty));
             let pause = match claimed {
                 Ok(ClaimOutcome::Empty) => continue,
                 Ok(ClaimOutcome::Jobs(jobs)) => {
-                    send(&engine.store, &writer, &account, client, jobs).await;
+                    send(&store, &writer, &account, client, jobs).await;
                     continue;
                 }
                 // The messages are leased to another connection, which may still fail.
@@ -166,7 +169,7 @@ fn can_receive(client: &Client, account: &AccountId) -> bool {
 
 /// Leases as many messages as fit into the client's outbox.
 async fn claim(
-    engine: &Engine,
+    store: &Arc<Store>,
     account: &AccountId,
     client: &Client,
 ) -> Result<ClaimOutcome, ProtocolError> {
@@ -180,7 +183,7 @@ async fn claim(
     };
     let find = move |sql: &mut dyn Sql| inbox::find(sql, &name, serial);
     let tenant = client.tenant().id;
-    engine.try_claim(tenant, find, claim, false).await
+    store.try_claim(tenant, find, claim, false).await
 }
 
 /// Writes messages to a client and spawns a task to confirm their delivery.

@@ -2,10 +2,10 @@
 //!
 //! Authorization and the publishing of due messages are the caller's responsibility.
 
-use super::{Engine, Queue};
 use hubbub_broker::Principal;
 use hubbub_broker::quota::{Tenant, exceeded, memory, network};
 use hubbub_persistence::Store;
+use hubbub_persistence::consumer::Queue;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -164,11 +164,11 @@ pub struct Schedules {
 }
 
 impl Schedules {
-    /// Creates a handle to the schedules in the engine's database.
-    pub fn new(engine: &Engine) -> Schedules {
+    /// Creates a handle to the schedules in `store`.
+    pub fn new(store: &Arc<Store>) -> Schedules {
         Schedules {
-            timers: engine.queue(schedule::QUEUE),
-            store: engine.store.clone(),
+            timers: store.queue(schedule::QUEUE),
+            store: store.clone(),
         }
     }
 

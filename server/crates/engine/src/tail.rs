@@ -5,12 +5,12 @@
 //! lost or arrives out of order, the server reads it from the database instead. See
 //! [`hubbub_broker::channel::tail`].
 
-use super::POLL_INTERVAL;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{CloseReason, Hub, MessageBatch, Timestamp, TurnContext};
 use hubbub_net::rt;
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
+use hubbub_persistence::hints::POLL_INTERVAL;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::protocol::error::{Code, ProtocolError};

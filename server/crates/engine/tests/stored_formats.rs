@@ -62,8 +62,8 @@ fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
 fn job_and_dead_letter_formats_are_stable() {
     let job =
         r#""id":"VeuDAV4000Kk","origin":"alpha-3acd07","seq":1,"at_ms":1798283229830,"from":"bob""#;
-    check_round_trip::<hubbub_engine::Envelope>(job);
-    check_round_trip::<hubbub_engine::Envelope>(&format!(
+    check_round_trip::<hubbub_engine::group_job::Envelope>(job);
+    check_round_trip::<hubbub_engine::group_job::Envelope>(&format!(
         r#"{job},"failure":{{"group":"workers","pattern":"jobs","reason":"no","attempts":2}}"#
     ));
 }

@@ -7,8 +7,10 @@
 
 pub mod acl;
 mod commit;
+pub mod consumer;
 mod flush;
 mod health;
+pub mod hints;
 mod history_writer;
 mod indexer;
 mod messages;
@@ -27,6 +29,7 @@ pub use transaction::Pending;
 use flush::FlushRequest;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
+use hints::Hints;
 use history_writer::{NextTick, Writer};
 use hubbub_auth::AccessControl;
 use hubbub_broker::fair_queue::FairQueue;
@@ -172,6 +175,18 @@ pub fn restore(
     Ok(())
 }
 
+/// Runs the callbacks of completed database operations on the executor until the store is closed.
+pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<hubbub_net::writer::Writer>) {
+    while let Some(callbacks) = store.next_callbacks().await {
+        let mut turn = writer.turn();
+        for callback in callbacks {
+            turn.yield_if_needed().await;
+            callback(&writer.hub, &mut turn);
+        }
+        turn.finish().await;
+    }
+}
+
 /// A handle to a database's writer and reader threads.
 pub struct Store {
     /// Whether the database is in memory and therefore lost on exit.
@@ -180,6 +195,8 @@ pub struct Store {
     pub server: u16,
     /// The newest PostgreSQL timeline that this server knows of.
     pub fence: Arc<TimelineFence>,
+    /// Notifies this server and its peers of changes to the database.
+    pub hints: Arc<Hints>,
     shared: Arc<StoreShared>,
     hub: Arc<Hub>,
     /// Wakes the reader thread, once per entry in [`StoreShared::reads`].
@@ -252,6 +269,7 @@ impl Store {
         database: Box<dyn Database>,
         marker: Option<Marker>,
         hub: &Arc<Hub>,
+        hints: Arc<Hints>,
         access: Option<Arc<AccessControl>>,
     ) -> Result<Store, Error> {
         let shared = Arc::new(StoreShared {
@@ -301,6 +319,7 @@ impl Store {
             is_in_memory,
             server,
             fence,
+            hints,
             shared,
             hub: hub.clone(),
             read_signal,

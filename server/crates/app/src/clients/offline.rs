@@ -5,9 +5,9 @@ use super::direct::{OutgoingDirect, with_attachment_url};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Item, Now};
-use hubbub_cluster::peers::hints::Hint;
 use hubbub_paging::delivery::job::message_job_key;
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
+use hubbub_persistence::hints::Hint;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::amendment::DELETED_BY;
@@ -117,7 +117,7 @@ pub(super) async fn store(
     }
     // The recipient may have logged in to any server meanwhile.
     let hint = Hint::Inbox(fold_case(to).into());
-    server.engine.hints.broadcast(hint);
+    server.store.hints.broadcast(hint);
     Ok(reply)
 }
 

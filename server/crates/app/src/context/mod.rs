@@ -27,14 +27,14 @@ use hubbub_cluster::{ClusterView, LocalServer};
 use hubbub_engine::channel_sync::ChannelSync;
 use hubbub_engine::conversations::Conversations;
 use hubbub_engine::schedules::Schedules;
-use hubbub_engine::{AclSync, Engine, Inboxes, run_store_callbacks};
+use hubbub_engine::{AclSync, Inboxes};
 use hubbub_net::files::data_dir::Marker;
 use hubbub_net::logging::audit::Actor;
 use hubbub_net::rt;
 use hubbub_net::writer::Writer;
 use hubbub_paging::delivery::DeliveryService;
 use hubbub_paging::delivery::health::PagingHealth;
-use hubbub_persistence::{RetentionPolicy, Store};
+use hubbub_persistence::{RetentionPolicy, Store, run_store_callbacks};
 use hubbub_services::pool::{Priority, WorkerPool};
 use hubbub_services::{Authorizer, Services};
 use hubbub_shared::duration;
@@ -178,8 +178,6 @@ pub struct Server {
     pub template_pool: WorkerPool,
     /// Runs transactions and queries.
     pub store: Arc<Store>,
-    /// The queues and the history in [`Server::store`].
-    pub engine: Engine,
     pub schedules: Schedules,
     /// The index of MQTT's retained messages, which registers itself when that protocol starts.
     pub retained_channels: OnceLock<Arc<dyn RetainedChannels>>,
@@ -233,13 +231,10 @@ impl Server {
             database,
             config.marker,
             &hub,
+            cluster.peers.hints.clone(),
             Some(access.clone()),
         )?);
         rt::spawn(run_store_callbacks(store.clone(), writer.clone()));
-        let engine = Engine {
-            store: store.clone(),
-            hints: cluster.peers.hints.clone(),
-        };
 
         let max_frame = hub.limits.max_frame.min(MAX_PRE_LOGIN_BYTES);
         let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
@@ -247,12 +242,12 @@ impl Server {
         let conversations = Arc::new(conversations);
         let channel_sync = Arc::new(ChannelSync::new(
             &cluster,
-            engine.clone(),
+            store.clone(),
             &writer,
             conversations.clone(),
             quotas.clone(),
         ));
-        let delivery = DeliveryService::new(&cluster, engine.clone(), &writer, config.delivery);
+        let delivery = DeliveryService::new(&cluster, store.clone(), &writer, config.delivery);
         let delivery = Arc::new(delivery);
         let server = Arc::new(Server {
             rpc: Rpc::new(&cluster, &writer),
@@ -288,7 +283,7 @@ impl Server {
             setup_key,
             direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, DAY),
             snooze_quota: WindowQuota::new(MAX_READER_SNOOZE_BYTES_PER_DAY, DAY),
-            acl: AclSync::new(cluster.clone(), engine.clone(), &writer).into(),
+            acl: AclSync::new(cluster.clone(), store.clone(), &writer).into(),
             conversations,
             inboxes: Arc::default(),
             passwords: PasswordVerifier::new(config.workers),
@@ -296,8 +291,7 @@ impl Server {
             sso_pool: WorkerPool::new(Priority::Normal, SSO_THREADS),
             template_pool: WorkerPool::new(Priority::Normal, 1),
             retained_channels: OnceLock::new(),
-            schedules: Schedules::new(&engine),
-            engine,
+            schedules: Schedules::new(&store),
             writer,
             hub,
             services,

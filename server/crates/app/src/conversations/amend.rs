@@ -10,7 +10,7 @@ use crate::clients::direct::charge_storage;
 use crate::context::{OwnedCall, Result, SqlResult, payload, text_reply};
 use hubbub_broker::quota::exceeded;
 use hubbub_broker::{Now, Principal, Timestamp, check_size};
-use hubbub_engine::Hint;
+use hubbub_persistence::hints::Hint;
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT};
@@ -21,8 +21,7 @@ use hubbub_shared::names::{ClientName, RELAY_SENDER, is_inbox};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::monitors::{self};
-use hubbub_store::repository::{amendments, channels, lock_hub};
+use hubbub_store::repository::{amendments, channels, lock_hub, monitors};
 use hubbub_store::{Record, Transaction};
 use std::sync::Arc;
 
@@ -115,7 +114,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
     if is_moderator {
         call.audit(&format!("message/{channel}/{id}"), "deleted");
     }
-    server.engine.hints.broadcast(Hint::Retained);
+    server.store.hints.broadcast(Hint::Retained);
     let source = AmendedContent::Message(id, amendment.payload.clone());
     let result = cascade(&call, &channel, source).await;
     sync.propagate().await;

@@ -5,7 +5,7 @@
 
 use super::copies::Original;
 use crate::context::{OwnedCall, Result, SqlResult};
-use hubbub_engine::JobFailure;
+use hubbub_engine::group_job::JobFailure;
 use hubbub_paging::alerts::{monitor, transition};
 use hubbub_paging::delivery::job::truncate;
 use hubbub_shared::encoding::{Payload, PayloadBuf};

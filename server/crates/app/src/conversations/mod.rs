@@ -1,10 +1,10 @@
 //! Commands that synchronize an account's conversations across its devices, and that edit and
 //! delete messages.
 
-pub(super) mod amend;
+pub(crate) mod amend;
 mod copies;
-pub(super) mod derived;
-pub(super) mod list;
+pub(crate) mod derived;
+pub(crate) mod list;
 
 use super::context::{OwnedCall, Result, text_reply};
 use hubbub_auth::account_key;

@@ -1,12 +1,13 @@
 //! Creates the consumer groups named in `subscribe … ack=on`, so that the caller can join them.
 
 use super::ADD_GROUPS;
+use super::backfill;
 use crate::auth::ownership::{already_owned, outranks};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_broker::groups::{GroupDefinition, GroupKey};
-use hubbub_cluster::peers::hints::Hint;
-use hubbub_engine::{ALL_CHANNELS, POLL_INTERVAL};
 use hubbub_net::rt;
+use hubbub_persistence::ALL_CHANNELS;
+use hubbub_persistence::hints::{Hint, POLL_INTERVAL};
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -139,20 +140,20 @@ impl CreateGroups {
     /// group receives its first page of history, so that its members start with the oldest
     /// messages.
     async fn commit(self, call: &Arc<OwnedCall>) -> Result<Vec<GroupRow>> {
-        let engine = &call.server.engine;
+        let store = &call.server.store;
         let private = &call.server.access.private;
         let tenant = call.tenant().id;
         let write = call.transact(move |sql, call| self.write(sql, call));
         let (rows, backfills) = write.await?;
-        engine.hints.broadcast(Hint::Groups);
+        store.hints.broadcast(Hint::Groups);
 
         if !backfills.is_empty() {
             rt::sleep(BACKFILL_DELAY).await;
-            engine.store.flush(&[ALL_CHANNELS.into()]).await;
+            store.flush(&[ALL_CHANNELS.into()]).await;
         }
         for backfill in backfills {
             // If this fails, the maintenance task of any server resumes the backfill.
-            let _ = engine.advance_backfill(backfill, private, tenant).await;
+            let _ = backfill::advance(store, backfill, private, tenant).await;
         }
         Ok(rows)
     }

@@ -9,7 +9,7 @@ use crate::publish::single::SingleMessage;
 use crate::publish::submission::PublishFuture;
 use hubbub_broker::groups::{ConsumerGroup, GroupKey};
 use hubbub_broker::{Principal, TurnContext};
-use hubbub_engine::{Envelope, JobFailure};
+use hubbub_engine::group_job::{Envelope, JobFailure};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_READER_DEAD_LETTER_BYTES;

@@ -1,16 +1,15 @@
 //! Commands for consumer groups with acknowledgments. [`crate::groups::tasks`] dispatches their jobs.
 
+mod backfill;
 pub(crate) mod create;
 pub(crate) mod dead_letters;
 pub(crate) mod tasks;
 
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, reply_done, text_reply};
-use hubbub_broker::PendingCommand;
-use hubbub_broker::groups::GroupDefinition;
-use hubbub_broker::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
-use hubbub_broker::{MemberConfig, is_server_local};
-use hubbub_cluster::peers::hints::Hint;
+use hubbub_broker::groups::{GroupDefinition, GroupId, GroupKey, OnCommit, unknown_delivery};
+use hubbub_broker::{MemberConfig, PendingCommand, is_server_local};
 use hubbub_cluster::rpc::Procedure;
+use hubbub_persistence::hints::Hint;
 use hubbub_shared::duration;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::message::id::Hlc;
@@ -239,7 +238,7 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
         Pattern::parse(&command.required("channel")?)?,
         command.required("group")?.into(),
     );
-    let engine = &server.engine;
+    let store = &server.store;
     let Some(group) = server.hub.groups.find(&key) else {
         let message = format!(
             "{} has no group {} with ack=on; use groups to list them",
@@ -252,7 +251,8 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
     server.authorize_join(login, &key)?;
 
     if !is_delete {
-        let retry = engine.retry_dead_letters(group, &server.access.private, call.tenant().id);
+        let retry =
+            backfill::retry_dead_letters(store, group, &server.access.private, call.tenant().id);
         let retried = retry.await? as u64;
         return Ok(Reply::Retry(RetryReply { retried }));
     }
@@ -270,7 +270,7 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
         .await?;
     let (pattern, name) = key;
     call.audit(&format!("group/{pattern}/{name}"), "deleted");
-    engine.hints.broadcast(Hint::Groups);
+    store.hints.broadcast(Hint::Groups);
     call.turn(|turn| server.hub.groups.remove(&group, &server.hub.channels, turn));
     Ok(text_reply(format!("deleted the group {name} of {pattern}")))
 }

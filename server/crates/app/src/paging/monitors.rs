@@ -197,7 +197,7 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
         call.audit(&format!("monitor/{}", reply.monitor.channel), change);
     }
 
-    server.engine.queue(TIMER_QUEUE).wake_consumers();
+    server.store.queue(TIMER_QUEUE).wake_consumers();
     // Only durable messages count as signs of life, so every server must know that the channel
     // is durable.
     if reply.created {

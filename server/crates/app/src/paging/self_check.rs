@@ -139,7 +139,7 @@ async fn expedite_alerts(server: &Server, pattern: &str) -> Result<u32> {
         alerts::expedite_timers(sql, &patterns)
     });
     expedite.await?;
-    server.engine.queue(alerts::TIMER_QUEUE).wake_consumers();
+    server.store.queue(alerts::TIMER_QUEUE).wake_consumers();
     Ok((open + acked) as u32)
 }
 

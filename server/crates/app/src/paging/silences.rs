@@ -198,7 +198,7 @@ async fn notify(call: &Arc<OwnedCall>, change: &Change) {
     call.audit(&format!("silence/{}", change.pattern), &clauses.join("; "));
 
     call.server.delivery.propagate().await;
-    let timers = call.server.engine.queue(alerts::TIMER_QUEUE);
+    let timers = call.server.store.queue(alerts::TIMER_QUEUE);
     timers.wake_consumers();
     if let Some(new) = &change.new {
         return announce(call, new.clone(), false).await;

@@ -63,7 +63,7 @@ fn spawn_consumer<F>(
 {
     let server = server.clone();
     rt::spawn(async move {
-        let consumer = server.engine.queue(queue).consumer().for_paging();
+        let consumer = server.store.queue(queue).consumer().for_paging();
         while !server.hub.is_draining() {
             let timers = consumer.claim(CLAIM).await;
             let messages = handle(server.clone(), timers).await.unwrap_or_default();

@@ -1,11 +1,11 @@
 //! Commands for people: the directory of accounts, display names, invitations and private channels.
 
-pub(super) mod directory;
+pub(crate) mod directory;
 mod display_name;
-pub(super) mod invitations;
-pub(super) mod private;
-pub(super) mod setup;
-pub(super) mod sso;
+pub(crate) mod invitations;
+pub(crate) mod private;
+mod setup;
+pub(crate) mod sso;
 
 use super::context::{OwnedCall, Result};
 use hubbub_shared::clock;

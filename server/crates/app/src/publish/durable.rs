@@ -14,16 +14,17 @@ use hubbub_broker::{
     AcceptedBatch, CloseReason, CommitInfo, CommitReceipt, DeliveryScope, Hub, PendingCommand,
     PublishOutcome, Publisher, TurnContext,
 };
-use hubbub_engine::{Envelope, GroupJob};
+use hubbub_engine::group_job::{Envelope, GroupJob};
 use hubbub_persistence::{WriteOp, to_stored_record};
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store as store;
 use hubbub_store::repository::mqtt::sessions::{self, Fence, Mutation};
 use hubbub_store::repository::{channels, queue};
-use hubbub_store::{self as store, Error, Transaction, WriteIntent};
+use hubbub_store::{Error, Transaction, WriteIntent};
 use std::ops::Range;
 
 /// A batch of messages for a durable channel, queued as one operation for the database writer.

@@ -6,7 +6,7 @@
 use super::submission::Submission;
 use hubbub_broker::groups::GroupId;
 use hubbub_broker::{Hub, Item, PublishOutcome, TurnContext};
-use hubbub_engine::{Envelope, GroupJob};
+use hubbub_engine::group_job::{Envelope, GroupJob};
 use hubbub_paging::delivery::{DeliveryService, Wakeups, enqueue_messages};
 use hubbub_persistence::WriteOp;
 use hubbub_shared::message::id::MessageId;

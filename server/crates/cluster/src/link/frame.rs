@@ -3,10 +3,11 @@
 //! A frame is a 4-byte big-endian length, a kind byte and a body. Messages, requests and responses
 //! are frequent and have binary bodies; control frames are JSON.
 
-use crate::peers::hints::Hint;
 use crate::peers::tables::{ClientRow, ClosedRow};
+use hubbub_broker as hub;
 use hubbub_broker::dedup::IdempotencyKeys;
-use hubbub_broker::{self as hub, Audience, Interest, Item};
+use hubbub_broker::{Audience, Interest, Item};
+use hubbub_persistence::hints::Hint;
 use hubbub_services::{Offer, RemoteRequest};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;

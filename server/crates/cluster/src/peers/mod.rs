@@ -8,13 +8,11 @@
 //! This module only queues frames and performs no I/O.
 
 pub(crate) mod directory;
-pub mod hints;
 pub(crate) mod peer;
 pub(crate) mod snapshot;
 pub mod tables;
 
 use self::directory::ClientDirectory;
-use self::hints::{Hint, Hints};
 use self::peer::Peer;
 use self::snapshot::Snapshot;
 use self::tables::{ClientRow, ClosedRow, ReplicatedTable};
@@ -29,6 +27,7 @@ use hubbub_broker::{
     Timestamp, TurnContext, seconds,
 };
 use hubbub_net::rt;
+use hubbub_persistence::hints::{Hint, Hints};
 use hubbub_services::{Offer, RemoteServer, Services};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{Pattern, validate_channel_name, validate_client_name};

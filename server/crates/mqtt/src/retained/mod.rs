@@ -31,8 +31,11 @@ use hubbub_app::{RetainedChannels, Server};
 use hubbub_auth::Visibility;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Client, CommitCallback, CommitReceipt, Now, PendingCommand};
-use hubbub_engine::{Engine, Hint, POLL_INTERVAL, Poller, Procedure};
+use hubbub_cluster::follower::Poller;
+use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
+use hubbub_persistence::Store;
+use hubbub_persistence::hints::{Hint, POLL_INTERVAL};
 use hubbub_shared::clock;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::{Pattern, is_system_channel};
@@ -191,7 +194,7 @@ impl RetainedStore {
     pub(super) async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
         let mut task = RetainedSync {
             retained: self.clone(),
-            engine: self.server.engine.clone(),
+            store: self.server.store.clone(),
             cursor: FeedCursor::default(),
             has_expired: false,
         };
@@ -426,7 +429,7 @@ fn is_large(message: Option<&RetainedMessage>) -> bool {
 /// The task that keeps the cache and the database consistent. Saves and refreshes never overlap.
 struct RetainedSync {
     retained: Arc<RetainedStore>,
-    engine: Engine,
+    store: Arc<Store>,
     /// The version of the table that the cache reflects.
     cursor: FeedCursor,
     /// Whether the table may have expired rows.
@@ -436,7 +439,7 @@ struct RetainedSync {
 impl RetainedSync {
     async fn run(mut self) {
         let retained = self.retained.clone();
-        let mut poller = Poller::new(&self.engine, Hint::Retained);
+        let mut poller = Poller::new(&self.store, Hint::Retained);
         let mut is_stale = false;
         loop {
             let woken = retained.wake.listen();
@@ -480,7 +483,7 @@ impl RetainedSync {
     /// and the rest remain buffered.
     async fn save(&mut self) {
         let retained = &self.retained;
-        let store = &self.engine.store;
+        let store = &self.store;
         let (updates, awaited) = {
             let state = &mut *retained.state.lock();
             let now = clock::now();
@@ -548,7 +551,7 @@ impl RetainedSync {
                 }
                 state.cache.saved_ms = saved.now_ms;
                 self.has_expired &= !has_expired;
-                self.engine.hints.broadcast(Hint::Retained);
+                self.store.hints.broadcast(Hint::Retained);
             }
             Err(error) => {
                 for update in &awaited {
@@ -562,7 +565,7 @@ impl RetainedSync {
     /// Applies the rows that have changed since the last call.
     async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let since = self.cursor;
-        let changes = self.engine.store.query(Tenant::default().id, move |sql| {
+        let changes = self.store.query(Tenant::default().id, move |sql| {
             Ok(retained::changes(sql, since)?.map(|(channel, row)| {
                 let message = RetainedMessage::from_row(row);
                 (Arc::<str>::from(channel), Some(message))

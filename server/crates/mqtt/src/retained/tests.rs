@@ -13,10 +13,10 @@ const CHANNEL: &str = "a";
 /// Returns a task that saves only when the test calls it.
 fn task() -> RetainedSync {
     let server = hubbub_test_app::server(hubbub_test_app::config("alpha"));
-    let engine = server.engine.clone();
+    let store = server.store.clone();
     RetainedSync {
         retained: RetainedStore::new(&server),
-        engine,
+        store,
         cursor: FeedCursor::default(),
         has_expired: false,
     }
@@ -44,7 +44,7 @@ fn save(task: &mut RetainedSync, number: u64) -> String {
     block_on(task.save());
     assert!(!task.retained.state.lock().writes_failing);
 
-    let changes = task.engine.store.query(Tenant::default().id, |sql| {
+    let changes = task.store.query(Tenant::default().id, |sql| {
         retained::changes(sql, FeedCursor::default())
     });
     let rows = block_on(changes).unwrap().rows;
@@ -59,7 +59,7 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
     for peer_payload in ["later", ""] {
         let mut task = task();
         let staged = [stage(&task, "first", 60), stage(&task, "second", 60)];
-        let peer_update = task.engine.store.transact(move |sql| {
+        let peer_update = task.store.transact(move |sql| {
             let message = message(peer_payload)
                 .as_deref()
                 .map(RetainedMessage::to_row);
@@ -88,7 +88,7 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
 fn delayed_update_does_not_outlive_newer_message_that_expired() {
     let mut task = task();
     let delayed = stage(&task, "older", 60);
-    let peer_update = task.engine.store.transact(|sql| {
+    let peer_update = task.store.transact(|sql| {
         let mut row = message("newer").unwrap().to_row();
         row.expires_ms = Some(1);
         retained::import(sql, CHANNEL, Some(&row), clock::unix_ms() - 30_000)?;

@@ -20,7 +20,8 @@ use hubbub_broker::{
     AcceptedBatch, Audience, Client, ClientSubscription, Handler, HandlerAction, Item, Now,
     PendingCommand, PublishHook, TurnContext,
 };
-use hubbub_engine::{CommitHook, Hint, WriteOp};
+use hubbub_persistence::hints::Hint;
+use hubbub_persistence::{CommitHook, WriteOp};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
@@ -58,7 +59,7 @@ impl PublishHook for Mqtt {
             any_connected |= is_local || session.connected_server.is_some();
         }
         if any_connected {
-            self.server.engine.hints.broadcast(Hint::Sessions);
+            self.server.store.hints.broadcast(Hint::Sessions);
         }
         offline_count + self.dispatch(batch, targets, None, turn)
     }

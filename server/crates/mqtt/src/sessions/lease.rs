@@ -14,7 +14,7 @@ use super::Mqtt;
 use super::index::StoredSession;
 use futures::future::join_all;
 use hubbub_broker::{Client, PendingCommand};
-use hubbub_engine::Procedure;
+use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_store::repository::mqtt::sessions::SessionRow;

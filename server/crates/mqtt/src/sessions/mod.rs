@@ -35,8 +35,9 @@ use futures::future::{FutureExt, ready};
 use hubbub_app::Server;
 use hubbub_broker::quota::{Tenant, Tier, exceeded};
 use hubbub_broker::{Client, CloseReason, LogLimit, TurnContext};
-use hubbub_engine::{Hint, await_commits};
+use hubbub_engine::await_commits;
 use hubbub_net::rt;
+use hubbub_persistence::hints::Hint;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -143,7 +144,7 @@ impl Mqtt {
     pub async fn on_peers_connected(self: &Arc<Self>) {
         // Peers could not notify this server of session changes before it was connected to them.
         let _ = self.buffer.sync().await;
-        rt::spawn(timers::expire_sessions(self.server.engine.clone()));
+        rt::spawn(timers::expire_sessions(self.server.store.clone()));
         rt::spawn(self.clone().publish_delayed_wills());
         rt::spawn(self.clone().run_redelivery());
     }
@@ -268,7 +269,7 @@ impl Mqtt {
 
         // Wait for all servers to apply the takeover. Before it responds, the server that had the
         // previous connection closes that connection and commits the session's queue.
-        server.engine.hints.broadcast(Hint::Sessions);
+        server.store.hints.broadcast(Hint::Sessions);
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
         let Some(fence) = opened.session.fence else {
             return Ok(opened);
@@ -297,7 +298,7 @@ impl Mqtt {
         session.register_filters(turn);
         if session.is_persistent() {
             // Peers may have queued more messages since the backlog was read.
-            self.server.engine.hints.notify_local(&Hint::Sessions);
+            self.server.store.hints.notify_local(&Hint::Sessions);
         }
         session
     }

@@ -14,8 +14,8 @@ use super::timers::CLAIM_LIMITS;
 use super::{Mqtt, record};
 use crate::codec::message::{self, MessageAttributes};
 use hubbub_broker::{AcceptedBatch, Item, MessageBatch, Principal, TurnContext};
-use hubbub_engine::Hint;
 use hubbub_net::rt;
+use hubbub_persistence::hints::Hint;
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Position;
@@ -87,14 +87,14 @@ impl Mqtt {
     /// immediately.
     pub(super) fn wake_redelivery(&self) {
         let hint = Hint::NamedQueue(redeliveries::QUEUE.to_owned());
-        self.server.engine.hints.notify_local(&hint);
+        self.server.store.hints.notify_local(&hint);
     }
 
     /// Consumes the redelivery queue until the server drains.
     pub(super) async fn run_redelivery(self: Arc<Self>) {
-        let engine = &self.server.engine;
+        let store = &self.server.store;
         let writer = &self.server.writer;
-        let consumer = engine.queue(redeliveries::QUEUE).consumer();
+        let consumer = store.queue(redeliveries::QUEUE).consumer();
         loop {
             let jobs = consumer.claim(CLAIM_LIMITS).await;
             let leases = || jobs.iter().map(|job| job.lease).collect();
@@ -140,7 +140,6 @@ impl Mqtt {
 
             // If these writes fail, the claims on the jobs (their leases) expire, and the jobs are
             // claimed again.
-            let store = &engine.store;
             let ack = store.transact_without_fsync(move |sql| redeliveries::ack(sql, &done));
             let _ = ack.await;
             let _ = consumer.nack(failed, RETRY_DELAY).await;

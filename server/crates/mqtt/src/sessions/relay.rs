@@ -10,7 +10,7 @@ use super::buffer::{EnqueueBatch, QueueProgress, SessionWrite};
 use super::hold::{AckHold, AckWaiter};
 use super::record::SessionKey;
 use hubbub_broker::TurnContext;
-use hubbub_engine::Procedure;
+use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
 use hubbub_store::repository::mqtt::sessions::{Fence, SessionId};
 use serde::{Deserialize, Serialize};

@@ -16,8 +16,9 @@ use crate::codec::message::output_format;
 use futures::future::select;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Now, PendingCommand, TurnContext};
-use hubbub_engine::{Hint, POLL_INTERVAL, Poller, RefreshTrigger};
+use hubbub_cluster::follower::{Poller, RefreshTrigger};
 use hubbub_net::rt;
+use hubbub_persistence::hints::{Hint, POLL_INTERVAL};
 use hubbub_shared::clock;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -178,7 +179,7 @@ impl SessionSync {
         let mqtt = self.mqtt.clone();
         let buffer = &mqtt.buffer;
         let server = &mqtt.server;
-        let mut poller = Poller::new(&server.engine, Hint::Sessions);
+        let mut poller = Poller::new(&server.store, Hint::Sessions);
         let mut trigger = Some(RefreshTrigger::Poll);
         loop {
             let woken = select(buffer.listen(), mqtt.server.access.changed.listen());
@@ -316,7 +317,7 @@ impl SessionSync {
 
         drop(turn);
         if should_notify_peers {
-            mqtt.server.engine.hints.broadcast(Hint::Sessions);
+            mqtt.server.store.hints.broadcast(Hint::Sessions);
         }
     }
 

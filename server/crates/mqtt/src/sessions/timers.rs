@@ -8,7 +8,8 @@ use crate::codec::message::{self, MessageAttributes};
 use futures::future::join_all;
 use hubbub_app::{Caller, PublishFuture};
 use hubbub_broker::TurnContext;
-use hubbub_engine::{Engine, Hint};
+use hubbub_persistence::Store;
+use hubbub_persistence::hints::Hint;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::mqtt::sessions;
@@ -29,9 +30,9 @@ pub(super) const CLAIM_LIMITS: ClaimLimits = ClaimLimits {
 impl Mqtt {
     /// Publishes the wills whose delay has passed, until the server drains.
     pub(super) async fn publish_delayed_wills(self: Arc<Self>) {
-        let engine = &self.server.engine;
+        let store = &self.server.store;
         let writer = &self.server.writer;
-        let consumer = engine.queue(sessions::WILLS).consumer();
+        let consumer = store.queue(sessions::WILLS).consumer();
         loop {
             let jobs = consumer.claim(CLAIM_LIMITS).await;
             // While draining, the connections to other servers may already be closed, so let
@@ -108,19 +109,19 @@ impl Mqtt {
 }
 
 /// Deletes the sessions whose expiry interval has passed. Never returns.
-pub(super) async fn expire_sessions(engine: Engine) {
-    let consumer = engine.queue(sessions::EXPIRIES).expiry_consumer();
+pub(super) async fn expire_sessions(store: Arc<Store>) {
+    let consumer = store.queue(sessions::EXPIRIES).expiry_consumer();
     loop {
         let jobs = consumer.claim(CLAIM_LIMITS).await;
-        let expire = engine.store.transact_without_fsync(move |sql| {
+        let expire = store.transact_without_fsync(move |sql| {
             jobs.iter().try_for_each(|job| sessions::expire(sql, job))
         });
         // After a failure, the timers are claimed again when their leases expire.
         if expire.await.is_ok() {
-            engine.hints.broadcast(Hint::Sessions);
+            store.hints.broadcast(Hint::Sessions);
             // Deleting a session makes its delayed will due immediately.
             let hint = Hint::NamedQueue(sessions::WILLS.to_owned());
-            engine.hints.notify_local(&hint);
+            store.hints.notify_local(&hint);
         }
     }
 }
@@ -130,10 +131,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use hubbub_broker::Hub;
-    use hubbub_engine::ClaimOutcome;
     use hubbub_net::rt;
     use hubbub_net::writer::Writer;
     use hubbub_persistence::Store;
+    use hubbub_persistence::consumer::ClaimOutcome;
     use hubbub_store::Sqlite;
     use hubbub_store::repository::mqtt::sessions::{AttachRequest, MqttIdentity, Mutation};
 
@@ -151,18 +152,15 @@ mod tests {
                 Box::new(Sqlite::in_memory(1 << 24).unwrap()),
                 None,
                 &hub,
+                Arc::default(),
                 None,
             )
             .unwrap(),
         );
-        rt::spawn(hubbub_engine::run_store_callbacks(
+        rt::spawn(hubbub_persistence::run_store_callbacks(
             store.clone(),
             Writer::start(hub.clone()),
         ));
-        let engine = Engine {
-            store: store.clone(),
-            hints: Arc::default(),
-        };
         let identity = MqttIdentity {
             key: "app".into(),
             expiry_s: 60,
@@ -205,13 +203,13 @@ mod tests {
             });
 
             let is_due = |claimed: Result<_, _>| matches!(claimed.unwrap(), ClaimOutcome::Jobs(_));
-            let expiries = engine.queue(sessions::EXPIRIES);
+            let expiries = store.queue(sessions::EXPIRIES);
             assert!(!is_due(
                 expiries.expiry_consumer().try_claim(CLAIM_LIMITS).await
             ));
             assert!(is_due(expiries.consumer().try_claim(CLAIM_LIMITS).await));
             assert!(is_due(
-                engine
+                store
                     .queue(sessions::WILLS)
                     .consumer()
                     .try_claim(CLAIM_LIMITS)

@@ -13,7 +13,7 @@ use crate::delivery::{DeliveryService, DeliveryTable, Destination, Skip, Wakeups
 use crate::oncall::policy::Policy;
 use hubbub_auth::AccessControl;
 use hubbub_broker::Item;
-use hubbub_engine::Envelope;
+use hubbub_engine::group_job::Envelope;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::conversation::PageEvent;

@@ -1,7 +1,7 @@
 //! The format of the jobs in a destination's queue.
 
 use hubbub_broker::Item;
-use hubbub_engine::Envelope;
+use hubbub_engine::group_job::Envelope;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, parse_priority};

@@ -34,10 +34,11 @@ use hubbub_auth::{AccessControl, changes_channel};
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Channel, Hub, Item};
 use hubbub_cluster::ClusterView;
-use hubbub_engine::{Engine, Follower};
+use hubbub_cluster::follower::Follower;
 use hubbub_net::supervisor;
 use hubbub_net::writer::Writer;
 use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, SenderConfig};
+use hubbub_persistence::Store;
 use hubbub_shared::clock;
 use hubbub_shared::message::mentions;
 use hubbub_shared::protocol::conversation::PageEvent;
@@ -68,7 +69,7 @@ pub struct DeliveryService {
     /// It is `i64::MAX` while it does not.
     pub available_since_ms: AtomicI64,
     pub sender: Sender,
-    engine: Engine,
+    store: Arc<Store>,
     follower: Follower,
     /// Carries the destinations that have new jobs to the dispatcher.
     wakeups: Pipe<Wakeups>,
@@ -106,14 +107,14 @@ impl DeliveryService {
     /// Creates an empty cache. [`DeliveryService::start`] fills it.
     pub fn new(
         cluster: &Arc<ClusterView>,
-        engine: Engine,
+        store: Arc<Store>,
         writer: &Arc<Writer>,
         settings: SenderConfig,
     ) -> DeliveryService {
         DeliveryService {
             hub: writer.hub.clone(),
             cluster: cluster.clone(),
-            engine,
+            store,
             follower: Follower::new("destinations", cluster, writer),
             access: cluster.access.clone(),
             table: RwLock::new(DeliveryTable::empty(cluster.access.private.clone()).into()),
@@ -157,7 +158,7 @@ impl DeliveryService {
     ) -> impl Future<Output = Result<(), ProtocolError>> + Send + use<> {
         let this = self.clone();
         // The reader thread runs one query at a time, so an older table never replaces a newer one.
-        self.engine.store.query(Tenant::default().id, move |sql| {
+        self.store.query(Tenant::default().id, move |sql| {
             let table = this.current_table(sql)?;
             let previous = std::mem::replace(&mut *this.table.write(), table.clone());
             let has_routes = !previous.is_empty() || !table.is_empty();
@@ -221,7 +222,7 @@ impl DeliveryService {
     /// Wakes the tasks for which a transaction has created work. Call it after the commit.
     pub fn wake(&self, mut wakeups: Wakeups) {
         for hint in std::mem::take(&mut wakeups.hints) {
-            self.engine.hints.broadcast(hint);
+            self.store.hints.broadcast(hint);
         }
         for (person, page) in std::mem::take(&mut wakeups.pages) {
             if self.is_present(&person) {

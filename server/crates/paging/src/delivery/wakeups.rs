@@ -1,6 +1,6 @@
 //! The record of which tasks to wake once a transaction has committed.
 
-use hubbub_engine::Hint;
+use hubbub_persistence::hints::Hint;
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_store::repository::destinations::DestinationId;
 use std::collections::{BTreeMap, BTreeSet};

@@ -13,9 +13,9 @@ use crate::groups::dead_letters::{DeadLetterQuotas, StageOutcome};
 use futures::future::{Either, FutureExt, select};
 use hubbub_broker::groups::{ConsumerGroup, Disposition, FinishedJob, GroupId, LeasedJob};
 use hubbub_broker::{Timestamp, TurnContext};
-use hubbub_cluster::peers::hints::{Hint, HintSubscription};
-use hubbub_engine::Envelope;
+use hubbub_engine::group_job::Envelope;
 use hubbub_net::rt;
+use hubbub_persistence::hints::{Hint, HintSubscription};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_store::repository::envelope;
@@ -88,7 +88,7 @@ impl GroupDispatcher {
     pub(super) fn new(server: Arc<Server>) -> Self {
         let is_queue = |hint: &Hint| matches!(hint, Hint::Queue(_));
         Self {
-            hints: server.engine.hints.subscribe(is_queue),
+            hints: server.store.hints.subscribe(is_queue),
             server,
             due: BTreeMap::new(),
             renew_at: None,
@@ -103,7 +103,7 @@ impl GroupDispatcher {
         loop {
             let activity = hub.groups.listen();
             for group in hub.groups.take_groups_with_new_jobs() {
-                self.server.engine.hints.broadcast(Hint::Queue(group));
+                self.server.store.hints.broadcast(Hint::Queue(group));
             }
             let hints = self.hints.next().now_or_never().unwrap_or_default();
             self.mark_due(hints);
@@ -296,7 +296,7 @@ impl GroupDispatcher {
             });
         }
         for hint in hints {
-            self.server.engine.hints.broadcast(hint);
+            self.server.store.hints.broadcast(hint);
         }
 
         for (group, (jobs, next_due)) in groups.into_iter().zip(round.claimed) {

@@ -6,6 +6,7 @@
 mod dispatcher;
 mod quota;
 
+use super::backfill;
 use crate::context::{Result, Server};
 use crate::groups::create::group_definition;
 use dispatcher::{GroupDispatcher, LEASE_DURATION, RENEWAL_INTERVAL};
@@ -13,9 +14,11 @@ use futures::channel::oneshot;
 use futures::future::{join_all, pending};
 use hubbub_broker::groups::GroupId;
 use hubbub_broker::quota::Tenant;
-use hubbub_cluster::peers::hints::Hint;
-use hubbub_engine::{ALL_CHANNELS, ClaimOutcome, Consumer, Engine, POLL_INTERVAL, Poller};
+use hubbub_cluster::follower::Poller;
 use hubbub_net::rt;
+use hubbub_persistence::ALL_CHANNELS;
+use hubbub_persistence::consumer::{ClaimOutcome, Consumer};
+use hubbub_persistence::hints::{Hint, POLL_INTERVAL};
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::Code;
@@ -107,7 +110,7 @@ impl GroupTasks {
             return;
         }
 
-        let consumer = self.server.engine.queue(DEAD_LETTER_QUEUE).consumer();
+        let consumer = self.server.store.queue(DEAD_LETTER_QUEUE).consumer();
         while let Ok(ClaimOutcome::Jobs(jobs)) = consumer.try_claim(DEAD_LETTER_CLAIM).await {
             if !publish_dead_letters(&self.server, &consumer, jobs).await {
                 break;
@@ -149,9 +152,10 @@ async fn reload(server: &Server) -> Result<()> {
 /// Polls the database for jobs whose leases have expired, and for changes that this server was
 /// not notified of. Also stores the time of each group's last use.
 async fn poll_database(server: Arc<Server>, wake_maintenance: async_channel::Sender<()>) {
-    let Engine { store, hints } = &server.engine;
+    let store = &server.store;
+    let hints = &store.hints;
     let cache = &server.hub.groups;
-    let mut poller = Poller::new(&server.engine, Hint::Groups);
+    let mut poller = Poller::new(&server.store, Hint::Groups);
     let mut use_stored_at = HashMap::<GroupId, Instant>::new();
     loop {
         let (active, _): (Vec<_>, Vec<_>) = cache.member_counts().into_iter().unzip();
@@ -205,7 +209,7 @@ async fn maintain(server: Arc<Server>, wakeups: async_channel::Receiver<()>) {
 /// Advances each backfill by one page and purges one batch of jobs. Returns `true` if there was
 /// any work.
 async fn maintain_once(server: &Server) -> Result<bool> {
-    let Server { store, engine, .. } = server;
+    let store = &server.store;
     let private = &server.access.private;
     let tenant = Tenant::default().id;
     let now_hlc = Hlc::at(server.hub.channels.history.clock_ms(clock::unix_ms()));
@@ -213,14 +217,14 @@ async fn maintain_once(server: &Server) -> Result<bool> {
     let backfills = read.await?;
     let has_backfills = !backfills.is_empty();
     for backfill in backfills {
-        engine.advance_backfill(backfill, private, tenant).await?;
+        backfill::advance(store, backfill, private, tenant).await?;
     }
     let purged = store.transact_without_fsync(|sql| groups::purge(sql, PURGE_BATCH));
     Ok(purged.await? || has_backfills)
 }
 
 async fn relay_dead_letters(server: Arc<Server>) {
-    let consumer = server.engine.queue(DEAD_LETTER_QUEUE).consumer();
+    let consumer = server.store.queue(DEAD_LETTER_QUEUE).consumer();
     loop {
         publish_dead_letters(&server, &consumer, consumer.claim(DEAD_LETTER_CLAIM).await).await;
     }
@@ -274,7 +278,7 @@ async fn expire_unused_groups(server: Arc<Server>) {
                 group = group.name.as_str(), channel = group.pattern.as_str();
                 "deleted an unused group"
             );
-            server.engine.hints.broadcast(Hint::Groups);
+            server.store.hints.broadcast(Hint::Groups);
         }
     }
 }

@@ -11,8 +11,8 @@ use crate::context::{Result, Server};
 use crate::groups::dead_letters::StageOutcome;
 use hubbub_broker::groups::{ConsumerGroup, GroupId};
 use hubbub_broker::quota::Tenant;
-use hubbub_engine::POLL_INTERVAL;
 use hubbub_net::rt;
+use hubbub_persistence::hints::POLL_INTERVAL;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE, JobOrder};
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,6 +97,6 @@ async fn evict(server: &Server, group: &ConsumerGroup, last: JobOrder) -> Result
             group = &*group.key.1, evicted = staged.len(), discarded;
             "a group has exceeded --max-job-bytes"
         );
-        server.engine.queue(DEAD_LETTER_QUEUE).wake_consumers();
+        server.store.queue(DEAD_LETTER_QUEUE).wake_consumers();
     }
 }

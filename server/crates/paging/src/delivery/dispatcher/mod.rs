@@ -20,9 +20,10 @@ use futures::{FutureExt, StreamExt};
 use hubbub_auth::records::Role;
 use hubbub_broker::Now;
 use hubbub_broker::quota::Tenant;
-use hubbub_engine::{Engine, POLL_INTERVAL};
 use hubbub_net::rt;
 use hubbub_notify::{SEND_TIMEOUT, SendOutcome, Verdict};
+use hubbub_persistence::Store;
+use hubbub_persistence::hints::POLL_INTERVAL;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_PERSON_BACKLOG_BYTES;
@@ -137,11 +138,10 @@ struct Dispatcher {
 /// If the jobs of a destination exceed `max_backlog_bytes`, the oldest are dead-lettered.
 pub async fn run(
     service: Arc<DeliveryService>,
-    engine: Engine,
     max_backlog_bytes: usize,
     stop: impl Future + Send + 'static,
 ) {
-    rt::spawn(purge_deleted_destinations(engine));
+    rt::spawn(purge_deleted_destinations(service.store.clone()));
     let mut dispatcher = Dispatcher {
         service,
         max_backlog_bytes,
@@ -250,7 +250,7 @@ impl Dispatcher {
             if cache.table().is_empty() {
                 return DispatchEvent::Polled(Vec::new());
             }
-            let store = &cache.engine.store;
+            let store = &cache.store;
             let due = store.query(Tenant::default().id, |sql| destinations::with_due_jobs(sql));
             DispatchEvent::Polled(due.await.unwrap_or_default())
         });
@@ -356,7 +356,7 @@ impl Dispatcher {
         let batch = Arc::new(batch);
         let input = batch.clone();
         let cache = self.service.clone();
-        let store = &self.service.engine.store;
+        let store = &self.service.store;
         let commit = store.transact_without_fsync(move |sql| input.write(sql, &cache));
         self.add_event(commit.map(|result| DispatchEvent::Committed(batch, result)));
     }
@@ -415,7 +415,7 @@ async fn trim_backlog(
     destination: Arc<Destination>,
     max_bytes: usize,
 ) -> Result<(), ProtocolError> {
-    let store = &cache.engine.store;
+    let store = &cache.store;
     let id = destination.id;
     let read = store.query(Tenant::default().id, move |sql| {
         destinations::excess_jobs(sql, id, max_bytes)
@@ -444,8 +444,8 @@ async fn trim_backlog(
 }
 
 /// Deletes the queues of deleted destinations, a batch of jobs at a time. Never returns.
-async fn purge_deleted_destinations(engine: Engine) {
-    let consumer = engine.queue(PURGE_QUEUE).consumer().for_paging();
+async fn purge_deleted_destinations(store: Arc<Store>) {
+    let consumer = store.queue(PURGE_QUEUE).consumer().for_paging();
     let limits = ClaimLimits {
         max_jobs: 1,
         max_bytes: 0,
@@ -454,7 +454,7 @@ async fn purge_deleted_destinations(engine: Engine) {
     loop {
         for timer in consumer.claim(limits).await {
             let destination = timer.key.and_then(|key| key.parse().ok()).unwrap_or(0);
-            let purge = engine.store.transact_without_fsync(move |sql| {
+            let purge = store.transact_without_fsync(move |sql| {
                 lock_hub(sql)?;
                 if queue::purge(sql, destination, CLEANUP_BATCH)? {
                     queue::ack(sql, &[timer.lease])

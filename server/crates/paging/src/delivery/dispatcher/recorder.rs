@@ -10,7 +10,7 @@ use crate::delivery::job::{
 };
 use crate::delivery::{DeliveryService, DeliveryTable, Wakeups, hand_over};
 use hubbub_auth::records::Account;
-use hubbub_engine::{Envelope, JobFailure};
+use hubbub_engine::group_job::{Envelope, JobFailure};
 use hubbub_notify::{SendOutcome, Target, Verdict};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};

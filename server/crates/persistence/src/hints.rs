@@ -9,6 +9,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Interval at which caches and queue consumers poll the database. Changes are normally signaled
+/// immediately by an invalidation hint (a best-effort notification), but a hint can be lost.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The part of the database that has changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

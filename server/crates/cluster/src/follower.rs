@@ -3,12 +3,13 @@
 //! A cache is refreshed when a peer reports a change. That report can be lost, so the cache is also
 //! refreshed periodically.
 
-use super::{Engine, POLL_INTERVAL, Procedure, Rpc};
+use crate::ClusterView;
+use crate::rpc::{Procedure, Rpc};
 use futures::future::{Either, select};
-use hubbub_cluster::ClusterView;
-use hubbub_cluster::peers::hints::{Hint, HintSubscription};
 use hubbub_net::rt;
 use hubbub_net::writer::Writer;
+use hubbub_persistence::Store;
+use hubbub_persistence::hints::{Hint, HintSubscription, POLL_INTERVAL};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::pin::pin;
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 
 /// Maximum time to wait for peers to refresh a cache. After two poll intervals, even a server that
 /// cannot be reached has polled the database.
-pub(crate) const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
+pub const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
 
 /// The event that triggered a cache refresh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,9 +37,9 @@ pub struct Poller {
 
 impl Poller {
     /// Creates a poller that also wakes on `hint`.
-    pub fn new(engine: &Engine, hint: Hint) -> Poller {
+    pub fn new(store: &Store, hint: Hint) -> Poller {
         Poller {
-            hints: engine.hints.subscribe(move |received| *received == hint),
+            hints: store.hints.subscribe(move |received| *received == hint),
             poll_at: clock::now() + POLL_INTERVAL,
         }
     }
@@ -112,7 +113,7 @@ impl Follower {
     }
 
     /// Waits until each connected peer has refreshed its cache, disconnected or timed out.
-    pub(crate) async fn refresh_peers(&self) {
+    pub async fn refresh_peers(&self) {
         let peers = self.cluster.peers.all().into();
         self.rpc
             .gather(&self.refresh, &(), peers, SYNC_TIMEOUT)

@@ -2,18 +2,16 @@
 //!
 //! Claiming a job takes a *lease* on it, which hides it from other consumers for a limited time.
 
-pub(crate) mod backfill;
-pub(crate) mod group_job;
-
-use super::{Engine, POLL_INTERVAL};
+use super::Store;
+use crate::hints::{Hint, HintSubscription, POLL_INTERVAL};
 use hubbub_broker::quota::Tenant;
-use hubbub_cluster::peers::hints::{Hint, HintSubscription};
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::lock_hub;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease, QueueId};
 use hubbub_store::{Error, Sql, Urgency};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait after another server has claimed the due jobs first. This is roughly the
@@ -31,26 +29,26 @@ pub enum ClaimOutcome {
     Empty,
 }
 
-impl Engine {
+impl Store {
     /// Returns a handle to the named queue. The queue is created by its first transaction, so an
     /// unused queue causes no writes.
-    pub fn queue(&self, name: &'static str) -> Queue {
+    pub fn queue(self: &Arc<Self>, name: &'static str) -> Queue {
         Queue {
-            engine: self.clone(),
+            store: self.clone(),
             name,
         }
     }
 
     /// Leases the due jobs of the queue returned by `find`. Takes the write lock only if jobs are
     /// due. See [`Consumer::for_paging`] for `is_paging`.
-    pub(super) async fn try_claim(
+    pub async fn try_claim(
         &self,
         tenant: u64,
         find: impl FnOnce(&mut dyn Sql) -> Result<Option<QueueId>, Error> + Send + 'static,
         claim: ClaimLimits,
         is_paging: bool,
     ) -> Result<ClaimOutcome, ProtocolError> {
-        let next_due = self.store.query(tenant, move |sql| {
+        let next_due = self.query(tenant, move |sql| {
             let Some(id) = find(sql)? else {
                 return Ok(None);
             };
@@ -63,7 +61,7 @@ impl Engine {
             return Ok(ClaimOutcome::NotDue(delay));
         }
 
-        let leased = self.store.transact_without_fsync(move |sql| {
+        let leased = self.transact_without_fsync(move |sql| {
             if !is_paging {
                 return queue::claim(sql, id, claim);
             }
@@ -83,20 +81,20 @@ impl Engine {
 /// A named durable queue. All methods fail with `storage` if the database is unavailable.
 #[derive(Clone)]
 pub struct Queue {
-    engine: Engine,
+    store: Arc<Store>,
     name: &'static str,
 }
 
 impl Queue {
     /// Commits `work`, which may change jobs together with other rows, and wakes the consumers.
     ///
-    /// The rules of [`Store::transact`](hubbub_persistence::Store::transact) apply.
+    /// The rules of [`Store::transact`](crate::Store::transact) apply.
     pub async fn transact<R: Send + 'static>(
         &self,
         mut work: impl FnMut(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
     ) -> Result<R, ProtocolError> {
         let name = self.name;
-        let transaction = self.engine.store.transact(move |sql| {
+        let transaction = self.store.transact(move |sql| {
             let queue = queue::open(sql, name)?;
             work(sql, queue)
         });
@@ -113,7 +111,7 @@ impl Queue {
         work: impl FnOnce(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
     ) -> Result<Option<R>, ProtocolError> {
         let name = self.name;
-        let query = self.engine.store.query(tenant, move |sql| {
+        let query = self.store.query(tenant, move |sql| {
             let queue = queue::find(sql, name)?;
             queue.map(|queue| work(sql, queue)).transpose()
         });
@@ -122,7 +120,7 @@ impl Queue {
 
     /// Wakes the consumers on all servers with a hint (a best-effort notification).
     pub fn wake_consumers(&self) {
-        self.engine
+        self.store
             .hints
             .broadcast(Hint::NamedQueue(self.name.to_owned()));
     }
@@ -130,7 +128,7 @@ impl Queue {
     /// Returns a consumer, which competes with those on other servers.
     pub fn consumer(&self) -> Consumer {
         let queue_hint = Hint::NamedQueue(self.name.to_owned());
-        let wakeups = self.engine.hints.subscribe(move |hint| *hint == queue_hint);
+        let wakeups = self.store.hints.subscribe(move |hint| *hint == queue_hint);
         Consumer {
             queue: self.clone(),
             wakeups,
@@ -189,13 +187,13 @@ impl Consumer {
 
     /// Leases the jobs that are due now, earliest first. Fails with `storage`.
     pub async fn try_claim(&self, claim: ClaimLimits) -> Result<ClaimOutcome, ProtocolError> {
-        let Queue { ref engine, name } = self.queue;
-        if self.pauses_on_clock_jump && !engine.store.may_expire() {
+        let Queue { ref store, name } = self.queue;
+        if self.pauses_on_clock_jump && !store.may_expire() {
             return Ok(ClaimOutcome::NotDue(POLL_INTERVAL));
         }
         let find = move |sql: &mut dyn Sql| queue::find(sql, name);
         let tenant = Tenant::default().id;
-        engine.try_claim(tenant, find, claim, self.is_paging).await
+        store.try_claim(tenant, find, claim, self.is_paging).await
     }
 
     /// Deletes completed jobs. Returns whether each lease was still valid, or fails with `storage`.
@@ -203,7 +201,7 @@ impl Consumer {
         if leases.is_empty() {
             return Ok(Vec::new());
         }
-        let store = &self.queue.engine.store;
+        let store = &self.queue.store;
         let transaction = store.transact_without_fsync(move |sql| queue::ack(sql, &leases));
         transaction.await
     }
@@ -218,7 +216,7 @@ impl Consumer {
         if leases.is_empty() {
             return Ok(Vec::new());
         }
-        let store = &self.queue.engine.store;
+        let store = &self.queue.store;
         let transaction = store.transact_without_fsync(move |sql| queue::nack(sql, &leases, delay));
         let validity = transaction.await?;
         self.queue.wake_consumers();
