@@ -5,9 +5,9 @@
 
 use futures::future::BoxFuture;
 use hubbub_app::Server;
+use hubbub_app::attachments::Attachments;
 use hubbub_broker::Format;
 use hubbub_broker::outbox::format;
-use hubbub_engine::attachments::Attachments;
 use hubbub_http::{HttpConnection, HttpContext, WebConfig};
 use hubbub_legacy::{blob, fleet, persistent, points};
 use hubbub_net::listener::{Port, ProtocolDetector, ProtocolFactory};

@@ -8,10 +8,11 @@
 use super::owner::act_as_owner;
 use crate::config::ServerSelector;
 use anyhow::{Context, bail};
+use hubbub_app::accounts::db::acl::has_acl;
+use hubbub_cluster::discovery::db::peers;
 use hubbub_net::files;
 use hubbub_net::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use hubbub_shared::clock;
-use hubbub_store::repository::{has_acl, peers};
 use hubbub_store::{Database, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};

@@ -4,8 +4,8 @@ use anyhow::Result;
 use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::MessageId;
-use hubbub_store::repository::{channels, now_ms};
-use hubbub_store::{Database, Durability, Payload, Record, WriteIntent};
+use hubbub_store::messages::channels;
+use hubbub_store::{Database, Durability, Payload, Record, WriteIntent, now_ms};
 
 /// The number of channels that the reader follows.
 pub(crate) const CHANNELS: usize = 100;

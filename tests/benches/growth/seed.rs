@@ -4,7 +4,7 @@ use anyhow::Result;
 use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
-use hubbub_store::repository::{channels, search};
+use hubbub_store::messages::{channels, search};
 use hubbub_store::{BatchSize, Database, Durability, Payload, Record, WriteIntent};
 use hubbub_tests::Storage;
 use std::collections::{BTreeSet, HashMap};

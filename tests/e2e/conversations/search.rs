@@ -2,8 +2,8 @@
 
 use crate::conversations::fixture::{Team, publish, text, texts};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
-use hubbub_store::repository::search::{self, Phrases, SearchMatches, SearchQuery};
-use hubbub_store::repository::{channels, retention};
+use hubbub_store::messages::search::{self, Phrases, SearchMatches, SearchQuery};
+use hubbub_store::messages::{channels, retention};
 use hubbub_store::{BatchSize, Database, Durability, Expiry, Payload, Reader, Record};
 use hubbub_tests::{Backend, Client, Storage, on_every_store, wait};
 use serde_json::json;

@@ -1,11 +1,13 @@
 //! Conformance tests for the store crate, run against SQLite and PostgreSQL without a server.
 
+use hubbub_app::context::usage::{self, StoredResource};
+use hubbub_app::paging::{alerts, monitors};
+use hubbub_app::schedules;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::tenant::Tenant;
-use hubbub_store::repository::queue::{self, ClaimLimits, Job, NewJob, QueueId};
-use hubbub_store::repository::usage::{self, StoredResource};
-use hubbub_store::repository::{alerts, channels, history, monitors, schedule};
+use hubbub_store::messages::{channels, history};
+use hubbub_store::queue::{self, ClaimLimits, Job, NewJob, QueueId};
 use hubbub_store::{
     Database, Durability, Error, Record, SqlExt, SqlValue, Transaction, WriteIntent,
 };
@@ -179,7 +181,7 @@ fn jobs_are_deleted_with_owner_channel_or_queue(storage: &Storage) {
 
     commit(database, |sql| {
         queue::delete_by_owner(sql, "ann")?;
-        channels::delete(sql, "ops")?;
+        hubbub_app::channels::db::delete(sql, "ops")?;
         assert_eq!(summary(&queue::list(sql, id, (0, 0), 9)?), [("c", 0)]);
 
         assert!(queue::delete(sql, id)?);
@@ -237,7 +239,7 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
     });
     let mut transaction = database.begin(Durability::Relaxed, &intents).unwrap();
     let run = |sql: &mut dyn Transaction| -> Result<(), Error> {
-        let timers = queue::open(sql, schedule::QUEUE)?;
+        let timers = queue::open(sql, schedules::db::QUEUE)?;
         let mut opened = Vec::new();
         let timer = |channel, owner| NewJob {
             key: Some(channel),
@@ -252,19 +254,19 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
         };
         for (channel, owner, tenant) in owners {
             channels::put(sql, channel, &charged_to(tenant))?;
-            schedule::put(sql, timers, channel, "", timer(channel, owner))?;
-            let monitor = monitors::Monitor {
+            schedules::db::put(sql, timers, channel, "", timer(channel, owner))?;
+            let monitor = monitors::db::Monitor {
                 channel: channel.to_owned(),
                 tenant,
-                ..monitors::Monitor::default()
+                ..monitors::db::Monitor::default()
             };
-            monitors::create(sql, &monitor)?;
-            let mut alert = alerts::Alert {
+            monitors::db::create(sql, &monitor)?;
+            let mut alert = alerts::db::Alert {
                 channel: channel.to_owned(),
                 tenant: Some(tenant),
-                ..alerts::Alert::default()
+                ..alerts::db::Alert::default()
             };
-            alerts::create(sql, &mut alert)?;
+            alerts::db::create(sql, &mut alert)?;
             opened.push(alert);
         }
 
@@ -284,22 +286,22 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
             Ok::<_, Error>(())
         };
         expect(sql, 2, 3)?;
-        channels::delete(sql, "a")?;
+        hubbub_app::channels::db::delete(sql, "a")?;
         expect(sql, 1, 2)?;
 
         channels::put(sql, "c", &charged_to(ann))?;
         assert_eq!(used(sql, StoredResource::Channels(ann))?, (2, 2));
-        schedule::put(sql, timers, "c", "", timer("c", "ann"))?;
+        schedules::db::put(sql, timers, "c", "", timer("c", "ann"))?;
         assert_eq!(
             used(sql, StoredResource::Schedules("ann"))?,
             (2 * bytes, 2 * bytes)
         );
         opened[1].resolved_ms = Some(1);
-        alerts::update(sql, &opened[1])?;
+        alerts::db::update(sql, &opened[1])?;
         assert_eq!(used(sql, StoredResource::Alerts(Some(ann)))?, (0, 1));
 
-        channels::delete(sql, "b")?;
-        channels::delete(sql, "c")?;
+        hubbub_app::channels::db::delete(sql, "b")?;
+        hubbub_app::channels::db::delete(sql, "c")?;
         expect(sql, 0, 0)?;
         let left: Vec<String> =
             sql.query("SELECT tenant FROM quota_usage WHERE tenant <> '*'", &[])?;

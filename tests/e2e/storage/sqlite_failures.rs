@@ -3,7 +3,7 @@
 
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
-use hubbub_store::repository::history;
+use hubbub_store::messages::history;
 use hubbub_store::{Database, Durability, Error, ErrorKind, HlcRange, Payload, Record, Sqlite};
 use hubbub_tests::prerequisite::{self, Tmpfs};
 use std::fs::{self, File};

@@ -3,8 +3,8 @@
 
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
-use hubbub_store::repository::history::{self, HistoryQuery};
-use hubbub_store::repository::{channels, retention, search};
+use hubbub_store::messages::history::{self, HistoryQuery};
+use hubbub_store::messages::{channels, retention, search};
 use hubbub_store::{
     BatchSize, Budget, Database, Durability, Expiry, HlcRange, Page, Payload, Record, SqlExt,
     Sqlite, Transaction, check,

@@ -3,7 +3,7 @@
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
-use hubbub_store::repository::queue::{NewJob, QueueId};
+use hubbub_store::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     BatchSize, Budget, ChannelRow, ChannelState, Database, DedupRecord, DiskSpace, Durability,

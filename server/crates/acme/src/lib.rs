@@ -5,17 +5,18 @@
 //! certificate to a file, from which it serves it like any other.
 
 mod client;
+pub mod db;
 mod order;
 mod renewal;
 
 use anyhow::Context;
+use db::CertificateState;
 use hubbub_broker::quota::Tenant;
 use hubbub_net::files::{with_suffix, write_atomic};
 use hubbub_net::rt;
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_net::tls::certificates::ensure_placeholder;
-use hubbub_persistence::Store;
-use hubbub_store::repository::certificates::{self, CertificateState};
+use hubbub_store::Store;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,13 +132,13 @@ impl Installer {
         self.installed.as_ref().is_some_and(|it| it.pem.is_some())
     }
 
-    /// Installs any change. Returns [`certificates::idle_time`], unless the database fails.
+    /// Installs any change. Returns [`db::idle_time`], unless the database fails.
     async fn poll(&mut self) -> Option<Duration> {
         let name = self.name.clone();
         let read = self.store.query(Tenant::default().id, move |sql| {
             // Read the idle time first. If it is long, the state that follows is then up to date.
-            let idle_time = certificates::idle_time(sql, &name)?;
-            Ok((idle_time, certificates::state(sql, &name)?))
+            let idle_time = db::idle_time(sql, &name)?;
+            Ok((idle_time, db::state(sql, &name)?))
         });
         // The store reports its own failures.
         let (idle_time, state) = read.await.ok()?;

@@ -1,13 +1,12 @@
 //! One order of a certificate, and the explanation of its failure.
 
-use crate::AcmeConfig;
 use crate::client::AuthorityClient;
+use crate::{AcmeConfig, db};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use hubbub_net::rt;
-use hubbub_persistence::Store;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_store::repository::certificates;
+use hubbub_store::Store;
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Error, Identifier, Key, NewOrder, Order,
     OrderStatus, Problem,
@@ -67,7 +66,7 @@ pub(crate) async fn place(
     let request = params.serialize_request(&key)?;
     let name = config.name();
     store
-        .transact(move |sql| certificates::hold(sql, &name, REISSUE_DELAY))
+        .transact(move |sql| db::hold(sql, &name, REISSUE_DELAY))
         .await?;
     let deadline = clock::now() + ISSUANCE_TIMEOUT;
     loop {
@@ -119,7 +118,7 @@ async fn validate(
         if token != *offered {
             let response = challenge.key_authorization().as_str().to_owned();
             store
-                .transact(move |sql| certificates::set_challenge(sql, &name, &token, &response))
+                .transact(move |sql| db::set_challenge(sql, &name, &token, &response))
                 .await?;
             challenge.set_ready().await?;
             offered.clone_from(&challenge.token);

@@ -4,21 +4,21 @@
 //! rate limits.
 
 use crate::client::AuthorityClient;
+use crate::db::{self, Renewal};
 use crate::{AcmeConfig, POLL_INTERVAL, order};
 use anyhow::Context;
 use hubbub_broker::Timestamp;
 use hubbub_net::rt;
 use hubbub_net::tls::certificates::pem_validity;
-use hubbub_persistence::Store;
 use hubbub_shared::clock;
-use hubbub_store::repository::certificates::{self, Renewal};
+use hubbub_store::Store;
 use hubbub_store::{Error, Sql, Urgency};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 /// The lease on the renewal timer. It lasts until an order is finalized, after which
-/// [`certificates::hold`] stops other servers from ordering.
+/// [`db::hold`] stops other servers from ordering.
 const LEASE: Duration = Duration::from_secs(120);
 /// The delays after consecutive failures, in seconds. The last one repeats. They leave some of
 /// the rate limit for restarts.
@@ -30,10 +30,7 @@ pub(crate) async fn register(config: &AcmeConfig, store: &Store) {
     let account_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
         .expect("P-256 keys can be generated")
         .serialize_pem();
-    commit(store, move |sql| {
-        certificates::register(sql, &name, &account_key)
-    })
-    .await;
+    commit(store, move |sql| db::register(sql, &name, &account_key)).await;
 }
 
 /// Renews the certificate, unless that is not due, another server does it or the database fails.
@@ -41,7 +38,7 @@ pub(crate) async fn renew_if_due(config: &AcmeConfig, store: &Store) {
     let name = config.name();
     let claim = store.transact(move |sql| {
         sql.set_urgency(Urgency::Critical)?;
-        certificates::claim(sql, &name, LEASE)
+        db::claim(sql, &name, LEASE)
     });
     if let Ok(Some(renewal)) = claim.await {
         renew(config, store, renewal).await;
@@ -76,7 +73,7 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
     match ordered {
         Ok((pem, delay)) => {
             commit(store, move |sql| {
-                certificates::record_success(sql, &name, &pem, delay)
+                db::record_success(sql, &name, &pem, delay)
             })
             .await;
         }
@@ -85,9 +82,9 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
             let held = name.clone();
             let limit = commit(store, move |sql| {
                 if !retry_after.is_zero() {
-                    certificates::hold(sql, &held, retry_after)?;
+                    db::hold(sql, &held, retry_after)?;
                 }
-                certificates::time_until_allowed(sql, &held)
+                db::time_until_allowed(sql, &held)
             })
             .await;
 
@@ -110,7 +107,7 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
             );
             log::error!("{error}");
             commit(store, move |sql| {
-                certificates::record_failure(sql, &name, renewal.lease, &error, delay)
+                db::record_failure(sql, &name, renewal.lease, &error, delay)
             })
             .await;
         }
@@ -119,7 +116,7 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
 
 /// Returns `true` unless a certificate has more than a quarter of its lifetime left.
 async fn is_running_out(name: String, store: &Store) -> bool {
-    let state = commit(store, move |sql| certificates::state(sql, &name)).await;
+    let state = commit(store, move |sql| db::state(sql, &name)).await;
     let validity = state.pem.and_then(|pem| pem_validity(&pem).ok());
     validity.is_none_or(|Range { start, end }| {
         clock::wall() > end - end.duration_since(start).unwrap_or_default() / 4

@@ -4,32 +4,27 @@
 //! hub. [`run`] first checks the permissions that the command table declares. Publishes do not go
 //! through [`run`]; they are authorized by [`Server::authorize_publish`] in the `publish` module.
 
-mod auth;
-mod broker_compat;
-mod channels;
+pub mod accounts;
+pub mod attachments;
+pub mod channels;
+pub mod chat;
 mod clients;
-mod context;
-mod conversations;
-mod database_watcher;
-mod encoded_words;
-pub mod groups;
-mod history;
-mod lists;
-mod mqtt;
+pub mod context;
+pub mod history;
+pub mod interop;
+pub mod mqtt;
 pub mod paging;
-mod people;
 mod publish;
-pub mod replay;
-mod schedules;
-mod search;
+pub mod queues;
+pub mod schedules;
 mod server;
 mod services;
 mod tasks;
-pub mod translate;
 
-pub use auth::login::PendingLogin;
-pub use auth::oidc::{AuthorizationRequest, AuthorizationResponse, OidcConfig, check_oidc_url};
-pub use broker_compat::PublishBatch;
+pub use accounts::invitations::parse_channels;
+pub use accounts::login::PendingLogin;
+pub use accounts::oidc::{AuthorizationRequest, AuthorizationResponse, OidcConfig, check_oidc_url};
+pub use accounts::sso::finish_sso;
 pub use channels::confirm_subscriptions;
 pub use channels::metadata::ChannelUpdate;
 pub use channels::team::UpdateCause;
@@ -41,30 +36,29 @@ pub use context::{
     Call, Caller, InvitationDefaults, Outcome, OwnedCall, Result, Server, ServerConfig, reply_done,
     text_reply, validate_short_text,
 };
-pub use database_watcher::watch_database;
-pub use encoded_words::decode_words;
 pub use history::reader::check_database;
-pub use paging::calendar::CalendarFeed;
-pub use paging::links::{AckLink, LinkedAlert};
-pub use paging::pings::{MAX_PING_BYTES, PingSignal};
-pub use people::invitations::parse_channels;
-pub use people::sso::finish_sso;
+pub use history::replay::latest::replay_latest;
+pub use history::replay::{ReplayMode, ReplayStart, replay};
+pub use interop::PublishBatch;
+pub use interop::encoded_words::decode_words;
+pub use paging::alerts::links::{AckLink, LinkedAlert};
+pub use paging::monitors::pings::{MAX_PING_BYTES, PingSignal};
+pub use paging::oncall::calendar::CalendarFeed;
+pub use publish::database_watcher::watch_database;
 pub use publish::effects::EffectContext;
 pub use publish::single::SingleMessage;
 pub use publish::submission::Acks;
 pub use publish::submission::PublishFuture;
 pub use publish::{Messages, PublishGrant, Published, Segment, needs_own_batch, publish_command};
-pub use replay::latest::replay_latest;
-pub use replay::{ReplayMode, ReplayStart, replay};
 pub use schedules::{
     DueTime, cancel_notification, list_scheduled, parse_due, schedule_notification,
 };
 pub use server::DEFAULT_DRAIN_TIMEOUT;
 pub use tasks::Tasks;
 
-pub use hubbub_paging::delivery::metrics::register as register_delivery_metrics;
-pub use hubbub_paging::delivery::watchdog::WatchdogUrl;
 pub use hubbub_services::NewRequest;
+pub use paging::delivery::metrics::register as register_delivery_metrics;
+pub use paging::health::watchdog::WatchdogUrl;
 
 use context::check_permissions;
 use hubbub_auth::Visibility;
@@ -99,7 +93,7 @@ impl Server {
     fn serve_procedures(self: &Arc<Self>) {
         channels::serve_procedures(self);
         clients::serve_procedures(self);
-        groups::serve_procedures(self);
+        queues::serve_procedures(self);
         history::serve_procedures(self);
         publish::peer_receipts::serve_procedures(self);
         services::serve_procedures(self);
@@ -120,21 +114,21 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Connected => clients::connected(call),
         Op::Whois => call.spawn(clients::whois),
         Op::Clients => call.spawn(clients::list::clients),
-        Op::Msg => call.spawn(clients::direct::msg),
+        Op::Msg => call.spawn(chat::direct::msg),
         Op::Welcome => clients::welcome(call),
         Op::Servers => server::servers(call),
         Op::Ping => call.spawn(server::ping),
         Op::Stats => server::stats(call),
-        Op::Login => auth::login::login(call),
-        Op::Access => call.spawn(auth::access),
-        Op::Account => call.spawn(auth::account),
-        Op::Password => call.spawn(auth::password),
-        Op::Token => call.spawn(auth::token),
-        Op::Allow => call.spawn(auth::allow),
-        Op::Deny => call.spawn(auth::deny),
+        Op::Login => accounts::login::login(call),
+        Op::Access => call.spawn(accounts::access),
+        Op::Account => call.spawn(accounts::account),
+        Op::Password => call.spawn(accounts::password),
+        Op::Token => call.spawn(accounts::token),
+        Op::Allow => call.spawn(accounts::allow),
+        Op::Deny => call.spawn(accounts::deny),
         Op::Kick => call.spawn(clients::kick),
-        Op::Ban => call.spawn(auth::ban),
-        Op::Unban => call.spawn(auth::unban),
+        Op::Ban => call.spawn(accounts::ban),
+        Op::Unban => call.spawn(accounts::unban),
         Op::Drain | Op::Shutdown => server::drain(call),
         Op::Channels => call.spawn(channels::list::channels),
         Op::Create => call.spawn(channels::metadata::create),
@@ -142,27 +136,27 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Topic => call.spawn(channels::metadata::topic),
         Op::Subscribe => call.spawn(channels::subscribe),
         Op::Unsubscribe => channels::unsubscribe(call),
-        Op::Ack => groups::ack(call),
-        Op::Nack => groups::nack(call),
-        Op::Working => groups::working(call),
-        Op::Groups => call.spawn(groups::groups),
-        Op::Group => call.spawn(groups::group),
+        Op::Ack => queues::ack(call),
+        Op::Nack => queues::nack(call),
+        Op::Working => queues::working(call),
+        Op::Groups => call.spawn(queues::groups),
+        Op::Group => call.spawn(queues::group),
         Op::Who => call.spawn(clients::list::who),
         Op::History => call.spawn_bulk_read(history::history),
-        Op::Conversations => call.spawn_bulk_read(conversations::list::conversations),
-        Op::Conversation => call.spawn(conversations::conversation),
-        Op::MarkRead => call.spawn(conversations::read),
-        Op::Edit => call.spawn(conversations::amend::edit),
-        Op::Redact => call.spawn(conversations::amend::redact),
-        Op::Search => call.spawn_bulk_read(search::search),
-        Op::People => call.spawn(people::directory::people),
-        Op::Profile => call.spawn(people::directory::profile),
-        Op::Private => call.spawn(people::private::private),
-        Op::Members => call.spawn(people::private::members),
-        Op::Invite => call.spawn(people::invitations::invite),
-        Op::Invites => people::invitations::invites(call),
-        Op::Signup => call.spawn(people::invitations::signup),
-        Op::Qr => call.spawn(people::invitations::qr),
+        Op::Conversations => call.spawn_bulk_read(chat::list::conversations),
+        Op::Conversation => call.spawn(chat::conversation),
+        Op::MarkRead => call.spawn(chat::read),
+        Op::Edit => call.spawn(chat::amend::edit),
+        Op::Redact => call.spawn(chat::amend::redact),
+        Op::Search => call.spawn_bulk_read(history::search::search),
+        Op::People => call.spawn(chat::people::directory::people),
+        Op::Profile => call.spawn(chat::people::directory::profile),
+        Op::Private => call.spawn(chat::people::private::private),
+        Op::Members => call.spawn(chat::people::private::members),
+        Op::Invite => call.spawn(accounts::invitations::invite),
+        Op::Invites => accounts::invitations::invites(call),
+        Op::Signup => call.spawn(accounts::invitations::signup),
+        Op::Qr => call.spawn(accounts::invitations::qr),
         Op::Retained => call.spawn_bulk_read(mqtt::retained),
         Op::Unretain => call.spawn(mqtt::unretain),
         Op::Sessions => call.spawn(mqtt::sessions),
@@ -171,25 +165,25 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Schedule => call.spawn(schedules::schedule),
         Op::Schedules => call.spawn_bulk_read(schedules::schedules),
         Op::Cancel => call.spawn(schedules::cancel),
-        Op::Route => call.spawn(paging::routes::route),
-        Op::Routes => call.spawn(paging::routes::routes),
-        Op::Contact => call.spawn(paging::contacts::contact),
-        Op::Contacts => call.spawn(paging::contacts::contacts),
-        Op::Provider => call.spawn(paging::providers::provider),
-        Op::Providers => call.spawn(paging::providers::providers),
-        Op::PushKey => call.spawn(paging::contacts::push_key),
-        Op::Rotation => call.spawn(paging::rotations::rotation),
-        Op::Rotations => call.spawn_bulk_read(paging::rotations::rotations),
-        Op::Policy => call.spawn(paging::policies::policy),
-        Op::Policies => call.spawn_bulk_read(paging::oncall::policies),
-        Op::Oncall => call.spawn_bulk_read(paging::oncall::oncall),
-        Op::Calendar => call.spawn(paging::calendar::calendar),
-        Op::Alert => call.spawn(paging::alerts::alert),
-        Op::Alerts => call.spawn_bulk_read(paging::alerts::alerts),
-        Op::Silence => call.spawn(paging::silences::silence),
-        Op::Silences => paging::silences::silences(call),
-        Op::Monitor => call.spawn(paging::monitors::monitor),
-        Op::Monitors => call.spawn(paging::monitors::monitors),
+        Op::Route => call.spawn(paging::delivery::commands::routes::route),
+        Op::Routes => call.spawn(paging::delivery::commands::routes::routes),
+        Op::Contact => call.spawn(paging::delivery::commands::contacts::contact),
+        Op::Contacts => call.spawn(paging::delivery::commands::contacts::contacts),
+        Op::Provider => call.spawn(paging::delivery::commands::providers::provider),
+        Op::Providers => call.spawn(paging::delivery::commands::providers::providers),
+        Op::PushKey => call.spawn(paging::delivery::commands::contacts::push_key),
+        Op::Rotation => call.spawn(paging::oncall::commands::rotations::rotation),
+        Op::Rotations => call.spawn_bulk_read(paging::oncall::commands::rotations::rotations),
+        Op::Policy => call.spawn(paging::oncall::commands::policies::policy),
+        Op::Policies => call.spawn_bulk_read(paging::oncall::commands::policies),
+        Op::Oncall => call.spawn_bulk_read(paging::oncall::commands::oncall),
+        Op::Calendar => call.spawn(paging::oncall::calendar::calendar),
+        Op::Alert => call.spawn(paging::alerts::commands::alert),
+        Op::Alerts => call.spawn_bulk_read(paging::alerts::commands::alerts),
+        Op::Silence => call.spawn(paging::silences::commands::silence),
+        Op::Silences => paging::silences::commands::silences(call),
+        Op::Monitor => call.spawn(paging::monitors::commands::monitor),
+        Op::Monitors => call.spawn(paging::monitors::commands::monitors),
 
         Op::Request => services::request(call),
         Op::Serve => call.spawn(services::serve),

@@ -4,7 +4,7 @@ use super::channels::sync_peers;
 use super::context::{
     Call, Caller, Outcome, OwnedCall, Result, Server, payload, reply_done, text_reply,
 };
-use super::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
+use crate::context::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
 use hubbub_auth::Visibility;
 use hubbub_broker::{Client, TurnContext};
 use hubbub_cluster::rpc::Procedure;

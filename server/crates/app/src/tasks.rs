@@ -1,15 +1,15 @@
 //! The background tasks that run for the lifetime of the server.
 
 use crate::context::{Result, Server};
-use crate::groups::tasks::GroupTasks;
-use crate::paging::{self_check, timer_tasks};
+use crate::history::tail::follow_commits;
+use crate::paging::health::self_check;
+use crate::paging::health::watchdog::WatchdogUrl;
+use crate::paging::{delivery, tasks};
+use crate::queues::tasks::GroupTasks;
 use crate::schedules::scheduler;
 use futures::channel::oneshot;
 use hubbub_broker::SysEvent;
-use hubbub_engine::follow_commits;
 use hubbub_net::rt;
-use hubbub_paging::delivery;
-use hubbub_paging::delivery::watchdog::WatchdogUrl;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::MAX_ROUTE_BACKLOG_BYTES;
 use std::sync::Arc;
@@ -80,7 +80,7 @@ impl Tasks {
     pub async fn start_timers(&self, watchdog: Option<WatchdogUrl>) {
         rt::spawn(self_check::run(self.server.clone(), watchdog));
         self.groups.on_peers_connected().await;
-        timer_tasks::start(&self.server).await;
+        tasks::start(&self.server).await;
         rt::spawn(scheduler::publish_due(self.server.clone()));
     }
 

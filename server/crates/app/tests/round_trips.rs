@@ -2,6 +2,7 @@
 //!
 //! The private types have the same test in their own modules.
 
+use hubbub_app::chat::db::mailboxes;
 use hubbub_auth::records::Role;
 use hubbub_broker::quota::{Tenant, Tier};
 use hubbub_broker::{AccountId, Credential, Principal};
@@ -12,8 +13,7 @@ use hubbub_shared::names::{ChannelName, ClientName, Pattern};
 use hubbub_shared::protocol::access::{Rule, Subject};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::Conditions;
-use hubbub_store::repository::queue::{Job, Lease};
-use hubbub_store::repository::{envelope, inbox};
+use hubbub_store::queue::{Job, Lease, envelope};
 use proptest::prelude::*;
 use proptest::sample::select;
 use serde::Serialize;
@@ -118,7 +118,7 @@ proptest! {
         prop_assert_eq!(will.to_bytes(), bytes.as_slice());
         prop_assert_eq!((&will.headers, &will.reply), (&message.headers, &message.reply));
 
-        let sender = inbox::OfflineEnvelope { from: "ann".into(), at_ms: 0, stored: None };
+        let sender = mailboxes::OfflineEnvelope { from: "ann".into(), at_ms: 0, stored: None };
         let job = Job {
             lease: Lease { job: 1, fence: 1 },
             key: None,
@@ -131,7 +131,7 @@ proptest! {
             metadata: envelope::encode(&sender, message.item()),
             payload: bytes,
         };
-        let (_, queued) = envelope::decode::<inbox::OfflineEnvelope>(&job)?;
+        let (_, queued) = envelope::decode::<mailboxes::OfflineEnvelope>(&job)?;
         prop_assert_eq!(queued.item(), message.item());
     }
 }

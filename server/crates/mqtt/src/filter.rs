@@ -1,7 +1,7 @@
 //! MQTT topic filters, their subscription options, and their translation to hub patterns.
 
 use super::codec::message::{MessageAttributes, PublishFields};
-use hubbub_app::translate::{self, TOPICS};
+use hubbub_app::interop::translate::{self, TOPICS};
 use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::sync::Arc;

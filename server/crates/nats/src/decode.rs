@@ -4,7 +4,7 @@
 //! `tests/system/interop/compare_nats.py`). Every error closes the connection. A `bad-command`
 //! error is first reported to the client in an `-ERR`; a `bad-argument` error is not.
 
-use hubbub_app::translate::HeadersBuilder;
+use hubbub_app::interop::translate::HeadersBuilder;
 use hubbub_shared::encoding::tree;
 use hubbub_shared::message::Headers;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -1,7 +1,7 @@
 //! Encoding of NATS messages and errors.
 
 use super::decode::STATUS_HEADER;
-use hubbub_app::translate::{SUBJECTS, original_header_name};
+use hubbub_app::interop::translate::{SUBJECTS, original_header_name};
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::{ONLY_BASE64, unpack};
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -17,7 +17,7 @@ pub use subscription::FORMAT;
 
 use decode::Op;
 use encode::{permissions_violation, push_error};
-use hubbub_app::translate::{self, SUBJECTS};
+use hubbub_app::interop::translate::{self, SUBJECTS};
 use hubbub_app::{Caller, CommandSlot, PendingLogin, PublishBatch, Server, validate_short_text};
 use hubbub_auth::ReadFilter;
 use hubbub_broker::{Client, ClientSubscription, CloseReason, Handler, TurnContext};

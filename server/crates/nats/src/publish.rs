@@ -11,7 +11,7 @@ use super::services::{
 };
 use super::subscription::send;
 use super::{NatsSession, SUBSCRIPTION_SCAN_COST, has_empty_token, is_literal_subject};
-use hubbub_app::translate::SUBJECTS;
+use hubbub_app::interop::translate::SUBJECTS;
 use hubbub_app::{Call, NewRequest, PublishBatch};
 use hubbub_broker::{Handler, TurnContext, check_size};
 use hubbub_shared::encoding::Payload;

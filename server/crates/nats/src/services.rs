@@ -117,7 +117,7 @@ impl ReplyTarget {
             let version = env!("CARGO_PKG_VERSION");
             let mut reply =
                 json!({"type": kind, "name": name, "id": name, "version": version, "metadata": {}});
-            let subject = hubbub_app::translate::SUBJECTS.name(&service.name);
+            let subject = hubbub_app::interop::translate::SUBJECTS.name(&service.name);
             if verb == "INFO" {
                 reply["description"] = json!(service.description);
                 reply["endpoints"] =

@@ -5,7 +5,7 @@ use super::encode::{
     push_message,
 };
 use super::services::{RESPONSE_PREFIX, ReplyTarget};
-use hubbub_app::translate::SUBJECTS;
+use hubbub_app::interop::translate::SUBJECTS;
 use hubbub_auth::ReadFilter;
 use hubbub_broker::outbox::format::ZeroCopyEncoder;
 use hubbub_broker::{ChannelFilter, Client, Format, Handler, HandlerAction, TurnContext};

@@ -14,7 +14,7 @@ pub use mail::InboundMail;
 pub use reply::FORMAT;
 
 use hubbub_app::Server;
-use hubbub_engine::attachments::Attachments;
+use hubbub_app::attachments::Attachments;
 use hubbub_net::listener::ProtocolFactory;
 use hubbub_services::pool::{Priority, WorkerPool};
 use session::SmtpSession;

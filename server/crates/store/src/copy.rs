@@ -3,9 +3,9 @@
 //! The source is never modified. The target is marked as incomplete until the copy finishes, so
 //! that no server starts on it and an interrupted copy can be retried.
 
+use crate::messages::channels;
+use crate::messages::history::{self, HistoryQuery};
 use crate::migrations::TABLES;
-use crate::repository::channels;
-use crate::repository::history::{self, HistoryQuery};
 use crate::sql::SqlDialect;
 use crate::{
     ChannelRow, Database, Durability, Error, Reader, Sql, SqlExt, SqlValue, Sqlite, ToParam,

@@ -8,7 +8,7 @@
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let dir = tempfile::tempdir()?;
 //! use hubbub_shared::message::{Seq, id::Hlc};
-//! use hubbub_store::repository::history;
+//! use messages::history;
 //! use hubbub_store::{Database, Durability, Payload, HlcRange, Record, Sqlite};
 //!
 //! let now_ms = 1_797_532_800_000;
@@ -28,25 +28,35 @@
 //! # }
 //! ```
 
-pub mod copy;
+mod copy;
 mod error;
+pub mod feed;
+pub mod hints;
 mod key_expiry;
+pub mod messages;
 mod migrations;
 mod page;
 mod postgres;
-pub mod repository;
+mod queries;
+pub mod queue;
 pub mod sql;
 mod sqlite;
+mod threads;
 mod traits;
 
 pub use copy::{CopyStats, check_complete, copy};
 pub use error::{Error, ErrorKind};
 pub use hubbub_shared::encoding::Payload;
+pub use messages::retention::{Budget, ChannelPredicate, Expiry};
 pub use page::{Page, count_fitting};
 pub use postgres::{Postgres, PostgresUrl, Timeline, TimelineFence};
-pub use repository::retention::{Budget, ChannelPredicate, Expiry};
+pub use queries::{PAGE_ROWS, first_accepted, lock_hub, now_ms, prefix_end};
 pub use sql::{FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check, make_room};
+pub use threads::{
+    ALL_CHANNELS, Callback, CommitHook, Pending, READ_TIMEOUT, Store, WriteOp, read_error, restore,
+    run_store_callbacks, to_stored_record,
+};
 pub use traits::{
     BatchSize, Database, DiskSpace, Durability, HlcRange, Reader, Replication, Transaction,
     Urgency, Watch, WriteIntent, snapshot,

@@ -1,6 +1,6 @@
 //! The traits implemented by the [`crate::Sqlite`] and [`crate::Postgres`] backends.
 
-use crate::repository::queue::{NewJob, QueueId};
+use crate::queue::{NewJob, QueueId};
 use crate::{
     Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql, TimelineFence,
 };
@@ -99,7 +99,7 @@ pub trait Database: Send {
     fn reader(&self) -> Result<Box<dyn Reader>, Error>;
     /// Opens a connection that monitors replication and messages published through SQL.
     fn watch(&self) -> Result<Box<dyn Watch>, Error>;
-    /// Returns a handle for [`crate::repository::search::index`], whose transactions run concurrently
+    /// Returns a handle for [`crate::messages::search::index`], whose transactions run concurrently
     /// with this writer's. It connects on first use. Returns `None` if the backend allows only one
     /// write transaction at a time.
     fn concurrent_writer(&self) -> Option<Box<dyn Database>> {
@@ -202,7 +202,7 @@ pub trait Transaction: Sql {
     ///
     /// This is a cheaper equivalent of calling [`Transaction::save`] for each record, then
     /// [`Transaction::update_counters`] with `published`, and then
-    /// [`crate::repository::retention::trim`] with `limits` and `size`.
+    /// [`crate::messages::retention::trim`] with `limits` and `size`.
     fn stage(
         &mut self,
         _channel: &str,
@@ -228,7 +228,7 @@ pub trait Transaction: Sql {
     /// the row with SQL.
     fn flush_channel(&mut self, name: &str) -> Result<(), Error>;
     /// Replaces a channel's row with an empty one that continues its sequence numbers, leaving the
-    /// old messages to [`Database::clean`]. Used by [`crate::repository::channels::delete`].
+    /// old messages to [`Database::clean`]. Used by [`crate::messages::channels::delete`].
     fn reset_channel(&mut self, name: &str) -> Result<(), Error>;
     /// Removes a channel that was evicted from memory, unless it is permanent, durable, marked as
     /// deleted or used by other servers.
@@ -252,17 +252,16 @@ pub trait Transaction: Sql {
         record: &DedupRecord,
         now_ms: i64,
     ) -> Result<(), Error>;
-    /// Returns [`crate::repository::groups::version`], as of the start of the transaction or later.
+    /// Returns the version of the consumer groups, as of the start of the transaction or later.
     fn groups_version(&mut self) -> Result<i64, Error>;
-    /// Returns the version of the MQTT sessions (see
-    /// [`crate::repository::mqtt::sessions::changes`]), as of the start of the transaction or
-    /// later. It is read together with [`Transaction::groups_version`].
+    /// Returns the version of the MQTT sessions, as of the start of the transaction or later. It is
+    /// read together with [`Transaction::groups_version`].
     fn sessions_version(&mut self) -> Result<i64, Error>;
     /// Adds `jobs` to each consumer group, skipping any job whose key is already in that group's
     /// queue. This is on the publish path, so a backend may buffer the write and report errors
     /// later.
     fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
-        crate::repository::groups::enqueue(self, groups, jobs)
+        crate::queue::enqueue_for_groups(self, groups, jobs)
     }
     /// Dequeues the oldest messages that applications have published to `channels` through SQL, and
     /// passes each to `visit` with its channel name.

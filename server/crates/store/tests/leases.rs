@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use hubbub_store::repository::queue::{self, ClaimLimits, NewJob};
+use hubbub_store::queue::{self, ClaimLimits, NewJob};
 use hubbub_store::{Database, Durability, Sqlite};
 use std::time::Duration;
 

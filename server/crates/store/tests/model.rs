@@ -3,13 +3,12 @@
 
 #![allow(clippy::unwrap_used)]
 
-use hubbub_shared::Retention;
-use hubbub_shared::Topic;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, Position};
-use hubbub_store::repository::channels::{self, StoredMetadata};
-use hubbub_store::repository::history::{self, HistoryQuery};
-use hubbub_store::repository::retention;
+use hubbub_shared::{Retention, Topic};
+use hubbub_store::messages::channels::{self, StoredMetadata};
+use hubbub_store::messages::history::{self, HistoryQuery};
+use hubbub_store::messages::retention;
 use hubbub_store::{
     BatchSize, Database, Durability, HlcRange, Payload, Reader, Record, Sqlite, Transaction, check,
 };

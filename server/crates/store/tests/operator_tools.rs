@@ -5,7 +5,7 @@
 
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
-use hubbub_store::repository::history;
+use hubbub_store::messages::history;
 use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite, SqliteReader, check};
 use rusqlite::types::Value;
 use std::path::Path;
@@ -174,7 +174,7 @@ fn backup_is_complete_and_does_not_overwrite_existing_file() {
         .unwrap_err();
     assert!(error.message.contains("exists"), "{error}");
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
-    hubbub_store::repository::channels::delete(&mut *transaction, "ops").unwrap();
+    hubbub_store::messages::channels::delete(&mut *transaction, "ops").unwrap();
     transaction.commit().unwrap();
 
     let page = history::newest(

@@ -6,15 +6,16 @@
 use super::locate::locate;
 use crate::config::{Config, StoreConfig};
 use anyhow::{Context, anyhow, bail};
+use hubbub_app::accounts::db::acl::has_acl;
 use hubbub_cluster::crypto::KeyRing;
+use hubbub_cluster::discovery::db::peers;
 use hubbub_cluster::timeline;
 use hubbub_net::files::data_dir::{
     Location, Marker, SQLITE_FILE, has_own_database, restrict_permissions,
 };
-use hubbub_persistence::RetentionPolicy;
 use hubbub_shared::clock;
 use hubbub_shared::run_file::RunFile;
-use hubbub_store::repository::{has_acl, peers};
+use hubbub_store::messages::retention::policy::RetentionPolicy;
 use hubbub_store::{Database, Error, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -166,7 +167,11 @@ pub(super) fn open(
 /// Learns of a failover from the servers that the database lists. It may be the old primary, and the
 /// only one that this server can reach.
 fn ask_peers_for_timeline(url: &PostgresUrl, cluster: &str) -> Result<(), Error> {
-    let (peers, secrets) = Postgres::read_peers(url)?;
+    let mut sql = Postgres::connect_without_migrating(url)?;
+    // A new database has no tables yet.
+    let peers = peers::list(&mut *sql).unwrap_or_default();
+    let secrets = peers::secrets(&mut *sql).unwrap_or_default();
+    drop(sql);
     let keys = KeyRing::new(cluster, &secrets);
     for peer in peers.iter().filter_map(|peer| peer.address.parse().ok()) {
         if let Some(timeline) = timeline::ask(&keys, peer) {

@@ -4,7 +4,7 @@
 use crate::safety::fixture::{add_account, add_admin, create_token, history, login};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
-use hubbub_store::repository::channels::{self, StoredMetadata};
+use hubbub_store::messages::channels::{self, StoredMetadata};
 use hubbub_store::{Durability, WriteIntent};
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::{Cluster, Hub, Storage, on_every_store, wait};

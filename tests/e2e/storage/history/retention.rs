@@ -1,10 +1,10 @@
 //! Replay, expiry and eviction of stored messages, on both SQLite and PostgreSQL.
 
-use hubbub_engine::history::read_before;
+use hubbub_app::history::stored::read_before;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
-use hubbub_store::repository::channels::sequence_watermark;
-use hubbub_store::repository::history::{self, HistoryQuery};
+use hubbub_store::messages::channels::sequence_watermark;
+use hubbub_store::messages::history::{self, HistoryQuery};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     Budget, ChannelRow, Database, Durability, Error, Expiry, HlcRange, Param, Payload, Reader,

@@ -54,7 +54,7 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let names: Vec<_> = channels.iter().cloned().collect();
     let import = call.transact_channels(names.clone(), move |sql, call| {
-        hubbub_persistence::import(sql, &channels, &messages, &call.server.hub)
+        hubbub_store::messages::convert::import(sql, &channels, &messages, &call.server.hub)
     });
     let added = import.await?;
     if added > 0 {
@@ -91,7 +91,7 @@ fn validate_imported(message: &Message, max_hlc: Hlc) -> Result<()> {
     if let Some(json) = message.headers.as_json() {
         Headers::parse_stored(json)?;
     }
-    match hubbub_persistence::timestamp_and_hlc(message) {
+    match hubbub_store::messages::convert::timestamp_and_hlc(message) {
         None => invalid("time", &message.at),
         // A future id would sort after the ids of newly published messages.
         Some((_, hlc)) if hlc >= max_hlc => invalid("time (in the future)", &message.at),

@@ -1,22 +1,22 @@
 //! The `channels` command, which merges the in-memory channels of all servers with those in the
 //! database.
 
+use crate::chat::db::conversations;
+use crate::context::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
 use crate::context::{OwnedCall, Result, Server, format_time, optional_pattern};
 use crate::history::reader::DATABASE_SOURCE;
-use crate::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
 use futures::future::try_join;
 use hubbub_auth::Visibility;
 use hubbub_broker::{Channel, ENTRY_COST, Hub, Retention, SubscriberSet, TurnContext, retention};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
-use hubbub_persistence::Store;
 use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{ChannelInfo, ChannelsReply, Reply};
-use hubbub_store::repository::channels::{self, ChannelSummary};
-use hubbub_store::repository::conversations;
+use hubbub_store::Store;
+use hubbub_store::messages::channels::{self, ChannelSummary};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;

@@ -3,19 +3,20 @@
 //! Each command is one transaction. Ownership and usage are checked inside the transaction, because
 //! the cache may be stale.
 
+use super::sync::ChannelChange;
 use super::team::{TEAM_RETENTION, UpdateCause};
-use crate::auth::commit::done;
-use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
+use crate::accounts::commit::done;
+use crate::accounts::db::acl::channel_owner_name;
+use crate::accounts::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
+use crate::chat::amend::derived::{AmendedContent, cascade};
 use crate::context::{
-    Caller, OwnedCall, Result, Server, SqlResult, format_time, no_such_channel, short_text,
+    Caller, OwnedCall, Result, Server, SqlResult, format_time, no_such_channel, short_text, usage,
 };
-use crate::conversations::derived::{AmendedContent, cascade};
-use crate::paging::alerts::resolve_all;
+use crate::paging::alerts::commands::resolve_all;
+use crate::paging::{alerts, monitors};
 use futures::TryFutureExt;
 use hubbub_broker::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
 use hubbub_broker::{Now, Retention, retention};
-use hubbub_engine::channel_sync::ChannelChange;
-use hubbub_persistence::acl::channel_owner_name;
 use hubbub_shared::Topic;
 use hubbub_shared::names::{HUB_SENDER, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
@@ -25,10 +26,9 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
 use hubbub_store::Sql;
-use hubbub_store::repository::channels::{
+use hubbub_store::messages::channels::{
     self, StoredChannel, StoredMetadata, TEAM_DISK_SHARE, parent_share,
 };
-use hubbub_store::repository::{alerts, monitors, usage};
 use std::future::Future;
 use std::sync::Arc;
 
@@ -170,7 +170,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
             );
             return Err(ProtocolError::new(Code::NotAllowed, message).into());
         }
-        if !privileges.is_trusted && alerts::has_other_reporters(sql, name, tenant)? {
+        if !privileges.is_trusted && alerts::db::has_other_reporters(sql, name, tenant)? {
             let message =
                 format!("{name} has unresolved alerts from others, so only an admin can delete it");
             return Err(ProtocolError::new(Code::NotAllowed, message).into());
@@ -184,7 +184,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
         let stored = channels::get(sql, &channel)?;
         dry_run(sql, &stored)?;
         let losses = describe_paging(sql, &channel)?;
-        Ok((losses, alerts::paged_in(sql, &channel)?))
+        Ok((losses, alerts::db::paged_in(sql, &channel)?))
     });
     let (losses, paged) = check.await?;
 
@@ -213,11 +213,11 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
 fn describe_paging(sql: &mut dyn Sql, channel: &str) -> SqlResult<Option<String>> {
     const MAX_KEYS: usize = 10;
     let mut parts = Vec::new();
-    if monitors::get(sql, channel)?.is_some() {
+    if monitors::db::get(sql, channel)?.is_some() {
         parts.push("its monitor".to_owned());
     }
 
-    let unresolved = alerts::unresolved_in(sql, channel, MAX_KEYS + 1)?;
+    let unresolved = alerts::db::unresolved_in(sql, channel, MAX_KEYS + 1)?;
     let mut keys: Vec<_> = unresolved.iter().map(|alert| &*alert.key).collect();
     keys.sort_unstable();
     if let Some(extra) = keys.get_mut(MAX_KEYS) {
@@ -369,7 +369,7 @@ impl UpdatePlan {
         let metadata = self.updated_metadata(stored, is_started, is_private)?;
         if metadata.retention.is_none()
             && stored.metadata.retention.is_some()
-            && monitors::get(sql, &stored.name)?.is_some()
+            && monitors::db::get(sql, &stored.name)?.is_some()
         {
             let message = format!(
                 "{} must stay durable while it has a monitor; delete the monitor first",

@@ -1,14 +1,17 @@
 //! The `subscribe` and `unsubscribe` commands.
 
+pub mod db;
 pub(crate) mod import;
 pub(crate) mod list;
 pub(crate) mod metadata;
+pub(crate) mod sync;
 pub(crate) mod team;
 
-use super::groups::{self, parse_consumer_config};
 use super::history::parse_since;
-use super::replay::{ReplayMode, ReplayStart, replay};
+use super::queues;
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, check_channel_count};
+use crate::history::replay::{ReplayMode, ReplayStart, replay};
+use crate::queues::parse_consumer_config;
 use hubbub_broker::groups::GroupKey;
 use hubbub_broker::{Client, ClientSubscription, ENTRY_COST, Now, ReadStart, TurnContext};
 use hubbub_cluster::rpc::Procedure;
@@ -172,7 +175,7 @@ pub(super) async fn subscribe(call: Arc<OwnedCall>) -> Result<Reply> {
     match (&group, since) {
         (Some(group), _) if consumer_config.is_some() => {
             let backfill_after = since.map(ReplayStart::backfill_after);
-            groups::create_groups(&call, &patterns, group, backfill_after).await?;
+            queues::create_groups(&call, &patterns, group, backfill_after).await?;
         }
         (Some(_), Some(_)) => {
             return Err(ProtocolError::bad_argument(

@@ -1,7 +1,7 @@
 //! The `clients` and `who` commands.
 
+use crate::context::lists::{self, BoundedRows, ListRequest, truncate_rows};
 use crate::context::{OwnedCall, Result, Server, no_such_channel};
-use crate::lists::{self, BoundedRows, ListRequest, truncate_rows};
 use hubbub_auth::{AUTHORIZATION_COST, Visibility};
 use hubbub_broker::ENTRY_COST;
 use hubbub_cluster::rpc::{Procedure, Targets};

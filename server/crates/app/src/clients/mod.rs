@@ -1,14 +1,12 @@
 //! Commands for client names and client lists.
 
-pub(crate) mod direct;
 pub(crate) mod list;
-mod offline;
 
 use self::list::client_bytes;
-use super::auth::set_server_welcome;
 use super::context::{
     Call, Caller, Outcome, OwnedCall, Result, Server, format_time, short_text, text_reply,
 };
+use crate::accounts::set_server_welcome;
 use futures::TryFutureExt;
 use hubbub_auth::{resembles_label, skeleton};
 use hubbub_broker::{Client, CloseReason, ENTRY_COST, Hub, TurnContext, seconds};
@@ -40,7 +38,10 @@ const KICK: Procedure<Kick, usize> = Procedure::new("kick");
 
 pub(crate) fn serve_procedures(server: &Arc<Server>) {
     list::serve_procedures(server);
-    server.serve_procedure(&direct::DELIVER, direct::deliver_forwarded);
+    server.serve_procedure(
+        &crate::chat::direct::DELIVER,
+        crate::chat::direct::deliver_forwarded,
+    );
     server.serve_procedure(&WHOIS, |server, name| async move {
         let clients = server.hub.clients.find(&name);
         describe(&server, &clients).ok_or_else(|| not_connected_here(&server.hub, &name))
@@ -170,13 +171,13 @@ pub(super) fn connected(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// The connections that a name resolves to, all of which belong to the same user.
-struct UserConnections {
+pub(crate) struct UserConnections {
     /// The name without the `@server` suffix.
-    name: String,
+    pub name: String,
     /// The connections on this server, newest first.
-    local: Vec<Arc<Client>>,
+    pub local: Vec<Arc<Client>>,
     /// The peers that have further connections.
-    remote: Targets,
+    pub remote: Targets,
 }
 
 /// Returns the peer called `name` as the target of a request. Fails if it is not connected.
@@ -195,7 +196,7 @@ fn not_connected(name: &str) -> ProtocolError {
     ProtocolError::new(Code::NoSuchClient, message)
 }
 
-fn not_connected_here(hub: &Hub, name: &str) -> ProtocolError {
+pub(crate) fn not_connected_here(hub: &Hub, name: &str) -> ProtocolError {
     let message = format!("no client named {name} is connected to {}", hub.name);
     ProtocolError::new(Code::NoSuchClient, message)
 }
@@ -210,7 +211,7 @@ fn split_server(text: &str) -> Result<(&str, Option<&str>)> {
 ///
 /// `bob@alpha` is the user named `bob` on the server `alpha`. A bare `bob` is the user on this
 /// server if there is one, and must otherwise be unique in the cluster.
-fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
+pub(crate) fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
     let Server { hub, cluster, .. } = local_server;
     let (bare_name, server) = split_server(name)?;
     let mut local = hub.clients.find(bare_name);
@@ -278,7 +279,7 @@ fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
 }
 
 /// Combines the local result with those of peers. Fails unless at least one server has succeeded.
-fn successes<T>(local: Option<Result<T>>, mut remote: Responses<T>) -> Result<Vec<T>> {
+pub(crate) fn successes<T>(local: Option<Result<T>>, mut remote: Responses<T>) -> Result<Vec<T>> {
     match local {
         Some(Ok(result)) => remote.results.insert(0, result),
         Some(Err(error)) => remote.error = remote.error.or(Some(error)),

@@ -1,18 +1,26 @@
 //! The context of a command: [`Server`], [`Caller`] and [`Call`].
 
+pub(crate) mod lists;
 mod owned;
 mod read_queue;
-mod setup_key;
 pub(crate) mod slot;
 pub(crate) mod task;
+pub mod usage;
 
 pub use self::owned::OwnedCall;
 pub(crate) use self::owned::SqlResult;
 
 use self::owned::RunningCommands;
-use super::auth::oidc::{OidcConfig, RelyingParty};
-use super::auth::passwords::PasswordVerifier;
 use super::publish::effects::EffectContext;
+use crate::accounts::oidc::{OidcConfig, RelyingParty};
+use crate::accounts::passwords::PasswordVerifier;
+use crate::accounts::sync::AclSync;
+use crate::channels::sync::ChannelSync;
+use crate::chat::mailbox::Inboxes;
+use crate::chat::sync::Conversations;
+use crate::paging::delivery::DeliveryService;
+use crate::paging::health::status::PagingHealth;
+use crate::schedules::timers::Schedules;
 use event_listener::Event;
 use futures::future::BoxFuture;
 use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
@@ -24,17 +32,10 @@ use hubbub_broker::{
 };
 use hubbub_cluster::rpc::{Procedure, Rpc};
 use hubbub_cluster::{ClusterView, LocalServer};
-use hubbub_engine::channel_sync::ChannelSync;
-use hubbub_engine::conversations::Conversations;
-use hubbub_engine::schedules::Schedules;
-use hubbub_engine::{AclSync, Inboxes};
 use hubbub_net::files::data_dir::Marker;
 use hubbub_net::logging::audit::Actor;
 use hubbub_net::rt;
 use hubbub_net::writer::Writer;
-use hubbub_paging::delivery::DeliveryService;
-use hubbub_paging::delivery::health::PagingHealth;
-use hubbub_persistence::{RetentionPolicy, Store, run_store_callbacks};
 use hubbub_services::pool::{Priority, WorkerPool};
 use hubbub_services::{Authorizer, Services};
 use hubbub_shared::duration;
@@ -51,6 +52,8 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Database;
+use hubbub_store::messages::retention::policy::RetentionPolicy;
+use hubbub_store::{Store, run_store_callbacks};
 use parking_lot::Mutex;
 use read_queue::ReadQueue;
 use serde::Serialize;
@@ -221,9 +224,9 @@ impl Server {
         ));
         let mut setup_key = None;
         if config.has_shared_database {
-            hubbub_persistence::restore(&mut *database, &config.retention, &hub)?;
-            hubbub_persistence::acl::restore(&mut *database.reader()?, &access)?;
-            setup_key = setup_key::load(&mut *database);
+            hubbub_store::restore(&mut *database, &config.retention, &hub)?;
+            crate::accounts::db::acl::restore(&mut *database.reader()?, &access)?;
+            setup_key = crate::accounts::setup_key::load(&mut *database);
         }
 
         let writer = Writer::start(hub.clone());
@@ -356,7 +359,7 @@ impl Server {
     }
 
     /// Returns `true` if the account with this name exists, and
-    /// [is a program's](hubbub_paging::delivery::DeliveryTable::is_program).
+    /// [is a program's](crate::paging::delivery::DeliveryTable::is_program).
     pub(crate) fn is_program(&self, name: &str) -> bool {
         let table = self.delivery.table();
         let cache = self.access.cache();

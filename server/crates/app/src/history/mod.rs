@@ -1,16 +1,19 @@
 //! The `history` command.
 
+mod cache_scan;
+pub(crate) mod page;
 pub(crate) mod reader;
+pub(crate) mod replay;
+pub(crate) mod search;
+pub mod stored;
+pub mod tail;
 
 use self::reader::MergedPage;
+use crate::context::lists::truncate_rows;
 use crate::context::{OwnedCall, Result, Server, no_such_channel, parse_time};
-use crate::lists::truncate_rows;
+use cache_scan::{CacheScan, PAGE_CHANNELS};
 use hubbub_broker::{ReadStart, Timestamp};
 use hubbub_cluster::rpc::Procedure;
-use hubbub_engine::history::cache_scan::{CacheScan, PAGE_CHANNELS};
-use hubbub_engine::history::page::{HistoryPage, latest_cached, message_bytes, resume_hlc};
-use hubbub_engine::history::{ForwardRead, read_before, read_latest};
-use hubbub_persistence::read_error;
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
@@ -22,8 +25,11 @@ use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{HistoryReply, Reply};
 use hubbub_store::Reader;
+use hubbub_store::read_error;
+use page::{HistoryPage, latest_cached, message_bytes, resume_hlc};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use stored::{ForwardRead, read_before, read_latest};
 
 /// An id that follows those of all messages.
 const END: MessageId = MessageId::durable(Position::MAX);

@@ -3,20 +3,20 @@
 //! Flushing the caches first would be simpler. But polling clients would then multiply the disk
 //! writes, and nothing could be replayed while the database is down.
 
+use super::page::HistoryPage;
+use super::stored::ForwardRead;
 use super::{AFTER, AfterQuery};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
 use hubbub_broker::is_server_local;
 use hubbub_cluster::rpc::{Responses, Targets};
-use hubbub_engine::history::ForwardRead;
-use hubbub_engine::history::page::HistoryPage;
 use hubbub_net::rt;
-use hubbub_persistence::{READ_TIMEOUT, read_error};
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::Code;
 use hubbub_store::Reader;
-use hubbub_store::repository::{channels, history};
+use hubbub_store::messages::{channels, history};
+use hubbub_store::{READ_TIMEOUT, read_error};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 

@@ -1,9 +1,9 @@
 //! Parsers for the arguments that the commands of this module share.
 
+use super::time::{Filter, Zone, parse_next_time};
 use crate::context::{OwnedCall, Result};
 use hubbub_auth::records::Account;
 use hubbub_broker::AccountId;
-use hubbub_paging::time::{Filter, Zone, parse_next_time};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::parse_priority;

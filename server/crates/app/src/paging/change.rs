@@ -4,23 +4,23 @@
 //! Each change is applied to a copy of the table as well as to the database. The reply can therefore
 //! say how it reduces coverage, and a dry run needs to write nothing.
 
-use super::lists;
-use super::oncall::reduction_warning;
-use super::policy_warnings::policy_warnings;
+use super::delivery::db::destinations::{self, Definition, DestinationId, StoredDestination};
+use super::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups};
+use super::oncall::commands::policy_warnings::policy_warnings;
+use super::oncall::commands::reduction_warning;
+use super::oncall::forecast::{Forecast, Observations};
+use super::oncall::policy::{Policy, Recipient};
+use super::oncall::rotation::Rotation;
+use super::oncall::{self, hand_over};
+use super::{alerts, lists};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_net::rt;
 use hubbub_notify::{Target, new_signing_secret};
-use hubbub_paging::delivery::forecast::{Forecast, Observations};
-use hubbub_paging::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups, hand_over};
-use hubbub_paging::oncall::policy::{Policy, Recipient};
-use hubbub_paging::oncall::rotation::Rotation;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::Transaction;
-use hubbub_store::repository::destinations::{self, Definition, DestinationId, StoredDestination};
-use hubbub_store::repository::{self, alerts, lock_hub, oncall};
+use hubbub_store::{Transaction, lock_hub};
 use std::sync::Arc;
 
 /// A transaction that holds the hub lock.
@@ -72,7 +72,7 @@ pub(super) async fn change<T: Send + 'static>(
         lock_hub(sql)?;
         // A revocation may have committed while this transaction waited for the lock.
         call.reauthorize()?;
-        let now_ms = repository::now_ms(sql)?;
+        let now_ms = hubbub_store::now_ms(sql)?;
         let table = call.server.delivery.current_table(sql)?;
         let mut draft = Draft {
             sql,
@@ -90,7 +90,7 @@ pub(super) async fn change<T: Send + 'static>(
         // Replanning all alerts is expensive, so only an admin's change triggers it at once. After
         // a member's change, the self-check does it at a limited rate.
         if call.is_admin() && !draft.audit_entries.is_empty() {
-            alerts::expedite_timers(draft.sql, &ordinary_alerts)?;
+            alerts::db::expedite_timers(draft.sql, &ordinary_alerts)?;
         }
         let observations = Observations::load(draft.sql, &call.server.access)?;
         let tables = (table, draft.table);
@@ -105,7 +105,7 @@ pub(super) async fn change<T: Send + 'static>(
     }
     if !audit_entries.is_empty() {
         call.server.delivery.propagate().await;
-        wakeups.add_queue(alerts::TIMER_QUEUE);
+        wakeups.add_queue(alerts::db::TIMER_QUEUE);
     }
     call.server.delivery.wake(wakeups);
 
@@ -230,7 +230,7 @@ impl Draft<'_> {
     ) -> SqlResult<()> {
         if !self.is_dry_run {
             let json = policy.as_ref().map(to_json);
-            oncall::set_policy(self.sql, &fold_case(name), json.as_deref())?;
+            oncall::db::set_policy(self.sql, &fold_case(name), json.as_deref())?;
             let recipients = policy.iter().flat_map(Policy::recipients);
             for rotation in recipients.filter_map(Recipient::rotation) {
                 hand_over::expedite(self.sql, &fold_case(rotation))?;
@@ -262,7 +262,7 @@ impl Draft<'_> {
     ) -> SqlResult<()> {
         let key = fold_case(name);
         if !self.is_dry_run {
-            oncall::set_rotation(self.sql, &key, rotation.as_ref().map(to_json).as_deref())?;
+            oncall::db::set_rotation(self.sql, &key, rotation.as_ref().map(to_json).as_deref())?;
             hand_over::expedite(self.sql, &key)?;
         }
         self.audit(format!("rotation/{name}"), change.to_owned());

@@ -3,24 +3,26 @@
 //! A first transaction handles the timers that need no message. Each of the others stays leased
 //! until the transaction of its message, which checks the state again and sets the timer anew.
 
+use super::alerts::db::Alert;
+use super::alerts::escalation::{Pager, expiry_ms};
+use super::alerts::{self, reminder, transition};
+use super::delivery::Wakeups;
+use super::health::liveness;
+use super::monitors;
+use super::monitors::db::Monitor;
+use super::monitors::state::Step;
+use super::oncall::hand_over;
 use crate::context::{Result, Server, SqlResult};
 use crate::publish::effects::AlertAuthor;
 use crate::publish::single::SingleMessage;
 use crate::publish::submission::PublishFuture;
 use hubbub_broker::TurnContext;
-use hubbub_paging::alerts::escalation::{Pager, expiry_ms};
-use hubbub_paging::alerts::monitor::{self, Step};
-use hubbub_paging::alerts::transition;
-use hubbub_paging::delivery::{Wakeups, hand_over, reminder};
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_SENDER};
-use hubbub_store::repository::alerts::{self, Alert};
-use hubbub_store::repository::monitors::{self, Monitor};
-use hubbub_store::repository::queue::{self, Job};
-use hubbub_store::repository::{self, liveness, lock_hub};
-use hubbub_store::{Transaction, Urgency};
+use hubbub_store::queue::{self, Job};
+use hubbub_store::{Transaction, Urgency, lock_hub};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +30,7 @@ use std::time::Duration;
 const TIME_BUDGET: Duration = Duration::from_millis(20);
 
 /// A message that the hub composes in order to change an alert.
-pub(super) struct HubMessage {
+pub(crate) struct HubMessage {
     channel: String,
     item: ItemBuf<'static>,
     pub from: ClientName,
@@ -102,13 +104,13 @@ impl Server {
                     continue;
                 }
                 let id = timer.key.as_ref().and_then(|key| key.parse().ok());
-                match alerts::get(sql, id.unwrap_or(0))? {
+                match alerts::db::get(sql, id.unwrap_or(0))? {
                     None => drop(queue::ack(sql, &[timer.lease])?),
                     Some(alert) if transition::is_reopening_due(&alert, now_ms) => {
                         messages.push(reopening(&alert));
                     }
                     Some(alert) if may_expire && expiry_ms(&alert) <= now_ms => {
-                        alerts::delete(sql, &[alert.id])?;
+                        alerts::db::delete(sql, &[alert.id])?;
                     }
                     Some(mut alert) => {
                         let mut pager = Pager::new(sql, &delivery, &table, &mut wakeups)?;
@@ -146,18 +148,19 @@ impl Server {
 
             let mut messages = Vec::new();
             for timer in &timers {
-                let Some(stored) = monitors::get(sql, timer.key.as_deref().unwrap_or_default())?
+                let Some(stored) =
+                    monitors::db::get(sql, timer.key.as_deref().unwrap_or_default())?
                 else {
                     queue::ack(sql, &[timer.lease])?;
                     continue;
                 };
                 let mut monitor = stored.clone();
-                monitor::catch_up(&mut monitor, &outages, now_ms);
+                monitors::state::catch_up(&mut monitor, &outages, now_ms);
                 if monitor != stored {
-                    monitors::update(sql, &monitor)?;
+                    monitors::db::update(sql, &monitor)?;
                 }
-                match monitor::next_step(&monitor, now_ms) {
-                    Step::Wait(until_ms) => monitors::set_timer(sql, &monitor, Some(until_ms))?,
+                match monitors::state::next_step(&monitor, now_ms) {
+                    Step::Wait(until_ms) => monitors::db::set_timer(sql, &monitor, Some(until_ms))?,
                     step => messages.push(monitor_message(&monitor, step)),
                 }
             }
@@ -195,7 +198,7 @@ pub(super) fn reopening(alert: &Alert) -> HubMessage {
     // If the precondition fails because the state has changed, that change has set the timer anew.
     let reload = transition::reloader(alert);
     let mut message = HubMessage::new(&alert.channel, item, move |sql| {
-        let now_ms = repository::now_ms(sql)?;
+        let now_ms = hubbub_store::now_ms(sql)?;
         Ok(reload(sql)?.is_some_and(|alert| transition::is_reopening_due(&alert, now_ms)))
     });
     if alert.sender != HUB_SENDER {
@@ -224,16 +227,16 @@ fn monitor_message(monitor: &Monitor, step: Step) -> HubMessage {
     let channel = monitor.channel.clone();
     let item = ItemBuf::text(text, headers);
     let mut message = HubMessage::new(&monitor.channel, item, move |sql| {
-        let Some(mut monitor) = monitors::get(sql, &channel)? else {
+        let Some(mut monitor) = monitors::db::get(sql, &channel)? else {
             return Ok(false);
         };
-        let now_ms = repository::now_ms(sql)?;
-        let is_current = monitor::next_step(&monitor, now_ms) == step;
+        let now_ms = hubbub_store::now_ms(sql)?;
+        let is_current = monitors::state::next_step(&monitor, now_ms) == step;
         if is_current {
-            monitor::complete(&mut monitor, &step, now_ms);
-            monitors::update(sql, &monitor)?;
+            monitors::state::complete(&mut monitor, &step, now_ms);
+            monitors::db::update(sql, &monitor)?;
         }
-        monitor::set_timer(sql, &monitor, now_ms)?;
+        monitors::state::set_timer(sql, &monitor, now_ms)?;
         Ok(is_current)
     });
     // The text of a failure is the job's output, which must not appear to come from the hub.

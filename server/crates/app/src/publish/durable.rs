@@ -7,6 +7,8 @@ use super::deliver;
 use super::effects::{BatchEffects, alert_state};
 use super::enqueue::matching_groups;
 use super::submission::{Partition, Submission};
+use crate::mqtt::db::sessions::{self, Fence, Mutation};
+use crate::queues::job::{Envelope, GroupJob};
 use hubbub_broker::channel::tail::LocalPublisher;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::groups::GroupId;
@@ -14,17 +16,15 @@ use hubbub_broker::{
     AcceptedBatch, CloseReason, CommitInfo, CommitReceipt, DeliveryScope, Hub, PendingCommand,
     PublishOutcome, Publisher, TurnContext,
 };
-use hubbub_engine::group_job::{Envelope, GroupJob};
-use hubbub_persistence::{WriteOp, to_stored_record};
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store as store;
-use hubbub_store::repository::mqtt::sessions::{self, Fence, Mutation};
-use hubbub_store::repository::{channels, queue};
-use hubbub_store::{Error, Transaction, WriteIntent};
+use hubbub_store::messages::channels;
+use hubbub_store::{Error, Transaction, WriteIntent, queue};
+use hubbub_store::{WriteOp, to_stored_record};
 use std::ops::Range;
 
 /// A batch of messages for a durable channel, queued as one operation for the database writer.

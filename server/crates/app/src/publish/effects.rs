@@ -2,20 +2,22 @@
 //! monitor, and deliveries on routes. All are written in the batch's transaction.
 
 use super::submission::Submission;
+use crate::accounts::db::acl;
+use crate::channels::sync::ChannelSync;
+use crate::chat::db::conversations;
+use crate::paging::alerts::escalation::Pager;
+use crate::paging::alerts::transition::{self, AlertMessage};
+use crate::paging::alerts::{self, make_durable, quota};
+use crate::paging::delivery::{
+    DeliveryService, Wakeups, ack_denial, enqueue_messages, enqueue_stored_direct,
+};
+use crate::paging::monitors;
+use crate::queues::job::Envelope;
 use hubbub_auth::AccessControl;
 use hubbub_broker::quota::{Quotas, Tenant};
 use hubbub_broker::{Hub, Item, Principal, RecordBuffer};
 use hubbub_cluster::ClusterView;
-use hubbub_engine::channel_sync::ChannelSync;
-use hubbub_engine::group_job::Envelope;
 use hubbub_net::logging::audit::Actor;
-use hubbub_paging::alerts::escalation::Pager;
-use hubbub_paging::alerts::transition::{self, AlertMessage};
-use hubbub_paging::alerts::{make_durable, monitor, quota};
-use hubbub_paging::delivery::{
-    DeliveryService, Wakeups, ack_denial, enqueue_messages, enqueue_stored_direct,
-};
-use hubbub_persistence::acl;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{ACK_FOR, AlertState};
 use hubbub_shared::message::id::MessageId;
@@ -23,9 +25,8 @@ use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{HUB_ALERTS, is_system_channel};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::channels::StoredChannel;
-use hubbub_store::repository::{self, alerts, conversations, lock_hub};
-use hubbub_store::{Error, Transaction, Urgency};
+use hubbub_store::messages::channels::StoredChannel;
+use hubbub_store::{Error, Transaction, Urgency, lock_hub};
 use std::sync::Arc;
 
 /// A check that runs in the transaction of an alert's message, under the hub lock. If it returns
@@ -85,7 +86,7 @@ impl EffectContext {
         if alert_state(channel, item) != Some(AlertState::Acked) {
             return Ok(false);
         }
-        let Some(alert) = alerts::latest(sql, channel, &transition::key_of(item))? else {
+        let Some(alert) = alerts::db::latest(sql, channel, &transition::key_of(item))? else {
             return Ok(false);
         };
         // Loading the ACLs can be slow, so skip an acknowledgment that changes nothing.
@@ -95,7 +96,7 @@ impl EffectContext {
         let newer = acl::load_if_changed(sql, &self.access)?;
         let access = newer.as_ref().unwrap_or(&self.access);
         let login = access.login(author.clone());
-        let now_ms = repository::now_ms(sql)?;
+        let now_ms = hubbub_store::now_ms(sql)?;
         Ok(access.check_not_revoked(author, now_ms).is_err()
             || ack_denial(sql, access, Some(&login), &alert)?.is_some())
     }
@@ -125,7 +126,7 @@ fn urgency(item: &Item<'_>, author: &AlertAuthor) -> Urgency {
 #[derive(Clone)]
 pub(super) struct BatchEffects {
     pub context: Arc<EffectContext>,
-    source: monitor::Source,
+    source: monitors::state::Source,
     /// Whether a route may take one of the ordinary messages.
     is_routed: bool,
     /// The number of messages that change an alert.
@@ -151,7 +152,7 @@ impl BatchEffects {
         context: &Arc<EffectContext>,
         batch: &Submission,
         items: &[Item<'_>],
-        source: monitor::Source,
+        source: monitors::state::Source,
         author: impl FnOnce() -> AlertAuthor,
     ) -> Self {
         let channel = &batch.channel;
@@ -182,7 +183,7 @@ impl BatchEffects {
 
     /// Returns `true` if the batch changes an alert or is a ping.
     pub(super) fn is_paging(&self) -> bool {
-        self.alert_count > 0 || self.source == monitor::Source::Ping
+        self.alert_count > 0 || self.source == monitors::state::Source::Ping
     }
 
     /// Makes the batch's channel durable if it changes alerts. Returns `false` if the batch must be
@@ -198,7 +199,7 @@ impl BatchEffects {
         (self.wakeups, self.new_settings) = Default::default();
         self.snoozes = 0;
         self.added_bytes = 0;
-        if self.source == monitor::Source::Ping {
+        if self.source == monitors::state::Source::Ping {
             // Otherwise a full disk would hide failures, and make every healthy job look dead.
             transaction.set_urgency(Urgency::Alert)?;
         }
@@ -280,7 +281,7 @@ impl BatchEffects {
             self.added_bytes += new.byte_len().saturating_sub(old_len);
             if new.headers.get(ACK_FOR).is_some()
                 && let key = transition::key_of(&record.item)
-                && let Some(alert) = alerts::latest(pager.sql, channel, &key)?
+                && let Some(alert) = alerts::db::latest(pager.sql, channel, &key)?
             {
                 self.snoozes += 1;
                 self.added_bytes += transition::message_bytes(&alert);
@@ -320,7 +321,13 @@ impl BatchEffects {
         }
         if is_monitored {
             let items = messages.iter().map(|(_, item)| item);
-            monitor::record_messages(transaction, channel, self.source, items, &mut self.wakeups)?;
+            monitors::state::record_messages(
+                transaction,
+                channel,
+                self.source,
+                items,
+                &mut self.wakeups,
+            )?;
         }
         let delivery = &self.context.delivery;
         if is_direct_channel(channel) {

@@ -4,16 +4,16 @@
 //! committed. On a durable channel, the jobs are committed together with the messages instead.
 
 use super::submission::Submission;
+use crate::paging::delivery::{DeliveryService, Wakeups, enqueue_messages};
+use crate::queues;
+use crate::queues::job::{Envelope, GroupJob};
 use hubbub_broker::groups::GroupId;
 use hubbub_broker::{Hub, Item, PublishOutcome, TurnContext};
-use hubbub_engine::group_job::{Envelope, GroupJob};
-use hubbub_paging::delivery::{DeliveryService, Wakeups, enqueue_messages};
-use hubbub_persistence::WriteOp;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::groups;
-use hubbub_store::repository::queue::{self, JOB_OVERHEAD};
+use hubbub_store::WriteOp;
+use hubbub_store::queue::{self, JOB_OVERHEAD};
 use hubbub_store::{Error, Transaction, WriteIntent};
 use std::sync::Arc;
 
@@ -182,7 +182,7 @@ pub(super) fn matching_groups(
         return Ok(cached);
     }
 
-    let mut candidates = groups::candidates(transaction, channel)?;
+    let mut candidates = queues::db::candidates(transaction, channel)?;
     candidates.retain(|group| matches(&group.pattern, channel, is_private));
     Ok(candidates.into_iter().map(|group| group.queue).collect())
 }

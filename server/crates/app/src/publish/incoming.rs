@@ -1,5 +1,5 @@
 //! Publishes the messages that applications insert into PostgreSQL with the SQL function
-//! `hubbub_publish`. [`crate::database_watcher`] detects them.
+//! `hubbub_publish`. [`super::database_watcher`] detects them.
 //!
 //! One transaction locks the channels, removes the oldest messages from the `incoming` table and
 //! appends them to the history. Each message is therefore published exactly once and in order, even
@@ -9,19 +9,19 @@
 use super::durable::{DurableBatch, InDoubtCommit};
 use super::effects::{AlertAuthor, BatchEffects, EffectContext};
 use super::submission::Submission;
+use crate::paging::monitors::state::Source;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{
     AcceptedBatch, Channel, DeliveryScope, Hub, Item, Principal, Publisher, Timestamp, TurnContext,
 };
 use hubbub_net::logging::audit::Actor;
-use hubbub_paging::alerts::monitor::Source;
-use hubbub_persistence::WriteOp;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::message::headers::{Headers, RESERVED};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::WriteOp;
 use hubbub_store::{Error, Record, Transaction, WriteIntent};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;

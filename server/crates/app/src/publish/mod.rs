@@ -7,6 +7,7 @@
 //!   its acknowledgments are sent to the connection afterwards.
 //! - A task or a command passes one message to [`Server::publish_message`], and awaits the commit.
 
+pub(crate) mod database_watcher;
 pub(crate) mod durable;
 pub(crate) mod effects;
 pub(crate) mod enqueue;
@@ -21,6 +22,7 @@ use self::effects::{AlertAuthor, BatchEffects, alert_state};
 use self::enqueue::EnqueueJobs;
 use self::submission::{Acks, Submission, submit};
 use super::context::{Caller, Outcome, Server, payload};
+use crate::mqtt::db::sessions::{Fence, Mutation};
 use hubbub_auth::changes_channel;
 use hubbub_auth::records::Account;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
@@ -38,7 +40,6 @@ use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{PublishedReply, Reply};
-use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

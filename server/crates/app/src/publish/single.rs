@@ -6,16 +6,16 @@ use super::effects::{AlertAuthor, BatchEffects, alert_state};
 use super::enqueue::EnqueueJobs;
 use super::submission::{PublishFuture, Submission};
 use crate::context::{Caller, Result, Server};
+use crate::paging::monitors::state::Source;
 use futures::future::FutureExt;
 use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{
     Channel, DeliveryScope, Item, Now, PublishOutcome, Publisher, TurnContext, check_size,
 };
-use hubbub_paging::alerts::monitor::Source;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::{ClientName, validate_channel_name};
-use hubbub_store::repository::queue::{self, Lease};
+use hubbub_store::queue::{self, Lease};
 use std::sync::Arc;
 
 /// A message that the hub has generated, or that [`Server::authorize_message`] has authorized.

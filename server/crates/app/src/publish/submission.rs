@@ -10,11 +10,11 @@ use hubbub_broker::{
     Channel, Client, Hub, Item, PendingCommand, PublishOutcome, Publisher, RecordBuffer, Timestamp,
     TurnContext,
 };
-use hubbub_persistence::WriteOp;
 use hubbub_shared::encoding::{Outgoing, PublishedRef};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::queue::Lease;
+use hubbub_store::WriteOp;
+use hubbub_store::queue::Lease;
 use hubbub_store::{DedupRecord, Error, Transaction, WriteIntent};
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,9 +1,11 @@
 //! Commands that schedule, list and cancel messages.
 //!
 //! A schedule is authorized twice: when it is created, and again when it is due. Schedules are
-//! stored by [`hubbub_engine::schedules`].
+//! stored by [`timers`].
 
+pub mod db;
 pub(crate) mod scheduler;
+pub mod timers;
 
 use super::context::{
     Call, Caller, Outcome, OwnedCall, Result, Server, format_time, optional_pattern, parse_time,
@@ -14,7 +16,6 @@ use super::publish::submission::PublishFuture;
 use hubbub_auth::AccessControl;
 use hubbub_broker::quota::{Tenant, network};
 use hubbub_broker::{ANONYMOUS_PREFIX, Principal, Timestamp, TurnContext, check_size};
-use hubbub_engine::schedules::{Schedule, ScheduleEnvelope, ScheduleSender, scoped_key};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -22,9 +23,10 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
 use hubbub_shared::protocol::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
 use hubbub_shared::{clock, datetime, duration};
-use hubbub_store::repository::queue::Lease;
+use hubbub_store::queue::Lease;
 use std::sync::Arc;
 use std::time::Duration;
+use timers::{Schedule, ScheduleEnvelope, ScheduleSender, scoped_key};
 
 /// When a scheduled message is to be published.
 #[derive(Debug, Clone, Copy)]

@@ -7,19 +7,19 @@
 //! the server fails between those steps. A schedule that is rejected is deleted only after the
 //! admins have been alerted.
 
+use super::timers::Schedule;
 use crate::context::Server;
+use crate::paging::alerts::transition::requested_priority;
 use futures::future::{Either, select};
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Principal, escaped_len};
-use hubbub_engine::schedules::Schedule;
 use hubbub_net::rt;
-use hubbub_paging::alerts::transition::requested_priority;
-use hubbub_persistence::consumer::Consumer;
-use hubbub_persistence::hints::POLL_INTERVAL;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
+use hubbub_store::hints::POLL_INTERVAL;
+use hubbub_store::queue::consumer::Consumer;
+use hubbub_store::queue::{self, ClaimLimits, Job, Lease};
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;

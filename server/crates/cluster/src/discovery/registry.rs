@@ -3,16 +3,16 @@
 //! Each server registers a row under its run ID, which is unique to each start of a server. It
 //! periodically reads the other servers' rows and the cluster secret.
 
+use super::db::peers::{self, PeerRow, RENEW_INTERVAL};
+use super::db::redundancy;
 use crate::Member;
 use crate::crypto::KeyRing;
 use crate::driver::NodeDriver;
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
-use hubbub_persistence::Store;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::peers::{self, PeerRow, RENEW_INTERVAL};
-use hubbub_store::repository::redundancy;
+use hubbub_store::Store;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -24,7 +24,7 @@ use hubbub_broker::outbox::block::{Block, EncodedBlock};
 use hubbub_broker::{Hub, Now, Remote, SysEvent, TurnContext};
 use hubbub_net::rt::{self, Acceptor, DatagramSocket};
 use hubbub_net::writer::{PendingFlush, Writer};
-use hubbub_persistence::Store;
+use hubbub_store::Store;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;

@@ -27,12 +27,12 @@ use hubbub_broker::{
     Timestamp, TurnContext, seconds,
 };
 use hubbub_net::rt;
-use hubbub_persistence::hints::{Hint, Hints};
 use hubbub_services::{Offer, RemoteServer, Services};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{Pattern, validate_channel_name, validate_client_name};
 use hubbub_shared::protocol::limits::MAX_LINK_QUEUE_BYTES;
 use hubbub_shared::protocol::reply::ClientInfo;
+use hubbub_store::hints::{Hint, Hints};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashSet;
 use std::net::SocketAddr;

@@ -10,9 +10,10 @@ use super::filter::{FilterHandle, matches_filter};
 use super::message::{JsonEvent, control_event, push_message};
 use crate::error::HttpError;
 use crate::request::HttpRequest;
+use hubbub_app::replay;
 use hubbub_app::{
     Call, Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, Server, confirm_subscriptions,
-    replay, replay_latest,
+    replay_latest,
 };
 use hubbub_broker::quota::QuotaLease;
 use hubbub_broker::{Client, ClientSubscription, CloseReason, Format, Hub, TurnContext};

@@ -1,18 +1,18 @@
 //! Attachment uploads and downloads.
 //!
 //! Downloads require no authentication because attachment URLs are unguessable. Storage is
-//! implemented in [`hubbub_engine::attachments`].
+//! implemented in [`hubbub_app::attachments`].
 
 use crate::body::{self, RequestBody};
 use crate::error::HttpError;
 use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use crate::session::HttpSession;
-use hubbub_broker::Now;
-use hubbub_engine::attachments::{
+use hubbub_app::attachments::{
     Attachments, CHUNK_BYTES, StoredAttachment, UNKNOWN_TYPE, UPLOAD_IDLE_TIMEOUT_MS, Upload,
     UploadTarget,
 };
+use hubbub_broker::Now;
 use hubbub_net::connection_handler::{lease_buffer, wait_until};
 use hubbub_net::rt;
 use hubbub_shared::clock;

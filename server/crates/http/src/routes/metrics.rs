@@ -1,14 +1,16 @@
 //! Exports server metrics in the OpenMetrics format. No label value is client-controlled, so
 //! cardinality is bounded.
 
-use hubbub_app::Server;
+use hubbub_app::paging::delivery::db::destinations;
+use hubbub_app::paging::{alerts, monitors};
+use hubbub_app::{Server, schedules};
 use hubbub_broker::{Hub, Traffic};
+use hubbub_cluster::discovery::db::redundancy;
 use hubbub_net::logging::audit;
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::reply::StatsReply;
-use hubbub_store::repository::{alerts, destinations, monitors, queue, redundancy, schedule};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, Sql, queue};
 use parking_lot::Mutex;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
@@ -25,7 +27,7 @@ pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0
 /// The kinds of durable queues, each with an SQL `LIKE` pattern for its queue names.
 const QUEUES: [(&str, &str); 5] = [
     ("group", "group/%"),
-    ("schedule", schedule::QUEUE),
+    ("schedule", schedules::db::QUEUE),
     ("inbox", "inbox/%"),
     ("mqtt", "mqtt/session/%"),
     ("delivery", "route/%"),
@@ -245,8 +247,8 @@ impl StoredCounts {
 
         let states = ["unverified", "untested", "ok", "failing", "ended"];
         let counts = destinations::count_by_state(sql)?.map(|count| count as i64);
-        let [open, acked] = alerts::count_unresolved(sql)?.map(|count| count as i64);
-        let [up, down] = monitors::count_by_state(sql)?.map(|count| count as i64);
+        let [open, acked] = alerts::db::count_unresolved(sql)?.map(|count| count as i64);
+        let [up, down] = monitors::db::count_by_state(sql)?.map(|count| count as i64);
         let lost = redundancy::lost(sql)?;
         let servers = lost
             .iter()

@@ -5,7 +5,7 @@
 use crate::error::HttpError;
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
-use hubbub_store::repository::certificates;
+use hubbub_acme;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, header};
 
@@ -27,7 +27,7 @@ impl HttpSession {
     async fn answer_challenge(&self, token: String) -> Result<Response, HttpError> {
         let store = &self.shared.server.store;
         let found = store.query(self.client.tenant().id, move |sql| {
-            certificates::challenge_response(sql, &token)
+            hubbub_acme::db::challenge_response(sql, &token)
         });
         match self.wait_for(found).await? {
             Some(text) => Ok(response::ok(TEXT, text)),

@@ -14,11 +14,11 @@ use super::transport::SharedSocket;
 use hubbub_shared::clock;
 
 use crate::WebConfig;
+use hubbub_app::attachments::Attachments;
 use hubbub_app::{Call, Caller, CommandSlot, Outcome, PendingLogin, Server};
 use hubbub_broker::{
     ANONYMOUS_PREFIX, Client, CommandResult, FlowControl, Now, PendingCommand, TurnContext,
 };
-use hubbub_engine::attachments::Attachments;
 use hubbub_net::connection_handler::{PUBLISHER_PAUSE, Protocol, wait_until};
 use hubbub_net::listener::ProtocolFactory;
 use hubbub_net::rt;

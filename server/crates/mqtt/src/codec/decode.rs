@@ -4,7 +4,7 @@ use super::packet::property::*;
 use super::packet::reason::{MALFORMED, PROTOCOL_ERROR, TOO_LARGE, UNSUPPORTED_VERSION};
 use super::packet::*;
 use crate::filter::{self, NO_LOCAL, SHARE_PREFIX};
-use hubbub_app::translate::is_printable;
+use hubbub_app::interop::translate::is_printable;
 
 type Result<T> = std::result::Result<T, MqttError>;
 

@@ -1,7 +1,7 @@
 //! Encoding of the packets sent to MQTT clients.
 
 use super::packet::{CONNACK, DISCONNECT, property, reason};
-use hubbub_app::translate::is_printable;
+use hubbub_app::interop::translate::is_printable;
 use hubbub_net::websocket::push_binary;
 
 /// The encoding parameters of one connection.

@@ -8,7 +8,7 @@ use super::encode::{WireFormat, push_bytes, push_text, push_varint, text_propert
 use super::packet::property::*;
 use super::packet::{PUBLISH, reason_code};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use hubbub_app::translate::{HeadersBuilder, TOPICS, original_header_name};
+use hubbub_app::interop::translate::{HeadersBuilder, TOPICS, original_header_name};
 use hubbub_broker::outbox::format::ZeroCopyEncoder;
 use hubbub_broker::{Format, Item};
 use hubbub_shared::clock;

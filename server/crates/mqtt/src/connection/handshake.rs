@@ -11,7 +11,7 @@ use crate::codec::packet::{CONNACK, CONNECT, MqttError, protocol_error, reason};
 use crate::session::{Outbound, PublishFormat};
 use crate::sessions::record::{SessionKey, Will};
 use crate::sessions::{Mqtt, OpenedSession, SessionRequest};
-use hubbub_app::translate::TOPICS;
+use hubbub_app::interop::translate::TOPICS;
 use hubbub_app::{Caller, ClientTask, PendingLogin};
 use hubbub_broker::{Client, CloseReason, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};

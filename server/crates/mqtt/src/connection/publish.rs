@@ -8,14 +8,14 @@ use crate::codec::packet::reason::*;
 use crate::codec::packet::*;
 use crate::filter::SHARE_PREFIX;
 use crate::sessions::packet_ids::PacketIds;
-use hubbub_app::translate::TOPICS;
+use hubbub_app::interop::translate::TOPICS;
+use hubbub_app::mqtt::db::sessions::PACKET_BYTES;
 use hubbub_app::{PublishBatch, Server};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
 use hubbub_broker::{CommitReceipt, PendingCommand, PublishOutcome, TurnContext, check_size};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ENCODED_CHANNEL_BYTES;
-use hubbub_store::repository::mqtt::sessions::PACKET_BYTES;
 use std::borrow::Cow;
 
 /// The number of QoS 2 packet IDs that a persistent session may hold while awaiting `PUBREL`, even

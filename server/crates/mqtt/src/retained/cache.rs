@@ -3,10 +3,10 @@
 use super::super::quota::TenantBytes;
 use super::index::{ChannelMap, index_bytes};
 use crate::codec::message::MessageAttributes;
+use hubbub_app::mqtt::db::retained::Retained;
 use hubbub_broker::quota::Tenant;
 use hubbub_shared::clock;
 use hubbub_shared::message::ItemBuf;
-use hubbub_store::repository::mqtt::retained::Retained;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;

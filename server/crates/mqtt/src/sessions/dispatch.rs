@@ -15,19 +15,19 @@ use super::index::{SessionIndex, SessionTarget, StoredSession};
 use super::packet_ids::PacketIds;
 use super::record::SessionKey;
 use crate::codec::message::MessageAttributes;
+use hubbub_app::mqtt::db::sessions;
 use hubbub_broker::quota::memory;
 use hubbub_broker::{
     AcceptedBatch, Audience, Client, ClientSubscription, Handler, HandlerAction, Item, Now,
     PendingCommand, PublishHook, TurnContext,
 };
-use hubbub_persistence::hints::Hint;
-use hubbub_persistence::{CommitHook, WriteOp};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::mqtt::sessions;
+use hubbub_store::hints::Hint;
+use hubbub_store::{CommitHook, WriteOp};
 use hubbub_store::{Error, Transaction};
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -13,11 +13,11 @@
 use super::Mqtt;
 use super::index::StoredSession;
 use futures::future::join_all;
+use hubbub_app::mqtt::db::sessions::SessionRow;
 use hubbub_broker::{Client, PendingCommand};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
 use hubbub_shared::clock;
-use hubbub_store::repository::mqtt::sessions::SessionRow;
 use std::sync::Arc;
 use std::time::Duration;
 

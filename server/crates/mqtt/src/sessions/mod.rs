@@ -33,18 +33,18 @@ use super::retained::RetainedStore;
 use super::session::{LiveSession, MESSAGE_COST, Outbound, SessionState};
 use futures::future::{FutureExt, ready};
 use hubbub_app::Server;
+use hubbub_app::history::tail::await_commits;
+use hubbub_app::mqtt::db::session_queue;
+use hubbub_app::mqtt::db::sessions::{
+    self, AttachOutcome, AttachRequest, Fence, MqttIdentity, Mutation, SessionId,
+};
 use hubbub_broker::quota::{Tenant, Tier, exceeded};
 use hubbub_broker::{Client, CloseReason, LogLimit, TurnContext};
-use hubbub_engine::await_commits;
 use hubbub_net::rt;
-use hubbub_persistence::hints::Hint;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::mqtt::session_queue;
-use hubbub_store::repository::mqtt::sessions::{
-    self, AttachOutcome, AttachRequest, Fence, MqttIdentity, Mutation, SessionId,
-};
+use hubbub_store::hints::Hint;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -8,10 +8,10 @@
 use super::buffer::{SessionWrite, WriteBuffer};
 use super::record::SessionKey;
 use crate::session::LiveSession;
+use hubbub_app::mqtt::db::sessions::{Fence, Mutation};
 use hubbub_broker::{CommitCallback, CommitReceipt, PendingCommand};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::mqtt::sessions::{Fence, Mutation};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

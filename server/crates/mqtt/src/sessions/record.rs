@@ -3,12 +3,12 @@
 use crate::codec::message::PublishFields;
 use crate::filter::TopicFilter;
 use crate::queue::{EntryId, QueueEntry, SharedGroup};
+use hubbub_app::mqtt::db::sessions::SubscriptionRow;
 use hubbub_broker::Principal;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::tenant::Tenant;
-use hubbub_store::repository::mqtt::sessions::SubscriptionRow;
-use hubbub_store::repository::queue::{Job, NewJob};
+use hubbub_store::queue::{Job, NewJob};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
@@ -94,7 +94,7 @@ struct JobMetadata<'a> {
     /// The group to which the message is redelivered if the session ends. This must be the first
     /// field; see [`REDELIVERABLE_PREFIX`].
     ///
-    /// [`REDELIVERABLE_PREFIX`]: hubbub_store::repository::mqtt::redeliveries::REDELIVERABLE_PREFIX
+    /// [`REDELIVERABLE_PREFIX`]: hubbub_app::mqtt::db::redeliveries::REDELIVERABLE_PREFIX
     #[serde(default, skip_serializing_if = "Option::is_none")]
     group: Option<Cow<'a, str>>,
     /// The topic filter of `group`.

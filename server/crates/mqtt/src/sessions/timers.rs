@@ -6,14 +6,14 @@ use super::Mqtt;
 use super::record::PendingWill;
 use crate::codec::message::{self, MessageAttributes};
 use futures::future::join_all;
+use hubbub_app::mqtt::db::sessions;
 use hubbub_app::{Caller, PublishFuture};
 use hubbub_broker::TurnContext;
-use hubbub_persistence::Store;
-use hubbub_persistence::hints::Hint;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::mqtt::sessions;
-use hubbub_store::repository::queue::{ClaimLimits, Lease};
+use hubbub_store::Store;
+use hubbub_store::hints::Hint;
+use hubbub_store::queue::{ClaimLimits, Lease};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -130,13 +130,13 @@ pub(super) async fn expire_sessions(store: Arc<Store>) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use hubbub_app::mqtt::db::sessions::{AttachRequest, MqttIdentity, Mutation};
     use hubbub_broker::Hub;
     use hubbub_net::rt;
     use hubbub_net::writer::Writer;
-    use hubbub_persistence::Store;
-    use hubbub_persistence::consumer::ClaimOutcome;
     use hubbub_store::Sqlite;
-    use hubbub_store::repository::mqtt::sessions::{AttachRequest, MqttIdentity, Mutation};
+    use hubbub_store::Store;
+    use hubbub_store::queue::consumer::ClaimOutcome;
 
     #[test]
     fn clock_jump_pauses_session_expiry_but_not_wills() {
@@ -157,7 +157,7 @@ mod tests {
             )
             .unwrap(),
         );
-        rt::spawn(hubbub_persistence::run_store_callbacks(
+        rt::spawn(hubbub_store::run_store_callbacks(
             store.clone(),
             Writer::start(hub.clone()),
         ));

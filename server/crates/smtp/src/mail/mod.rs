@@ -9,7 +9,7 @@ mod part;
 use crate::address::find_secret;
 use bytes::Bytes;
 use hubbub_app::Result;
-use hubbub_engine::attachments::{MAX_FILENAME_BYTES, MIN_CHARGE};
+use hubbub_app::attachments::{MAX_FILENAME_BYTES, MIN_CHARGE};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};
 use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};

@@ -23,8 +23,7 @@ mod watch;
 pub use timeline::{Timeline, TimelineFence};
 pub use url::PostgresUrl;
 
-use crate::repository::peers::{self, PeerRow};
-use crate::repository::retention::Cleaner;
+use crate::messages::retention::Cleaner;
 use crate::{
     BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Sql, SqlExt,
     Transaction, Watch, WriteIntent,
@@ -115,12 +114,9 @@ impl Postgres {
         Postgres::open(url, name)
     }
 
-    /// Returns the registered servers and the cluster secrets, without changing the database. An
-    /// empty database has none.
-    pub fn read_peers(url: &PostgresUrl) -> Result<(Vec<PeerRow>, Vec<String>), Error> {
-        let mut connection = PgConnection::open(url)?;
-        let rows = peers::list(&mut connection).unwrap_or_default();
-        Ok((rows, peers::secrets(&mut connection).unwrap_or_default()))
+    /// Opens a connection that neither creates nor migrates the schema, so tables may be missing.
+    pub fn connect_without_migrating(url: &PostgresUrl) -> Result<Box<dyn Sql>, Error> {
+        Ok(Box::new(PgConnection::open(url)?))
     }
 
     /// Returns the current connection, reconnecting if necessary.

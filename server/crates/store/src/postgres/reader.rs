@@ -2,7 +2,7 @@
 
 use super::connection::PgConnection;
 use super::url::PostgresUrl;
-use crate::repository::channels::take_retention;
+use crate::messages::channels::take_retention;
 use crate::sql::SqlDialect;
 use crate::{ChannelRow, Error, Expiry, Param, Reader, Row, Sql};
 use hubbub_shared::clock;

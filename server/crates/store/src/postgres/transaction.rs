@@ -8,9 +8,9 @@ use super::columns::{
     CounterRows, DedupLookups, DedupRows, INSERT_NEW_MESSAGES, JobRows, MessageRows,
 };
 use super::connection::{PgConnection, Values};
+use crate::messages::history::to_strings;
 use crate::page::{from_columns, to_columns};
-use crate::repository::history::to_strings;
-use crate::repository::queue::{NewJob, QueueId};
+use crate::queue::{NewJob, QueueId};
 use crate::sql::{SqlDialect, decode_rows};
 use crate::{
     ChannelState, DedupRecord, Durability, Error, ErrorKind, FromRow, Param, Payload, Record, Row,

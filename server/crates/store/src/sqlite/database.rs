@@ -7,8 +7,8 @@ use super::schema::{self, APPLICATION_ID};
 use super::space::{BALLAST_SUFFIX, Purpose, SpaceLimit, length};
 use super::transaction::WriterState;
 use super::{SqliteReader, SqliteTransaction, staging};
+use crate::messages::retention::Cleaner;
 use crate::migrations::{LATEST_VERSION, MIGRATIONS, check_version};
-use crate::repository::retention::Cleaner;
 use crate::{
     BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction,
     Urgency, Watch, WriteIntent,

@@ -10,8 +10,8 @@
 use super::SqliteTransaction;
 use super::dialect::ConnectionExt;
 use super::transaction::MESSAGE_BYTES_SQL;
+use crate::messages::retention::{MESSAGE_OVERHEAD_BYTES, disk_usage, needs_trim, trim_now};
 use crate::page::to_columns;
-use crate::repository::retention::{MESSAGE_OVERHEAD_BYTES, disk_usage, needs_trim, trim_now};
 use crate::{BatchSize, Budget, Error, Expiry, Record, SqlExt};
 use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 

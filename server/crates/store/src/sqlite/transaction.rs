@@ -6,8 +6,8 @@ use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
 use super::staging::{self, MergeScope};
+use crate::messages::search::Watermarks;
 use crate::page::to_columns;
-use crate::repository::search::Watermarks;
 use crate::sql::SqlDialect;
 use crate::{
     BatchSize, ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql,

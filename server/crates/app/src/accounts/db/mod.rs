@@ -1,0 +1,4 @@
+//! The tables of access control.
+
+pub mod acl;
+mod people;

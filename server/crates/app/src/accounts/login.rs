@@ -1,0 +1,315 @@
+//! Login by password, token or TLS client certificate.
+
+use super::db::acl::SecretName;
+use super::passwords::Verification;
+use crate::context::{Call, Caller, Outcome, Result, Server, default_name, text_reply};
+use hubbub_broker::{
+    ANONYMOUS_PREFIX, Client, Credential, Login, Now, Principal, Stream, TurnContext, random_name,
+};
+use hubbub_net::logging::audit;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::reply::{HelloReply, Reply};
+use std::sync::Arc;
+
+/// A login whose password is still being verified.
+pub struct PendingLogin {
+    verification: Verification,
+    /// The login that a correct password grants, or `None` if the account does not exist. It is
+    /// created when the password hash is read, so that a later password change invalidates it.
+    login: Option<Login>,
+}
+
+impl PendingLogin {
+    /// Returns the result once verification has finished. On success, the client is logged in.
+    pub fn poll(
+        &mut self,
+        server: &Server,
+        client: &Arc<Client>,
+        turn: &mut TurnContext,
+    ) -> Option<Result<()>> {
+        let verified = self.verification.take()?;
+        Some(verified.and_then(|()| accept_password(self.login.take(), server, client, turn)))
+    }
+
+    /// Waits for the verification. On success, the client is logged in.
+    pub async fn finish(self, server: &Server, client: &Arc<Client>) -> Result<()> {
+        let canceled = || ProtocolError::new(Code::Internal, "the login was canceled");
+        self.verification.join().await.ok_or_else(canceled)??;
+        server.writer.input_gate.wait().await;
+        accept_password(self.login, server, client, &mut server.writer.turn())
+    }
+}
+
+fn accept_password(
+    login: Option<Login>,
+    server: &Server,
+    client: &Arc<Client>,
+    turn: &mut TurnContext,
+) -> Result<()> {
+    let login = login.expect("a correct password implies an account");
+    server.accept_and_audit(client, login, "password", turn)
+}
+
+impl Server {
+    /// Logs a client in with a password if `name` is given, and with a token otherwise.
+    ///
+    /// Returns a [`PendingLogin`] if the password has to be hashed first.
+    pub fn log_in(
+        &self,
+        client: &Arc<Client>,
+        name: Option<&str>,
+        secret: &str,
+        turn: &mut TurnContext,
+    ) -> Result<Option<PendingLogin>> {
+        if let Some(name) = name {
+            let (hash, principal) = self.access.password_hash(name).unzip();
+            let login = principal.map(|principal| self.access.login(principal));
+            if let Some(verification) = self.passwords.verify(client, name, secret, hash)? {
+                return Ok(Some(PendingLogin {
+                    verification,
+                    login,
+                }));
+            }
+            return accept_password(login, self, client, turn).map(|()| None);
+        }
+
+        // Tokens cannot be guessed, so failed attempts are not throttled.
+        if let Some(login) = self.authenticate_token(secret, turn.now) {
+            self.accept_and_audit(client, login, "token", turn)?;
+            return Ok(None);
+        }
+        let message = "the token is unknown or was revoked; log in again with NAME PASSWORD, or \
+             use a new token from `hubbub token create`, or the server's operator.token";
+        let error = ProtocolError::denied(DenialReason::InvalidToken, message);
+        audit::login_failed(client, "token", None, &error);
+        Err(error)
+    }
+
+    /// Returns a caller with the permissions and the rate limit of a token, without logging its
+    /// connection in. Returns `None` if the token is unknown, revoked or expired.
+    pub fn token_caller(&self, client: &Arc<Client>, token: &str, now: Now) -> Option<Caller> {
+        let login = self.authenticate_token(token, now)?;
+        self.access.validate_login(&login, None, now.unix_ms).ok()?;
+        audit::login_succeeded("token");
+
+        let tenant = self.tenant(Some(&login), client.ip());
+        let mut caller = Caller::new(client.clone());
+        caller.name = default_name(&login.principal)?;
+        caller.rate = self.quotas.for_tenant(tenant, now.instant).rate;
+        caller.login = Some(login.into());
+        Some(caller)
+    }
+
+    /// Looks up the login of a token, which may have expired or be banned, and records the token's use
+    /// or its rejection.
+    fn authenticate_token(&self, secret: &str, now: Now) -> Option<Login> {
+        let login = self.access.authenticate_token(secret);
+        match &login {
+            Some(login) if self.access.validate_login(login, None, now.unix_ms).is_ok() => {
+                if let Some(id) = login.principal.token() {
+                    self.acl
+                        .record_use(id, now.unix_ms, || self.secret_name(id));
+                }
+            }
+            _ => self.acl.record_rejection(secret),
+        }
+        login
+    }
+
+    /// Returns the description that the admins receive if the token is later rejected, or `None` if
+    /// it is a person's login.
+    fn secret_name(&self, id: &str) -> Option<SecretName> {
+        let cache = self.access.cache();
+        let token = cache.token(id)?;
+        // With single sign-on, an unrestricted token is the login of the command line.
+        let is_login = token.is_session()
+            || token.restrictions.is_none() && cache.account(&token.account)?.oidc_id.is_some();
+        (!is_login).then(|| SecretName {
+            owner: token.account.clone(),
+            text: format!("{} of {}", token.describe(id), token.account),
+        })
+    }
+
+    /// Accepts a login whose credential has been verified, and records the outcome in the audit
+    /// log.
+    fn accept_and_audit(
+        &self,
+        client: &Arc<Client>,
+        login: Login,
+        method: &'static str,
+        turn: &mut TurnContext,
+    ) -> Result<()> {
+        let account = login.account().map(str::to_owned);
+        let result = self.accept_login(client, login, turn);
+        match &result {
+            Ok(()) => audit::login_succeeded(method),
+            // An exceeded quota does not indicate an attack.
+            Err(error) if error.code == Code::TooMany => {}
+            Err(error) => audit::login_failed(client, method, account.as_deref(), error),
+        }
+        result
+    }
+
+    /// Handles `hello`: applies the requested name and builds the reply.
+    pub fn hello(
+        &self,
+        client: &Arc<Client>,
+        name: Option<ClientName>,
+        turn: &mut TurnContext,
+    ) -> Result<Reply> {
+        self.require_admitted(Some(client))?;
+        let mut caller = Caller::new(client.clone());
+        // A client without permissions keeps its generated name, but can still log in.
+        if let Some(name) = name
+            && self
+                .access
+                .has_any_permission(caller.login.as_deref(), None)
+        {
+            // Charge the rate limit only if the rename will notify other clients, which requires a
+            // subscription.
+            if client.subscription_count() > 0 {
+                caller.charge_rate_limit(1, || name.as_str().len(), turn.now)?;
+            }
+            self.rename(&mut caller, name, turn)?;
+        }
+
+        Ok(Reply::Hello(Box::new(HelloReply {
+            client_id: client.id.to_string(),
+            name: client.name().to_string(),
+            account: client.account().map(|account| account.to_string()),
+            restricted: !self.access.is_open() && *caller.principal() == Principal::Anonymous,
+            // With single sign-on, the first admin may need the login page instead.
+            needs_setup: self.needs_setup() && self.sso_issuer().is_none(),
+            server: self.hub.name.clone(),
+            origin: self.hub.origin.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            limits: self.hub.limits.clone(),
+            servers: if client.is_proxied() {
+                Vec::new()
+            } else {
+                self.cluster.client_addrs()
+            },
+            fingerprints: self.cluster.peer_fingerprints(),
+        })))
+    }
+
+    /// Logs an anonymous client in if its TLS certificate names an account. Returns `true` on
+    /// success.
+    pub fn log_in_with_certificate(&self, client: &Arc<Client>, turn: &mut TurnContext) -> bool {
+        // Any web page can open a WebSocket with a token of its own, and the browser then presents
+        // its visitor's certificate.
+        if client.login().is_some_and(|login| login.is_authenticated()) {
+            return false;
+        }
+
+        let Some((name, not_before_s)) = client.stream().and_then(Stream::peer_identity) else {
+            return false;
+        };
+        // If the account's name was reused, reject certificates that were issued to the earlier
+        // account.
+        let issued_ms = 1000 * not_before_s as i64;
+        let account = self.access.cache().account(&name).cloned();
+        let account =
+            account.filter(|account| account.name_reused_ms.is_none_or(|ms| ms < issued_ms));
+        let Some(account) = account else {
+            let message = "the certificate names no account, or predates the deletion of an \
+                           account of this name";
+            let error = ProtocolError::new(Code::NotAllowed, message);
+            audit::login_failed(client, "certificate", Some(&name), &error);
+            return false;
+        };
+
+        let principal = Principal::Account(account.id(), Credential::External);
+        self.accept_and_audit(client, self.access.login(principal), "certificate", turn)
+            .is_ok()
+    }
+
+    /// Makes a connection anonymous again, because its next request may come from a different user.
+    pub fn log_out(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        client.set_login(Arc::new(Login {
+            number: 0,
+            principal: Principal::Anonymous,
+        }));
+        self.reassign_tenant(client, turn.now.instant);
+        self.clear_identity(client, random_name(), turn);
+        self.reauthorize(client, turn);
+    }
+
+    /// Drops the state that belonged to a connection's previous principal, and gives the connection
+    /// a new name.
+    fn clear_identity(
+        &self,
+        client: &Arc<Client>,
+        name: Option<ClientName>,
+        turn: &mut TurnContext,
+    ) {
+        if client.welcome().is_some() {
+            client.set_welcome("");
+        }
+        self.assign_name(client, name, turn);
+    }
+
+    fn accept_login(
+        &self,
+        client: &Arc<Client>,
+        login: Login,
+        turn: &mut TurnContext,
+    ) -> Result<()> {
+        self.access.validate_login(&login, None, turn.now.unix_ms)?;
+        let previous = client.principal();
+        let principal = login.principal.clone();
+        self.assign_tenant(client, Some(&login), turn.now.instant)?;
+        client.set_login(Arc::new(login));
+        self.hub.notify_client_updated(client, turn);
+
+        if previous != Principal::Anonymous && previous.account() != principal.account() {
+            self.clear_identity(client, default_name(&principal), turn);
+        } else if client.name().as_str().starts_with(ANONYMOUS_PREFIX) {
+            self.assign_name(client, default_name(&principal), turn);
+        }
+        self.reauthorize(client, turn);
+        self.inboxes.deliver_to(client);
+        Ok(())
+    }
+}
+
+pub(crate) fn login(call: Call<'_>) -> Result<Outcome> {
+    let token = call.command.text("token")?;
+    let password = call.command.text("password")?;
+    let name = call.command.text("name")?;
+    // The text protocol's arguments are positional. With two of them, the one parsed as `token` is
+    // really the account name.
+    let (name, secret) = match (name, token, password) {
+        (Some(name), None, Some(password)) | (None, Some(name), Some(password)) => {
+            (Some(name), password)
+        }
+        (None, Some(token), None) => (None, token),
+        _ => {
+            return Err(ProtocolError::bad_argument(
+                "login requires a name and a password, or a token",
+            ));
+        }
+    };
+
+    let client = call.caller.client()?.clone();
+    let pending = call
+        .server
+        .log_in(&client, name.as_deref(), &secret, call.turn)?;
+    call.caller.refresh();
+
+    let Some(pending) = pending else {
+        return Ok(Outcome::Reply(login_reply(&client)));
+    };
+    call.spawn(|call| async move {
+        pending.finish(&call.server, &client).await?;
+        Ok(login_reply(&client))
+    })
+}
+
+fn login_reply(client: &Client) -> Reply {
+    match client.account() {
+        Some(name) => text_reply(format!("you are {name}")),
+        None => text_reply("you are an operator"),
+    }
+}

@@ -1,0 +1,339 @@
+//! Builds the warnings and notifications about a change to access control: what it revokes, and
+//! what keeps working.
+//!
+//! Shared resources, such as routes and monitors, keep working when their author loses access. The
+//! report lists the secrets that the author knows, so that an admin can replace them.
+
+use super::db::acl;
+use super::revocation::Comparison;
+use crate::paging::delivery::{DeliveryTable, Destination};
+use crate::paging::monitors;
+use crate::paging::oncall::policy::Recipient;
+use hubbub_auth::records::{Account, Role, Token};
+use hubbub_broker::{AccountId, Principal};
+use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::names::fold_case;
+use hubbub_shared::protocol::access::Permission;
+use hubbub_store::messages::channels;
+use hubbub_store::{Error, Sql};
+
+/// The maximum number of entries of one kind in a list.
+const MAX_LISTED: usize = 50;
+
+/// The warnings and notifications about one change.
+#[derive(Default)]
+pub(super) struct Report {
+    /// The clauses of the warning for the change's author.
+    pub warnings: Vec<String>,
+    /// The first line of the message to the admins, such as `The account ann is banned.`
+    pub headline: Option<String>,
+    /// The clauses of a message to every admin.
+    pub for_admins: Vec<String>,
+    /// The messages to the affected accounts.
+    pub notices: Vec<(AccountId, String)>,
+}
+
+impl Report {
+    /// Describes a change that has not been written yet.
+    pub(super) fn new(sql: &mut dyn Sql, change: &Comparison<'_>) -> Result<Report, Error> {
+        let changes = change.changes;
+        let cache = &*change.before.cache();
+        let mut report = Report::default();
+
+        let mut keys = changes.accounts.keys().chain(changes.bans.keys());
+        if let Some(account) = keys.find_map(|key| cache.account(key)) {
+            report.add_account(sql, change, account)?;
+        }
+        for (id, new) in &changes.tokens {
+            match (cache.token(id), new) {
+                (None, Some(token)) => report.notices.extend(announce_token(change, id, token)),
+                (Some(token), None) if changes.tokens.len() == 1 && changes.accounts.is_empty() => {
+                    let added = added_by(sql, change, &token.account, Some(id))?;
+                    add_clause(&mut report.warnings, "what it added keeps working", added);
+                }
+                _ => {}
+            }
+        }
+
+        if changes.affects_acl() && report.for_admins.is_empty() {
+            let mut urls = Vec::new();
+            for (channel, owner, _) in monitors::db::owners(sql)? {
+                // Members could otherwise flood the admins by leaving channels.
+                let is_own =
+                    owner.account().is_some() && owner.account() == change.author.account();
+                if !is_own && change.loses(&owner, &[Permission::Write], &channel) {
+                    urls.push(describe_ping_url(&channel));
+                }
+            }
+            let introduction = "somebody who has lost access to a channel still knows";
+            add_clause(&mut report.for_admins, introduction, abbreviate(urls));
+        }
+        if change.is_by_admin() {
+            report.warnings.extend(report.for_admins.clone());
+        }
+        Ok(report)
+    }
+
+    /// Describes what happens to an existing account.
+    fn add_account(
+        &mut self,
+        sql: &mut dyn Sql,
+        change: &Comparison<'_>,
+        account: &Account,
+    ) -> Result<(), Error> {
+        let Comparison { changes, table, .. } = change;
+        let cache = &*change.before.cache();
+        let name = &account.name;
+        let key = &*fold_case(name);
+        let has_new_password = changes.has_new_password(cache, key);
+        if has_new_password {
+            let clauses = describe_new_password(change, key);
+            let by = by_other(change.author, &account.id());
+            let text = to_message(Some(format!("Your password was changed{by}.")), &clauses);
+            self.notices.push((account.id(), text));
+            self.warnings.extend(clauses);
+        }
+
+        let event = match (changes.accounts.get(key), changes.bans.get(key)) {
+            (Some(None), _) => Some("deleted"),
+            (_, Some(Some(_))) => Some("banned"),
+            (Some(Some(new)), _) if account.role == Role::Admin && new.role != Role::Admin => {
+                Some("no longer an admin")
+            }
+            _ if has_new_password => None,
+            _ => return Ok(()),
+        };
+        let added = added_by(sql, change, name, None)?;
+        let kept = format!("what {name} added keeps working");
+        let Some(event) = event else {
+            add_clause(&mut self.warnings, &kept, added);
+            return Ok(());
+        };
+
+        self.headline = Some(format!("The account {name} is {event}."));
+        let clauses = &mut self.for_admins;
+        add_clause(clauses, &kept, added);
+        if event == "deleted" {
+            let owner = acl::channel_owner(&account.password_principal());
+            let owned = abbreviate(channels::owned_by(sql, &owner)?);
+            add_clause(clauses, "the admins now own the channels", owned);
+            let skipping = format!("these skip {name} until you change them");
+            add_clause(clauses, &skipping, named_in(table, &account.id()));
+        }
+        if matches!(event, "deleted" | "banned") {
+            self.add_ways_back(change, account);
+        }
+        Ok(())
+    }
+
+    /// Warns of the ways in which a deleted or banned person can get a new account.
+    fn add_ways_back(&mut self, change: &Comparison<'_>, account: &Account) {
+        let changes = change.changes;
+        let name = &account.name;
+        if account.oidc_id.is_some() && !changes.accounts.is_empty() {
+            self.warnings.push(format!(
+                "{name} can get a new account through single sign-on; only a ban of an existing \
+                 account, or removal at the provider, keeps a person out"
+            ));
+        }
+        if !account.can_log_in() {
+            return;
+        }
+        let mut open = Vec::new();
+        for (id, invitation) in change.before.cache().invitations() {
+            if invitation.expires_ms > change.now_ms && !changes.invitations.contains_key(id) {
+                open.push(id.to_owned());
+            }
+        }
+        let introduction = format!("{name} can sign up again with the link of an open invitation");
+        add_clause(&mut self.warnings, &introduction, abbreviate(open));
+    }
+}
+
+/// Returns a suffix such as ` by ann` for a change to `account`, or an empty string if `author` is
+/// that account.
+pub(crate) fn by_other(author: &Principal, account: &AccountId) -> String {
+    if author.account() == Some(account) {
+        String::new()
+    } else {
+        format!(" by {author}")
+    }
+}
+
+/// Formats the `clauses` of a warning as a message to a person. Omits the suggested commands.
+pub(super) fn to_message(headline: Option<String>, clauses: &[String]) -> String {
+    let mut lines = Vec::from_iter(headline);
+    for line in clauses.iter().flat_map(|clause| clause.lines()) {
+        let text = match line.rsplit_once(" (") {
+            Some((text, hint)) if hint.contains("hubbub ") && hint.ends_with(')') => text,
+            _ => line,
+        };
+        let mut chars = text.chars();
+        let initial = chars.next().map(|it| it.to_ascii_uppercase());
+        lines.push(initial.into_iter().chain(chars).collect());
+    }
+    lines.join("\n")
+}
+
+/// Returns the notification about a new token. Returns `None` for a session, and if nobody could
+/// read it without that token.
+fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(AccountId, String)> {
+    let cache = change.before.cache();
+    let account = cache.account(&token.account)?;
+    let text = format!(
+        "The {} was created for your account{}. If you did not expect that, delete it under \
+         \"Tokens and access\", and change your password.",
+        token.describe(id),
+        by_other(change.author, &account.id())
+    );
+    let key = &*fold_case(&account.name);
+    let is_reachable = account.can_log_in()
+        || !change.table.contacts_of(key).is_empty()
+        || account.role != Role::User && cache.tokens_of(key).next().is_some();
+    (is_reachable && !token.is_session()).then(|| (account.id(), text))
+}
+
+/// Lists the account's devices, tokens and contact methods that a new password revokes, and those
+/// that keep working.
+fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
+    let Comparison { table, now_ms, .. } = change;
+    let cache = change.before.cache();
+    let mut ended = Vec::new();
+    let mut kept = Vec::new();
+    for contact in table.destinations().filter(|it| it.person() == Some(key)) {
+        let name = contact.describe();
+        if contact.definition.is_device {
+            ended.push(format!(
+                "the {name}, which is not paged until you log in there again"
+            ));
+        } else {
+            kept.push(format!("the {name} (hubbub contact delete {})", contact.id));
+        }
+    }
+    let mut sessions = 0;
+    let tokens = cache.tokens_of(key);
+    for (id, token) in tokens.filter(|(_, token)| token.is_active(*now_ms)) {
+        let name = token.describe(id);
+        if token.is_session() {
+            sessions += 1;
+        } else if token.is_write_only() {
+            kept.push(format!("the write-only {name} (hubbub token delete {id})"));
+        } else {
+            ended.push(format!("the {name}"));
+        }
+    }
+    ended.extend((sessions > 0).then(|| pluralize(sessions, "login")));
+    let invitations = change.changes.invitations.len();
+    ended.extend((invitations > 0).then(|| pluralize(invitations, "invitation")));
+
+    let mut clauses = Vec::new();
+    add_clause(&mut clauses, "the new password ends", abbreviate(ended));
+    add_clause(&mut clauses, "these keep working", abbreviate(kept));
+    clauses
+}
+
+/// Lists the tokens, ping URLs, destinations and ACL entries that the account `name` has created.
+/// With `token`, lists only those created with that token. Without it, omits those that belong to
+/// the account itself.
+fn added_by(
+    sql: &mut dyn Sql,
+    change: &Comparison<'_>,
+    name: &str,
+    token: Option<&str>,
+) -> Result<Vec<String>, Error> {
+    let cache = change.before.cache();
+    let author = cache.account(name).map(acl::stored_owner);
+    let is_listed = |by: &Principal, with: Option<&str>, owner: Option<&str>| match token {
+        Some(_) => with == token,
+        None => {
+            Some(by) == author.as_ref()
+                && owner.is_none_or(|owner| !owner.eq_ignore_ascii_case(name))
+        }
+    };
+
+    let mut tokens = Vec::new();
+    for (id, it) in cache.tokens().filter(|(_, it)| it.is_active(change.now_ms)) {
+        let by = it.issued_by.without_credential();
+        if is_listed(&by, it.issued_by.token(), Some(&it.account)) {
+            tokens.push(format!(
+                "the {} of {account} (to replace it: hubbub token create {account}, then hubbub token \
+                 delete {id})",
+                it.describe(id),
+                account = it.account
+            ));
+        }
+    }
+    let mut urls = Vec::new();
+    for (channel, by, with) in monitors::db::owners(sql)? {
+        if is_listed(&by, with.as_deref(), None) {
+            urls.push(describe_ping_url(&channel));
+        }
+    }
+    let mut targets = Vec::new();
+    for destination in change.table.destinations() {
+        let row = &destination.definition;
+        if !row.is_device && is_listed(&row.author, row.token.as_deref(), destination.person()) {
+            targets.push(describe_destination(destination));
+        }
+    }
+    let entries = acl::authored_by(sql, name, token)?;
+    let entries = entries.iter().map(|it| describe_entry(it)).collect();
+    Ok([tokens, urls, targets, entries].map(abbreviate).concat())
+}
+
+/// Describes an entry of [`acl::authored_by`].
+fn describe_entry(object: &str) -> String {
+    match object.splitn(3, '/').collect::<Vec<_>>()[..] {
+        ["rule", grantee, subject] => format!("the rule for {grantee} on {subject}"),
+        ["account", name] => format!("the account {name}"),
+        ["change", name] => format!("the new role or password of {name}"),
+        ["ban", target] => format!("the ban of {target}"),
+        _ => object.to_owned(),
+    }
+}
+
+fn describe_ping_url(channel: &str) -> String {
+    format!("the ping URL of {channel} (to replace it: hubbub monitor regenerate {channel})")
+}
+
+fn describe_destination(destination: &Destination) -> String {
+    let id = destination.id;
+    let name = destination.describe();
+    match (destination.person(), destination.source()) {
+        (Some(person), _) => format!("the {name} of {person} (hubbub contact delete {id})"),
+        (_, Some(_)) => format!("the {name} (hubbub route delete {id})"),
+        _ => format!("the {name} in an escalation policy"),
+    }
+}
+
+/// Returns the policies and rotations that name an account, such as `the rotation ops`.
+fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
+    let recipient = Recipient::Person(account.clone());
+    let policies = table
+        .policies
+        .iter()
+        .filter(|policy| policy.recipients().any(|it| *it == recipient));
+    let rotations = table
+        .rotations
+        .values()
+        .filter(|rotation| rotation.schedule().0.people.contains(account));
+    (policies.map(|policy| format!("the policy {}", policy.name)))
+        .chain(rotations.map(|rotation| format!("the rotation {}", rotation.name)))
+        .collect()
+}
+
+/// Appends `introduction` followed by a line for each of the `entries`, unless there are none.
+fn add_clause(clauses: &mut Vec<String>, introduction: &str, entries: Vec<String>) {
+    if !entries.is_empty() {
+        clauses.push(format!("{introduction}:\n- {}", entries.join("\n- ")));
+    }
+}
+
+/// Replaces the entries beyond [`MAX_LISTED`] with their number.
+pub(super) fn abbreviate(mut entries: Vec<String>) -> Vec<String> {
+    if entries.len() > MAX_LISTED {
+        let omitted = entries.split_off(MAX_LISTED).len();
+        entries.push(format!("and {omitted} more"));
+    }
+    entries
+}

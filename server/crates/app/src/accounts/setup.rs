@@ -1,0 +1,31 @@
+//! The set-up link, which creates the first admin.
+//!
+//! Its token is derived from a key in the database, so it is the same on all servers and after a
+//! restart. It is valid only while the hub has no account, so nothing has to revoke it.
+
+use super::invitations::link;
+use crate::context::Server;
+use hubbub_auth::digest;
+
+impl Server {
+    /// Returns `true` if the hub has no account, and its set-up link can create one.
+    pub(crate) fn needs_setup(&self) -> bool {
+        self.setup_key.is_some() && self.access.cache().accounts().next().is_none()
+    }
+
+    /// Returns the secret link that creates the first admin, or `None` if the hub has an account.
+    pub fn setup_url(&self) -> Option<String> {
+        Some(link(self.delivery.sender.hub_url(), &self.setup_token()?))
+    }
+
+    /// Returns the token of [`Server::setup_url`].
+    pub(crate) fn setup_token(&self) -> Option<String> {
+        if !self.needs_setup() {
+            return None;
+        }
+        // A used link remains in old logs, and must not work again when the last account is deleted.
+        let deleted_ms = self.access.cache().last_deleted_ms().unwrap_or_default();
+        let secret = digest(&[self.setup_key.as_deref()?, &deleted_ms.to_string()]);
+        Some(format!("setup_{secret}"))
+    }
+}

@@ -1,0 +1,263 @@
+//! Commits access control changes and keeps this server's ACL cache in sync with the database.
+
+use super::db::acl::{self, SecretName, SecretUse};
+use futures::channel::oneshot;
+use hubbub_auth::records::AclChanges;
+use hubbub_auth::{AccessControl, token_id_and_hash};
+use hubbub_broker::quota::Tenant;
+use hubbub_cluster::ClusterView;
+use hubbub_cluster::follower::{Follower, RefreshTrigger, SYNC_TIMEOUT};
+use hubbub_net::rt;
+use hubbub_net::writer::Writer;
+use hubbub_shared::clock;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::Store;
+use hubbub_store::{Error, Transaction};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a change waits for this server's earlier changes to commit. After that, the database is
+/// presumed unavailable.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the input gate stays open after each renewal. This is less than [`SYNC_TIMEOUT`], so a
+/// server that was suspended while a commit waited for it finds its gate closed.
+const GATE_TIMEOUT: Duration = Duration::from_millis(1_750);
+/// Much shorter than [`GATE_TIMEOUT`], so that a busy server does not mistake a delay for a
+/// suspension.
+const GATE_RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
+/// Minimum time between two writes of the same secret's last-used time, in milliseconds.
+const USE_INTERVAL_MS: i64 = 60_000;
+/// The number of different rejected secrets that a server remembers until it looks them up.
+const MAX_REJECTED: usize = 10_000;
+
+/// Synchronizes a server's [`AccessControl`] cache with the database.
+pub struct AclSync {
+    cluster: Arc<ClusterView>,
+    store: Arc<Store>,
+    /// Serializes cache updates. A commit holds this lock until its change is in the cache.
+    ///
+    /// The guarded flag is `true` while database reads are failing, so that the failure is logged
+    /// only once.
+    update_lock: rt::Mutex<bool>,
+    /// Commits that are waiting for connected clients to be re-authorized.
+    enforcement_waiters: Mutex<Vec<oneshot::Sender<()>>>,
+    /// Makes peers refresh their caches and re-authorize their clients.
+    follower: Follower,
+    uses: Mutex<SecretUses>,
+}
+
+/// The tokens and ping keys that clients have presented to this server, by the ID that
+/// [`token_id_and_hash`] derives from them.
+#[derive(Default)]
+struct SecretUses {
+    /// The last-used times, in Unix milliseconds.
+    recent: HashMap<String, i64>,
+    unsaved: Vec<SecretUse>,
+    rejected: HashSet<String>,
+}
+
+impl AclSync {
+    /// Creates a synchronizer for the ACL cache of `cluster`. Updates begin with
+    /// [`AclSync::start`].
+    pub fn new(cluster: Arc<ClusterView>, store: Arc<Store>, writer: &Arc<Writer>) -> AclSync {
+        AclSync {
+            follower: Follower::new("acl", &cluster, writer),
+            store,
+            cluster,
+            update_lock: rt::Mutex::new(false),
+            enforcement_waiters: Mutex::default(),
+            uses: Mutex::default(),
+        }
+    }
+
+    /// Commits the changes returned by `plan`, and deletes the tokens that these changes revoke.
+    ///
+    /// `plan` runs on the database writer thread, possibly more than once. While it runs, the cache
+    /// is up to date and no other server can change the ACLs. `write` then stores the changes in
+    /// the same transaction. `on_commit` receives its output just before the cache is updated.
+    ///
+    /// The future completes once this server has re-authorized its clients and each peer has done
+    /// so or timed out. It must not be canceled.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error from `plan`, or `storage` if the commit fails.
+    pub async fn commit<T: Send + 'static>(
+        &self,
+        mut plan: impl FnMut(&AccessControl) -> Result<AclChanges, ProtocolError> + Send + 'static,
+        write: impl Fn(&mut dyn Transaction, &AclChanges) -> Result<(i64, T), Error> + Send + 'static,
+        on_commit: impl FnOnce(&AclChanges, &T),
+    ) -> Result<T, ProtocolError> {
+        let deadline = clock::now() + QUEUE_TIMEOUT;
+        let Some(guard) = rt::timeout_at(deadline, self.update_lock.lock()).await else {
+            let message = "the database is not accepting writes; try again later";
+            return Err(ProtocolError::new(Code::Storage, message));
+        };
+
+        let access = self.cluster.access.clone();
+        let transaction = self.store.transact_acl(
+            move |sql| {
+                acl::lock(sql, &access)?;
+                let mut changes = plan(&access)?;
+                access.cache().cascade(&mut changes);
+                let (version, output) = write(sql, &changes)?;
+                Ok((version, output, changes))
+            },
+            |(.., changes)| changes.affects_acl() || changes.revokes_token(),
+        );
+        let (version, output, changes) = transaction.await?;
+        on_commit(&changes, &output);
+        self.cluster.access.apply(version, changes);
+        drop(guard);
+
+        futures::join!(
+            self.follower.refresh_peers(),
+            self.await_local_enforcement()
+        );
+        Ok(output)
+    }
+
+    /// Updates the cache from the database. Fails with `storage` if it cannot be read.
+    pub async fn refresh(&self) -> Result<(), ProtocolError> {
+        let mut is_failing = self.update_lock.lock().await;
+        let access = self.cluster.access.clone();
+        let refreshed = self.store.query(Tenant::default().id, move |sql| {
+            Ok(acl::refresh(sql, &access))
+        });
+        let result = refreshed.await?;
+        let was_failing = std::mem::replace(&mut *is_failing, result.is_err());
+        let Err(error) = result else { return Ok(()) };
+        if !was_failing {
+            log::warn!("cannot read accounts and rules; using the cached ones: {error}");
+        }
+        let message = "cannot read accounts and rules";
+        Err(ProtocolError::new(Code::Storage, message))
+    }
+
+    /// Starts applying the changes that other servers make. Changes by connected peers are applied
+    /// immediately, and all others at the next database poll.
+    ///
+    /// Must be called before the first peer connects.
+    pub fn start(self: &Arc<Self>, writer: &Arc<Writer>) {
+        rt::spawn(self.clone().keep_gate_open(writer.clone()));
+        self.follower.start(self, AclSync::handle_refresh);
+    }
+
+    /// Takes the senders of commits that are waiting for re-authorization. Dropping them resumes
+    /// the commits.
+    pub fn take_enforcement_waiters(&self) -> Vec<oneshot::Sender<()>> {
+        std::mem::take(&mut self.enforcement_waiters.lock())
+    }
+
+    /// Records a use of the token or ping key with this ID, unless one was recorded recently. `name`
+    /// returns [`SecretUse::name`].
+    pub fn record_use(&self, id: &str, at_ms: i64, name: impl FnOnce() -> Option<SecretName>) {
+        let mut uses = self.uses.lock();
+        if !uses.recent.contains_key(id) {
+            let (id, name) = (id.to_owned(), name());
+            uses.recent.insert(id.clone(), at_ms);
+            uses.unsaved.push(SecretUse { id, at_ms, name });
+        }
+    }
+
+    /// Records that a client has presented a token or a ping key that does not work.
+    pub fn record_rejection(&self, secret: &str) {
+        let rejected = &mut self.uses.lock().rejected;
+        if rejected.len() < MAX_REJECTED {
+            rejected.insert(token_id_and_hash(secret.trim()).0);
+        }
+    }
+
+    /// Returns the ID and the name of each secret that was rejected since the last call, but has
+    /// been in use before. Fails with `storage`.
+    pub async fn take_rejected(&self) -> Result<Vec<(String, SecretName)>, ProtocolError> {
+        let ids = Vec::from_iter(std::mem::take(&mut self.uses.lock().rejected));
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        // Unlike a query, a transaction runs after this write.
+        self.save_uses();
+        self.store
+            .transact_without_fsync(move |sql| acl::record_rejections(sql, &ids))
+            .await
+    }
+
+    /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
+    pub fn save_uses(&self) {
+        let mut uses = self.uses.lock();
+        let now_ms = clock::unix_ms();
+        uses.recent
+            .retain(|_, at_ms| (now_ms - *at_ms).abs() < USE_INTERVAL_MS);
+        let unsaved = std::mem::take(&mut uses.unsaved);
+        if !unsaved.is_empty() {
+            drop(
+                self.store
+                    .transact_without_fsync(move |sql| acl::save_uses(sql, &unsaved)),
+            );
+        }
+    }
+
+    /// Returns the last-used time of each token by ID, optionally for one account only. While the
+    /// database is unavailable, returns only this server's recent uses.
+    pub async fn token_last_used(
+        &self,
+        tenant_id: u64,
+        account: Option<String>,
+    ) -> HashMap<String, i64> {
+        let stored = self.store.query(tenant_id, move |sql| {
+            acl::token_uses(sql, account.as_deref())
+        });
+        let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
+        let mut uses = stored.and_then(Result::ok).unwrap_or_default();
+        for (id, at_ms) in &self.uses.lock().recent {
+            let latest = uses.entry(id.clone()).or_default();
+            *latest = (*latest).max(*at_ms);
+        }
+        uses
+    }
+
+    /// Returns the account that set each `rule/GRANTEE/SUBJECT` and `ban/TARGET`, or nothing while
+    /// the database is unavailable.
+    pub async fn authors(&self, tenant_id: u64) -> BTreeMap<String, String> {
+        let stored = self.store.query(tenant_id, |sql| acl::authors(sql));
+        let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
+        stored.and_then(Result::ok).unwrap_or_default()
+    }
+
+    /// Waits until this server has re-authorized its connected clients.
+    async fn await_local_enforcement(&self) {
+        let (sender, receiver) = oneshot::channel();
+        self.enforcement_waiters.lock().push(sender);
+        self.cluster.access.changed.notify(usize::MAX);
+        let _ = receiver.await;
+    }
+
+    /// Renews the input gate periodically. If it has closed, this server may have missed a change,
+    /// and first catches up. If the database does not respond in time, the cached ACLs apply.
+    async fn keep_gate_open(self: Arc<Self>, writer: Arc<Writer>) {
+        loop {
+            let mut now = clock::wall();
+            if writer.input_gate.is_closed(now) {
+                let (done, caught_up) = oneshot::channel();
+                let refresh = self.clone().handle_refresh(RefreshTrigger::Hint);
+                // A refresh must not be canceled, so it runs in a task of its own.
+                rt::spawn(async move { drop(done.send(refresh.await)) });
+                rt::timeout_at(clock::now() + SYNC_TIMEOUT, caught_up).await;
+                now = clock::wall();
+            }
+            writer.input_gate.open_until(now + GATE_TIMEOUT);
+            rt::sleep(GATE_RENEWAL_INTERVAL).await;
+        }
+    }
+
+    async fn handle_refresh(self: Arc<Self>, trigger: RefreshTrigger) -> Result<(), ProtocolError> {
+        self.refresh().await?;
+        match trigger {
+            RefreshTrigger::Hint => self.await_local_enforcement().await,
+            RefreshTrigger::Poll => self.save_uses(),
+        }
+        Ok(())
+    }
+}

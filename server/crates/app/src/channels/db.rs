@@ -1,0 +1,21 @@
+//! Deletes a channel from the tables of all features.
+
+use crate::attachments;
+use crate::mqtt::db::{retained, session_queue};
+use crate::paging::{alerts, monitors};
+use hubbub_store::messages::channels;
+use hubbub_store::{Error, Transaction, queue};
+
+/// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and
+/// monitor. Keeps the jobs that notify an already paged target that an alert was resolved.
+pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
+    // This takes the hub lock, which must precede the locks on the usage counters.
+    channels::delete(sql, name)?;
+    retained::delete(sql, name)?;
+    session_queue::release_channel_usage(sql, name)?;
+    let resolutions = alerts::db::pending_resolutions(sql, name)?;
+    queue::delete_by_channel(sql, name, &resolutions)?;
+    alerts::db::delete_by_channel(sql, name)?;
+    monitors::db::delete(sql, name)?;
+    attachments::db::delete_by_channel(sql, name)
+}

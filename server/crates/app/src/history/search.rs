@@ -1,0 +1,172 @@
+//! The `search` command: full-text search in the stored messages that the caller may read.
+//!
+//! The store searches in steps of bounded work, and where a step ends depends on all messages,
+//! including hidden ones. A client must not see that, so the command runs steps until its page is
+//! full or no messages remain. The queries of other tenants can run between the steps.
+
+use super::page::message_bytes;
+use crate::context::lists::truncate_rows;
+use crate::context::{OwnedCall, Result, SqlResult, parse_time};
+use hubbub_shared::clock;
+use hubbub_shared::message::id::{MessageId, Position};
+use hubbub_shared::names::direct::is_direct_channel;
+use hubbub_shared::names::{Pattern, is_system_channel, quote};
+use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::MAX_SEARCH_RESULTS;
+use hubbub_shared::protocol::reply::{Reply, SearchReply};
+use hubbub_store::ALL_CHANNELS;
+use hubbub_store::Reader;
+use hubbub_store::messages::search::{self, Phrases, SearchQuery};
+use std::sync::Arc;
+
+/// The number of messages in a page, unless the caller gives a `limit`.
+const DEFAULT_LIMIT: usize = 20;
+
+pub(crate) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
+    let server = &call.server;
+    let mut request = SearchRequest::parse(&call.command(), clock::unix_ms())?;
+    if let Some(channel) = request.channel() {
+        call.authorize(Permission::Read, channel)?;
+    }
+
+    let channel = request.channel().unwrap_or(ALL_CHANNELS).to_owned();
+    // Older matches remain useful if the newest messages cannot be saved.
+    let flushed = server.conversations.flush_channels(vec![channel]).await;
+
+    // The reply must fit into the client's outbox.
+    let max_bytes = server.hub.limits.max_queue / 4;
+    let mut messages = Vec::new();
+    let next = loop {
+        // One more match shows whether there is a next page.
+        let wanted = request.limit + 1 - messages.len();
+        let step = call.query(move |reader, call| {
+            Ok((request.run(reader, call, wanted, max_bytes)?, request))
+        });
+        let found;
+        (found, request) = step.await?;
+        messages.extend(found.messages);
+        // The caller may have lost permissions in the meantime.
+        messages.retain(|message| call.may(Permission::Read, &message.channel));
+
+        let max_bytes = max_bytes.max(messages.first().map_or(0, message_bytes));
+        if truncate_rows(&mut messages, request.limit, max_bytes, message_bytes) {
+            break messages.last().and_then(|oldest| oldest.id);
+        }
+        match found.next {
+            Some(before) if !call.client.is_closed() => request.before = before,
+            _ => break None,
+        }
+    };
+    Ok(Reply::Search(SearchReply {
+        messages,
+        next,
+        incomplete: flushed.is_err(),
+    }))
+}
+
+/// The arguments of a search.
+struct SearchRequest {
+    phrases: Phrases,
+    pattern: Option<Pattern>,
+    from: Option<String>,
+    /// The exclusive bounds on message ids.
+    after: MessageId,
+    before: MessageId,
+    limit: usize,
+}
+
+impl SearchRequest {
+    fn parse(command: &Command<'_>, now_ms: i64) -> Result<SearchRequest> {
+        let limit = match command.number("limit")? {
+            None => DEFAULT_LIMIT,
+            Some(0) => return Err(ProtocolError::bad_argument("limit must be at least 1")),
+            Some(limit) => limit.min(MAX_SEARCH_RESULTS as u64) as usize,
+        };
+        let pattern = command.text("channel")?;
+        Ok(Self {
+            phrases: Phrases::parse(&command.required("text")?)?,
+            pattern: pattern.map(|text| Pattern::parse(&text)).transpose()?,
+            from: command.text("from")?.map(String::from),
+            after: parse_bound(command, "since", now_ms, MessageId::last_before)?
+                .unwrap_or_default(),
+            before: parse_bound(command, "before", now_ms, MessageId::first_at)?
+                .unwrap_or(MessageId::durable(Position::MAX)),
+            limit,
+        })
+    }
+
+    /// Returns the channel, if the search is limited to one.
+    fn channel(&self) -> Option<&str> {
+        let pattern = self.pattern.as_ref()?;
+        (!pattern.has_wildcards()).then_some(pattern.as_str())
+    }
+
+    /// Returns `true` if the search covers `channel`. Apart from direct conversations, the hub's
+    /// own channels must be asked for.
+    fn covers(&self, channel: &str) -> bool {
+        match &self.pattern {
+            Some(pattern) => pattern.matches(channel),
+            None => !is_system_channel(channel) || is_direct_channel(channel),
+        }
+    }
+
+    fn run(
+        &self,
+        reader: &mut dyn Reader,
+        call: &OwnedCall,
+        max_messages: usize,
+        max_bytes: usize,
+    ) -> SqlResult<SearchReply> {
+        let is_hidden = |channel: &str| {
+            self.channel().is_none() && call.server.access.hides_push_topic(call.login(), channel)
+        };
+        let query = SearchQuery {
+            phrases: &self.phrases,
+            from: self.from.as_deref(),
+            channel: self.channel(),
+            accept: &|channel| {
+                self.covers(channel) && !is_hidden(channel) && call.may(Permission::Read, channel)
+            },
+            after: self.after,
+            before: self.before,
+            max_messages,
+            max_bytes,
+        };
+        let matches = search::find(reader, &query)?;
+
+        let newest_first = matches.page.iter().rev();
+        Ok(SearchReply {
+            messages: newest_first
+                .filter_map(|(channel, record)| {
+                    hubbub_store::messages::convert::to_message(channel, &record)
+                })
+                .collect(),
+            next: matches.next,
+            incomplete: false,
+        })
+    }
+}
+
+/// Parses the argument `name`, which is a message id, a time or an age. `to_id` converts Unix
+/// milliseconds to a bound on ids.
+fn parse_bound(
+    command: &Command<'_>,
+    name: &str,
+    now_ms: i64,
+    to_id: fn(i64) -> MessageId,
+) -> Result<Option<MessageId>> {
+    let Some(text) = command.text(name)? else {
+        return Ok(None);
+    };
+    let id = text.parse().ok();
+    let id = id.or_else(|| parse_time(&text, now_ms, -1).map(to_id));
+    id.map(Some).ok_or_else(|| {
+        ProtocolError::bad_argument(format!(
+            "{name} must be a message id, a time such as 2026-05-01T09:30:00Z, or an age such as \
+             10m, not {}",
+            quote(&text)
+        ))
+    })
+}

@@ -1,0 +1,567 @@
+//! The `alert` and `alerts` commands.
+//!
+//! `alert` is a convenience: it composes a message with the `alert` header, publishes it, and
+//! replies with the alert's new state.
+
+use super::clock::elapsed_ms;
+use super::db::{self, Alert, AlertId};
+use super::escalation::Pager;
+use super::transition::{self, key_of, normalize_key};
+use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, optional_pattern};
+use crate::paging::delivery::{DeliveryTable, Skip, Wakeups, ack_denial, respond_permission};
+use crate::paging::oncall::coverage::Coverage;
+use crate::paging::timers::{self, HubMessage, alert_item};
+use crate::paging::{arguments, lists};
+use crate::publish::parse_headers;
+use crate::publish::submission::PublishFuture;
+use futures::future::try_join_all;
+use hubbub_broker::TurnContext;
+use hubbub_broker::quota::Tenant;
+use hubbub_net::logging::audit::Actor;
+use hubbub_shared::clock;
+use hubbub_shared::message::alert::{self as header, AlertState};
+use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::names::{ClientName, HUB_ALERTS, Pattern, quote, strip_hash};
+use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::delivery::{
+    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, PagingStatus, SkipInfo,
+};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::{Sql, lock_hub, snapshot};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The length to which lists shorten the text of an alert, in bytes.
+const LIST_TEXT_BYTES: usize = 300;
+/// The number of notifications that the timeline of an alert shows.
+const TIMELINE_ROWS: usize = 200;
+
+/// Identifies one occurrence of an alert.
+#[derive(Clone)]
+enum AlertRef {
+    Id(AlertId),
+    /// The latest occurrence with this channel and key.
+    Key(String, String),
+}
+
+impl AlertRef {
+    /// Refers to an alert by a key as a user has entered it.
+    fn key(channel: &str, key: &str) -> AlertRef {
+        AlertRef::Key(channel.to_owned(), normalize_key(key).into_owned())
+    }
+
+    /// Reads the occurrence, if it exists.
+    fn find(&self, sql: &mut dyn Sql) -> SqlResult<Option<Alert>> {
+        match self {
+            Self::Id(id) => db::get(sql, *id),
+            Self::Key(channel, key) => db::latest(sql, channel, key),
+        }
+    }
+}
+
+/// Describes an alert with its timeline. If the caller may only publish to the channel, the content
+/// and the recipients are omitted.
+fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
+    let table = call.server.delivery.table();
+    let retries = db::next_retries(sql, &[alert.id])?;
+    let mut info = describe(alert, &table, &retries, usize::MAX);
+    info.successor_id = db::successor(sql, alert)?.map(|it| it.id as u64);
+    if !call.may(Permission::Read, &alert.channel) {
+        (info.title, info.text) = (None, String::new());
+        return Ok(info);
+    }
+
+    let skips = Skip::all(alert).into_iter();
+    info.skipped.extend(skips.map(|skip| SkipInfo {
+        recipient: skip.recipient,
+        obstacle: skip.obstacle,
+        at: lists::time(skip.at_ms),
+    }));
+    for delivery in db::deliveries(sql, alert.id, TIMELINE_ROWS)? {
+        let details = delivery.details;
+        let person = details.person.as_deref();
+        let shows_error = call.is_admin() || person.is_some_and(|name| call.is_own_account(name));
+        info.deliveries.push(DeliveryInfo {
+            destination: details.destination as u64,
+            policy: details.policy,
+            kind: details.kind,
+            reason: details.reason,
+            state: delivery.state,
+            queued_at: lists::time(delivery.queued_ms),
+            updated_at: lists::time(delivery.updated_ms),
+            attempts: delivery.attempts,
+            error: if shows_error { delivery.error } else { None },
+            person: details.person,
+        });
+    }
+    Ok(info)
+}
+
+/// Describes an alert without its timeline. The text is shortened to `max_text_bytes`.
+pub(crate) fn describe(
+    alert: &Alert,
+    table: &DeliveryTable,
+    retries: &HashMap<AlertId, i64>,
+    max_text_bytes: usize,
+) -> AlertInfo {
+    let text = alert.payload().to_text();
+    let end = text.floor_char_boundary(max_text_bytes);
+    let ellipsis = if end < text.len() { "…" } else { "" };
+    let silence = match alert.resolved_ms {
+        Some(_) => None,
+        None => table.silence(&alert.channel, clock::unix_ms()),
+    };
+    // A new silence applies before the alert's timer has noticed it.
+    let paging = alert.paging.map(|paging| match silence {
+        Some(silence) => (PagingStatus::Silenced, silence.until_ms),
+        None => paging,
+    });
+    let news_ms = transition::deferred_news_ms(alert);
+    let next_page_ms = match paging {
+        Some((PagingStatus::Active, at_ms)) => {
+            let retry_ms = retries.get(&alert.id).copied();
+            [Some(at_ms), news_ms, retry_ms].into_iter().flatten().min()
+        }
+        Some((status, at_ms)) if status.has_next_page() => Some(at_ms),
+        _ => None,
+    };
+    let reopening_ms = match alert.state() {
+        AlertState::Acked => alert.acked_until_ms.into_iter().chain(news_ms).min(),
+        _ => None,
+    };
+    let now_ms = clock::unix_ms();
+    let policy = table.policy_of(alert, now_ms);
+    let last_step = policy.and_then(|it| it.steps.last());
+    let last_step_ms = last_step.map(|it| it.after_s as i64 * 1000);
+    let can_escalate = alert.is_unresolved()
+        && silence.is_none()
+        && last_step_ms > Some(elapsed_ms(alert, now_ms).unwrap_or(0));
+    AlertInfo {
+        id: alert.id as u64,
+        channel: alert.channel.clone(),
+        key: alert.key.clone(),
+        state: alert.state(),
+        title: alert.headers().get("title").map(Into::into),
+        text: format!("{}{ellipsis}", &text[..end]),
+        priority: alert.priority,
+        count: alert.open_count,
+        opened_by: alert.opened_by.clone(),
+        opened_at: lists::time(alert.opened_ms),
+        escalated_by: alert.escalated_by.clone(),
+        escalated_at: alert.escalated_ms.map(lists::time),
+        acked_by: alert.acked_by.clone(),
+        acked_at: alert.acked_ms.map(lists::time),
+        acked_until: reopening_ms.map(lists::time),
+        resolved_by: alert.resolved_by.clone(),
+        resolved_at: alert.resolved_ms.map(lists::time),
+        silenced_until: silence.map(|silence| lists::time(silence.until_ms)),
+        silenced_by: silence.map(|silence| silence.author.clone()),
+        paging: paging.map(|(status, _)| status),
+        next_page_at: next_page_ms.map(lists::time),
+        can_escalate,
+        policy: paging.and(policy).map(|policy| policy.name.clone()),
+        successor_id: None,
+        deliveries: Vec::new(),
+        skipped: Vec::new(),
+    }
+}
+
+pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
+    // Opening one of the hub's own alerts is refused like any publish to their channel.
+    let channel = if strip_hash(&call.command().required("channel")?) == HUB_ALERTS {
+        HUB_ALERTS.to_owned()
+    } else {
+        arguments::channel(&call.command())?
+    };
+    let actions = ["open", "ack", "escalate", "resolve"];
+    match call.command().choice("action", &actions)? {
+        Some("open") => open(call, channel).await,
+        Some("ack") => change(call, channel, AlertState::Acked).await,
+        Some("escalate") => escalate(call, channel).await,
+        _ => change(call, channel, AlertState::Resolved).await,
+    }
+}
+
+/// Lists alerts, or shows one with its timeline.
+pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
+    let pattern = optional_pattern(command, "match")?;
+    let states: &[bool] = match command.choice("state", &["unresolved", "resolved", "all"])? {
+        Some("resolved") => &[true],
+        Some("all") => &[false, true],
+        _ => &[false],
+    };
+    let selector = match (command.number("alert_id")?, command.text("key")?, &pattern) {
+        (Some(id), ..) => Some(AlertRef::Id(id as AlertId)),
+        (None, Some(key), Some(channel)) if !channel.has_wildcards() => {
+            Some(AlertRef::key(channel.as_str(), &key))
+        }
+        (None, Some(_), _) => {
+            let message = "a key requires one channel, as in: alerts ops db1-disk";
+            return Err(ProtocolError::bad_argument(message));
+        }
+        (None, None, _) => None,
+    };
+
+    let max_bytes = lists::max_bytes(&call.caller)?;
+    let read = call.query(move |sql, call| {
+        let mut alerts = snapshot(sql, |sql| match &selector {
+            Some(selector) => show(sql, call, selector).map(Vec::from_iter),
+            None => list(sql, call, pattern.as_ref(), states),
+        })?;
+        let truncated = lists::truncate(&mut alerts, max_bytes);
+        Ok(AlertsReply { alerts, truncated })
+    });
+    read.await.map(Reply::Alerts)
+}
+
+fn show(sql: &mut dyn Sql, call: &OwnedCall, selector: &AlertRef) -> SqlResult<Option<AlertInfo>> {
+    let Some(alert) = selector.find(sql)? else {
+        return Ok(None);
+    };
+    if !call.may(Permission::Read, &alert.channel) && !call.may(Permission::Write, &alert.channel) {
+        return Ok(None);
+    }
+    describe_fully(sql, call, &alert).map(Some)
+}
+
+/// Lists the readable alerts. `states` holds, for each kind to list, whether it is resolved.
+fn list(
+    sql: &mut dyn Sql,
+    call: &OwnedCall,
+    pattern: Option<&Pattern>,
+    states: &[bool],
+) -> SqlResult<Vec<AlertInfo>> {
+    let accept = |channel: &str| {
+        pattern.is_none_or(|pattern| pattern.matches(channel))
+            && call.may(Permission::Read, channel)
+    };
+    let mut ids = Vec::new();
+    for is_resolved in states {
+        let room = lists::READ_ROWS - ids.len();
+        ids.extend(db::newest(sql, *is_resolved, room, accept)?);
+    }
+
+    let table = call.server.delivery.table();
+    let alerts = db::load(sql, &ids)?;
+    let retries = db::next_retries(sql, &ids)?;
+    Ok(alerts
+        .iter()
+        .map(|alert| describe(alert, &table, &retries, LIST_TEXT_BYTES))
+        .collect())
+}
+
+async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
+    let command = &call.command();
+    let text = command.required("text")?;
+    let headers = open_headers(&call.caller, command)?;
+    let message = ItemBuf::text(text, headers);
+
+    let selector = AlertRef::Key(channel.clone(), key_of(&message.item()));
+    let OwnedCall { server, caller, .. } = &*call;
+    let published = call.turn(|turn| {
+        let message = server.authorize_message(caller, &channel, &message, turn.now)?;
+        server.publish_message(message, turn)
+    })?;
+    reply_after(&call, published, selector, AlertState::Open).await
+}
+
+fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a>> {
+    if command.value("for").is_some() {
+        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
+    }
+
+    let mut headers = parse_headers(caller, command)?;
+    headers.set(header::STATE, AlertState::Open.as_str());
+    for (argument, name) in [("key", header::KEY), ("title", "title")] {
+        if let Some(value) = command.text(argument)? {
+            headers.set(name, &value);
+        }
+    }
+    if let Some(priority) = arguments::priority(command)? {
+        headers.set("priority", &priority.to_string());
+    }
+    Ok(headers)
+}
+
+/// Returns the alert that a command names, if the caller may put it into `state`.
+async fn find_authorized(
+    call: &Arc<OwnedCall>,
+    channel: String,
+    state: AlertState,
+) -> Result<Alert> {
+    let command = &call.command();
+    let authorize = |permission| call.authorize(permission, &channel);
+    // A reader may acknowledge an alert that has paged them, which is checked below.
+    if state == AlertState::Resolved || authorize(Permission::Read).is_err() {
+        authorize(respond_permission(&channel))?;
+    }
+
+    let key = command.text("key")?.or(command.text("text")?);
+    let selector = match command.number("alert_id")? {
+        Some(id) => Some(AlertRef::Id(id as AlertId)),
+        None => key.map(|key| AlertRef::key(&channel, key.trim())),
+    };
+
+    let find = call.query(move |sql, call| {
+        let alert = find_to_change(sql, &channel, selector.as_ref(), state)?;
+        match ack_denial(sql, &call.server.access, call.login(), &alert)? {
+            Some(denial) => Err(denial.into()),
+            None => Ok(alert),
+        }
+    });
+    find.await
+}
+
+/// Acknowledges or resolves an alert.
+async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Result<Reply> {
+    let ack_for_s = arguments::seconds(&call.command(), "for", Duration::from_secs(1))?;
+    if ack_for_s.is_some() && state == AlertState::Resolved {
+        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
+    }
+    let alert = find_authorized(&call, channel, state).await?;
+    if ack_for_s.is_some() {
+        charge_snooze(&call, &alert)?;
+    }
+    let change = AlertChange {
+        tenant: call.tenant(),
+        state,
+        ack_for_s,
+        from: call.caller.name.clone(),
+        by: call.caller.actor(),
+    };
+    let published = call.turn(|turn| call.server.change_alert(&alert, change, turn))?;
+    reply_after(&call, published, AlertRef::Id(alert.id), state).await
+}
+
+/// Starts the next step of an alert's policy now. An acknowledged alert reopens.
+async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
+    if call.command().value("for").is_some() {
+        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
+    }
+    // Require read access, so that a token that may only publish cannot skip the steps' delays.
+    call.authorize(Permission::Read, &channel)?;
+    let alert = find_authorized(&call, channel, AlertState::Acked).await?;
+    let table = call.server.delivery.table();
+    if table.silence(&alert.channel, clock::unix_ms()).is_some() {
+        let message = "the alert's channel is silenced; lift the silence first";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    if alert.state() == AlertState::Acked {
+        charge_snooze(&call, &alert)?;
+    }
+
+    let seen = alert.clone();
+    let write = call.transact(move |sql, call| {
+        lock_hub(sql)?;
+        let delivery = &call.server.delivery;
+        let table = delivery.current_table(sql)?;
+        let mut wakeups = Wakeups::default();
+        let mut pager = Pager::new(sql, delivery, &table, &mut wakeups)?;
+        Ok((pager.escalate(&seen, &call.caller.actor().name)?, wakeups))
+    });
+    let (is_escalated, wakeups) = write.await?;
+    if !is_escalated {
+        return Err(ProtocolError::bad_argument(match alert.state() {
+            AlertState::Resolved => "the alert has been resolved",
+            _ => "no later step of the alert's policy can reach anybody",
+        }));
+    }
+    call.server.delivery.wake(wakeups);
+    let object = format!("alert/{}/{}", alert.channel, alert.id);
+    call.audit(&object, "escalated");
+
+    // Its timer would reopen an acknowledged alert too, but not in time for the reply.
+    let reopening = timers::reopening(&alert);
+    let published = call.turn(|turn| call.server.publish_hub_message(reopening, turn))?;
+    call.commit(published).await?;
+    reply_with(&call, AlertRef::Id(alert.id), 0, |_| true).await
+}
+
+/// Resolves the alerts with these `ids` on behalf of a caller who may delete their channel.
+///
+/// # Errors
+/// `storage` if the database fails. Some of the alerts may have been resolved.
+pub(crate) async fn resolve_all(call: &Arc<OwnedCall>, ids: &[AlertId]) -> Result<()> {
+    const BATCH: usize = 100;
+    for ids in ids.chunks(BATCH).map(<[_]>::to_vec) {
+        let alerts = call.query(move |sql, _| db::load(sql, &ids)).await?;
+        let published: Result<Vec<_>> = call.turn(|turn| {
+            alerts
+                .iter()
+                .map(|alert| resolution_for_deletion(call, alert))
+                .map(|message| call.server.publish_hub_message(message, turn))
+                .collect()
+        });
+        try_join_all(published?).await?;
+    }
+    Ok(())
+}
+
+/// Returns the message that resolves an alert because the caller deletes its channel.
+fn resolution_for_deletion(call: &OwnedCall, alert: &Alert) -> HubMessage {
+    let mut title = "the channel is being deleted".to_owned();
+    let mut item = alert_item(AlertState::Resolved, format!("Resolved, because {title}"));
+    if let Some(own) = alert.headers().get("title") {
+        title += &format!(": {own}");
+    }
+    item.headers.set(header::KEY, &alert.key);
+    item.headers.set("title", &title);
+
+    let reload = transition::reloader(alert);
+    let mut message = HubMessage::new(&alert.channel, item, move |sql| {
+        Ok(reload(sql)?.is_some_and(|alert| alert.is_unresolved()))
+    });
+    message.author.actor = Some(call.caller.actor());
+    message
+}
+
+/// Charges a caller without write access for the two messages of a snooze: the temporary
+/// acknowledgment and the reopening. Without this quota, repeated snoozes could evict the channel's
+/// history. Fails with `too-many`.
+fn charge_snooze(call: &OwnedCall, alert: &Alert) -> Result<()> {
+    if call.may(respond_permission(&alert.channel), &alert.channel) {
+        return Ok(());
+    }
+    let account = call.caller.principal().namespace();
+    let bytes = 2 * transition::message_bytes(alert) as u64;
+    let quota = &call.server.snooze_quota;
+    if quota.consume(&account, bytes, clock::now()) {
+        return Ok(());
+    }
+    let message = "you have snoozed too often today; acknowledge the alert without a duration";
+    Err(ProtocolError::new(Code::TooMany, message))
+}
+
+/// Returns the alert of `channel` that `selector` names, or else its only unresolved one. An
+/// acknowledgment ignores the acknowledged alerts if there is an open one. Fails with
+/// `bad-argument` unless exactly one alert is found.
+fn find_to_change(
+    sql: &mut dyn Sql,
+    channel: &str,
+    selector: Option<&AlertRef>,
+    state: AlertState,
+) -> SqlResult<Alert> {
+    let mut found = match selector {
+        Some(selector) => {
+            Vec::from_iter(selector.find(sql)?.filter(|alert| alert.channel == channel))
+        }
+        None => db::unresolved_in(sql, channel, 2)?,
+    };
+    if state == AlertState::Acked && found.first().is_some_and(|it| it.acked_ms.is_none()) {
+        found.retain(|alert| alert.acked_ms.is_none());
+    }
+    let problem = match (found.len(), selector) {
+        (1, _) => return Ok(found.swap_remove(0)),
+        (0, Some(AlertRef::Key(_, key))) => format!("no alert with the key {}", quote(key)),
+        (0, Some(AlertRef::Id(id))) => format!("no alert with the id {id}"),
+        (0, None) => "no unresolved alert".to_owned(),
+        _ => "several unresolved alerts, so name one by its key".to_owned(),
+    };
+    Err(ProtocolError::bad_argument(format!(
+        "the channel {channel} has {problem}; the alerts command lists each alert's channel and key"
+    ))
+    .into())
+}
+
+/// Replies with the state of an alert, once the message that requests `state` is committed.
+async fn reply_after(
+    call: &Arc<OwnedCall>,
+    published: PublishFuture,
+    selector: AlertRef,
+    state: AlertState,
+) -> Result<Reply> {
+    let published = call.commit(published).await?;
+    let message_id = published.map(|published| published.first_id.to_string());
+    let receivers = published.map_or(0, |published| published.receivers);
+    // An `open` message is a duplicate unless it has paged, in which case the alert stores its ID.
+    let has_changed = move |alert: &Alert| {
+        message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id)
+    };
+    reply_with(call, selector, receivers, has_changed).await
+}
+
+/// Replies with the current state of an alert, whose message was queued to `receivers` subscribers.
+async fn reply_with(
+    call: &Arc<OwnedCall>,
+    selector: AlertRef,
+    receivers: u64,
+    has_changed: impl FnOnce(&Alert) -> bool + Send + 'static,
+) -> Result<Reply> {
+    let read = call.query(move |sql, call| {
+        let Some(alert) = selector.find(sql)? else {
+            return Ok(None);
+        };
+        let table = call.server.delivery.table();
+        let access = &call.server.access;
+        let now_ms = clock::unix_ms();
+        Ok(Some(AlertReply {
+            duplicate: !has_changed(&alert),
+            targets: Coverage::new(&table, access)
+                .notified(&alert.channel, alert.priority, now_ms)
+                .len() as u64,
+            subscribers: receivers,
+            alert: describe_fully(sql, call, &alert)?,
+        }))
+    });
+    let deleted = || ProtocolError::bad_argument("the alert was deleted concurrently");
+    Ok(Reply::Alert(Box::new(read.await?.ok_or_else(deleted)?)))
+}
+
+/// Returns the text of a message in which `by` acknowledges or resolves an alert.
+pub(crate) fn change_text(alert: &Alert, state: AlertState, by: &str) -> String {
+    let prefix = transition::change_prefix(state);
+    format!("{prefix}{by}: {}", alert.payload().to_text())
+}
+
+/// An acknowledgment or a resolution that has been authorized.
+#[derive(Clone)]
+pub(crate) struct AlertChange {
+    /// The tenant whose rate limit is charged for the bytes of the message.
+    pub tenant: Tenant,
+    pub state: AlertState,
+    /// How long an acknowledgment lasts, in seconds.
+    pub ack_for_s: Option<u64>,
+    /// The publisher of the message.
+    pub from: ClientName,
+    /// The author that the alert and the audit log record.
+    pub by: Actor,
+}
+
+impl Server {
+    /// Publishes the message that acknowledges or resolves one occurrence of an alert. The future
+    /// resolves to `None` if that would have no effect.
+    pub(crate) fn change_alert(
+        &self,
+        alert: &Alert,
+        change: AlertChange,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
+        // In clients, this message replaces the one that opened the alert, so it repeats the text.
+        let text = change_text(alert, change.state, &change.by.name);
+        let mut item = alert_item(change.state, text);
+        item.headers.set(header::KEY, &alert.key);
+        if let Some(seconds) = change.ack_for_s {
+            item.headers.set(header::ACK_FOR, &format!("{seconds}s"));
+        }
+        self.quotas
+            .charge(change.tenant, 0, item.byte_len(), turn.now.instant);
+
+        let reload = transition::reloader(alert);
+        let changes_acked = change.state == AlertState::Resolved || change.ack_for_s.is_some();
+        let mut message = HubMessage::new(&alert.channel, item, move |sql| {
+            Ok(match reload(sql)?.map(|alert| alert.state()) {
+                Some(AlertState::Open) => true,
+                Some(AlertState::Acked) => changes_acked,
+                Some(AlertState::Resolved) | None => false,
+            })
+        });
+        message.from = change.from;
+        message.author.tenant = Some(change.tenant);
+        message.author.actor = Some(change.by);
+        self.publish_hub_message(message, turn)
+    }
+}

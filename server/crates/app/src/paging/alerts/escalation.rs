@@ -1,0 +1,748 @@
+//! Creates the notifications about an alert: first pages, escalations, repeats and follow-ups.
+//!
+//! The pages that are due are a function of the time, the current coverage and the earlier pages. The
+//! database rejects a page that a destination already has, so [`Pager::advance`] can run at any time
+//! and on any server.
+
+use super::db::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
+use super::{clock, reminder, transition};
+use crate::paging::delivery::db::destinations::{self, MAX_PAGE_PAUSE};
+use crate::paging::delivery::job::{
+    AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
+};
+use crate::paging::delivery::{DeliveryService, DeliveryTable, Destination, Skip, Wakeups};
+use crate::paging::health::liveness;
+use crate::paging::monitors;
+use crate::paging::oncall::coverage::{Coverage, Reach, StepCoverage, paged_destinations};
+use crate::paging::oncall::policy::Policy;
+use crate::queues::job::Envelope;
+use hubbub_auth::AccessControl;
+use hubbub_broker::Item;
+use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::conversation::PageEvent;
+use hubbub_shared::protocol::delivery::{DeliveryReason, PagingStatus};
+use hubbub_shared::protocol::limits::{MIN_PAID_PAGE_INTERVAL, RESOLVED_ALERT_TTL};
+use hubbub_shared::protocol::oncall::Obstacle;
+use hubbub_store::queue::{self, Job, NewJob};
+use hubbub_store::{Error, Transaction};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// How far ahead the timer of an alert is set if nothing is pending.
+const IDLE_MS: i64 = 86_400_000;
+/// How often an open alert checks whether the ban of a recipient has expired.
+const BAN_RECHECK_MS: i64 = 60_000;
+/// The bounds of the interval of repeats, unless a policy sets it. It doubles with each repeat.
+const MIN_REPEAT_MS: i64 = 300_000;
+const MAX_REPEAT_MS: i64 = 3_600_000;
+/// An alert that returns to a policy this soon after its last page continues its escalation.
+const FLAPPING_MS: i64 = 3_600_000;
+/// From this priority on, an alert that all recipients filter out has the status "pages nobody"
+/// instead of "below priority".
+const MUST_PAGE_PRIORITY: u8 = 4;
+/// The steps under which follow-ups are recorded. Pages have non-negative steps.
+const ACKED_STEP: i64 = -1;
+const RESOLVED_STEP: i64 = -2;
+/// The number of repeats and of notifications from earlier rounds that an alert's timeline retains.
+const RETAINED_DELIVERIES: usize = 200;
+/// The longest summary of an alert in a [`PageEvent`].
+const MAX_SUMMARY_BYTES: usize = 300;
+/// The priority of a notification that needs no action, so that it makes no sound.
+const FOLLOW_UP_PRIORITY: &str = "2";
+
+/// A transaction that holds the hub lock, and the state that it needs to create notifications.
+pub(crate) struct Pager<'a> {
+    pub sql: &'a mut dyn Transaction,
+    pub table: &'a DeliveryTable,
+    pub access: &'a Arc<AccessControl>,
+    /// The database time, in milliseconds since the Unix epoch.
+    pub now_ms: i64,
+    pub wakeups: &'a mut Wakeups,
+    /// See [`DeliveryService::available_since_ms`].
+    available_since_ms: i64,
+}
+
+/// The next page and the next timer of an open alert, in milliseconds since the Unix epoch.
+#[derive(Default)]
+struct Plan {
+    /// The status with the time of the next page. An active page takes precedence over one that a
+    /// silence or quiet hours delay.
+    page: Option<(PagingStatus, i64)>,
+    /// The time of the next event of any kind.
+    timer_ms: Option<i64>,
+    /// Whether somebody would be paged if the priority were higher.
+    is_below_priority: bool,
+}
+
+impl Plan {
+    fn wake_at(&mut self, at_ms: i64) {
+        self.timer_ms = Some(self.timer_ms.map_or(at_ms, |timer_ms| timer_ms.min(at_ms)));
+    }
+
+    fn page_at(&mut self, status: PagingStatus, at_ms: i64) {
+        let rank = |(status, at_ms): (PagingStatus, i64)| (status != PagingStatus::Active, at_ms);
+        let page = (status, at_ms);
+        if self.page.is_none_or(|next| rank(page) < rank(next)) {
+            self.page = Some(page);
+        }
+        self.wake_at(at_ms);
+    }
+
+    /// Returns the new value of [`Alert::paging`].
+    fn status(&self, alert: &Alert, now_ms: i64) -> (PagingStatus, i64) {
+        let status = match self.page {
+            Some(page) => return page,
+            None if self.is_below_priority && alert.priority < MUST_PAGE_PRIORITY => {
+                PagingStatus::BelowPriority
+            }
+            None => PagingStatus::Nobody,
+        };
+        match alert.paging {
+            Some((previous, since_ms)) if previous == status => (status, since_ms),
+            _ => (status, now_ms),
+        }
+    }
+}
+
+/// Why a notification is created now.
+#[derive(Clone, Copy)]
+enum Context<'a> {
+    /// A page is due. It `is_early` if the step before its own reaches nobody.
+    Page { is_early: bool },
+    /// This message, by this author, has acknowledged or resolved the alert.
+    FollowUp(MessageId, &'a str),
+}
+
+/// The progress of one call of [`Pager::page`].
+#[derive(Default)]
+struct Round {
+    /// The time at which the escalation clock read zero.
+    since_ms: i64,
+    /// The pages of each address, by its fingerprint.
+    pages: HashMap<String, PageSummary>,
+    /// The accounts that this call has paged or skipped. Their open clients show the page.
+    people: BTreeSet<Box<str>>,
+    plan: Plan,
+}
+
+impl<'a> Pager<'a> {
+    /// Creates a pager. `table` must be current in the transaction `sql`.
+    pub(crate) fn new(
+        sql: &'a mut dyn Transaction,
+        service: &'a DeliveryService,
+        table: &'a DeliveryTable,
+        wakeups: &'a mut Wakeups,
+    ) -> Result<Pager<'a>, Error> {
+        Ok(Pager {
+            now_ms: hubbub_store::now_ms(sql)?,
+            sql,
+            table,
+            access: &service.access,
+            wakeups,
+            available_since_ms: service.available_since_ms.load(Ordering::Relaxed),
+        })
+    }
+
+    /// Creates the pages that are due for an alert, if it is open, and sets its timer to the next
+    /// event in any state.
+    pub(crate) fn advance(&mut self, alert: &mut Alert) -> Result<(), Error> {
+        let skipped = alert.skipped.clone();
+        let (paging, next_ms) = match alert.state() {
+            AlertState::Open => {
+                let plan = self.page(alert)?;
+                (Some(plan.status(alert, self.now_ms)), plan.timer_ms)
+            }
+            AlertState::Acked => (None, alert.acked_until_ms.or(reminder::due_ms(alert))),
+            AlertState::Resolved => (None, Some(expiry_ms(alert))),
+        };
+        if std::mem::replace(&mut alert.paging, paging) != paging || alert.skipped != skipped {
+            db::update_paging(self.sql, alert)?;
+        }
+        let news_ms = transition::deferred_news_ms(alert);
+        let next_ms = next_ms.into_iter().chain(news_ms).min();
+        if next_ms.is_some() && alert.state() != AlertState::Resolved {
+            self.wakeups.add_queue(TIMER_QUEUE);
+        }
+
+        let next_ms = next_ms.filter(|next_ms| *next_ms > self.now_ms);
+        let due_ms = match next_ms {
+            None if transition::is_reopening_due(alert, self.now_ms) => self.now_ms,
+            next_ms => next_ms.unwrap_or(self.now_ms + IDLE_MS),
+        };
+        db::set_timer(self.sql, alert.id, alert.priority, due_ms)
+    }
+
+    /// Returns the reading of an alert's [`clock`] at which its next step starts, among those that
+    /// reach somebody.
+    fn next_step_ms(&mut self, alert: &Alert) -> Result<Option<i64>, Error> {
+        let Some(policy) = self.table.policy_of(alert, self.now_ms) else {
+            return Ok(None);
+        };
+        let elapsed_ms = clock::elapsed_ms(alert, self.now_ms).unwrap_or(0);
+        let round = Round {
+            since_ms: self.now_ms - elapsed_ms,
+            pages: db::page_summaries(self.sql, alert)?,
+            ..Round::default()
+        };
+        let steps = self.cover(policy, alert, &round)?;
+        let reaching = steps.iter().filter(|step| step.reaches_anybody());
+        let starts = reaching.map(|step| step.starts_s as i64 * 1000);
+        Ok(starts.filter(|start_ms| *start_ms > elapsed_ms).min())
+    }
+
+    /// Starts the step that follows those which had started when `seen` was read, on behalf of `by`.
+    /// Returns `false` if there is none, or the alert has been resolved or deleted.
+    ///
+    /// An acknowledgment expires, so the step starts once the alert has been reopened.
+    pub(crate) fn escalate(&mut self, seen: &Alert, by: &str) -> Result<bool, Error> {
+        let current = db::get(self.sql, seen.id)?.filter(Alert::is_unresolved);
+        let (Some(mut alert), Some(step_ms)) = (current, self.next_step_ms(seen)?) else {
+            return Ok(false);
+        };
+        let elapsed_ms = clock::elapsed_ms(&alert, self.now_ms).unwrap_or(0);
+        clock::set(&mut alert, step_ms.max(elapsed_ms), self.now_ms);
+        alert.escalated_by = Some(by.to_owned());
+        alert.escalated_ms = Some(self.now_ms);
+        if alert.state() == AlertState::Acked {
+            alert.acked_until_ms = alert.escalated_ms;
+        }
+        db::update(self.sql, &alert)?;
+        self.advance(&mut alert)?;
+        Ok(true)
+    }
+
+    /// Makes the steps of an alert that have started page again. The caller must store the alert.
+    pub(super) fn start_round(&mut self, alert: &mut Alert) -> Result<(), Error> {
+        alert.round += 1;
+        db::trim_deliveries(self.sql, alert.id, alert.round, RETAINED_DELIVERIES)
+    }
+
+    /// Notifies the recipients of an alert that the message `id` has acknowledged or resolved it.
+    ///
+    /// A resolution goes to every destination that has received a page, except calls and text
+    /// messages. An acknowledgment goes only to routes. Pages that are still waiting are dropped.
+    pub(super) fn follow_up(
+        &mut self,
+        alert: &Alert,
+        reason: DeliveryReason,
+        id: MessageId,
+        by: &str,
+    ) -> Result<(), Error> {
+        for paged in db::recipients(self.sql, alert.id)? {
+            let Some(destination) = self.table.get(paged.destination) else {
+                continue;
+            };
+            let is_pending = self.withdraw_page(alert, destination)?;
+            if destination.definition.is_ended
+                || destination.target.is_paid()
+                || reason == DeliveryReason::Acked && destination.source().is_none()
+                || !is_pending && !db::wants_follow_up(self.sql, alert.id, destination.id)?
+            {
+                continue;
+            }
+
+            let delivery = NewDelivery {
+                round: alert.round,
+                step: match reason {
+                    DeliveryReason::Acked => ACKED_STEP,
+                    _ => RESOLVED_STEP,
+                },
+                reason,
+                ..paged
+            };
+            self.enqueue(alert, &delivery, Context::FollowUp(id, by))?;
+        }
+        Ok(())
+    }
+
+    /// Cancels the page that is waiting on a destination, now that its alert is no longer open.
+    /// Returns `true` if a page remains, because it is being sent or the destination [wants every
+    /// page](Destination::keeps_record).
+    fn withdraw_page(&mut self, alert: &Alert, destination: &Destination) -> Result<bool, Error> {
+        let key = alert_job_key(alert.id, DeliveryReason::Opened);
+        let Some(job) = queue::get(self.sql, destination.id, &key)? else {
+            return Ok(false);
+        };
+        if job.is_leased || destination.keeps_record() {
+            if queue::expedite(self.sql, destination.id, &key, FOLLOW_UP_JOB_PRIORITY)? {
+                self.wakeups.add_destination(destination.id, 0, true);
+            }
+            return Ok(true);
+        }
+        queue::ack(self.sql, &[job.lease])?;
+        self.cancel_record(&job, None)?;
+        Ok(false)
+    }
+
+    /// Marks the notification of a job as canceled, unless its record is `reused` by a new job.
+    fn cancel_record(&mut self, job: &Job, reused: Option<i64>) -> Result<(), Error> {
+        match DeliveryJob::of(job).as_ref().and_then(DeliveryJob::alert) {
+            Some(notice) if Some(notice.record) != reused => {
+                db::cancel_delivery(self.sql, notice.record, job.attempts, None)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates the pages that are due, and plans the next ones.
+    fn page(&mut self, alert: &mut Alert) -> Result<Plan, Error> {
+        let table = self.table;
+        let now_ms = self.now_ms;
+        let mut plan = Plan::default();
+        if transition::is_looping(alert) {
+            return Ok(plan);
+        }
+        if let Some(until_ms) = self.apply_silence(alert)? {
+            plan.page_at(PagingStatus::Silenced, until_ms);
+            return Ok(plan);
+        }
+        plan.timer_ms = table.next_silence_ms(&alert.channel, now_ms);
+
+        let policy = table.policy_of(alert, now_ms);
+        let stored_clock = (alert.paging_since_ms, alert.paused_after_ms);
+        let is_new_policy = match policy {
+            Some(policy) => self.follow(alert, policy)?,
+            None => false,
+        };
+        let elapsed_ms = clock::elapsed_ms(alert, now_ms);
+        let pages = match elapsed_ms {
+            Some(_) => db::page_summaries(self.sql, alert)?,
+            None => {
+                liveness::ensure_stamp(self.sql, now_ms)?;
+                HashMap::new()
+            }
+        };
+        if pages.values().map(|pages| pages.count).sum::<usize>() > RETAINED_DELIVERIES {
+            db::trim_deliveries(self.sql, alert.id, alert.round, RETAINED_DELIVERIES)?;
+        }
+        let mut round = Round {
+            since_ms: now_ms - elapsed_ms.unwrap_or(0),
+            pages,
+            people: BTreeSet::new(),
+            plan,
+        };
+
+        if let Some(policy) = policy {
+            let steps = self.cover(policy, alert, &round)?;
+            round.since_ms += self.missed_ms(alert, &steps, round.since_ms);
+            clock::set(alert, now_ms - round.since_ms, now_ms);
+            if paged_destinations(&steps).next().is_none() {
+                // Nobody can be paged, so the clock stops. It still runs until the first step,
+                // whose delay only gives the problem time to go away.
+                let first_ms = policy.steps[0].after_s as i64 * 1000;
+                alert.paused_after_ms = Some(first_ms.max(now_ms - round.since_ms));
+            }
+            for step in &steps {
+                for reach in &step.reaches {
+                    self.page_recipient(alert, policy, step, reach, &mut round)?;
+                }
+            }
+        } else {
+            alert.paused_after_ms = elapsed_ms;
+            round.plan.is_below_priority = true;
+        }
+        if is_new_policy || stored_clock != (alert.paging_since_ms, alert.paused_after_ms) {
+            db::update(self.sql, alert)?;
+        }
+        let change_ms = table.next_change_ms(policy, &alert.channel, now_ms);
+        if change_ms < i64::MAX {
+            round.plan.wake_at(change_ms);
+        }
+        self.forward(alert, &mut round)?;
+
+        for person in round.people {
+            self.wakeups.pages.push((person, page_event(alert)));
+        }
+        Ok(round.plan)
+    }
+
+    /// Makes an alert begin at the first step of `policy`, if it has followed another policy or other
+    /// steps. Returns whether the alert has changed.
+    fn follow(&mut self, alert: &mut Alert, policy: &Policy) -> Result<bool, Error> {
+        let Some(previous) = alert.policy_digest.replace(policy.digest()) else {
+            return Ok(true);
+        };
+        if Some(&previous) == alert.policy_digest.as_ref() {
+            return Ok(false);
+        }
+        let Some(elapsed_ms) = clock::elapsed_ms(alert, self.now_ms) else {
+            return Ok(true);
+        };
+        let is_edit = previous.split(' ').next() == Some(&policy.name);
+        let since_ms = self.now_ms - FLAPPING_MS;
+        match db::last_step(self.sql, alert.id, &policy.name, since_ms)? {
+            // A priority that flaps between two policies must not keep an alert at their first steps.
+            // Each return starts at most one further step.
+            Some(reached_s) if !is_edit => {
+                let next = policy.steps.iter().find(|step| step.after_s > reached_s);
+                let next_ms = next.map_or(i64::MAX, |step| step.after_s as i64 * 1000);
+                clock::set(alert, elapsed_ms.min(next_ms), self.now_ms);
+            }
+            _ => {
+                self.start_round(alert)?;
+                db::carry_over_forwards(self.sql, alert)?;
+                clock::reset(alert);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns for how many milliseconds a step has been due, if an outage of the hub has kept it from
+    /// starting. That step starts now, and the later ones wait for it.
+    fn missed_ms(&self, alert: &Alert, steps: &[StepCoverage<'_>], since_ms: i64) -> i64 {
+        let Some((PagingStatus::Active, next_page_ms)) = alert.paging else {
+            return 0;
+        };
+        let outage = next_page_ms..self.available_since_ms.min(self.now_ms);
+        let starts = steps.iter().map(|it| since_ms + it.starts_s as i64 * 1000);
+        let missed = starts.filter(|start_ms| outage.contains(start_ms));
+        missed.min().map_or(0, |start_ms| self.now_ms - start_ms)
+    }
+
+    /// Returns the end of the silence that holds an alert, if any.
+    ///
+    /// A silence stops the escalation [`clock`]. When it ends, the steps that have started page again.
+    fn apply_silence(&mut self, alert: &mut Alert) -> Result<Option<i64>, Error> {
+        let now_ms = self.now_ms;
+        let Some(silence) = self.table.silence(&alert.channel, now_ms) else {
+            return Ok(None);
+        };
+        let is_new = !matches!(alert.paging, Some((PagingStatus::Silenced, _)));
+        if is_new && let Some(elapsed_ms) = clock::elapsed_ms(alert, now_ms) {
+            self.start_round(alert)?;
+            alert.paused_after_ms = Some(elapsed_ms);
+            db::update(self.sql, alert)?;
+        }
+        let skip = Skip {
+            recipient: silence.author.clone(),
+            obstacle: Obstacle::Silenced,
+            round: alert.round,
+            at_ms: now_ms,
+        };
+        skip.record(alert);
+        Ok(Some(silence.until_ms))
+    }
+
+    /// Returns the steps of an alert's policy. A destination counts as failing if it has failed since
+    /// shortly before the round began, or if the limit of paid pages holds back its first one.
+    fn cover(
+        &mut self,
+        policy: &'a Policy,
+        alert: &Alert,
+        round: &Round,
+    ) -> Result<Vec<StepCoverage<'a>>, Error> {
+        let mut coverage = Coverage::new(self.table, self.access);
+        let steps = coverage.steps(policy, &alert.channel, alert.priority, self.now_ms);
+        let ids: Vec<_> = paged_destinations(&steps).map(|it| it.id).collect();
+        if ids.is_empty() {
+            return Ok(steps);
+        }
+        let since_ms = round.since_ms - MAX_PAGE_PAUSE.as_millis() as i64;
+        coverage.failing = HashSet::from_iter(destinations::failing(self.sql, &ids, since_ms)?);
+        let key = alert_job_key(alert.id, DeliveryReason::Opened);
+        let soon_ms = self.now_ms + MIN_PAID_PAGE_INTERVAL.as_millis() as i64;
+        for paid in paged_destinations(&steps).filter(|it| it.target.is_paid()) {
+            let pages = round.pages.get(&paid.definition.fingerprint);
+            if pages.is_some_and(|pages| pages.count == 1)
+                && queue::get(self.sql, paid.id, &key)?.is_some_and(|job| job.due_ms > soon_ms)
+            {
+                coverage.failing.insert(paid.id);
+            }
+        }
+        if coverage.failing.is_empty() {
+            return Ok(steps);
+        }
+        Ok(coverage.steps(policy, &alert.channel, alert.priority, self.now_ms))
+    }
+
+    /// Creates the pages that are due for one recipient of a step, or records that it is skipped.
+    fn page_recipient(
+        &mut self,
+        alert: &mut Alert,
+        policy: &Policy,
+        step: &StepCoverage<'_>,
+        reach: &Reach<'_>,
+        round: &mut Round,
+    ) -> Result<(), Error> {
+        let now_ms = self.now_ms;
+        let start_ms = round.since_ms + step.starts_s as i64 * 1000;
+        let mut is_news = false;
+        for (destination, starts_s) in &reach.methods {
+            let fingerprint = &destination.definition.fingerprint;
+            let mut due_ms = start_ms + *starts_s as i64 * 1000;
+            // A manual escalation advances the clock to the next step. That must not make the
+            // delayed contact methods of earlier steps due at once.
+            if let Some(at_ms) = alert.escalated_ms
+                && (start_ms + 1..=now_ms).contains(&at_ms)
+                && !round.pages.contains_key(fingerprint)
+            {
+                due_ms = due_ms.max(at_ms + MIN_REPEAT_MS);
+            }
+            let delay_s = (step.after_s + destination.definition.after_s) as i64;
+            let page = new_page(alert, destination, Some(policy), delay_s);
+            if due_ms > now_ms {
+                round.plan.page_at(PagingStatus::Active, due_ms);
+            } else {
+                let is_early = now_ms < round.since_ms + step.after_s as i64 * 1000;
+                let context = Context::Page { is_early };
+                is_news |= self.page_first(alert, &page, context, round)?;
+            }
+            // An address that was paged early keeps getting repeats, even if the step before it
+            // becomes reachable again.
+            if let Some(pages) = round.pages.get_mut(fingerprint)
+                && (due_ms <= now_ms || pages.last_step >= delay_s)
+            {
+                if next_repeat_ms(policy, pages, now_ms) <= now_ms {
+                    is_news |= self.repeat(alert, page, pages, round.since_ms)?;
+                }
+                let repeat_ms = next_repeat_ms(policy, pages, now_ms);
+                round.plan.page_at(PagingStatus::Active, repeat_ms);
+            }
+            // Once quiet hours begin, another method or step may have to take over.
+            round.plan.wake_at(destination.filter.is_open(now_ms).1);
+        }
+        if let Some(until_ms) = reach.quiet_until_ms {
+            let due_ms = until_ms.max(start_ms);
+            round.plan.page_at(PagingStatus::QuietHours, due_ms);
+        }
+
+        let name = reach.person.as_ref().map(|account| account.name.clone());
+        if let Some(obstacle) = reach.obstacle
+            && reach.methods.is_empty()
+        {
+            round.plan.is_below_priority |= obstacle == Obstacle::BelowPriority;
+            if obstacle == Obstacle::Banned {
+                round.plan.wake_at(now_ms + BAN_RECHECK_MS);
+            }
+            if now_ms < start_ms {
+                round.plan.wake_at(start_ms);
+                return Ok(());
+            }
+            let recipient = name
+                .as_deref()
+                .map_or(reach.recipient.to_string(), Into::into);
+            let skip = Skip {
+                recipient,
+                obstacle,
+                round: alert.round,
+                at_ms: now_ms,
+            };
+            let rings = skip.rings();
+            is_news = skip.record(alert) && rings;
+        }
+        if is_news {
+            round.people.extend(name);
+        }
+        Ok(())
+    }
+
+    /// Creates a step's first `page`, unless its address has had it. Returns whether it did.
+    /// Afterwards, the address is in [`Round::pages`].
+    fn page_first(
+        &mut self,
+        alert: &Alert,
+        page: &NewDelivery,
+        context: Context<'_>,
+        round: &mut Round,
+    ) -> Result<bool, Error> {
+        let now_ms = self.now_ms;
+        let is_first = self.enqueue(alert, page, context)?;
+        let entry = round.pages.entry(page.fingerprint.clone());
+        let pages = entry.or_insert(PageSummary {
+            count: 1,
+            first_ms: now_ms,
+            last_ms: now_ms,
+            last_step: page.step,
+        });
+        if is_first {
+            pages.last_ms = now_ms;
+        }
+        Ok(is_first)
+    }
+
+    /// Repeats the `first` page of an address, unless a page is still waiting. Returns whether it did.
+    fn repeat(
+        &mut self,
+        alert: &Alert,
+        first: NewDelivery,
+        pages: &mut PageSummary,
+        since_ms: i64,
+    ) -> Result<bool, Error> {
+        pages.last_ms = self.now_ms;
+        let key = alert_job_key(alert.id, first.reason);
+        if queue::get(self.sql, first.destination, &key)?.is_some() {
+            return Ok(false);
+        }
+        let repeat = NewDelivery {
+            step: ((self.now_ms - since_ms) / 1000).max(pages.last_step + 1),
+            reason: DeliveryReason::Repeated,
+            ..first
+        };
+        self.enqueue(alert, &repeat, Context::Page { is_early: false })
+    }
+
+    /// Sends an alert once per round to the routes of its channel and to those who follow it, unless
+    /// its policy has paged them.
+    fn forward(&mut self, alert: &Alert, round: &mut Round) -> Result<(), Error> {
+        let table = self.table;
+        for destination in table.subscribers(&alert.channel, self.access, self.now_ms) {
+            if !destination.forwards_everything(&alert.channel) {
+                continue;
+            }
+            let filter = &destination.filter;
+            let fingerprint = &destination.definition.fingerprint;
+            // A page to the same address may have withheld the text of a private channel.
+            let is_withheld = |it: &Arc<Destination>| {
+                it.definition.fingerprint == *fingerprint
+                    && table.withholds(it, &alert.channel, self.access)
+            };
+            let is_paged = round.pages.contains_key(fingerprint)
+                && !(self.access.is_private(&alert.channel)
+                    && table.destinations().any(is_withheld));
+            if alert.priority < filter.min_priority() || is_paged {
+                continue;
+            }
+            if let Some(until_ms) = filter.quiet_until(alert.priority, self.now_ms) {
+                round.plan.wake_at(until_ms);
+                continue;
+            }
+            let delivery = NewDelivery {
+                // A distinct fingerprint keeps a later page to this address from counting as a
+                // duplicate.
+                fingerprint: format!("forward {fingerprint}"),
+                ..new_page(alert, destination, None, 0)
+            };
+            self.enqueue(alert, &delivery, Context::Page { is_early: false })?;
+        }
+        Ok(())
+    }
+
+    /// Records a notification and adds its job, unless its destination
+    /// already has it. Returns whether it did.
+    fn enqueue(
+        &mut self,
+        alert: &Alert,
+        delivery: &NewDelivery,
+        context: Context<'_>,
+    ) -> Result<bool, Error> {
+        let (id, by) = match context {
+            Context::FollowUp(id, by) => (id, Some(by)),
+            _ => (alert.message_id.parse().unwrap_or_default(), None),
+        };
+        let Some(record) = db::add_delivery(self.sql, delivery)? else {
+            return Ok(false);
+        };
+        let destination = delivery.destination;
+        let reason = delivery.reason;
+
+        // The new job replaces one that is still being retried.
+        let key = alert_job_key(alert.id, reason);
+        if let Some(replaced) = queue::get(self.sql, destination, &key)? {
+            self.cancel_record(&replaced, Some(record))?;
+        }
+
+        let mut headers = alert.headers();
+        if !reason.is_page() {
+            headers.set("priority", FOLLOW_UP_PRIORITY);
+        }
+        let item = Item {
+            headers: headers.as_json(),
+            ..Item::new(alert.payload())
+        };
+        let changed_ms = alert.resolved_ms.or(alert.acked_ms);
+        let at_ms = changed_ms.unwrap_or(alert.opened_ms);
+        let job = DeliveryJob {
+            message: Envelope::unsequenced(id, at_ms, &alert.sender),
+            notification_id: match (delivery.round, delivery.step) {
+                (_, ..0) | (0, 0) => format!("msg_{id}"),
+                (round, step) => format!("msg_{id}_{round}_{step}"),
+            },
+            subject: JobSubject::Alert(AlertNotice {
+                alert: alert.id,
+                record,
+                key: alert.key.clone(),
+                reason,
+                is_forwarded: delivery.policy.is_none(),
+                count: alert.open_count,
+                by: by.map(str::to_owned),
+                is_early: matches!(context, Context::Page { is_early: true }),
+            }),
+            more: 0,
+        }
+        .encode(Some(&alert.channel), item);
+
+        self.wakeups
+            .add_destination(destination, job.to_row().bytes(), true);
+        // The job's owner identifies the alert's sender, because pages are bundled by sender. Its
+        // prefix cannot occur in the name of an account.
+        let sender = match alert.key.as_str() {
+            HEARTBEAT_KEY => monitors::db::get(self.sql, &alert.channel)?
+                .map(|monitor| monitor.tenant.to_string()),
+            _ => Some(db::tenant_key(alert.tenant)),
+        };
+        let owner = format!("$alerts/{}", sender.unwrap_or_default());
+        let row = NewJob {
+            owner: Some(&owner),
+            ..job.to_row()
+        };
+        queue::enqueue(self.sql, destination, &[row])?;
+        Ok(true)
+    }
+}
+
+/// Returns when a resolved alert is deleted, in milliseconds since the Unix epoch.
+pub(crate) fn expiry_ms(alert: &Alert) -> i64 {
+    alert.resolved_ms.map_or(i64::MAX, |at_ms| {
+        at_ms + RESOLVED_ALERT_TTL.as_millis() as i64
+    })
+}
+
+/// Returns when a policy repeats the `pages` of an address. Times are in milliseconds since the Unix
+/// epoch.
+fn next_repeat_ms(policy: &Policy, pages: &PageSummary, now_ms: i64) -> i64 {
+    // After the clock has been set back, it is unknown how long ago the last page was.
+    if pages.last_ms > now_ms {
+        return now_ms;
+    }
+    let growing_ms = (pages.last_ms - pages.first_ms).clamp(MIN_REPEAT_MS, MAX_REPEAT_MS);
+    let fixed_ms = policy.repeat_s.map(|seconds| seconds as i64 * 1000);
+    pages.last_ms + fixed_ms.unwrap_or(growing_ms)
+}
+
+/// Describes the first page to a destination. Its `step` is the configured delay in seconds.
+fn new_page(
+    alert: &Alert,
+    destination: &Destination,
+    policy: Option<&Policy>,
+    step: i64,
+) -> NewDelivery {
+    NewDelivery {
+        alert: alert.id,
+        round: alert.round,
+        step,
+        fingerprint: destination.definition.fingerprint.clone(),
+        destination: destination.id,
+        policy: policy.map(|policy| policy.name.clone()),
+        kind: destination.target.kind().to_owned(),
+        person: destination.person().map(str::to_owned),
+        reason: match step {
+            0 => DeliveryReason::Opened,
+            _ => DeliveryReason::Escalated,
+        },
+    }
+}
+
+fn page_event(alert: &Alert) -> PageEvent {
+    let text = transition::summary(alert);
+    PageEvent {
+        alert_id: alert.id as u64,
+        channel: alert.channel.clone(),
+        key: alert.key.clone(),
+        summary: text[..text.floor_char_boundary(MAX_SUMMARY_BYTES)].to_owned(),
+        priority: alert.priority,
+        more: 0,
+        more_ids: Vec::new(),
+    }
+}

@@ -1,0 +1,167 @@
+//! Acknowledgment links, which let the recipient of a page acknowledge it without logging in.
+//!
+//! A link's token identifies one occurrence of an alert and the destination of the page, and is
+//! valid for as long as both exist. It also covers the alerts that were bundled into the page.
+//! Alerts whose channel the destination may no longer receive are left out.
+
+use super::commands::{AlertChange, describe};
+use super::db::{self, Alert};
+use crate::context::{Result, Server};
+use crate::paging::delivery::ack_denial;
+use futures::future::try_join_all;
+use hubbub_auth::digest;
+use hubbub_broker::Login;
+use hubbub_net::logging::audit::Actor;
+use hubbub_notify::LinkKey;
+use hubbub_shared::clock;
+use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::delivery::AlertInfo;
+use hubbub_shared::protocol::error::ProtocolError;
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+/// The number of acknowledgments that are published in one turn.
+const BATCH: usize = 50;
+/// For how long after an alert's resolution its link gives access to the next occurrence without a
+/// login. The limit keeps a leaked link from covering all future occurrences.
+const SUCCESSION_MS: i64 = 900_000;
+
+/// The alerts and the recipient of a valid link.
+pub struct AckLink {
+    /// The alert of the page, followed by those that were bundled into it. It is never empty.
+    pub alerts: Vec<LinkedAlert>,
+    /// The account or the outside target that the link was sent to.
+    pub recipient: String,
+    /// The login with which the link acknowledges. For an outside target, this is the operator.
+    login: Login,
+}
+
+/// One of the alerts that a link covers.
+pub struct LinkedAlert {
+    /// The alert, without its timeline.
+    pub info: AlertInfo,
+    /// The path of a page with the open occurrence, if this one is resolved and has fired again.
+    pub successor: Option<String>,
+    row: Alert,
+    /// Why the recipient may not acknowledge it, or `None` if they may.
+    denial: Option<ProtocolError>,
+}
+
+impl AckLink {
+    /// Iterates over the open alerts that the recipient may acknowledge.
+    pub fn pending(&self) -> impl Iterator<Item = &LinkedAlert> {
+        self.open().filter(|alert| alert.denial.is_none())
+    }
+
+    /// Iterates over the alerts that nobody has acknowledged or resolved.
+    pub fn open(&self) -> impl Iterator<Item = &LinkedAlert> {
+        let alerts = self.alerts.iter();
+        alerts.filter(|alert| alert.info.state == AlertState::Open)
+    }
+}
+
+impl Server {
+    /// Looks up the alerts of a link's token. Returns `None` if the link is invalid. The read is
+    /// charged to `tenant`, and fails with `storage` if the database is unavailable.
+    pub async fn find_link(&self, token: &str, tenant: u64) -> Result<Option<AckLink>> {
+        let Some((alert, destination)) = LinkKey::unverified_ids(token) else {
+            return Ok(None);
+        };
+        let table = self.delivery.table();
+        let access = self.access.clone();
+        let token = token.to_owned();
+        let read = self.store.query(tenant, move |sql| {
+            let (Some(named), Some(destination), Some(key)) = (
+                db::get(sql, alert)?,
+                table.get(destination),
+                &table.link_key,
+            ) else {
+                return Ok(None);
+            };
+            let counted = db::bundled(sql, &digest(&[&token]))?;
+            let context = destination.link_context(named.opened_ms, &counted);
+            let login = match destination.link_login(&access) {
+                Some(login) if key.verify(&token, &context) => login,
+                _ => return Ok(None),
+            };
+
+            let mut linked = Vec::new();
+            for row in [named].into_iter().chain(db::load(sql, &counted)?) {
+                let may_send = destination.authorize(Some(&row.channel), &access, clock::unix_ms());
+                if may_send.is_err() || table.withholds(destination, &row.channel, &access) {
+                    continue;
+                }
+                let successor = db::successor(sql, &row)?.map(|next| {
+                    if row.resolved_ms < Some(clock::unix_ms() - SUCCESSION_MS) {
+                        return format!("/?alerts={}", next.id);
+                    }
+                    let context = destination.link_context(next.opened_ms, &[]);
+                    format!("/v1/ack/{}", key.sign(next.id, destination.id, &context))
+                });
+                linked.push(LinkedAlert {
+                    info: describe(&row, &table, &HashMap::new(), usize::MAX),
+                    successor,
+                    denial: ack_denial(sql, &access, Some(&login), &row)?,
+                    row,
+                });
+            }
+
+            let recipient = match destination.person() {
+                _ if linked.is_empty() => None,
+                Some(_) => login.account().map(str::to_owned),
+                None => destination.target.recipient(),
+            };
+            Ok(recipient.map(|recipient| AckLink {
+                alerts: linked,
+                recipient,
+                login,
+            }))
+        });
+        read.await
+    }
+
+    /// Acknowledges the [pending](AckLink::pending) alerts of a link in the name of its recipient,
+    /// who has connected from `addr`. Returns the number of alerts that this has changed.
+    ///
+    /// # Errors
+    /// `not-allowed` if alerts are open and the recipient may acknowledge none of them, and `storage`
+    /// if the database fails. Some alerts may then have been acknowledged.
+    pub async fn acknowledge_link(&self, link: &AckLink, addr: Option<IpAddr>) -> Result<usize> {
+        let pending: Vec<_> = link.pending().collect();
+        if pending.is_empty()
+            && let Some(denial) = link.open().find_map(|alert| alert.denial.clone())
+        {
+            return Err(denial);
+        }
+
+        let ip = addr.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let tenant = self.tenant(Some(&link.login), ip);
+        let change = AlertChange {
+            tenant,
+            state: AlertState::Acked,
+            ack_for_s: None,
+            // An address is not a valid name, so the hub publishes on its behalf.
+            from: ClientName::parse(&link.recipient).unwrap_or_else(|_| ClientName::hub()),
+            by: Actor {
+                id: link.recipient.clone(),
+                name: link.recipient.clone(),
+                principal: link.login.principal.clone(),
+                addr,
+            },
+        };
+
+        let mut count = 0;
+        for batch in pending.chunks(BATCH) {
+            let mut turn = self.writer.turn();
+            self.quotas.charge(tenant, batch.len(), 0, turn.now.instant);
+            let published: Result<Vec<_>> = batch
+                .iter()
+                .map(|alert| self.change_alert(&alert.row, change.clone(), &mut turn))
+                .collect();
+            turn.finish().await;
+            count += try_join_all(published?).await?.iter().flatten().count();
+        }
+        Ok(count)
+    }
+}

@@ -1,0 +1,74 @@
+//! The limits on unresolved alerts, and the reserve that keeps room for urgent ones.
+
+use super::db;
+use super::transition::{key_of, requested_priority};
+use crate::context::usage::{self, StoredResource, StoredUsage};
+use hubbub_broker::Item;
+use hubbub_broker::quota::Tenant;
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_ALERTS, MAX_ALERTS_PER_TENANT, RESERVED_ALERTS_PER_PRIORITY,
+};
+use hubbub_store::{Error, Sql};
+
+/// Checks that the alert that `item` opens, if any, fits the quota of `tenant` or its reserve.
+/// Requires the hub lock.
+///
+/// # Errors
+/// `too-many` if it does not.
+pub(crate) fn check(
+    sql: &mut dyn Sql,
+    channel: &str,
+    item: &Item<'_>,
+    tenant: Tenant,
+) -> Result<(), Error> {
+    if AlertState::from_headers(item.headers) != Some(AlertState::Open) {
+        return Ok(());
+    }
+    let usage = usage(sql, tenant)?;
+    let Some(message) = describe_excess(usage, tenant) else {
+        return Ok(());
+    };
+    if db::unresolved(sql, channel, &key_of(item))?.is_some() {
+        return Ok(());
+    }
+
+    let priority = requested_priority(&Headers::trusted(item.headers));
+    // Many senders together could otherwise exceed the hub's limit without bound.
+    let capacity = 2 * MAX_ALERTS;
+    if usage.total < capacity
+        && tenant.may_hold(usage.own + 1, usage.total, capacity)
+        && db::count_urgent(sql, tenant, priority)? < RESERVED_ALERTS_PER_PRIORITY
+    {
+        return Ok(());
+    }
+    Err(ProtocolError::new(Code::TooMany, message).into())
+}
+
+/// Returns `true` if `tenant` has reached a limit, and can open alerts only from its reserve.
+pub(crate) fn is_exhausted(sql: &mut dyn Sql, tenant: Tenant) -> Result<bool, Error> {
+    Ok(describe_excess(usage(sql, tenant)?, tenant).is_some())
+}
+
+/// Counts the unresolved alerts. Those of the hub itself are exempt.
+fn usage(sql: &mut dyn Sql, tenant: Tenant) -> Result<StoredUsage, Error> {
+    let mut usage = usage::get(sql, StoredResource::Alerts(Some(tenant)))?;
+    let exempt = usage::get(sql, StoredResource::Alerts(None))?.own;
+    usage.total = usage.total.saturating_sub(exempt);
+    Ok(usage)
+}
+
+/// Explains which limit another alert would exceed, if any.
+fn describe_excess(StoredUsage { total, own }: StoredUsage, tenant: Tenant) -> Option<String> {
+    if total >= MAX_ALERTS {
+        return Some(format!(
+            "the hub has reached its limit of {MAX_ALERTS} unresolved alerts; resolve some first"
+        ));
+    }
+    let is_over = !tenant.may_add(own, MAX_ALERTS_PER_TENANT, total, MAX_ALERTS);
+    is_over.then(|| {
+        format!("you have {own} unresolved alerts, and may not open more; resolve some first")
+    })
+}

@@ -1,0 +1,101 @@
+//! Who may respond to an alert, and the record of those whom its escalation has skipped.
+
+use super::db::{self, Alert};
+use hubbub_auth::AccessControl;
+use hubbub_broker::Login;
+use hubbub_shared::names::{HUB_ALERTS, fold_case};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::oncall::Obstacle;
+use hubbub_store::{Error, Sql};
+use serde::{Deserialize, Serialize};
+
+/// The number of skipped recipients that an alert remembers in each round. Further ones are neither
+/// listed nor paged in their open clients.
+const MAX_SKIPS: usize = 50;
+
+/// A recipient that could not be paged: an element of [`Alert::skipped`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Skip {
+    /// An account, or else the recipient as its policy names it.
+    pub recipient: String,
+    pub obstacle: Obstacle,
+    /// The alert's [`Alert::round`].
+    pub round: i64,
+    /// In milliseconds since the Unix epoch.
+    pub at_ms: i64,
+}
+
+impl Skip {
+    /// Returns the recipients that an alert's latest escalation has skipped, oldest first.
+    pub fn all(alert: &Alert) -> Vec<Skip> {
+        serde_json::from_str(&alert.skipped).unwrap_or_default()
+    }
+
+    /// Returns `true` if the recipient may read the alert, and is still paged in open clients.
+    pub(crate) fn rings(&self) -> bool {
+        !matches!(
+            self.obstacle,
+            Obstacle::Deleted | Obstacle::Banned | Obstacle::CannotRead | Obstacle::Silenced
+        )
+    }
+
+    /// Adds the skip to an alert, which the caller must store. Returns `false` if it is already
+    /// recorded, or the list is full.
+    pub(crate) fn record(self, alert: &mut Alert) -> bool {
+        let mut skips = Skip::all(alert);
+        // The timeline of a silenced alert still shows what has led up to the silence.
+        let is_silence = self.obstacle == Obstacle::Silenced;
+        skips.retain(|old| old.round == self.round || is_silence && old.obstacle != self.obstacle);
+        let is_known =
+            |old: &Skip| old.recipient == self.recipient && old.obstacle == self.obstacle;
+        if skips.len() >= MAX_SKIPS || skips.iter().any(is_known) {
+            return false;
+        }
+        skips.push(self);
+        alert.skipped = serde_json::to_string(&skips).expect("skips serialize to JSON");
+        true
+    }
+}
+
+/// Returns the permission on `channel` that it takes to acknowledge, resolve or silence its alerts.
+/// Nobody may write to the channel of the hub's own alerts, and only admins may read it.
+pub fn respond_permission(channel: &str) -> Permission {
+    if channel == HUB_ALERTS {
+        Permission::Read
+    } else {
+        Permission::Write
+    }
+}
+
+/// Returns why `login` may not acknowledge an alert, or `None` if it may.
+///
+/// It may if it can respond in the alert's channel, or if it can read the channel and the alert's
+/// policy has paged its account, if only in open clients.
+pub fn ack_denial(
+    sql: &mut dyn Sql,
+    access: &AccessControl,
+    login: Option<&Login>,
+    alert: &Alert,
+) -> Result<Option<ProtocolError>, Error> {
+    let channel = &alert.channel;
+    let authorize =
+        |permission| access.authorize(login, None, permission, SubjectKind::Channel, channel);
+    let denial = authorize(respond_permission(channel)).err();
+    if denial.is_some()
+        && authorize(Permission::Read).is_ok()
+        && let Some(name) = login.and_then(Login::account)
+    {
+        // Earlier pages were for a deleted account of the same name.
+        let reused_ms = access.cache().account(name).map(|it| it.name_reused_ms);
+        let since_ms = reused_ms.flatten().unwrap_or(0);
+        let has_rung =
+            |skip: &Skip| skip.recipient == *name && skip.rings() && skip.at_ms > since_ms;
+        if Skip::all(alert).iter().any(has_rung)
+            || db::has_paged(sql, alert.id, &fold_case(name), since_ms)?
+        {
+            return Ok(None);
+        }
+    }
+    Ok(denial)
+}

@@ -1,0 +1,423 @@
+//! The `contact`, `contacts` and `pushkey` commands.
+
+use super::targets;
+use crate::accounts::by_other;
+use crate::context::{OwnedCall, Result, SqlResult, validate_short_text};
+use crate::paging::change::{Draft, change, to_json};
+use crate::paging::delivery::db::destinations::{self, Definition, DestinationId};
+use crate::paging::delivery::{DeliveryTable, Destination, Notice, Purpose, SigningKeys};
+use crate::paging::{arguments, lists};
+use hubbub_auth::{digest, random_secret};
+use hubbub_broker::Principal;
+use hubbub_net::rt;
+use hubbub_notify::OutboundKind;
+use hubbub_shared::clock;
+use hubbub_shared::names::fold_case;
+use hubbub_shared::protocol::delivery::{PushKeyReply, TargetState};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON,
+    MAX_FIRST_PAGE_DELAY, MAX_PHONES_PER_PERSON, MAX_VERIFICATION_ATTEMPTS,
+    MAX_VERIFICATION_CODES_PER_HOUR, VERIFICATION_CODE_TTL,
+};
+use hubbub_shared::protocol::oncall::{ContactInfo, ContactReply, ContactsReply};
+use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_store::{Sql, lock_hub};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Reply> {
+    require_account(&call)?;
+    let command = &call.command();
+    let action = command.choice("action", &["add", "verify", "delete", "test", "retry"])?;
+    let is_dry_run = arguments::dry_run(command, action == Some("delete"))?;
+    let table = call.server.delivery.table();
+    let reply = match action {
+        Some("add") => {
+            let changed = change(&call, false, add).await?;
+            let mut reply = Box::new(changed.value);
+            reply.warning = changed.warning;
+            if reply.created && reply.contact.status.state == TargetState::Unverified {
+                let contact = changed.table.get(reply.contact.id as DestinationId);
+                let contact = contact.ok_or_else(no_such_contact)?.clone();
+                let sent = call.in_background(send_code(&call, &contact)).await;
+                reply.code_sent = sent.is_ok();
+                reply.warning = sent.err().map(|error| error.message.into_owned());
+            }
+            Reply::Contact(reply)
+        }
+        Some("verify") => {
+            let contact = find(&call, &table)?.ok_or_else(no_such_contact)?;
+            let mut reply = match change(&call, false, verify).await?.value {
+                Verification::Done(reply) => reply,
+                Verification::WrongCode(problem) => {
+                    return Err(ProtocolError::bad_argument(problem));
+                }
+            };
+            if reply.contact.status.state == TargetState::Unverified {
+                call.in_background(send_code(&call, &contact)).await?;
+                reply.code_sent = true;
+            }
+            Reply::Contact(reply)
+        }
+        Some("delete") => change(&call, is_dry_run, delete).await?.into_reply(),
+        Some("test") => test(&call, &table).await?,
+        _ => targets::retry(&call, &*find(&call, &table)?.ok_or_else(no_such_contact)?).await?,
+    };
+    Ok(reply)
+}
+
+/// Lists the caller's contact methods. An admin sees everybody's.
+pub(crate) async fn contacts(call: Arc<OwnedCall>) -> Result<Reply> {
+    require_account(&call)?;
+    let mut only = None;
+    if !call.is_admin() || call.command().has("person") {
+        only = Some(person(&call)?.0);
+    }
+
+    let max_bytes = lists::max_bytes(&call.caller)?;
+    let read = call.query(move |sql, call| {
+        let delivery = &call.server.delivery;
+        let table = delivery.current_table(sql)?;
+        let is_listed = |name: &str| only.as_deref().is_none_or(|only| only == name);
+        let all = table.destinations();
+        let listed = all.filter(|it| it.person().is_some_and(is_listed));
+        let ids: Vec<_> = listed.map(|it| it.id).take(lists::READ_ROWS).collect();
+
+        let mut contacts = describe(sql, &table, &ids)?;
+        contacts.sort_by(|a, b| (&a.person, a.after_s).cmp(&(&b.person, b.after_s)));
+        let available = delivery.sender.self_service_kinds(&table.providers);
+        Ok(ContactsReply {
+            truncated: lists::truncate(&mut contacts, max_bytes),
+            contacts,
+            available: available.into_iter().map(Into::into).collect(),
+        })
+    });
+    read.await.map(Reply::Contacts)
+}
+
+/// Returns the hub's VAPID public key, and generates it on first use.
+pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
+    let cache = &call.server.delivery;
+    if cache.table().vapid_key.is_none() {
+        let keys = rt::unblock(SigningKeys::generate).await;
+        let store = call.transact(move |sql, _| {
+            lock_hub(sql)?;
+            keys.store(sql)
+        });
+        store.await?;
+        cache.refresh().await?;
+    }
+    let key = cache.table().vapid_key.as_ref().map(|key| key.public_key());
+    let key =
+        key.ok_or_else(|| ProtocolError::new(Code::Internal, "the stored push key is corrupt"))?;
+    Ok(Reply::PushKey(PushKeyReply { key }))
+}
+
+/// Checks that the caller has logged in.
+pub(crate) fn require_account(call: &OwnedCall) -> Result<()> {
+    if *call.caller.principal() == Principal::Anonymous {
+        let message = "this needs an account; log in first";
+        return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
+    }
+    Ok(())
+}
+
+/// Returns the case-folded name and the serial number of the account that a command is about.
+fn person(call: &OwnedCall) -> Result<(Box<str>, u64)> {
+    let account = match call.command().text("person")? {
+        Some(name) if !call.is_own_account(&name) => {
+            call.require_admin("managing the contact methods of others")?;
+            Some(arguments::account(call, &name)?)
+        }
+        _ => call.caller.principal().account().cloned(),
+    };
+    let account = account.ok_or_else(|| {
+        ProtocolError::bad_argument(
+            "the operator has no contact methods; name an account, as in person=ann",
+        )
+    })?;
+    Ok((fold_case(&account.name), account.serial))
+}
+
+/// Returns the contact method that a command names by its id or its target, if the caller may
+/// manage it.
+fn find(call: &OwnedCall, table: &DeliveryTable) -> Result<Option<Arc<Destination>>> {
+    if let Some(id) = arguments::id(&call.command(), "target") {
+        let named = call.command().text("person")?;
+        let contact = table.get(id as DestinationId);
+        let Some(name) = contact.and_then(|it| it.person()) else {
+            return Ok(None);
+        };
+        let may_manage = call.is_admin() || call.is_own_account(name);
+        if !may_manage || named.is_some_and(|named| !named.eq_ignore_ascii_case(name)) {
+            return Ok(None);
+        }
+        return Ok(contact.cloned());
+    }
+    let (person, _) = person(call)?;
+    let fingerprint = targets::parse(&call.command().required("target")?)?.fingerprint();
+    let mut all = table.destinations();
+    Ok(all
+        .find(|it| it.person() == Some(&person) && it.definition.fingerprint == fingerprint)
+        .cloned())
+}
+
+fn no_such_contact() -> ProtocolError {
+    ProtocolError::bad_argument("no such contact method; the contacts command lists yours")
+}
+
+fn describe(
+    sql: &mut dyn Sql,
+    table: &DeliveryTable,
+    ids: &[DestinationId],
+) -> SqlResult<Vec<ContactInfo>> {
+    let mut rows = Vec::new();
+    for stored in destinations::load(sql, ids)? {
+        let Some(contact) = table.get(stored.id) else {
+            continue;
+        };
+        let Purpose::ContactMethod { person, is_own, .. } = &contact.purpose else {
+            continue;
+        };
+        let author = lists::owner_name(&stored.definition.author);
+        rows.push(ContactInfo {
+            id: contact.id as u64,
+            person: person.to_string(),
+            kind: contact.target.kind().to_owned(),
+            target: contact.target.masked(),
+            added_by: (!is_own).then(|| author.unwrap_or_else(|| Principal::Operator.to_string())),
+            after_s: stored.definition.after_s,
+            conditions: contact.filter.conditions(),
+            status: targets::status(sql, table, &stored)?,
+            created_at: lists::time(stored.created_ms),
+            label: stored.definition.label,
+        });
+    }
+    Ok(rows)
+}
+
+fn reply(draft: &mut Draft<'_>, id: DestinationId) -> SqlResult<ContactReply> {
+    let contact = describe(draft.sql, &draft.table, &[id])?.pop();
+    Ok(ContactReply {
+        contact: contact.ok_or_else(no_such_contact)?,
+        created: false,
+        code_sent: false,
+        secret: None,
+        warning: None,
+    })
+}
+
+/// Adds a contact method, or changes the options that the command gives.
+fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
+    let call = draft.call;
+    let command = &call.command();
+    let old = find(call, &draft.table)?;
+    let mut definition = match &old {
+        Some(old) => old.definition.clone(),
+        None if arguments::id(command, "target").is_some() => return Err(no_such_contact().into()),
+        None => define(draft)?,
+    };
+    let person = definition.person.clone().unwrap_or_default();
+
+    let old_filter = old.as_ref().map(|old| old.filter.clone());
+    let filter = arguments::filter(command, &old_filter.unwrap_or_default())?;
+    definition.conditions = to_json(&filter);
+    if let Some(text) = command.text("after")? {
+        definition.after_s =
+            arguments::parse_seconds("after", &text, Duration::ZERO..=MAX_FIRST_PAGE_DELAY)?;
+    }
+    if let Some(label) = command.text("label")? {
+        definition.label =
+            Some(validate_short_text(&label, "a label")?).filter(|label| !label.is_empty());
+    }
+    // An address that an admin adds for somebody else needs no verification code.
+    definition.is_verified |= call.is_admin() && !call.is_own_account(&person);
+    definition.is_ended = false;
+
+    if definition.is_device && arguments::id(command, "target").is_none() {
+        definition.target = command.required("target")?.into_owned();
+        definition.token = call.caller.principal().token().map(str::to_owned);
+        // A browser that somebody else has logged in to must not receive the previous person's
+        // messages.
+        let all = draft.table.destinations();
+        let same = all.filter(|it| it.definition.fingerprint == definition.fingerprint);
+        for other in Vec::from_iter(same.filter(|it| it.person() != Some(&person)).cloned()) {
+            draft.delete_destination(&other)?;
+        }
+    }
+    let id = draft.put_destination(old.as_ref().map(|old| old.id), definition)?;
+    if old.is_none() {
+        announce(draft, id, &person)?;
+    }
+    Ok(ContactReply {
+        created: old.is_none(),
+        secret: draft.new_secrets.pop().map(|(_, secret)| secret),
+        ..reply(draft, id)?
+    })
+}
+
+/// Notifies `person` of a new contact method, through their inbox and their other contact methods.
+fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> SqlResult<()> {
+    let account = arguments::account(draft.call, person)?;
+    let contact = draft.table.get(id).ok_or_else(no_such_contact)?;
+    let text = format!(
+        "The {} was added to your account{}, and can receive your messages. If you did not expect \
+         that, delete it under \"How I am reached\", and change your password.",
+        contact.describe(),
+        by_other(draft.call.caller.principal(), &account)
+    );
+    Notice::new(&text, Some(id)).send(draft.sql, &draft.table, &[account], &mut draft.wakeups)
+}
+
+/// Checks that the caller may add the command's target, and returns its definition.
+fn define(draft: &mut Draft<'_>) -> SqlResult<Definition> {
+    let call = draft.call;
+    let (person, serial) = person(call)?;
+    let text = call.command().required("target")?;
+    let target = targets::parse(&text)?;
+    if !target.is_self_service() && !call.is_admin() {
+        let message = "this contact method does not use one of the hub's providers; ask an admin to \
+             add it for you";
+        return Err(ProtocolError::new(Code::NotAllowed, message).into());
+    }
+    targets::check(call, &target)?;
+
+    if !destinations::account_exists(draft.sql, &person, serial)? {
+        return Err(arguments::no_such_account(&person).into());
+    }
+    if destinations::contacts_of(draft.sql, &person)?.len() >= MAX_CONTACTS_PER_PERSON {
+        let message = format!(
+            "a person may have at most {MAX_CONTACTS_PER_PERSON} contact methods; delete some with contact delete"
+        );
+        return Err(ProtocolError::new(Code::TooMany, message).into());
+    }
+    let is_alike =
+        |it: &&Arc<Destination>| it.person() == Some(&person) && it.target.kind() == target.kind();
+    if target.is_paid()
+        && draft.table.destinations().filter(is_alike).count() >= MAX_PHONES_PER_PERSON
+    {
+        let message = format!(
+            "a person may have at most {MAX_PHONES_PER_PERSON} contact methods of the type {}; delete one with contact delete",
+            target.kind()
+        );
+        return Err(ProtocolError::new(Code::TooMany, message).into());
+    }
+    draft.reserve(1)?;
+    Ok(Definition {
+        person: Some(person.into()),
+        is_device: target.is_device(),
+        is_verified: target.is_device() || !target.is_self_service(),
+        ..draft.define(&text, &target)
+    })
+}
+
+/// Sends a new verification code to a contact method.
+///
+/// # Errors
+/// `rate-limited`, or `bad-argument` if the target does not accept the message.
+async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<()> {
+    let id = contact.id;
+    let account = call.caller.principal().namespace();
+    let address = &contact.definition.fingerprint;
+    let server = &call.server;
+    let now = clock::now();
+    if !server.verification_quota.consume(&account, 1, now)
+        || !server.address_verification_quota.consume(address, 1, now)
+    {
+        let message = format!(
+            "an account gets at most {MAX_VERIFICATION_CODES_PER_HOUR} codes per hour, and an address \
+             {MAX_ADDRESS_CODES_PER_HOUR}; ask for one later with contact verify {id}"
+        );
+        return Err(ProtocolError::new(Code::RateLimited, message));
+    }
+
+    let random = u128::from_str_radix(&digest(&[&random_secret()?]), 16).unwrap_or_default();
+    let code = format!("{:06}", random % 1_000_000);
+    let stored = code.clone();
+    let store = call.transact(move |sql, _| {
+        lock_hub(sql)?;
+        destinations::set_code(sql, id, &stored, VERIFICATION_CODE_TTL)
+    });
+    store.await?;
+
+    let person = contact.person().unwrap_or_default();
+    let text = format!(
+        "Enter the code {code} in Hubbub to get the notifications of the account {person} here. If \
+         that is not you, ignore this message."
+    );
+    let kind = OutboundKind::Verification {
+        contact: id as u64,
+        code: code.clone(),
+    };
+    let results = targets::send_now(call, vec![contact.clone()], kind, &text).await?;
+    match results.into_iter().find(|(result, _)| !result.accepted) {
+        Some((failure, _)) => Err(ProtocolError::bad_argument(format!(
+            "the code could not be sent: {}; check the address, or try again with contact verify {id}",
+            failure.response
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The output of [`verify`].
+enum Verification {
+    Done(Box<ContactReply>),
+    /// Holds the error message. This is not a refusal, which would roll back the count of attempts.
+    WrongCode(String),
+}
+
+/// Checks the command's code, if it has one, and counts the attempt.
+fn verify(draft: &mut Draft<'_>) -> SqlResult<Verification> {
+    let contact = find(draft.call, &draft.table)?.ok_or_else(no_such_contact)?;
+    let id = contact.id;
+    if let Some(entered) = draft.call.command().text("code")?
+        && !contact.definition.is_verified
+    {
+        let Some(code) = destinations::attempt_code(draft.sql, id, MAX_VERIFICATION_ATTEMPTS)?
+        else {
+            return Ok(Verification::WrongCode(format!(
+                "the code has expired or had too many attempts; get a new one with contact verify {id}"
+            )));
+        };
+        if code != entered.replace(' ', "") {
+            let message = "that is not the latest code; enter its six digits";
+            return Ok(Verification::WrongCode(message.to_owned()));
+        }
+        let mut definition = contact.definition.clone();
+        definition.is_verified = true;
+        draft.put_destination(Some(id), definition)?;
+    }
+    Ok(Verification::Done(Box::new(reply(draft, id)?)))
+}
+
+fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
+    let Some(contact) = find(draft.call, &draft.table)? else {
+        return Ok(lists::nothing_deleted(no_such_contact()));
+    };
+    draft.delete_destination(&contact)?;
+    Ok(draft.deleted(&contact.to_string()))
+}
+
+/// Tests one verified contact method, or all of a person's.
+async fn test(call: &Arc<OwnedCall>, table: &DeliveryTable) -> Result<Reply> {
+    let mut contacts = if call.command().has("target") {
+        vec![find(call, table)?.ok_or_else(no_such_contact)?]
+    } else {
+        table.contacts_of(&person(call)?.0).to_vec()
+    };
+    contacts.retain(|contact| contact.definition.is_verified);
+    if contacts.is_empty() {
+        let message =
+            "there is no verified contact method to test; see contact add and contact verify";
+        return Err(ProtocolError::bad_argument(message));
+    }
+
+    let account = call.caller.principal().namespace();
+    let quota = &call.server.contact_test_quota;
+    if !call.is_admin() && !quota.consume(&account, 1, clock::now()) {
+        let message = format!("an account may run {MAX_CONTACT_TESTS_PER_HOUR} tests per hour");
+        return Err(ProtocolError::new(Code::RateLimited, message));
+    }
+    targets::test(call, contacts).await
+}

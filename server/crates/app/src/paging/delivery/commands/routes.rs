@@ -1,0 +1,205 @@
+//! The `route` and `routes` commands.
+
+use super::targets;
+use crate::context::{OwnedCall, Result, SqlResult, optional_pattern, text_reply};
+use crate::paging::change::{Draft, change, to_json};
+use crate::paging::delivery::db::destinations::{self, Definition, DestinationId};
+use crate::paging::delivery::{DeliveryTable, Destination};
+use crate::paging::health::watchdog;
+use crate::paging::time::Filter;
+use crate::paging::{arguments, lists};
+use hubbub_broker::is_server_local;
+use hubbub_shared::encoding::text::delivery::format_conditions;
+use hubbub_shared::names::direct::is_personal_channel;
+use hubbub_shared::names::{Pattern, is_inbox, overlap};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::delivery::{RouteInfo, RouteReply, RoutesReply};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::Sql;
+use std::sync::Arc;
+
+pub(crate) async fn route(call: Arc<OwnedCall>) -> Result<Reply> {
+    let actions = ["add", "delete", "test", "retry"];
+    let table = call.server.delivery.table();
+    let reply = match call.command().choice("action", &actions)? {
+        Some("add") => Reply::Route(Box::new(change(&call, false, add).await?.value)),
+        Some("delete") => change(&call, false, delete).await?.value,
+        Some("test") => targets::test(&call, vec![find(&call, &table)?]).await?,
+        _ => targets::retry(&call, &*find(&call, &table)?).await?,
+    };
+    Ok(reply)
+}
+
+/// Lists the routes for an admin. Others see none.
+pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
+    let filter = optional_pattern(&call.command(), "match")?;
+    if !call.is_admin() {
+        return Ok(Reply::Routes(RoutesReply::default()));
+    }
+
+    let max_bytes = lists::max_bytes(&call.caller)?;
+    let read = call.query(move |sql, call| {
+        let table = call.server.delivery.current_table(sql)?;
+        let filter = filter.as_ref().map(Pattern::as_str);
+        let is_listed = |source: &Pattern| {
+            filter.is_none_or(|filter| overlap(filter, source.as_str()).is_some())
+        };
+        let all = table.destinations();
+        let listed = all.filter(|route| route.source().is_some_and(is_listed));
+        let ids: Vec<_> = listed.map(|it| it.id).take(lists::READ_ROWS).collect();
+        let mut routes = describe(sql, &table, &ids)?;
+        let truncated = lists::truncate(&mut routes, max_bytes);
+        Ok(RoutesReply { routes, truncated })
+    });
+    read.await.map(Reply::Routes)
+}
+
+/// Returns the route that a command names, by id or by source and target.
+fn find(call: &OwnedCall, table: &DeliveryTable) -> Result<Arc<Destination>> {
+    let command = &call.command();
+    let source = command.text("source")?;
+    let id = command.number("route_id")?.map(|id| id as DestinationId);
+    let id = id.or_else(|| source.as_deref()?.parse().ok());
+    let found = match (id, &source, command.text("target")?) {
+        (_, Some(source), Some(target)) => {
+            let source = parse_source(source)?;
+            find_by_address(table, &source, &targets::parse(&target)?.fingerprint())
+        }
+        (Some(id), ..) => table.get(id).filter(|it| it.source().is_some()).cloned(),
+        _ => {
+            let message = "expected a route's id, such as 12, or its source and target";
+            return Err(ProtocolError::bad_argument(message));
+        }
+    };
+    found.ok_or_else(|| ProtocolError::bad_argument("no such route; the routes command lists them"))
+}
+
+fn find_by_address(
+    table: &DeliveryTable,
+    source: &Pattern,
+    fingerprint: &str,
+) -> Option<Arc<Destination>> {
+    let mut all = table.destinations();
+    all.find(|it| it.source() == Some(source) && it.definition.fingerprint == fingerprint)
+        .cloned()
+}
+
+fn describe(
+    sql: &mut dyn Sql,
+    table: &DeliveryTable,
+    ids: &[DestinationId],
+) -> SqlResult<Vec<RouteInfo>> {
+    let mut rows = Vec::new();
+    for stored in destinations::load(sql, ids)? {
+        let Some(route) = table.get(stored.id) else {
+            continue;
+        };
+        rows.push(RouteInfo {
+            id: route.id as u64,
+            kind: route.target.kind().to_owned(),
+            target: route.target.masked(),
+            added_by: lists::owner_name(&stored.definition.author),
+            conditions: route.filter.conditions(),
+            status: targets::status(sql, table, &stored)?,
+            created_at: lists::time(stored.created_ms),
+            source: stored.definition.source.unwrap_or_default(),
+        });
+    }
+    Ok(rows)
+}
+
+fn parse_source(text: &str) -> Result<Pattern> {
+    if text.starts_with(SubjectKind::Person.prefix()) {
+        let message =
+            "a route starts at a channel; to say how a person is reached, use contact add";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    Pattern::parse(text)
+}
+
+fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
+    let OwnedCall { server, caller, .. } = draft.call;
+    let command = &draft.call.command();
+    let source = parse_source(&command.required("source")?)?;
+    let text = command.required("target")?;
+    check_route(draft.call, &source, &text)?;
+    if targets::parse(&text)?.is_paid() {
+        let message = "calls and text messages only page; add the number with contact add, or to a step of a policy";
+        return Err(ProtocolError::bad_argument(message).into());
+    }
+    let target = targets::parse_outside(draft.call, &text)?;
+    let filter = arguments::filter(command, &Filter::default())?;
+
+    let old = find_by_address(&draft.table, &source, &target.fingerprint());
+    draft.reserve(usize::from(old.is_none()))?;
+    let new = draft.define(&text, &target);
+    let definition = Definition {
+        source: Some(source.to_string()),
+        target: text.to_string(),
+        conditions: to_json(&filter),
+        is_ended: false,
+        ..old.as_ref().map_or(new, |old| old.definition.clone())
+    };
+    let id = draft.put_destination(old.as_ref().map(|old| old.id), definition)?;
+
+    let mut warnings = Vec::new();
+    if let Some(owner) = server.outranked_private_owner(caller, source.as_str()) {
+        warnings.push(format!("the private channel {source} belongs to {owner}"));
+    }
+    if let Some(old) = &old
+        && old.filter != filter
+        && old.filter != Filter::default()
+    {
+        let conditions = format_conditions(&old.filter.conditions());
+        warnings.push(format!("this replaces the conditions {conditions}"));
+    }
+    for (prefix, url) in [
+        ("slack", "https://hooks.slack.com/"),
+        ("discord", "https://discord.com/api/webhooks/"),
+    ] {
+        if text.starts_with(url) {
+            warnings.push(format!(
+                "this service needs its own format; use {prefix}:{url}… as the target"
+            ));
+        }
+    }
+    Ok(RouteReply {
+        route: describe(draft.sql, &draft.table, &[id])?.swap_remove(0),
+        created: old.is_none(),
+        secret: draft.new_secrets.pop().map(|(_, secret)| secret),
+        warning: lists::warning(&warnings),
+    })
+}
+
+/// Checks that a route from `source` to the text of a target can exist.
+fn check_route(call: &OwnedCall, source: &Pattern, target: &str) -> Result<()> {
+    if target.starts_with(SubjectKind::Person.prefix()) {
+        return Err(ProtocolError::bad_argument(
+            "a route leads out of the hub; to page a person, use policy set, and for chat, their \
+             notification level",
+        ));
+    }
+    let name = source.as_str();
+    if is_personal_channel(name) || is_server_local(name) || is_inbox(name) {
+        let message =
+            format!("{source} cannot have routes, because its messages are personal or not stored");
+        return Err(ProtocolError::new(Code::NotAllowed, message));
+    }
+    let access = &call.server.access;
+    if source.has_wildcards() && access.may_read_some_channels(call.login(), name) {
+        return Ok(());
+    }
+    call.authorize(Permission::Read, name)
+}
+
+fn delete(draft: &mut Draft<'_>) -> SqlResult<Reply> {
+    let route = find(draft.call, &draft.table)?;
+    if route.definition.source.as_deref() == Some(watchdog::SOURCE) {
+        let message =
+            "the hub manages this route; remove the setting watchdog, and restart the servers";
+        return Err(ProtocolError::bad_argument(message).into());
+    }
+    draft.delete_destination(&route)?;
+    Ok(text_reply(format!("deleted route {}", route.id)))
+}

@@ -1,0 +1,245 @@
+//! The status, tests and retries of routes, contact methods and the outside targets of policies.
+
+use crate::context::{OwnedCall, Result, SqlResult, text_reply};
+use crate::paging::change::change;
+use crate::paging::delivery::db::destinations::{self, DestinationId, StoredDestination};
+use crate::paging::delivery::db::providers;
+use crate::paging::delivery::{DeliveryTable, Destination};
+use crate::paging::{alerts, lists};
+use futures::future::join_all;
+use hubbub_broker::Item;
+use hubbub_broker::quota::{QuotaLease, Resource, Tenant};
+use hubbub_net::rt;
+use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
+use hubbub_shared::clock;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, TestResult};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_HUB_PAID_TESTS_PER_DAY, MAX_PAID_TESTS_PER_DAY};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::{Sql, Transaction, lock_hub};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// While tests occupy this many threads of a server, not even an admin can start another. Deliveries
+/// need the same pool.
+const MAX_TEST_THREADS: usize = 100;
+
+/// Parses a target. Fails with `bad-argument`.
+pub(crate) fn parse(text: &str) -> Result<Target> {
+    if text.contains('@') && !text.contains(':') {
+        let message = "a mail address needs a prefix, as in mailto:ann@example.org";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    if crate::paging::arguments::is_phone_number(text) {
+        return Err(ProtocolError::bad_argument(
+            "a phone number needs a prefix and its country code, as in sms:+12025550187 for a text \
+             message or call:+12025550187 for a call",
+        ));
+    }
+    Target::parse(text).map_err(|error| ProtocolError::bad_argument(error.0))
+}
+
+/// Checks that this server can send to a target for the caller. Fails with `bad-argument`.
+pub(crate) fn check(call: &OwnedCall, target: &Target) -> Result<()> {
+    let network = if call.is_admin() {
+        Network::Any
+    } else {
+        Network::Public
+    };
+    let delivery = &call.server.delivery;
+    let providers = &delivery.table().providers;
+    let checked = delivery.sender.check(target, providers, network);
+    checked.map_err(|error| ProtocolError::bad_argument(error.0))
+}
+
+/// Parses and checks a target that belongs to no person. Fails with `bad-argument`.
+pub(crate) fn parse_outside(call: &OwnedCall, text: &str) -> Result<Target> {
+    let target = parse(text)?;
+    if target.is_device() {
+        let message = "a device belongs to a person; add it with contact add";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    check(call, &target).map(|()| target)
+}
+
+/// Returns a destination's state, backlog, latest success and latest error.
+pub(crate) fn status(
+    sql: &mut dyn Sql,
+    table: &DeliveryTable,
+    stored: &StoredDestination,
+) -> SqlResult<TargetStatus> {
+    let definition = &stored.definition;
+    let status = &stored.status;
+    let destination = table.get(stored.id);
+    let missing_provider = destination.and_then(|it| table.providers.check(&it.target).err());
+    Ok(TargetStatus {
+        state: if !definition.is_verified {
+            TargetState::Unverified
+        } else if definition.is_ended {
+            TargetState::Ended
+        } else if status.is_failing || missing_provider.is_some() {
+            TargetState::Failing
+        } else if status.success_ms.is_some() {
+            TargetState::Ok
+        } else {
+            TargetState::Untested
+        },
+        waiting: destinations::count_jobs(sql, stored.id)?,
+        last_success_at: status.success_ms.map(lists::time),
+        last_error: missing_provider.map(|it| it.0).or(status.error.clone()),
+        last_error_at: status.error_ms.map(lists::time),
+    })
+}
+
+/// Sends a test notification to each of `targets`. Conditions and silences are ignored.
+pub(crate) async fn test(call: &Arc<OwnedCall>, targets: Vec<Arc<Destination>>) -> Result<Reply> {
+    let name = &call.caller.name;
+    let text = format!("It works: Hubbub can reach you here. This test is from {name}.");
+    let sent = send_now(call, targets, OutboundKind::Test, &text);
+    let results = call.in_background(sent).await?;
+    let results = results.into_iter().map(|(result, _)| result).collect();
+    Ok(Reply::Test(TestReply { results }))
+}
+
+/// Admits `count` sends. Each of their threads must hold a clone of the returned tenant.
+fn reserve_threads(call: &OwnedCall, count: usize) -> Result<(Arc<Tenant>, QuotaLease)> {
+    let tenant = Arc::new(call.tenant());
+    let quota = call.server.quotas.for_tenant(*tenant, clock::now());
+    let mut running = call.server.test_threads.lock();
+    running.retain(|it| it.strong_count() > 0);
+    if running.iter().map(Weak::strong_count).sum::<usize>() >= MAX_TEST_THREADS {
+        let message = "too many tests are in progress; try again when they have ended";
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
+
+    let is_busy = running
+        .iter()
+        .any(|it| it.upgrade().as_ref() == Some(&tenant));
+    let lease = match quota.acquire(Resource::ContactTests, count) {
+        // The stalled tests of others must not hold up a verification code.
+        Err(_) if count == 1 && !is_busy => QuotaLease::default(),
+        lease => lease?,
+    };
+    running.push(Arc::downgrade(&tenant));
+    Ok((tenant, lease))
+}
+
+/// Charges the caller and the hub for the calls and text messages to `targets`. Fails with
+/// `rate-limited` or `storage`.
+async fn charge_paid(call: &OwnedCall, targets: &[Arc<Destination>]) -> Result<()> {
+    let count = targets.iter().filter(|it| it.target.is_paid()).count() as u64;
+    if count == 0 {
+        return Ok(());
+    }
+    let server = &call.server;
+    let account = call.caller.principal().namespace();
+    let charge_hub = move |sql: &mut dyn Transaction| {
+        providers::charge_tests(sql, count, MAX_HUB_PAID_TESTS_PER_DAY)
+    };
+    let quota = &server.paid_test_quota;
+    let (payer, limit) = if !call.is_admin() && !quota.consume(&account, count, clock::now()) {
+        ("an account", MAX_PAID_TESTS_PER_DAY)
+    } else if !server.store.transact(charge_hub).await? {
+        ("the hub", MAX_HUB_PAID_TESTS_PER_DAY)
+    } else {
+        return Ok(());
+    };
+    let message = format!(
+        "{payer} may send at most {limit} tests and codes per day by call or text message; pages \
+         are not affected"
+    );
+    Err(ProtocolError::new(Code::RateLimited, message))
+}
+
+/// Makes one attempt to send a notification to each of `targets`, and records the responses. Returns
+/// each with whether it shows an outage of the target's service.
+///
+/// # Errors
+/// `too-many` if the caller, or all callers together, occupy too many threads. Otherwise like
+/// [`charge_paid`].
+pub(crate) async fn send_now(
+    call: &OwnedCall,
+    targets: Vec<Arc<Destination>>,
+    kind: OutboundKind,
+    text: &str,
+) -> Result<Vec<(TestResult, bool)>> {
+    let OwnedCall { server, caller, .. } = call;
+    let (tenant, lease) = reserve_threads(call, targets.len())?;
+    let lease = Arc::new(lease);
+    charge_paid(call, &targets).await?;
+
+    let send = |destination: Arc<Destination>| {
+        let notification = OutboundMessage {
+            id: format!("test_{}", uuid::Uuid::now_v7().simple()),
+            message_id: None,
+            channel: destination
+                .source()
+                .map(|source| source.as_str().replace(['*', '>'], "test")),
+            from: caller.name.to_string(),
+            at_ms: clock::unix_ms(),
+            message: Item::new(Payload::Text(text)).to_message(),
+            kind: kind.clone(),
+            more: 0,
+            hops: 1,
+        };
+        let service = server.delivery.clone();
+        let thread = (tenant.clone(), lease.clone());
+        rt::unblock(move || {
+            let _thread = thread;
+            let outcome = service.send(&destination, &notification);
+            let result = TestResult {
+                id: destination.id as u64,
+                target: destination.target.masked(),
+                accepted: outcome.verdict == Verdict::Accepted,
+                response: outcome.response,
+            };
+            (result, outcome.is_outage)
+        })
+    };
+    let results = join_all(targets.into_iter().map(send)).await;
+    drop((tenant, lease));
+
+    let stored = results.clone();
+    let record = server.store.transact_without_fsync(move |sql| {
+        lock_hub(sql)?;
+        stored.iter().try_for_each(|(result, is_outage)| {
+            let id = result.id as i64;
+            if result.accepted {
+                destinations::record_success(sql, &[id])
+            } else {
+                destinations::record_error(sql, id, &result.response, *is_outage, Duration::ZERO)
+            }
+        })
+    });
+    // Return the responses even if they cannot be stored.
+    let _ = record.await;
+    Ok(results)
+}
+
+/// Runs [`resend`] for one destination, and returns the command's reply.
+pub(crate) async fn retry(call: &Arc<OwnedCall>, destination: &Destination) -> Result<Reply> {
+    let waiting = resend(call, vec![destination.id]).await?;
+    let text = format!("retrying {destination}: {waiting} waiting");
+    Ok(text_reply(text))
+}
+
+/// Sends the waiting deliveries of destinations now, along with the open alerts that they have failed
+/// to send, and enables those that have ended. Returns the number of waiting deliveries.
+pub(crate) async fn resend(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) -> Result<u64> {
+    let retried = change(call, false, move |draft| {
+        let mut waiting = 0;
+        for &id in &ids {
+            if let Some(current) = draft.table.get(id).cloned() {
+                draft.enable(&current)?;
+                draft.audit_destination("retried", &current);
+            }
+            draft.wakeups.add_destination(id, 0, false);
+            destinations::retry_now(draft.sql, id)?;
+            alerts::db::reset_failed_deliveries(draft.sql, id)?;
+            waiting += destinations::count_jobs(draft.sql, id)?;
+        }
+        Ok(waiting)
+    });
+    Ok(retried.await?.value)
+}

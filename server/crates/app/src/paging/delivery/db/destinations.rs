@@ -1,0 +1,639 @@
+//! Destinations, and the keys with which they sign what they send. A destination is a route, a
+//! contact method or an outside target of escalation policies.
+//!
+//! Each destination has one [`queue`] of deliveries. Servers cache the destinations. Every change to a
+//! definition updates [`version`] and is logged for [`changed_between`], but changes to a destination's
+//! [`DestinationStatus`] are not.
+//!
+//! Functions that write require [`hubbub_store::lock_hub`], which also orders the row locks of concurrent
+//! transactions.
+
+use crate::paging::alerts;
+use crate::paging::alerts::db::TIMER_QUEUE;
+use hubbub_shared::principal::Principal;
+use hubbub_shared::protocol::conversation::NotifyLevel;
+use hubbub_store::queue::{self, Lease, NewJob, QueueId};
+use hubbub_store::{Error, FromRow, Param, Row, Sql, SqlExt, feed};
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// The name of the queue of timers that purge the deliveries of deleted destinations. A timer's key is
+/// the destination's id.
+pub const PURGE_QUEUE: &str = "route-purges";
+
+/// How long the deliveries of a crashed server stay claimed.
+pub const LEASE_DURATION: Duration = Duration::from_secs(10);
+
+/// The longest time for which a failing destination delays the next attempt of an urgent page.
+pub const MAX_PAGE_PAUSE: Duration = Duration::from_secs(60);
+
+const FEED: &str = "destinations";
+
+/// The id of a destination, which is also the id of its queue.
+pub type DestinationId = QueueId;
+
+/// The definition of a destination.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Definition {
+    /// The principal that added it.
+    pub author: Principal,
+    /// The channel or pattern of a route.
+    pub source: Option<String>,
+    /// The case-folded name of the account of a contact method.
+    pub person: Option<String>,
+    /// An address outside the hub, which may contain credentials.
+    pub target: String,
+    /// A value that is equal for targets with the same address.
+    pub fingerprint: String,
+    /// The conditions, as JSON.
+    pub conditions: String,
+    /// The delay of a contact method, in seconds.
+    pub after_s: u64,
+    pub label: Option<String>,
+    /// The key that signs webhooks.
+    pub secret: Option<String>,
+    /// Whether the target is a browser's push subscription.
+    pub is_device: bool,
+    /// The id of the token that registered a device.
+    pub token: Option<String>,
+    /// Whether an admin added it, so that it may be in a private network.
+    pub is_trusted: bool,
+    /// Whether it needs no verification code, or its code has been entered.
+    pub is_verified: bool,
+    /// Whether it is disabled, because its target no longer exists.
+    pub is_ended: bool,
+}
+
+/// The results of a destination's latest attempts. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Default)]
+pub struct DestinationStatus {
+    /// Whether the latest attempt failed.
+    pub is_failing: bool,
+    pub success_ms: Option<i64>,
+    pub error: Option<String>,
+    pub error_ms: Option<i64>,
+}
+
+/// A stored destination.
+#[derive(Clone, Default)]
+pub struct StoredDestination {
+    pub id: DestinationId,
+    pub definition: Definition,
+    pub status: DestinationStatus,
+    /// The creation time, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+    /// The channels and patterns that a contact method's person follows, and has not muted.
+    pub followed: Vec<(String, NotifyLevel)>,
+}
+
+macro_rules! select {
+    ($condition:literal) => {
+        concat!(
+            "SELECT queue, author, source, target, fingerprint, person, conditions, secret,
+                is_device, token, is_ended, is_failing, success_ms, error, error_ms, created_ms,
+                after_s, label, is_trusted, is_verified,
+                (SELECT string_agg(notify || ' ' || channel, '\n') FROM conversation
+                    WHERE account = person AND notify <> 'muted' AND channel NOT LIKE '$dm.%')
+                    AS followed
+            FROM destination ",
+            $condition
+        )
+    };
+}
+
+/// The condition that selects the due pages of a destination. Their keys start with `page-`.
+macro_rules! due_pages {
+    ($destination:literal) => {
+        concat!(
+            "priority > 0 AND job.queue = ",
+            $destination,
+            " AND priority IN (1, 2, 3, 4, 5) AND due_ms <= now_ms() AND key LIKE 'page-%'"
+        )
+    };
+}
+
+/// The condition that a destination may send. A pause delays its pages for at most
+/// [`MAX_PAGE_PAUSE`] after the error, which must be the parameter `$1` in milliseconds.
+macro_rules! may_send {
+    () => {
+        concat!(
+            "(paused_until_ms <= now_ms() OR error_ms + $1 <= now_ms()
+                AND EXISTS (SELECT 1 FROM job WHERE ",
+            due_pages!("destination.queue"),
+            "))"
+        )
+    };
+}
+
+/// Returns the [`feed::etag`] of everything that servers cache for deliveries.
+pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
+    feed::etag(sql, FEED)
+}
+
+/// Returns the destinations that were created, changed or deleted between two values of [`version`].
+///
+/// Returns `None` if the log does not lead from one to the other, as after a long outage, a
+/// failover or a restore.
+pub fn changed_between(
+    sql: &mut dyn Sql,
+    from: i64,
+    to: i64,
+) -> Result<Option<Vec<DestinationId>>, Error> {
+    let changes = feed::keys_between::<Vec<DestinationId>>(sql, FEED, from, to)?;
+    Ok(changes.map(|ids| ids.concat()))
+}
+
+/// Returns all destinations.
+pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
+    sql.query(select!(""), &[])
+}
+
+/// Returns the destinations with these ids, oldest first.
+pub fn load(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<Vec<StoredDestination>, Error> {
+    sql.query(select!("WHERE queue = ANY($1) ORDER BY queue"), &[&ids])
+}
+
+/// Returns the destinations that lead to one address.
+pub fn with_fingerprint(
+    sql: &mut dyn Sql,
+    fingerprint: &str,
+) -> Result<Vec<StoredDestination>, Error> {
+    sql.query(select!("WHERE fingerprint = $1"), &[&fingerprint])
+}
+
+/// Returns the destinations that the principal `author` has added, oldest first.
+pub fn added_by(sql: &mut dyn Sql, author: &Principal) -> Result<Vec<StoredDestination>, Error> {
+    let select = select!("WHERE author = $1 ORDER BY queue");
+    sql.query(select, &[&author.to_json()])
+}
+
+/// Returns the ids of the contact methods of the account with this case-folded name.
+pub fn contacts_of(sql: &mut dyn Sql, account: &str) -> Result<Vec<DestinationId>, Error> {
+    let select = "SELECT queue FROM destination WHERE person = $1";
+    sql.query(select, &[&account])
+}
+
+/// Returns the destinations whose latest attempt has failed, each with that error.
+pub fn all_failing(sql: &mut dyn Sql) -> Result<HashMap<DestinationId, Option<String>>, Error> {
+    let select = "SELECT queue, error FROM destination WHERE is_failing";
+    sql.query(select, &[]).map(HashMap::from_iter)
+}
+
+/// Returns those of `destinations` whose latest attempt has failed, at `since_ms` or later, in
+/// milliseconds since the Unix epoch.
+pub fn failing(
+    sql: &mut dyn Sql,
+    destinations: &[DestinationId],
+    since_ms: i64,
+) -> Result<Vec<DestinationId>, Error> {
+    let select =
+        "SELECT queue FROM destination WHERE queue = ANY($1) AND is_failing AND error_ms >= $2";
+    sql.query(select, &[&destinations, &since_ms])
+}
+
+/// Returns the number of destinations that are unverified, untested, working, failing and ended.
+pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 5], Error> {
+    let select = "SELECT CAST(CASE WHEN NOT is_verified THEN 0 WHEN is_ended THEN 4
+            WHEN is_failing THEN 3 WHEN success_ms IS NULL THEN 1 ELSE 2 END AS BIGINT), count(*)
+        FROM destination GROUP BY 1";
+    let mut counts = [0; 5];
+    for (state, count) in sql.query::<(usize, u64)>(select, &[])? {
+        counts[state] = count;
+    }
+    Ok(counts)
+}
+
+/// Returns `true` if the account with this case-folded name and serial number exists.
+pub fn account_exists(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<bool, Error> {
+    let select = "SELECT key FROM account WHERE key = $1 AND serial = $2";
+    sql.exists(select, &[&account, &(serial as i64)])
+}
+
+/// Creates a destination with an empty queue, and returns its id.
+pub fn create(sql: &mut dyn Sql, destination: &Definition) -> Result<DestinationId, Error> {
+    // A queue's name must be unique, but the id that makes it so is not known yet.
+    let id = queue::open(sql, "route/new")?;
+    let update = "UPDATE queue SET name = $2 WHERE id = $1";
+    sql.execute(update, &[&id, &format!("route/{id}")])?;
+
+    let insert = "INSERT INTO destination (queue, author, source, target, fingerprint, person,
+            conditions, secret, is_device, token, after_s, label, is_trusted, is_verified, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, now_ms())";
+    sql.execute(
+        insert,
+        &[
+            &id,
+            &destination.author.to_json(),
+            &destination.source,
+            &destination.target,
+            &destination.fingerprint,
+            &destination.person,
+            &destination.conditions,
+            &destination.secret,
+            &destination.is_device,
+            &destination.token,
+            &destination.after_s,
+            &destination.label,
+            &destination.is_trusted,
+            &destination.is_verified,
+        ],
+    )?;
+    bump_version(sql, &[id])?;
+    Ok(id)
+}
+
+/// Replaces the definition of a destination, except for its author, purpose and secret.
+pub fn update(sql: &mut dyn Sql, id: DestinationId, destination: &Definition) -> Result<(), Error> {
+    let update =
+        "UPDATE destination SET target = $2, fingerprint = $3, conditions = $4, token = $5,
+            is_ended = $6, after_s = $7, label = $8, is_verified = $9
+        WHERE queue = $1";
+    sql.execute(
+        update,
+        &[
+            &id,
+            &destination.target,
+            &destination.fingerprint,
+            &destination.conditions,
+            &destination.token,
+            &destination.is_ended,
+            &destination.after_s,
+            &destination.label,
+            &destination.is_verified,
+        ],
+    )?;
+    bump_version(sql, &[id])
+}
+
+/// Replaces the verification code of a contact method with one that is valid for `ttl`.
+pub fn set_code(
+    sql: &mut dyn Sql,
+    id: DestinationId,
+    code: &str,
+    ttl: Duration,
+) -> Result<(), Error> {
+    let update =
+        "UPDATE destination SET code = $2, code_expires_ms = now_ms() + $3, code_attempts = 0
+        WHERE queue = $1";
+    sql.execute(update, &[&id, &code, &ttl]).map(drop)
+}
+
+/// Counts an attempt to enter a contact method's verification code, and returns that code. Returns
+/// `None` if it has expired or has had `max_attempts`.
+pub fn attempt_code(
+    sql: &mut dyn Sql,
+    id: DestinationId,
+    max_attempts: u32,
+) -> Result<Option<String>, Error> {
+    let update = "UPDATE destination SET code_attempts = code_attempts + 1
+        WHERE queue = $1 AND code_expires_ms > now_ms() AND code_attempts < $2 RETURNING code";
+    sql.query_opt(update, &[&id, &max_attempts])
+}
+
+/// Deletes destinations. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
+pub fn delete(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<(), Error> {
+    if ids.is_empty() {
+        return Ok(());
+    }
+
+    sql.request_scrub();
+    sql.execute("DELETE FROM destination WHERE queue = ANY($1)", &[&ids])?;
+    for id in ids {
+        let timer = NewJob {
+            key: Some(&id.to_string()),
+            ..NewJob::default()
+        };
+        queue::set_timer(sql, PURGE_QUEUE, timer)?;
+    }
+    alerts::db::cancel_deliveries(sql, ids)?;
+    bump_version(sql, ids)
+}
+
+/// Deletes an account's contact methods, and makes `new_author` the author of the other
+/// destinations that the principal `author` has added.
+pub fn remove_account(
+    sql: &mut dyn Sql,
+    account: &str,
+    author: &Principal,
+    new_author: &Principal,
+) -> Result<(), Error> {
+    let contacts = contacts_of(sql, account)?;
+    delete(sql, &contacts)?;
+
+    let update = "UPDATE destination SET author = $2 WHERE author = $1 RETURNING queue";
+    let transferred: Vec<DestinationId> =
+        sql.query(update, &[&author.to_json(), &new_author.to_json()])?;
+    if !transferred.is_empty() {
+        bump_version(sql, &transferred)?;
+    }
+    Ok(())
+}
+
+/// Returns the destinations that have a due delivery and are not paused, each with whether one is about
+/// an alert.
+pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, bool)>, Error> {
+    let select = concat!(
+        "SELECT queue, EXISTS (SELECT 1 FROM job
+            WHERE priority > 0 AND job.queue = destination.queue AND due_ms <= now_ms())
+        FROM destination
+        WHERE (SELECT min(due_ms) FROM job WHERE job.queue = destination.queue) <= now_ms() AND ",
+        may_send!()
+    );
+    sql.query(select, &[&MAX_PAGE_PAUSE])
+}
+
+/// Returns the subset of `destinations` that exist and are not paused.
+pub fn active(
+    sql: &mut dyn Sql,
+    destinations: &[DestinationId],
+) -> Result<Vec<DestinationId>, Error> {
+    let select = concat!(
+        "SELECT queue FROM destination WHERE queue = ANY($2) AND ",
+        may_send!()
+    );
+    sql.query(select, &[&MAX_PAGE_PAUSE, &destinations])
+}
+
+/// Returns the number of a destination's due pages that have exactly this priority, and of their owners.
+pub fn count_due_pages(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    priority: u8,
+) -> Result<(i64, usize), Error> {
+    let select = concat!(
+        "SELECT count(*), count(DISTINCT owner) FROM job WHERE priority = $2 AND ",
+        due_pages!("$1")
+    );
+    sql.query_one(select, &[&destination, &priority])
+}
+
+/// Returns when the oldest of the pages that [`hold_pages`] would select was created, in
+/// milliseconds since the Unix epoch.
+pub fn oldest_due_page_ms(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    priority: u8,
+    owner: Option<&str>,
+) -> Result<Option<i64>, Error> {
+    let select = concat!(
+        "SELECT min(created_ms) FROM job
+        WHERE priority <= $2 AND owner = coalesce($3, owner) AND NOT is_leased AND ",
+        due_pages!("$1")
+    );
+    sql.query_one(select, &[&destination, &priority, &owner])
+}
+
+/// Returns `true` if the latest attempt of a destination has failed, at `since_ms` or later. The time is
+/// in milliseconds since the Unix epoch.
+pub fn has_failed_since(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    since_ms: i64,
+) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM destination
+        WHERE queue = $1 AND is_failing AND error_ms BETWEEN $2 AND now_ms())";
+    sql.query_one(select, &[&destination, &since_ms])
+}
+
+/// Returns when a destination's token bucket for pages is full again, in milliseconds since the Unix
+/// epoch.
+pub fn bucket_full_ms(sql: &mut dyn Sql, destination: DestinationId) -> Result<i64, Error> {
+    let select = "SELECT bucket_full_ms FROM destination WHERE queue = $1";
+    sql.query_one(select, &[&destination])
+}
+
+/// Sets [`bucket_full_ms`].
+pub fn set_bucket_full_ms(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    full_ms: i64,
+) -> Result<(), Error> {
+    let update = "UPDATE destination SET bucket_full_ms = $2 WHERE queue = $1";
+    sql.execute(update, &[&destination, &full_ms]).map(drop)
+}
+
+/// Returns the times of the latest pages that a destination was charged for, oldest first, in
+/// milliseconds since the Unix epoch.
+pub fn paid_pages(sql: &mut dyn Sql, destination: DestinationId) -> Result<Vec<i64>, Error> {
+    let select = "SELECT paid_pages FROM destination WHERE queue = $1";
+    let times: Option<String> = sql.query_opt(select, &[&destination])?;
+    let times = times.unwrap_or_default();
+    Ok(times.split(' ').flat_map(str::parse).collect())
+}
+
+/// Sets [`paid_pages`].
+pub fn set_paid_pages(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    times_ms: &[i64],
+) -> Result<(), Error> {
+    let times: Vec<_> = times_ms.iter().map(i64::to_string).collect();
+    let update = "UPDATE destination SET paid_pages = $2 WHERE queue = $1";
+    sql.execute(update, &[&destination, &times.join(" ")])
+        .map(drop)
+}
+
+/// Postpones a destination's due pages of at most this priority to `until_ms`, in milliseconds
+/// since the Unix epoch. If `owner` is set, only the pages of that job owner are postponed.
+///
+/// Returns leases on them, which last until they are claimed, held again or replaced.
+pub fn hold_pages(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    priority: u8,
+    owner: Option<&str>,
+    until_ms: i64,
+) -> Result<Vec<Lease>, Error> {
+    let update = concat!(
+        "UPDATE job SET due_ms = $3, fence = fence + 1
+        WHERE priority <= $2 AND owner = coalesce($4, owner) AND NOT is_leased AND ",
+        due_pages!("$1"),
+        " RETURNING id, fence"
+    );
+    sql.query(update, &[&destination, &priority, &until_ms, &owner])
+}
+
+/// Returns the number of a destination's deliveries. The cost is linear in their number.
+pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, Error> {
+    sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
+}
+
+/// Returns the ids of a destination's oldest deliveries, without which the rest fit into `max_bytes`. The
+/// cost is linear in the number of deliveries.
+pub fn excess_jobs(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    max_bytes: usize,
+) -> Result<Vec<i64>, Error> {
+    let select = "SELECT id FROM (
+            SELECT id, sum(bytes) OVER (ORDER BY id DESC) AS total FROM job WHERE queue = $1
+        ) AS newer WHERE total > CAST($2 AS BIGINT) ORDER BY id";
+    sql.query(select, &[&destination, &max_bytes])
+}
+
+/// Records that the targets of `destinations` have accepted a delivery. If one had been failing, the
+/// deliveries about alerts that wait for a retry become due within a second.
+pub fn record_success(sql: &mut dyn Sql, destinations: &[DestinationId]) -> Result<(), Error> {
+    /// After this many attempts, a follow-up is no longer retried early, so that it does not use up
+    /// its remaining attempts.
+    const MAX_EARLY_ATTEMPTS: i64 = 15;
+
+    // The delay bounds the retries of a page that fails while other deliveries succeed.
+    let retry = "UPDATE job SET due_ms = now_ms() + 1000
+        WHERE priority > 0 AND queue = (SELECT queue FROM destination WHERE queue = $1 AND is_failing)
+            AND due_ms > now_ms() + 1000 AND attempts > 0 AND NOT is_leased
+            AND (key LIKE 'page-%' OR attempts < $2)";
+    let params = |id: &DestinationId| vec![Param::Int(*id), Param::Int(MAX_EARLY_ATTEMPTS)];
+    sql.execute_many(retry, &Vec::from_iter(destinations.iter().map(params)))?;
+
+    let update = "UPDATE destination SET success_ms = now_ms(), is_failing = false,
+            is_failure_reported = false,
+            failed_priority = CASE WHEN failed_priority > 0 AND EXISTS (SELECT 1 FROM alert_delivery
+                WHERE destination = $1 AND state IN ('queued', 'retrying') AND attempts > 0 AND step >= 0
+            ) THEN failed_priority ELSE 0 END
+        WHERE queue = $1";
+    let rows = Vec::from_iter(destinations.iter().map(|id| vec![Param::Int(*id)]));
+    sql.execute_many(update, &rows).map(drop)
+}
+
+/// Records that a page with this priority is overdue because its destination fails.
+pub fn record_failed_page(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    priority: u8,
+) -> Result<(), Error> {
+    let update =
+        "UPDATE destination SET failed_priority = $2 WHERE queue = $1 AND failed_priority < $2";
+    sql.execute(update, &[&destination, &priority]).map(drop)
+}
+
+/// Returns the destinations that have not caught up with their pages since [`record_failed_page`], each
+/// with the highest priority of those.
+pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, u8)>, Error> {
+    let select =
+        "SELECT queue, failed_priority FROM destination WHERE failed_priority > 0 ORDER BY queue";
+    sql.query(select, &[])
+}
+
+/// Records a failed attempt, and stops the destination's deliveries for `pause`. Unless it has also
+/// failed within [`MAX_PAGE_PAUSE`], the timers of the alerts that wait for it become due, so that
+/// they can escalate.
+pub fn record_error(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    error: &str,
+    is_outage: bool,
+    pause: Duration,
+) -> Result<(), Error> {
+    let escalate = "UPDATE job SET due_ms = now_ms()
+        WHERE queue = (SELECT id FROM queue WHERE name = $2) AND due_ms > now_ms() AND NOT is_leased
+            AND key IN (SELECT CAST(alert AS TEXT) FROM alert_delivery
+                WHERE destination = (SELECT queue FROM destination
+                        WHERE queue = $1 AND NOT (is_failing AND error_ms + $3 > now_ms()))
+                    AND state IN ('queued', 'retrying') AND policy IS NOT NULL)";
+    sql.execute(escalate, &[&destination, &TIMER_QUEUE, &MAX_PAGE_PAUSE])?;
+
+    let update = "UPDATE destination SET error = $2, error_ms = now_ms(), is_failing = true,
+            is_outage = $4,
+            paused_until_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3
+                ELSE paused_until_ms END
+        WHERE queue = $1";
+    sql.execute(update, &[&destination, &error, &pause, &is_outage])
+        .map(drop)
+}
+
+/// Returns the destinations whose latest attempt has failed because their service was down, and that have no
+/// page left to retry.
+pub fn in_outage(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
+    let select = select!(
+        "WHERE is_failing AND is_outage AND NOT EXISTS (SELECT 1 FROM job
+            WHERE priority > 0 AND job.queue = destination.queue AND key LIKE 'page-%')"
+    );
+    sql.query(select, &[])
+}
+
+/// Records that the outage of `destinations` had ended at `at_ms`, in
+/// milliseconds since the Unix epoch. Later errors stay.
+pub fn record_recovery(
+    sql: &mut dyn Sql,
+    destinations: &[DestinationId],
+    at_ms: i64,
+) -> Result<(), Error> {
+    let update = "UPDATE destination SET is_failing = false, failed_priority = 0
+        WHERE queue = ANY($1) AND error_ms <= $2";
+    sql.execute(update, &[&destinations, &at_ms]).map(drop)
+}
+
+/// Records that somebody is being notified of a failure. Returns `false` if that has already
+/// happened since the destination's last success.
+pub fn mark_failure_reported(sql: &mut dyn Sql, destination: DestinationId) -> Result<bool, Error> {
+    let update = "UPDATE destination SET is_failure_reported = true
+        WHERE queue = $1 AND NOT is_failure_reported";
+    Ok(sql.execute(update, &[&destination])? > 0)
+}
+
+/// Ends a destination's pause, and makes its deliveries due now, in their original order.
+pub fn retry_now(sql: &mut dyn Sql, destination: DestinationId) -> Result<(), Error> {
+    let update = "UPDATE destination SET paused_until_ms = 0 WHERE queue = $1";
+    sql.execute(update, &[&destination])?;
+    let update = "UPDATE job SET due_ms = created_ms
+        WHERE queue = $1 AND due_ms > now_ms() AND NOT is_leased";
+    sql.execute(update, &[&destination]).map(drop)
+}
+
+/// Returns the signing key with this name, if it has been generated.
+pub fn signing_key(sql: &mut dyn Sql, name: &str) -> Result<Option<String>, Error> {
+    sql.query_opt("SELECT secret FROM signing_key WHERE name = $1", &[&name])
+}
+
+/// Stores `secret` as the signing key with this name, unless there already is one.
+pub fn ensure_signing_key(sql: &mut dyn Sql, name: &str, secret: &str) -> Result<(), Error> {
+    if signing_key(sql, name)?.is_some() {
+        return Ok(());
+    }
+    let insert = "INSERT INTO signing_key (name, secret) VALUES ($1, $2)";
+    sql.execute(insert, &[&name, &secret])?;
+    bump_version(sql, &[])
+}
+
+/// Advances [`version`], and logs the destinations that have `changed`.
+pub(crate) fn bump_version(sql: &mut dyn Sql, changed: &[DestinationId]) -> Result<(), Error> {
+    feed::record(sql, FEED, Some(serde_json::json!(changed).to_string())).map(drop)
+}
+
+impl FromRow for StoredDestination {
+    fn from_row(row: &mut Row) -> Result<StoredDestination, Error> {
+        let followed = row.take::<Option<String>>("followed")?.unwrap_or_default();
+        let followed = followed.lines().filter_map(|line| {
+            let (level, channel) = line.split_once(' ')?;
+            Some((channel.to_owned(), NotifyLevel::parse(level)?))
+        });
+        Ok(StoredDestination {
+            followed: followed.collect(),
+            id: row.take("queue")?,
+            definition: Definition {
+                author: row.take("author")?,
+                after_s: row.take("after_s")?,
+                label: row.take("label")?,
+                is_trusted: row.take("is_trusted")?,
+                is_verified: row.take("is_verified")?,
+                source: row.take("source")?,
+                target: row.take("target")?,
+                fingerprint: row.take("fingerprint")?,
+                person: row.take("person")?,
+                conditions: row.take("conditions")?,
+                secret: row.take("secret")?,
+                is_device: row.take("is_device")?,
+                token: row.take("token")?,
+                is_ended: row.take("is_ended")?,
+            },
+            status: DestinationStatus {
+                is_failing: row.take("is_failing")?,
+                success_ms: row.take("success_ms")?,
+                error: row.take("error")?,
+                error_ms: row.take("error_ms")?,
+            },
+            created_ms: row.take("created_ms")?,
+        })
+    }
+}

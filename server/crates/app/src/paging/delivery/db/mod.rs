@@ -1,0 +1,4 @@
+//! The tables of destinations and providers.
+
+pub mod destinations;
+pub(crate) mod providers;

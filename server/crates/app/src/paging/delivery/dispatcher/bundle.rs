@@ -1,0 +1,170 @@
+//! Bundles a storm of pages to one reader into a few notifications: "and 37 more alerts".
+//!
+//! Each destination has a token bucket for pages, which all servers share. The higher its priority, the
+//! further a page may drain the bucket, so warnings always leave tokens for a critical alert.
+//!
+//! Calls and text messages have a stricter limit instead, which no priority or wait overrides.
+//!
+//! The bundled pages stay in the queue until the notification that includes them is accepted.
+
+use super::recorder::Recorder;
+use crate::paging::alerts;
+use crate::paging::alerts::db::AlertId;
+use crate::paging::delivery::db::destinations;
+use crate::paging::delivery::destination::Destination;
+use crate::paging::delivery::job::paged_alert;
+use hubbub_shared::protocol::limits::{
+    MAX_CALLS_PER_WINDOW, MAX_SMS_PER_WINDOW, MIN_PAID_PAGE_INTERVAL, PAID_PAGE_WINDOW,
+};
+use hubbub_shared::token_bucket::TokenBucket;
+use hubbub_store::queue::{self, Job, Lease};
+use hubbub_store::{Error, Sql};
+use std::time::Duration;
+
+/// The interval at which a bucket regains one page.
+const REFILL_MS: i64 = 10_000;
+/// The refill interval for a high priority on a shared mailbox or chat, which may file each page.
+const SHARED_REFILL_MS: i64 = 500;
+
+/// A page that has waited this long needs no token, because more urgent pages may take them all.
+/// The wait starts again when the destination fails, so that the retries of a storm do not multiply.
+const MAX_WAIT_MS: i64 = 30_000;
+
+/// Up to this many senders of one priority get bundles of their own, so that one sender's storm
+/// does not hide another's alert. With more senders, all share one bundle.
+const MAX_SENDERS: usize = 4;
+
+/// Pages below this priority leave the last call or text message of a window to the others.
+const RESERVED_PRIORITY: u8 = 5;
+
+/// Takes a token for a page with this priority, which has been claimed from a destination's queue.
+/// Returns the other due pages that are bundled into it, because the tokens do not suffice for
+/// them.
+///
+/// Returns `None` if there is no token. The page then waits in the queue, with the pages that would
+/// be bundled into it.
+pub(super) fn admit(
+    recorder: &mut Recorder<'_>,
+    destination: &Destination,
+    job: &Job,
+    priority: u8,
+) -> Result<Option<Vec<Lease>>, Error> {
+    let now_ms = recorder.now_ms;
+    let sql = &mut *recorder.sql;
+    if destination.target.is_paid() {
+        return admit_paid(sql, destination, job, priority, now_ms);
+    }
+
+    let cost_ms = if destination.person().is_none() && priority >= 4 {
+        SHARED_REFILL_MS
+    } else {
+        REFILL_MS
+    };
+    let mut bucket = TokenBucket::new(destinations::bucket_full_ms(sql, destination.id)?);
+    if bucket.full_at > now_ms + capacity_ms(5) {
+        // The clock was set back while the hub had no deadline, so nothing has reset the bucket.
+        bucket = TokenBucket::new(now_ms);
+    }
+    bucket.charge(Duration::from_millis(cost_ms as u64), now_ms);
+    let left_ms = now_ms + capacity_ms(priority) - bucket.full_at;
+    let (competitors, senders) = destinations::count_due_pages(sql, destination.id, priority)?;
+    let owner = match senders {
+        ..=MAX_SENDERS => job.owner.as_deref(),
+        _ => None,
+    };
+
+    if left_ms >= 0 {
+        destinations::set_bucket_full_ms(sql, destination.id, bucket.full_at)?;
+    } else if !is_overdue(sql, destination, job, priority, owner, now_ms)? {
+        queue::release(sql, &[job.lease])?;
+        // The waiting pages wake up together, so that the oldest can bundle the others.
+        let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
+        destinations::hold_pages(sql, destination.id, priority, owner, now_ms + wait_ms)?;
+        return Ok(None);
+    }
+
+    if competitors.max(1) <= left_ms / cost_ms {
+        return Ok(Some(Vec::new()));
+    }
+    destinations::hold_pages(sql, destination.id, priority, owner, now_ms + REFILL_MS).map(Some)
+}
+
+/// Returns the alerts that these pages are about.
+pub(super) fn paged_alerts(sql: &mut dyn Sql, pages: &[Lease]) -> Result<Vec<AlertId>, Error> {
+    let keys = queue::keys(sql, pages)?;
+    Ok(keys.iter().filter_map(|key| paged_alert(key)).collect())
+}
+
+/// Removes a destination's latest call or text message from its rate limit. Call this only if that
+/// page has certainly not been sent.
+pub(super) fn refund(sql: &mut dyn Sql, destination: &Destination) -> Result<(), Error> {
+    if !destination.target.is_paid() {
+        return Ok(());
+    }
+    let mut sent = destinations::paid_pages(sql, destination.id)?;
+    sent.pop();
+    destinations::set_paid_pages(sql, destination.id, &sent)
+}
+
+/// Like [`admit`], with a sliding window. All due pages are bundled, regardless of their sender.
+fn admit_paid(
+    sql: &mut dyn Sql,
+    destination: &Destination,
+    job: &Job,
+    priority: u8,
+    now_ms: i64,
+) -> Result<Option<Vec<Lease>>, Error> {
+    let interval_ms = MIN_PAID_PAGE_INTERVAL.as_millis() as i64;
+    let window_ms = PAID_PAGE_WINDOW.as_millis() as i64;
+    let limit = match destination.target.kind() {
+        "call" => MAX_CALLS_PER_WINDOW,
+        _ => MAX_SMS_PER_WINDOW,
+    } - usize::from(priority < RESERVED_PRIORITY);
+
+    // Times in the future mean that the clock was set back.
+    let mut sent = destinations::paid_pages(sql, destination.id)?;
+    sent.retain(|at_ms| (0..window_ms).contains(&(now_ms - at_ms)));
+    let after_interval_ms = sent.last().map(|at_ms| at_ms + interval_ms);
+    let after_window_ms = sent.iter().nth_back(limit - 1).map(|ms| ms + window_ms);
+    if let Some(until_ms) = after_interval_ms.max(after_window_ms)
+        && until_ms > now_ms
+    {
+        queue::release(sql, &[job.lease])?;
+        let held = destinations::hold_pages(sql, destination.id, priority, None, until_ms)?;
+        if until_ms > now_ms + interval_ms {
+            // Their alerts must not wait that long for the next recipient.
+            for alert in paged_alerts(sql, &held)? {
+                alerts::db::set_timer(sql, alert, priority, now_ms)?;
+            }
+        }
+        return Ok(None);
+    }
+
+    sent.push(now_ms);
+    destinations::set_paid_pages(sql, destination.id, &sent)?;
+    destinations::hold_pages(sql, destination.id, priority, None, now_ms + interval_ms).map(Some)
+}
+
+/// Returns `true` if a page, or one that would be bundled into it, has waited for [`MAX_WAIT_MS`].
+fn is_overdue(
+    sql: &mut dyn Sql,
+    destination: &Destination,
+    job: &Job,
+    priority: u8,
+    owner: Option<&str>,
+    now_ms: i64,
+) -> Result<bool, Error> {
+    let since_ms = now_ms - MAX_WAIT_MS;
+    let oldest_ms = destinations::oldest_due_page_ms(sql, destination.id, priority, owner)?;
+    let has_waited = job.created_ms <= since_ms || oldest_ms.is_some_and(|at_ms| at_ms <= since_ms);
+    Ok(has_waited && !destinations::has_failed_since(sql, destination.id, since_ms)?)
+}
+
+/// Returns how much of the bucket a page with this priority may use.
+fn capacity_ms(priority: u8) -> i64 {
+    let tokens = match priority {
+        ..5 => 2 * i64::from(priority) + 2,
+        _ => 20,
+    };
+    tokens * REFILL_MS
+}

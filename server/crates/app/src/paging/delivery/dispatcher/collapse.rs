@@ -1,0 +1,105 @@
+//! Collapses a flood of ordinary messages to a person into one notification: "and 40 more".
+//!
+//! Each destination from a person has two token buckets. Channel traffic has its own, so that it cannot
+//! swallow a direct message or a mention.
+
+use crate::paging::delivery::db::destinations::DestinationId;
+use crate::paging::delivery::job::{DeliveryJob, JobSubject, priority};
+use hubbub_shared::token_bucket::{Rate, Time, TokenBucket};
+use hubbub_store::queue::{self, Job, envelope};
+use hubbub_store::{Error, Sql};
+use std::time::Duration;
+
+/// The rate of notifications that each bucket allows.
+const RATE: Rate = Rate {
+    burst: 10,
+    interval: Duration::from_secs(10),
+};
+/// The maximum number of jobs that one transaction examines per destination.
+const MAX_JOBS: usize = 256;
+
+/// The token buckets of one destination.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Buckets([TokenBucket<i64>; 2]);
+
+impl Buckets {
+    /// Takes a token for the first attempt of a delivery.
+    pub(super) fn charge(&mut self, subject: &JobSubject, now_ms: i64) {
+        if let Some(index) = bucket_index(subject) {
+            self.0[index].take(RATE, now_ms);
+        }
+    }
+
+    /// Returns `true` if the buckets are the same as new ones.
+    pub(super) fn are_full(&self, now_ms: i64) -> bool {
+        self.0.iter().all(|bucket| bucket.full_at <= now_ms)
+    }
+
+    /// Merges the jobs of a destination that exceed the available tokens into one of them, which
+    /// then waits for the next token. Jobs that have already been attempted keep their identity.
+    ///
+    /// Returns `false` if the destination may have more jobs to merge, and none should be claimed yet.
+    pub(super) fn collapse(
+        &self,
+        sql: &mut dyn Sql,
+        destination: DestinationId,
+        now_ms: i64,
+    ) -> Result<bool, Error> {
+        let jobs = queue::list_unattempted(sql, destination, MAX_JOBS)?;
+        let mut fresh: [Vec<(&Job, DeliveryJob)>; 2] = Default::default();
+        for job in &jobs {
+            if let Some(delivery) = DeliveryJob::of(job)
+                && let Some(index) = bucket_index(&delivery.subject)
+            {
+                fresh[index].push((job, delivery));
+            }
+        }
+
+        let mut merged = 0;
+        for (bucket, mut fresh) in self.0.into_iter().zip(fresh) {
+            let tokens = RATE.burst.saturating_sub(bucket.used(RATE, now_ms)) as usize;
+            if fresh.len() <= tokens {
+                continue;
+            }
+
+            fresh.sort_by_key(|(job, _)| job.lease.job);
+            let excess = fresh.split_off(tokens.saturating_sub(1));
+            merged += excess.len() - 1;
+            let due_ms = now_ms.plus(bucket.time_until_token(RATE, now_ms));
+            merge(sql, destination, excess, due_ms)?;
+        }
+        Ok(jobs.len() < MAX_JOBS || merged == 0)
+    }
+}
+
+fn bucket_index(subject: &JobSubject) -> Option<usize> {
+    match subject {
+        JobSubject::Message => Some(0),
+        JobSubject::Mention | JobSubject::Direct => Some(1),
+        JobSubject::Test | JobSubject::Alert(_) => None,
+    }
+}
+
+/// Replaces `jobs` with the last of those that have the highest priority. That job counts the
+/// others, and is due at `due_ms`.
+fn merge(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    mut jobs: Vec<(&Job, DeliveryJob)>,
+    due_ms: i64,
+) -> Result<(), Error> {
+    jobs.sort_by_cached_key(|(job, _)| {
+        envelope::decode::<DeliveryJob>(job).map_or(0, |(_, message)| priority(&message.headers))
+    });
+    let Some((newest, mut delivery)) = jobs.pop() else {
+        return Ok(());
+    };
+    delivery.more += jobs.iter().map(|(_, other)| other.more + 1).sum::<u64>();
+    let leases: Vec<_> = jobs.iter().map(|(job, _)| job.lease).collect();
+    queue::ack(sql, &leases)?;
+
+    let (_, message) = envelope::decode::<DeliveryJob>(newest)?;
+    let mut job = delivery.encode(newest.channel.as_deref(), message.item());
+    job.due_ms = Some(due_ms);
+    queue::enqueue(sql, destination, &[job.to_row()])
+}

@@ -1,0 +1,136 @@
+//! Detects outages of the hub, and corrections of the database clock.
+//!
+//! While anything has a deadline, every server regularly writes the time to one row. A gap between
+//! two such stamps is an outage, whether the servers were stopped or frozen, the database was down
+//! or the clock jumped forward. A stamp in the future shows that the clock was set back.
+
+use crate::paging::delivery::db::destinations;
+use crate::paging::{alerts, monitors};
+use hubbub_store::{Error, Sql, SqlExt, lock_hub};
+use std::ops::Range;
+use std::time::Duration;
+
+/// How often a server must call [`stamp`].
+pub(crate) const STAMP_INTERVAL: Duration = Duration::from_secs(2);
+/// The largest distance between two stamps that is neither an outage nor a step of the clock.
+const MAX_GAP_MS: i64 = 3_000;
+/// A gap below this may be a slow commit, which only delays pings. It is an outage only if a grace
+/// period is too short for such a delay.
+const MAX_STALL_MS: i64 = 15_000;
+/// The number of outages that are retained. An older one no longer extends the deadlines of
+/// monitors.
+const MAX_OUTAGES: usize = 100;
+
+/// Returns `true` if the hub has a monitor, a silence that has begun or an unresolved alert, or if
+/// the clock was set back. Otherwise it needs no stamps.
+pub(crate) fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM monitor)
+        OR EXISTS (SELECT 1 FROM silence WHERE NOT is_planned OR since_ms <= now_ms())
+        OR EXISTS (SELECT 1 FROM alert WHERE resolved_ms IS NULL)
+        OR EXISTS (SELECT 1 FROM hub WHERE alive_ms > now_ms() + $1)";
+    sql.query_one(select, &[&MAX_GAP_MS])
+}
+
+/// Takes the hub lock, and records that the hub is available. Returns the database time, in
+/// milliseconds since the Unix epoch.
+///
+/// If the caller knows that the hub `was_down`, even a short gap is recorded as an outage.
+pub(crate) fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
+    lock_hub(sql)?;
+    let (alive_ms, now_ms): (i64, i64) =
+        sql.query_one("SELECT alive_ms, now_ms() FROM hub", &[])?;
+    sql.execute("UPDATE hub SET alive_ms = $1", &[&now_ms])?;
+
+    // A clock that is set back must not revive a silence that has ended.
+    if sql.execute("DELETE FROM silence WHERE until_ms <= $1", &[&now_ms])? > 0 {
+        destinations::bump_version(sql, &[])?;
+    }
+    if alive_ms - now_ms > MAX_GAP_MS {
+        log::warn!(seconds = (alive_ms - now_ms) / 1000; "the database clock was set back");
+        rewind(sql, now_ms, alive_ms - now_ms)?;
+    } else if was_down || is_outage(sql, now_ms - alive_ms)? {
+        let insert = "INSERT INTO outage (start_ms, end_ms) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+        sql.execute(insert, &[&alive_ms, &now_ms])?;
+        let trim = "DELETE FROM outage
+            WHERE end_ms NOT IN (SELECT end_ms FROM outage ORDER BY end_ms DESC LIMIT $1)";
+        sql.execute(trim, &[&MAX_OUTAGES])?;
+    }
+    Ok(now_ms)
+}
+
+/// Like [`stamp`], but does nothing if the latest stamp is close to `now_ms`. Call this before storing
+/// a deadline that must survive a correction of the clock.
+pub(crate) fn ensure_stamp(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
+    if now_ms - last_stamp_ms(sql)? > MAX_GAP_MS {
+        stamp(sql, false)?;
+    }
+    Ok(())
+}
+
+/// Returns the time of the latest [`stamp`], in milliseconds since the Unix epoch. If it is in the
+/// future, the stored times have yet to be corrected for a clock that was set back.
+pub(crate) fn last_stamp_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
+    sql.query_one("SELECT alive_ms FROM hub", &[])
+}
+
+fn is_outage(sql: &mut dyn Sql, gap_ms: i64) -> Result<bool, Error> {
+    if !(MAX_GAP_MS..MAX_STALL_MS).contains(&gap_ms) {
+        return Ok(gap_ms >= MAX_STALL_MS);
+    }
+    let select = "SELECT EXISTS (SELECT 1 FROM monitor WHERE grace_s * 1000 < $1)";
+    sql.query_one(select, &[&(2 * gap_ms)])
+}
+
+/// Returns the latest outages, oldest first, in milliseconds since the Unix epoch.
+pub(crate) fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<i64>>, Error> {
+    let select = "SELECT start_ms, end_ms FROM outage ORDER BY end_ms";
+    let rows = sql.query(select, &[])?;
+    Ok(rows.into_iter().map(|(start, end)| start..end).collect())
+}
+
+/// Corrects the stored times after the clock was set back by `step_ms`. Makes the timers of alerts
+/// and monitors due now, so that their handlers reschedule them.
+fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
+    let unpaged = "UPDATE alert SET paging_status_ms = paging_status_ms - $1
+        WHERE paging_status = 'nobody'";
+    sql.execute(unpaged, &[&step_ms])?;
+    let escalations = "UPDATE alert SET paging_since_ms = paging_since_ms - $2
+        WHERE resolved_ms IS NULL AND paging_since_ms > $1";
+    sql.execute(escalations, &[&now_ms, &step_ms])?;
+    let timers = "UPDATE job SET due_ms = $1, created_ms = $1
+        WHERE due_ms > $1 AND queue IN (SELECT id FROM queue WHERE name IN ($2, $3))";
+    sql.execute(
+        timers,
+        &[
+            &now_ms,
+            &alerts::db::TIMER_QUEUE,
+            &monitors::db::TIMER_QUEUE,
+        ],
+    )?;
+    let leases = "UPDATE job SET due_ms = $1
+        WHERE is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM destination)";
+    let lease_end_ms = now_ms + destinations::LEASE_DURATION.as_millis() as i64;
+    sql.execute(leases, &[&lease_end_ms])?;
+
+    for statement in [
+        "DELETE FROM outage WHERE end_ms > $1",
+        "UPDATE job SET due_ms = $1
+            WHERE NOT is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM destination)",
+        // A delivery that is released becomes due at its creation time.
+        "UPDATE job SET created_ms = $1
+            WHERE created_ms > $1 AND queue IN (SELECT queue FROM destination)",
+        "UPDATE destination SET paused_until_ms = 0 WHERE paused_until_ms > $1",
+        "UPDATE destination SET bucket_full_ms = 0 WHERE bucket_full_ms > $1",
+        "UPDATE silence SET since_ms = $1, until_ms = until_ms - since_ms + $1
+            WHERE since_ms > $1 AND NOT is_planned",
+        "UPDATE alert SET acked_ms = $1, acked_until_ms = acked_until_ms - acked_ms + $1
+            WHERE resolved_ms IS NULL AND acked_ms > $1",
+        "UPDATE alert_delivery SET queued_ms = $1
+            WHERE state IN ('queued', 'retrying') AND queued_ms > $1",
+        "UPDATE alert SET reminded_ms = $1 WHERE resolved_ms IS NULL AND reminded_ms > $1",
+        "UPDATE alert SET next_news_ms = $1 WHERE resolved_ms IS NULL AND next_news_ms > $1",
+    ] {
+        sql.execute(statement, &[&now_ms])?;
+    }
+    destinations::bump_version(sql, &[])
+}

@@ -1,0 +1,333 @@
+//! The task with which every server watches the hub.
+//!
+//! Each check probes the database, updates the hub's own alerts, and pings the watchdog if the hub
+//! can page. It writes nothing while nothing changes. If several checks in a row fail or hang, the
+//! server notifies the admins without the database.
+
+use super::problems::{Inspection, REDUNDANCY_KEY};
+use super::status::{self, PagingHealth};
+use super::watchdog::{self, Watchdog, WatchdogUrl};
+use crate::context::{Result, Server};
+use crate::paging::alerts;
+use crate::paging::delivery::commands::providers;
+use hubbub_broker::quota::{Tenant, memory};
+use hubbub_cluster::discovery::db::redundancy::{self, Sighting};
+use hubbub_net::rt;
+use hubbub_shared::clock;
+use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::names::{HUB_ALERTS, Pattern};
+use hubbub_shared::protocol::limits::MAX_PERMANENT_CHANNELS;
+use hubbub_store::{DiskSpace, Transaction, Urgency, lock_hub, queue};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause between checks. A check that is still running fails once per interval.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after replanning the alerts, for each alert. It limits the database load that frequent
+/// changes of the configuration can cause.
+const PAUSE_PER_ALERT: Duration = Duration::from_millis(10);
+/// The number of consecutive failed checks that begin an outage. A restart of the database is over
+/// sooner.
+const OUTAGE_CHECKS: u32 = 3;
+/// The number of consecutive successful checks that end an outage.
+const RECOVERY_CHECKS: u32 = 2;
+
+impl Server {
+    /// Returns `true` if this server runs a restore drill, in which it sends nothing outside.
+    pub fn is_drill(&self) -> bool {
+        self.delivery.sender.settings.is_drill
+    }
+
+    /// Returns whether the hub can page, according to this server's latest self-check.
+    pub fn paging_health(&self) -> PagingHealth {
+        if self.is_drill() {
+            Err("this is a drill, so nothing is sent")
+        } else if !self.has_shared_database() {
+            Err("the servers share no database")
+        } else if self.hub.is_draining() {
+            Err("the server is stopping")
+        } else {
+            *self.paging_health.lock()
+        }
+    }
+}
+
+/// Checks the hub until the server drains.
+pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
+    if !server.has_shared_database() {
+        return;
+    }
+    let watchdog = match watchdog {
+        Some(url) => Some(Arc::new(rt::unblock(|| Watchdog::new(url)).await)),
+        None => None,
+    };
+    if !server.delivery.table().is_empty() {
+        let current = watchdog.clone();
+        // If this fails, an unused route remains until the next start.
+        drop(server.store.transact_without_fsync(move |sql| {
+            lock_hub(sql)?;
+            watchdog::delete_other_routes(sql, current.as_deref())
+        }));
+    }
+
+    rt::spawn(follow_configuration(server.clone()));
+    rt::spawn(providers::watch(server.clone()));
+    let mut detector = OutageDetector::new(server.clone());
+    let mut applied = None;
+    while !server.hub.is_draining() {
+        let current = Some(configuration_version(&server));
+        let is_suspicious = detector.is_suspicious();
+        let mut check = pin!(async {
+            let result = check(&server, watchdog.clone(), is_suspicious).await;
+            // A change may have solved a problem, so the hub's own alerts look for new recipients
+            // only after a check. They do so even if the check has failed, because a needless page
+            // is better than a missed one.
+            if current != applied && expedite_alerts(&server, HUB_ALERTS).await.is_ok() {
+                applied = current;
+            }
+            result
+        });
+        // Waiting for the same check keeps work from piling up behind a hanging database.
+        let result = loop {
+            match rt::timeout_at(clock::now() + INTERVAL, &mut check).await {
+                Some(result) => break result,
+                None => detector.record(None),
+            }
+        };
+        detector.record(result.ok());
+        rt::sleep(INTERVAL).await;
+    }
+}
+
+/// Returns a value that changes with the routes, the contact methods, the policies and the permissions.
+fn configuration_version(server: &Server) -> impl Copy + Eq + use<> {
+    let table = server.delivery.table();
+    (table.version, server.access.rules_version())
+}
+
+/// Makes the open alerts, except the hub's own, plan their pages again after any change of the
+/// configuration, because it may have left them without a recipient, or given them one.
+async fn follow_configuration(server: Arc<Server>) {
+    let mut applied = None;
+    while !server.hub.is_draining() {
+        let current = Some(configuration_version(&server));
+        let mut pause = INTERVAL;
+        if current != applied
+            && let Ok(count) = expedite_alerts(&server, ">").await
+        {
+            applied = current;
+            pause = pause.max(PAUSE_PER_ALERT * count);
+        }
+        rt::sleep(pause).await;
+    }
+}
+
+/// Makes the timers of the unresolved alerts whose channel matches `pattern` due, unless the hub has
+/// no open alert. Returns an upper bound of their number.
+async fn expedite_alerts(server: &Server, pattern: &str) -> Result<u32> {
+    let store = &server.store;
+    let counts = store.query(Tenant::default().id, |sql| {
+        alerts::db::count_unresolved(sql)
+    });
+    let [open, acked] = counts.await?;
+    if open == 0 {
+        return Ok(0);
+    }
+    let patterns = [Pattern::parse(pattern)?];
+    let expedite = store.transact_without_fsync(move |sql| {
+        sql.set_urgency(Urgency::Critical)?;
+        lock_hub(sql)?;
+        alerts::db::expedite_timers(sql, &patterns)
+    });
+    expedite.await?;
+    server.store.queue(alerts::db::TIMER_QUEUE).wake_consumers();
+    Ok((open + acked) as u32)
+}
+
+/// Runs one check. Fails with `storage` if the database cannot be read or written.
+async fn check(
+    server: &Arc<Server>,
+    watchdog: Option<Arc<Watchdog>>,
+    is_suspicious: bool,
+) -> Result<PagingHealth> {
+    let disk = probe(server, is_suspicious).await?;
+    let rejected = server.acl.take_rejected().await?;
+    let capacity = check_capacity(server);
+    let this = server.clone();
+    let read = server.store.query(Tenant::default().id, move |sql| {
+        let inspection = Inspection {
+            server: &this,
+            table: &*this.delivery.current_table(sql)?,
+            now_ms: hubbub_store::now_ms(sql)?,
+            disk,
+            rejected,
+        };
+        let health =
+            status::check_progress(sql, inspection.table, &this.access, inspection.now_ms)?;
+        let health = capacity.and(health);
+        let due = match watchdog {
+            Some(watchdog) if health.is_ok() && watchdog.is_due(sql)? => Some(watchdog),
+            _ => None,
+        };
+        Ok((health, inspection.alert_messages(sql)?, due))
+    });
+    let (health, messages, due) = read.await?;
+
+    for message in messages {
+        let Ok(commit) = server.publish_hub_alert(message).await else {
+            return Ok(Err("the server has no memory or channels left for alerts"));
+        };
+        commit.await?;
+    }
+    if let Some(watchdog) = due {
+        let ping = server.store.transact_without_fsync(move |sql| {
+            sql.set_urgency(Urgency::Critical)?;
+            lock_hub(sql)?;
+            watchdog.ping(sql)
+        });
+        server.delivery.wake(ping.await?);
+    }
+    Ok(health)
+}
+
+/// Checks that the server has room for another sender and its alert.
+fn check_capacity(server: &Server) -> PagingHealth {
+    let hub = &server.hub;
+    if memory::is_exhausted() {
+        Err("the server has no memory left for new alerts")
+    } else if hub.channels.is_full()
+        || hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS
+    {
+        Err("the server has no room for the channel of a new alert")
+    } else if server.writer.sockets.count() >= hub.limits.max_clients as u64
+        && hub.provisional.bytes() == 0
+    {
+        Err("the server has no room for another sender's connection")
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks that the database would accept a critical alert, records which servers and replicas are
+/// present, and measures the disk.
+///
+/// An idle hub should not wear out its disk, so the transaction changes nothing unless a write has
+/// failed. From then on, only a synced write counts as evidence.
+async fn probe(server: &Server, is_suspicious: bool) -> Result<Option<DiskSpace>> {
+    let store = &server.store;
+    let must_write = is_suspicious || !store.is_writable();
+    let own_name = server.hub.name.clone();
+    let watched = store.clone();
+    let work = move |sql: &mut dyn Transaction| {
+        sql.set_urgency(Urgency::Critical)?;
+        if must_write {
+            lock_hub(sql)?;
+            let id = queue::open(sql, "probe")?;
+            queue::delete(sql, id)?;
+        }
+        // If an admin has resolved the alert, the servers and replicas lost before then are
+        // forgotten.
+        let alert = alerts::db::latest(sql, HUB_ALERTS, REDUNDANCY_KEY)?;
+        let sighting = Sighting {
+            own_name: &own_name,
+            has_replica: watched.take_saw_replica(),
+            accepted_ms: alert.and_then(|alert| alert.resolved_ms),
+        };
+        redundancy::update(sql, &sighting)?;
+        sql.check_disk()
+    };
+    if must_write {
+        store.transact(work).await
+    } else {
+        store.transact_without_fsync(work).await
+    }
+}
+
+/// Records the results of the checks, and sends one notice when an outage of the database begins and
+/// one when it ends.
+struct OutageDetector {
+    server: Arc<Server>,
+    is_down: bool,
+    /// The number of consecutive checks that contradict `is_down`.
+    streak: u32,
+    /// The queue of a task that sends one notice at a time.
+    notices: async_channel::Sender<ItemBuf<'static>>,
+}
+
+impl OutageDetector {
+    fn new(server: Arc<Server>) -> OutageDetector {
+        let (notices, pending) = async_channel::unbounded();
+        let delivery = server.delivery.clone();
+        rt::spawn(async move {
+            while let Ok(notice) = pending.recv().await {
+                status::send_notice(&delivery, notice).await;
+            }
+        });
+        OutageDetector {
+            server,
+            is_down: false,
+            streak: 0,
+            notices,
+        }
+    }
+
+    /// Returns `true` if the last check has failed, or an outage has not ended yet.
+    fn is_suspicious(&self) -> bool {
+        self.is_down || self.streak > 0
+    }
+
+    /// Records the result of a check, which is `None` if the database has failed it.
+    fn record(&mut self, result: Option<PagingHealth>) {
+        let health = result.unwrap_or(Err("the database does not accept alerts"));
+        if std::mem::replace(&mut *self.server.paging_health.lock(), health) != health
+            && let Err(reason) = health
+        {
+            log::warn!("the hub cannot page: {reason}");
+        }
+
+        // If only this server is cut off, the others still page, and report that it is lost.
+        let is_outage =
+            result.is_none() && (self.is_down || !self.server.cluster.has_writable_peer());
+        if is_outage == self.is_down {
+            self.streak = 0;
+            return;
+        }
+        self.streak += 1;
+        let needed = if is_outage {
+            OUTAGE_CHECKS
+        } else {
+            RECOVERY_CHECKS
+        };
+        if self.streak == needed {
+            self.is_down = is_outage;
+            self.streak = 0;
+            let _ = self.notices.try_send(self.notice());
+        }
+    }
+
+    fn notice(&self) -> ItemBuf<'static> {
+        let state = if !self.is_down {
+            "works again"
+        } else if self.server.store.is_replica_down() {
+            "is waiting for its synchronous replica"
+        } else {
+            "does not work"
+        };
+        let name = &self.server.hub.name;
+        let mut text = format!("The database of the server {name} {state}");
+        let (title, priority) = if self.is_down {
+            text += ", so new alerts are rejected and open ones page nobody. You get this message \
+                     only once.";
+            ("The hub cannot page", "5")
+        } else {
+            text += ".";
+            ("The hub can page again", "2")
+        };
+
+        let mut headers = Headers::default();
+        headers.set("title", title);
+        headers.set("priority", priority);
+        ItemBuf::text(text, headers)
+    }
+}

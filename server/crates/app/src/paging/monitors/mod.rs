@@ -1,0 +1,7 @@
+//! Monitors, which open an alert when a job stops pinging or a device stops publishing.
+
+pub(crate) mod commands;
+mod cron;
+pub mod db;
+pub(crate) mod pings;
+pub(crate) mod state;

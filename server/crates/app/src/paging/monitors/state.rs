@@ -1,0 +1,529 @@
+//! The state machine of a monitor.
+//!
+//! The transaction that stores a message on a monitored channel also records it in the monitor's
+//! row. A success does not move the monitor's timer. When the timer fires, [`catch_up`] accounts for
+//! outages and clock corrections, and [`next_step`] decides whether to open the alert, resolve it or
+//! keep waiting. Times are in milliseconds since the Unix epoch.
+
+use super::cron::CronSchedule;
+use super::db::{self, Monitor, Run, TIMER_QUEUE};
+use crate::paging::delivery::Wakeups;
+use crate::paging::time::Zone;
+use hubbub_broker::Item;
+use hubbub_shared::encoding::text::approximate_duration;
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::{HEARTBEAT, RUN_ID};
+use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
+use hubbub_shared::protocol::limits::{
+    MAX_CONCURRENT_RUNS, MAX_FINISHED_RUNS, MAX_SHORT_TEXT_BYTES,
+};
+use hubbub_store::{Error, Sql, lock_hub};
+use std::ops::Range;
+use std::time::Duration;
+
+/// How far ahead the timer of a monitor is set if it has no deadline.
+const IDLE_MS: i64 = 86_400_000;
+/// How far from its due time a punctual job may report, because of clock skew and jitter.
+const MAX_JITTER_MS: i64 = 60_000;
+
+/// The origin of a message, which decides whether a monitor counts it as a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// A ping URL.
+    Ping,
+    /// A device or a program that is running now.
+    Program,
+    /// A person, or the hub on somebody's behalf, as with a schedule or an MQTT will.
+    Other,
+}
+
+/// The next action of a monitor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Open the alert, with this text.
+    Open(String),
+    Resolve,
+    /// Nothing until this time, in milliseconds since the Unix epoch.
+    Wait(i64),
+}
+
+/// Records a monitored channel's new messages, other than those of alerts.
+pub(crate) fn record_messages<'a>(
+    sql: &mut dyn Sql,
+    channel: &str,
+    source: Source,
+    items: impl Iterator<Item = &'a Item<'a>>,
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    lock_hub(sql)?;
+    let Some(mut monitor) = db::get(sql, channel)? else {
+        return Ok(());
+    };
+
+    let now_ms = hubbub_store::now_ms(sql)?;
+    let mut is_urgent = false;
+    for item in items {
+        is_urgent |= record(&mut monitor, source, item, now_ms);
+    }
+    db::update(sql, &monitor)?;
+    if is_urgent {
+        wake(sql, &monitor, wakeups)?;
+    }
+    Ok(())
+}
+
+/// Restarts the clock of a monitor whose alert was resolved by hand, so that the next missed
+/// deadline opens it again.
+pub(crate) fn rearm(
+    sql: &mut dyn Sql,
+    channel: &str,
+    now_ms: i64,
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    let Some(mut monitor) = db::get(sql, channel)?.filter(|monitor| monitor.is_down) else {
+        return Ok(());
+    };
+    monitor.is_down = false;
+    monitor.armed_ms = now_ms;
+    time_out_runs(&mut monitor, now_ms);
+    db::update(sql, &monitor)?;
+    wake(sql, &monitor, wakeups)
+}
+
+/// Corrects the times that a clock that was ahead has left in the future, and excuses an overdue run
+/// if one of the hub's `outages` explains it.
+pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<i64>], now_ms: i64) {
+    let max_early_ms = match monitor.cron {
+        Some(_) => MAX_JITTER_MS,
+        None => 0,
+    };
+    if monitor.armed_ms > now_ms + max_early_ms {
+        monitor.armed_ms = now_ms;
+    }
+    monitor.success_ms = monitor.success_ms.map(|at_ms| at_ms.min(now_ms));
+    if monitor.excused_ms > Some(now_ms + MAX_JITTER_MS) {
+        monitor.excused_ms = None;
+    }
+    for run in &mut monitor.runs {
+        run.at_ms = run.at_ms.min(now_ms);
+    }
+
+    if deadline_ms(monitor).is_some_and(|at_ms| at_ms <= now_ms) {
+        excuse(monitor, outages);
+    }
+}
+
+/// Excuses the runs whose reports were probably lost in one of the `outages`: it covers their due
+/// time, or the end or most of their grace period. The monitor then expects the first run after that outage.
+///
+/// Only one outage counts between two successes, so that frequent ones cannot hide a dead job.
+/// `outages` must be sorted.
+pub(crate) fn excuse(monitor: &mut Monitor, outages: &[Range<i64>]) {
+    let outages = &outages[outages.partition_point(|outage| outage.end <= since_ms(monitor))..];
+    if outages.is_empty() || monitor.is_down || monitor.excused_ms.is_some() {
+        return;
+    }
+    let Some(due_ms) = expected_ms(monitor) else {
+        return;
+    };
+    let period_ms = due_after(monitor, due_ms).unwrap_or(due_ms) - due_ms;
+    let jitter_ms = MAX_JITTER_MS.min(period_ms / 10);
+    let first_ms = started_ms(monitor).unwrap_or(due_ms).min(due_ms);
+    let grace_ms = grace_ms(monitor);
+    let explains = |outage: &&Range<i64>| {
+        let covered_ms = outage.end.min(first_ms + grace_ms) - outage.start.max(first_ms);
+        let covers_due = (outage.start - jitter_ms..=outage.end + jitter_ms).contains(&due_ms);
+        // A long job reports late in its grace period. A brief outage is unlikely to be the reason.
+        let covers_end = outage.end >= first_ms + grace_ms && 10 * covered_ms > grace_ms;
+        covers_due || covers_end || 2 * covered_ms > grace_ms
+    };
+    let Some(outage) = outages.iter().rfind(explains) else {
+        return;
+    };
+
+    monitor.excused_ms = Some(outage.end + jitter_ms);
+    if !abandon_runs(monitor, outage.end, RunStatus::Excused) {
+        add_run(monitor, due_ms, RunStatus::Excused, None);
+    }
+}
+
+/// Decides what a monitor must do at `now_ms`.
+pub(crate) fn next_step(monitor: &Monitor, now_ms: i64) -> Step {
+    if let Some(failure) = &monitor.failure {
+        return Step::Open(failure_alert_text(failure));
+    }
+    if monitor.is_down && monitor.is_passing {
+        return Step::Resolve;
+    }
+
+    match deadline_ms(monitor) {
+        None => Step::Wait(now_ms + IDLE_MS),
+        Some(deadline_ms) if now_ms < deadline_ms => Step::Wait(deadline_ms),
+        Some(deadline_ms) => Step::Open(overdue_text(monitor, deadline_ms)),
+    }
+}
+
+/// Returns the text of the alert for a missed deadline. It gives a duration instead of a time,
+/// because its readers may be in different time zones.
+fn overdue_text(monitor: &Monitor, deadline_ms: i64) -> String {
+    let since = |at_ms| approximate_duration(Duration::from_millis(deadline_ms.abs_diff(at_ms)));
+    match (started_ms(monitor), monitor.success_ms) {
+        (Some(at_ms), _) => format!("The job has not finished after {}", since(at_ms)),
+        (None, Some(at_ms)) => format!("No heartbeat for over {}", since(at_ms)),
+        (None, None) => format!(
+            "No heartbeat since the monitor was created, over {} ago",
+            since(monitor.created_ms)
+        ),
+    }
+}
+
+/// Returns the description that a monitor stores, if `item` reports a failure. Of a long text, it
+/// keeps the end, where the error is, and a short first line such as the exit status.
+pub(crate) fn reported_failure(item: &Item<'_>) -> Option<String> {
+    const MAX_FIRST_LINE_BYTES: usize = 80;
+    const ELLIPSIS: &str = "…";
+    if Headers::trusted(item.headers).get(HEARTBEAT)? != "fail" {
+        return None;
+    }
+    let text = item.payload.to_text();
+    if text.len() <= MAX_SHORT_TEXT_BYTES {
+        return Some(text.into());
+    }
+
+    let first_line = match text.find('\n') {
+        Some(end) if end < MAX_FIRST_LINE_BYTES => &text[..=end],
+        _ => "",
+    };
+    let room = MAX_SHORT_TEXT_BYTES - first_line.len() - ELLIPSIS.len();
+    let end = &text[text.ceil_char_boundary(text.len() - room)..];
+    Some([first_line, ELLIPSIS, end].concat())
+}
+
+/// Returns the text of the alert for a [`reported_failure`].
+pub(crate) fn failure_alert_text(failure: &str) -> String {
+    match failure {
+        "" | "failed" => "The job failed".to_owned(),
+        _ => format!("The job failed: {failure}"),
+    }
+}
+
+/// Sets a monitor's timer to the time of its next step.
+pub(crate) fn set_timer(sql: &mut dyn Sql, monitor: &Monitor, now_ms: i64) -> Result<(), Error> {
+    let due_ms = match next_step(monitor, now_ms) {
+        Step::Wait(until_ms) => Some(until_ms),
+        Step::Open(_) | Step::Resolve => None,
+    };
+    db::set_timer(sql, monitor, due_ms)
+}
+
+/// Updates a monitor for a step whose message is being published.
+pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now_ms: i64) {
+    match step {
+        Step::Open(_) => {
+            // After a reported failure, a success may already have arrived.
+            if monitor.failure.take().is_none() {
+                monitor.is_passing = false;
+                if !time_out_runs(monitor, now_ms) {
+                    let due_ms = expected_ms(monitor).unwrap_or(now_ms);
+                    add_run(monitor, due_ms, RunStatus::Missed, None);
+                }
+            }
+            monitor.is_down = true;
+        }
+        Step::Resolve => monitor.is_down = false,
+        Step::Wait(_) => {}
+    }
+}
+
+/// Returns when a monitor opens its alert unless a message arrives, or `None` while it is down.
+pub(crate) fn deadline_ms(monitor: &Monitor) -> Option<i64> {
+    let times = [expected_ms(monitor), started_ms(monitor)];
+    let earliest_ms = times.into_iter().flatten().min()?;
+    (!monitor.is_down).then(|| earliest_ms + grace_ms(monitor))
+}
+
+/// Returns the state that lists show.
+pub(crate) fn state(monitor: &Monitor, now_ms: i64) -> MonitorState {
+    if monitor.is_down {
+        MonitorState::Down
+    } else if started_ms(monitor).is_some() {
+        MonitorState::Running
+    } else if expected_ms(monitor).is_some_and(|at_ms| at_ms <= now_ms) {
+        MonitorState::Late
+    } else if monitor.is_passing {
+        MonitorState::Up
+    } else {
+        MonitorState::New
+    }
+}
+
+fn grace_ms(monitor: &Monitor) -> i64 {
+    monitor.grace_s as i64 * 1000
+}
+
+/// Returns the time from which the schedule counts.
+fn since_ms(monitor: &Monitor) -> i64 {
+    monitor.armed_ms.max(monitor.success_ms.unwrap_or(0))
+}
+
+/// Returns when the next message is due.
+fn expected_ms(monitor: &Monitor) -> Option<i64> {
+    let excused_ms = monitor.excused_ms.unwrap_or(0);
+    due_after(monitor, since_ms(monitor).max(excused_ms))
+}
+
+/// Returns the first time after `after_ms` at which the schedule has a run.
+fn due_after(monitor: &Monitor, after_ms: i64) -> Option<i64> {
+    let Some(cron) = &monitor.cron else {
+        let every_ms = monitor.every_s? as i64 * 1000;
+        return Some(after_ms + every_ms - (after_ms - since_ms(monitor)).rem_euclid(every_ms));
+    };
+    let zone = Zone::get(monitor.tz.as_deref()).ok()?;
+    CronSchedule::parse(cron, zone).ok()?.next_after(after_ms)
+}
+
+/// Returns the due time of the cron job's run for which a success at `now_ms` is slightly early.
+fn early_run_ms(monitor: &Monitor, now_ms: i64) -> Option<i64> {
+    monitor.cron.as_ref()?;
+    let next_ms = due_after(monitor, now_ms).filter(|at_ms| at_ms - now_ms <= MAX_JITTER_MS)?;
+    let period_ms = due_after(monitor, next_ms)? - next_ms;
+    let is_late_run = !monitor.is_down && expected_ms(monitor)? <= now_ms;
+    (!is_late_run && next_ms - now_ms <= period_ms / 2).then_some(next_ms)
+}
+
+/// Applies one message. Returns `true` if the monitor may have to act before its timer fires.
+fn record(monitor: &mut Monitor, source: Source, item: &Item<'_>, now_ms: i64) -> bool {
+    let headers = Headers::trusted(item.headers);
+    let id = headers.get(RUN_ID);
+    let id = id.as_deref();
+    if monitor.is_down {
+        time_out_runs(monitor, now_ms);
+    }
+
+    match (headers.get(HEARTBEAT).as_deref(), source) {
+        // A failure counts from any source, because its publisher could also open the alert
+        // directly.
+        (Some("fail"), _) => {
+            finish_run(monitor, id, RunStatus::Failure, now_ms);
+            monitor.failure = reported_failure(item);
+            monitor.is_passing = false;
+            return true;
+        }
+        (Some("start"), Source::Ping) => {
+            start_run(monitor, id, now_ms);
+            return true;
+        }
+        (Some("success"), Source::Ping) => finish_run(monitor, id, RunStatus::Success, now_ms),
+        (Some("success") | None, Source::Program) if monitor.counts_activity => {
+            // Record only the first of consecutive successes, which would otherwise push the missed
+            // runs out of the history.
+            if monitor.runs.last().map(|run| run.status) != Some(RunStatus::Success) {
+                add_run(monitor, now_ms, RunStatus::Success, None);
+            }
+        }
+        _ => return false,
+    }
+
+    // A search of the schedule can be slow, so do it only once for a batch of a device's messages.
+    let is_same_batch = source == Source::Program && monitor.success_ms == Some(now_ms);
+    if !is_same_batch && let Some(due_ms) = early_run_ms(monitor, now_ms) {
+        monitor.armed_ms = due_ms;
+    }
+    monitor.success_ms = Some(now_ms);
+    monitor.is_passing = true;
+    monitor.excused_ms.take().is_some() || monitor.is_down
+}
+
+fn running(monitor: &Monitor) -> impl Iterator<Item = &Run> {
+    let runs = monitor.runs.iter();
+    runs.filter(|run| run.status == RunStatus::Running)
+}
+
+/// Returns when the oldest run in progress started.
+fn started_ms(monitor: &Monitor) -> Option<i64> {
+    running(monitor).map(|run| run.at_ms).min()
+}
+
+fn start_run(monitor: &mut Monitor, id: Option<&str>, now_ms: i64) {
+    // A job that keeps restarting must not postpone its deadline.
+    if running(monitor).any(|run| run.id.as_deref() == id) {
+        return;
+    }
+    if running(monitor).count() < MAX_CONCURRENT_RUNS {
+        add_run(monitor, now_ms, RunStatus::Running, id);
+    } else {
+        monitor.failure = Some(format!(
+            "more than {MAX_CONCURRENT_RUNS} runs are in progress"
+        ));
+        monitor.is_passing = false;
+    }
+}
+
+fn finish_run(monitor: &mut Monitor, id: Option<&str>, status: RunStatus, now_ms: i64) {
+    let is_match = |run: &&mut Run| run.status == RunStatus::Running && run.id.as_deref() == id;
+    let Some(run) = monitor.runs.iter_mut().find(is_match) else {
+        return add_run(monitor, now_ms, status, None);
+    };
+    run.status = status;
+    run.duration_ms = u64::try_from(now_ms - run.at_ms).ok();
+    run.id = None;
+}
+
+/// Ends the runs whose grace period is over. Returns `true` if there were any.
+fn time_out_runs(monitor: &mut Monitor, now_ms: i64) -> bool {
+    abandon_runs(monitor, now_ms - grace_ms(monitor), RunStatus::Timeout)
+}
+
+/// Ends the runs in progress that had started by `until_ms`. Returns `true` if there were any.
+fn abandon_runs(monitor: &mut Monitor, until_ms: i64, status: RunStatus) -> bool {
+    let mut has_any = false;
+    for run in &mut monitor.runs {
+        if run.status == RunStatus::Running && run.at_ms <= until_ms {
+            run.status = status;
+            run.id = None;
+            has_any = true;
+        }
+    }
+    has_any
+}
+
+fn add_run(monitor: &mut Monitor, at_ms: i64, status: RunStatus, id: Option<&str>) {
+    monitor.runs.push(Run {
+        at_ms,
+        status,
+        duration_ms: None,
+        id: id.map(str::to_owned),
+    });
+    let finished = monitor.runs.len() - running(monitor).count();
+    let excess = finished.saturating_sub(MAX_FINISHED_RUNS);
+    let runs = &mut monitor.runs;
+    let oldest = runs.extract_if(.., |run| run.status != RunStatus::Running);
+    oldest.take(excess).for_each(drop);
+}
+
+fn wake(sql: &mut dyn Sql, monitor: &Monitor, wakeups: &mut Wakeups) -> Result<(), Error> {
+    wakeups.add_queue(TIMER_QUEUE);
+    db::set_timer(sql, monitor, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hubbub_shared::encoding::Payload;
+
+    /// Returns a monitor that was created at time 0, and expects a message every 100 s with 10 s of
+    /// grace.
+    fn monitor() -> Monitor {
+        Monitor {
+            every_s: Some(100),
+            grace_s: 10,
+            ..Monitor::default()
+        }
+    }
+
+    fn ping(monitor: &mut Monitor, signal: &str, at_s: i64) {
+        ping_run(monitor, signal, 0, at_s);
+    }
+
+    fn ping_run(monitor: &mut Monitor, signal: &str, id: usize, at_s: i64) {
+        let headers = format!(r#"{{"{HEARTBEAT}":"{signal}","{RUN_ID}":"{id}"}}"#);
+        let item = Item {
+            headers: Some(&headers),
+            ..Item::new(Payload::Text("exit status 3"))
+        };
+        record(monitor, Source::Ping, &item, at_s * 1000);
+    }
+
+    fn step(monitor: &mut Monitor, at_s: i64) -> Step {
+        let step = next_step(monitor, at_s * 1000);
+        complete(monitor, &step, at_s * 1000);
+        step
+    }
+
+    #[test]
+    fn job_that_never_ran_opens_once_and_resolves_on_success() {
+        let mut monitor = monitor();
+        ping(&mut monitor, "log", 50);
+        assert_eq!(step(&mut monitor, 109), Step::Wait(110_000));
+        assert!(matches!(step(&mut monitor, 110), Step::Open(_)));
+        assert!(matches!(step(&mut monitor, 500), Step::Wait(_)));
+
+        ping(&mut monitor, "success", 600);
+        assert_eq!(step(&mut monitor, 600), Step::Resolve);
+        assert_eq!(step(&mut monitor, 600), Step::Wait(710_000));
+    }
+
+    #[test]
+    fn failure_is_reported_even_if_a_success_follows_at_once() {
+        let mut monitor = monitor();
+        ping(&mut monitor, "fail", 5);
+        ping(&mut monitor, "success", 5);
+        assert_eq!(
+            step(&mut monitor, 5),
+            Step::Open("The job failed: exit status 3".into())
+        );
+        assert_eq!(step(&mut monitor, 5), Step::Resolve);
+    }
+
+    #[test]
+    fn outage_excuses_only_the_runs_that_it_explains() {
+        for (start_s, outage_s, deadline_s) in [
+            (None, 20..80, 110),
+            (None, 99..101, 210),
+            (None, 50..350, 410),
+            // The run is due at 200 s too, but may be reported early.
+            (None, 50..195, 310),
+            (Some(20), 21..23, 30),
+            (Some(20), 21..40, 110),
+        ] {
+            let mut monitor = monitor();
+            if let Some(start_s) = start_s {
+                ping(&mut monitor, "start", start_s);
+            }
+            let outage = outage_s.start * 1000..outage_s.end * 1000;
+            excuse(&mut monitor, &[outage]);
+            assert_eq!(
+                deadline_ms(&monitor),
+                Some(deadline_s * 1000),
+                "{outage_s:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn early_ping_counts_unless_it_is_late_for_the_previous_run() {
+        for (cron, ping_s, expected_s) in [
+            ("0 1 * * *", 3_580, 90_000),
+            ("0 1 * * *", 3_000, 3_600),
+            ("* * * * *", 10, 60),
+            ("* * * * *", 58, 120),
+            ("* * * * *", 118, 120),
+        ] {
+            let mut monitor = Monitor {
+                cron: Some(cron.to_owned()),
+                tz: Some("UTC".to_owned()),
+                ..Monitor::default()
+            };
+            ping(&mut monitor, "success", ping_s);
+            catch_up(&mut monitor, &[], ping_s * 1000);
+            assert_eq!(expected_ms(&monitor), Some(expected_s * 1000), "{ping_s}");
+        }
+    }
+
+    #[test]
+    fn runs_are_bounded_but_none_in_progress_is_forgotten() {
+        let mut monitor = monitor();
+        ping(&mut monitor, "start", 1);
+        for id in 1..100 {
+            ping_run(&mut monitor, "success", id, 2);
+        }
+        assert_eq!(monitor.runs.len(), MAX_FINISHED_RUNS + 1);
+        assert_eq!(step(&mut monitor, 2), Step::Wait(11_000));
+
+        for id in 1..100 {
+            ping_run(&mut monitor, "start", id, 3);
+        }
+        assert_eq!(monitor.runs.len(), MAX_FINISHED_RUNS + MAX_CONCURRENT_RUNS);
+        assert!(matches!(step(&mut monitor, 3), Step::Open(_)));
+    }
+}

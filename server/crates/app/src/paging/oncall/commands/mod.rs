@@ -1,0 +1,345 @@
+//! The `oncall` and `policies` commands, and what a caller may see of policies and rotations.
+
+pub(crate) mod policies;
+pub(crate) mod policy_warnings;
+pub(crate) mod rotations;
+
+use super::coverage::{Coverage, Reach};
+use super::forecast::{Forecast, Observations, example_channel, is_shadowed};
+use super::policy::{Policy, Recipient};
+use super::rotation::{Rotation, Shift};
+use crate::context::{OwnedCall, Result, optional_pattern};
+use crate::paging::delivery::DeliveryTable;
+use crate::paging::time::{Filter, Zone};
+use crate::paging::{arguments, lists};
+use hubbub_auth::{AccessControl, Visibility};
+use hubbub_broker::{AccountId, Login};
+use hubbub_shared::clock;
+use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
+use hubbub_shared::names::{Pattern, fold_case};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
+use hubbub_shared::protocol::oncall::{
+    CoverageProblem, MethodInfo, OncallReply, OverrideInfo, PoliciesReply, PolicyInfo,
+    RecipientInfo, RotationInfo, ShiftInfo, StepInfo,
+};
+use hubbub_shared::protocol::reply::Reply;
+use std::sync::Arc;
+
+/// The maximum number of problems in a warning.
+const MAX_WARNINGS: usize = 5;
+
+pub(crate) async fn policies(call: Arc<OwnedCall>) -> Result<Reply> {
+    let max_bytes = lists::max_bytes(&call.caller)?;
+    let list = view(&call, move |viewer| {
+        let all = viewer.coverage.table.policies.iter();
+        let describe = |policy| viewer.policy(policy, None, None, viewer.now_ms);
+        let visible = all.filter(|it| viewer.may_see_policy(it));
+        let mut policies = visible.map(describe).collect();
+        Ok(PoliciesReply {
+            truncated: lists::truncate(&mut policies, max_bytes),
+            policies,
+        })
+    });
+    list.await.map(Reply::Policies)
+}
+
+pub(crate) async fn oncall(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
+    let pattern = optional_pattern(command, "channel")?;
+    if let Some(pattern) = &pattern {
+        call.authorize(Permission::Read, pattern.as_str())?;
+    }
+    let channel = pattern.map(|pattern| example_channel(pattern.as_str()));
+    let priority = arguments::priority(command)?;
+    let max_bytes = lists::max_bytes(&call.caller)? / 3;
+
+    let read = view(&call, move |viewer| {
+        describe(viewer, channel.as_deref(), priority)
+    });
+    let mut reply = read.await?;
+    reply.truncated = lists::truncate(&mut reply.policies, max_bytes)
+        | lists::truncate(&mut reply.rotations, max_bytes)
+        | lists::truncate(&mut reply.problems, max_bytes);
+    Ok(Reply::Oncall(Box::new(reply)))
+}
+
+/// Runs `work` with the caller's view of the current table. The reader thread keeps a long list from
+/// delaying other clients.
+pub(crate) async fn view<T: Send + 'static>(
+    call: &Arc<OwnedCall>,
+    work: impl FnOnce(&Viewer<'_>) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let read = call.query(move |sql, call| {
+        let table = call.server.delivery.current_table(sql)?;
+        let observations = Observations::load(sql, &call.server.access)?;
+        let viewer = Viewer::new(call, &table, &observations, clock::unix_ms());
+        Ok(viewer.and_then(|viewer| work(&viewer)))
+    });
+    read.await?
+}
+
+/// Describes the policy of an alert in `channel`, or else all policies.
+fn describe(
+    viewer: &Viewer<'_>,
+    channel: Option<&str>,
+    priority: Option<u8>,
+) -> Result<OncallReply> {
+    let Viewer { call, now_ms, .. } = *viewer;
+    let table = viewer.coverage.table;
+    let at_ms = arguments::time(&call.command(), "at", &Zone::get(None)?, now_ms)?;
+
+    let mut policies = Vec::from_iter(table.policies.iter());
+    let mut relevant = policies.clone();
+    let mut rotations = Vec::from_iter(table.rotations.values());
+    if let Some(channel) = channel {
+        let priority = priority.unwrap_or(DEFAULT_ALERT_PRIORITY);
+        let selected = table.policies.select(channel, priority, at_ms);
+        policies = Vec::from_iter(selected);
+        rotations.retain(|rotation| selected.is_some_and(|it| it.uses_rotation(&rotation.name)));
+
+        // At other times or priorities, the channel follows other policies.
+        let matches = |policy: &Policy| policy.matching_pattern(channel).is_some();
+        let takes_all = |policy: &Policy| matches(policy) && policy.filter == Filter::default();
+        let has_default = !table.policies.iter().any(takes_all);
+        relevant.retain(|it| {
+            selected == Some(it) || matches(it) || has_default && it.channels.is_empty()
+        });
+    } else {
+        policies.retain(|policy| viewer.may_see_policy(policy));
+        relevant.clone_from(&policies);
+    }
+
+    let describe_policy = |policy| viewer.policy(policy, channel, priority, at_ms);
+    let describe_rotation = |rotation: &Rotation| {
+        let current = rotation.shifts(at_ms..at_ms);
+        viewer.rotation(rotation, current.chain(rotation.next_shift(at_ms)))
+    };
+    let forecast = Forecast::new(table, &call.server.access, viewer.observations, now_ms);
+    let silenced_ms = channel.and_then(|channel| table.silenced_until(channel, at_ms));
+    Ok(OncallReply {
+        at: lists::time(at_ms),
+        policies: policies.into_iter().map(describe_policy).collect(),
+        rotations: rotations.into_iter().map(describe_rotation).collect(),
+        problems: viewer.problems(&forecast, &relevant),
+        silenced_until: silenced_ms.map(lists::time),
+        truncated: false,
+    })
+}
+
+/// Returns the warning for somebody whose change has reduced coverage from `before` to `after`.
+pub(crate) fn reduction_warning(
+    access: &Arc<AccessControl>,
+    login: Option<Arc<Login>>,
+    before: &Forecast,
+    after: &Forecast,
+) -> Option<String> {
+    let visibility = Visibility::new(access, login.clone());
+    let reductions = after.reductions(before);
+    let mut visible =
+        reductions.filter(|problem| may_see_channel(access, login.as_deref(), &problem.channel));
+    let listed = visible.by_ref().take(MAX_WARNINGS);
+    let mut lines = Vec::from_iter(listed.map(|it| redact(it, &visibility).to_string()));
+    if visible.next().is_some() {
+        lines.push("the oncall command lists more".to_owned());
+    }
+    lists::warning(&lines)
+}
+
+/// Returns `true` if `login` may read a channel, or some of those that a pattern matches.
+fn may_see_channel(access: &AccessControl, login: Option<&Login>, pattern: &str) -> bool {
+    if pattern.contains(['*', '>']) {
+        access.is_open() || access.may_read_some_channels(login, pattern)
+    } else {
+        access.allows(login, Permission::Read, SubjectKind::Channel, pattern)
+    }
+}
+
+fn redact(mut problem: CoverageProblem, visibility: &Visibility) -> CoverageProblem {
+    visibility.redact_names(&mut problem.person);
+    if let Some(person) = &problem.person
+        && problem.recipient.starts_with(SubjectKind::Person.prefix())
+    {
+        problem.recipient = SubjectKind::Person.qualify(person);
+    }
+    problem
+}
+
+/// Describes policies and rotations for one caller. Only admins see addresses, and nobody sees the
+/// names of channels or people that are hidden from them.
+pub(crate) struct Viewer<'a> {
+    pub call: &'a OwnedCall,
+    visibility: Visibility,
+    pub coverage: Coverage<'a>,
+    observations: &'a Observations,
+    pub now_ms: i64,
+}
+
+impl<'a> Viewer<'a> {
+    /// Fails with `not-allowed` for an anonymous client of a hub with accounts.
+    pub(crate) fn new(
+        call: &'a OwnedCall,
+        table: &'a DeliveryTable,
+        observations: &'a Observations,
+        now_ms: i64,
+    ) -> Result<Viewer<'a>> {
+        let access = &call.server.access;
+        if !call.caller.is_authenticated() && access.has_accounts() {
+            let message = "log in to see who is on call";
+            return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
+        }
+        let mut coverage = Coverage::new(table, access);
+        coverage.failing.extend(observations.failing.keys());
+        Ok(Viewer {
+            call,
+            visibility: call.visibility(),
+            coverage,
+            observations,
+            now_ms,
+        })
+    }
+
+    /// Returns an example of a channel that matches the policy's first visible pattern.
+    pub(crate) fn sample_channel(&self, policy: &Policy) -> String {
+        example_channel(self.channels(policy).next().unwrap_or(">"))
+    }
+
+    /// Describes whom `policy` would page for an alert at the Unix time `at_ms`. The channel and the
+    /// priority default to ones that are typical of the policy.
+    pub(crate) fn policy(
+        &self,
+        policy: &'a Policy,
+        channel: Option<&str>,
+        priority: Option<u8>,
+        at_ms: i64,
+    ) -> PolicyInfo {
+        let channel = channel.map_or_else(|| self.sample_channel(policy), str::to_owned);
+        let priority = priority.unwrap_or(policy.typical_priority());
+        let steps = self.coverage.steps(policy, &channel, priority, at_ms);
+        let steps = steps.iter().map(|step| StepInfo {
+            after_s: step.after_s,
+            starts_s: step.starts_s,
+            recipients: step.reaches.iter().map(|it| self.recipient(it)).collect(),
+        });
+        PolicyInfo {
+            name: policy.name.clone(),
+            channels: self.channels(policy).map(Into::into).collect(),
+            conditions: policy.filter.conditions(),
+            repeat_s: policy.repeat_s,
+            ack_timeout_s: policy.ack_timeout_s,
+            steps: steps.collect(),
+            unused: is_shadowed(self.coverage.table, policy, self.now_ms),
+        }
+    }
+
+    /// Describes a rotation with some of its `shifts`.
+    pub(crate) fn rotation<'r>(
+        &self,
+        rotation: &Rotation,
+        shifts: impl Iterator<Item = Shift<'r>>,
+    ) -> RotationInfo {
+        let (schedule, applies_ms) = rotation.schedule();
+        let shifts = shifts.filter_map(|shift| {
+            let scheduled = shift
+                .override_id
+                .and_then(|_| rotation.scheduled_at(shift.period.start).person);
+            Some(ShiftInfo {
+                person: self.name(shift.person?),
+                start: lists::time(shift.period.start),
+                end: lists::time(shift.period.end),
+                methods: self.method_kinds(shift.person?),
+                override_id: shift.override_id,
+                replaces: scheduled.map(|person| self.name(person)),
+            })
+        });
+        let overrides = rotation.overrides(self.now_ms).map(|it| OverrideInfo {
+            id: it.id,
+            person: self.name(&it.person),
+            start: lists::time(it.period.start),
+            end: lists::time(it.period.end),
+            keeps_hours: it.keeps_hours,
+        });
+        let policies = &self.coverage.table.policies;
+        RotationInfo {
+            name: rotation.name.clone(),
+            people: schedule.people.iter().map(|it| self.name(it)).collect(),
+            every_s: schedule.every_s,
+            from: schedule.from.to_string(),
+            tz: schedule.zone.name().to_owned(),
+            hours: schedule.hours.map(|hours| hours.to_string()),
+            applies_at: (applies_ms > self.now_ms).then(|| lists::time(applies_ms)),
+            shifts: shifts.collect(),
+            overrides: overrides.collect(),
+            unused: policies.user_of(&rotation.name).is_none(),
+        }
+    }
+
+    /// Returns the visible problems of `policies`, worst first.
+    pub(crate) fn problems(
+        &self,
+        forecast: &Forecast,
+        policies: &[&Policy],
+    ) -> Vec<CoverageProblem> {
+        let is_visible = |problem: &CoverageProblem| {
+            policies.iter().any(|policy| policy.name == problem.policy)
+                && self.may_see(&problem.channel)
+        };
+        let visible = forecast.problems().filter(is_visible);
+        visible.map(|it| redact(it, &self.visibility)).collect()
+    }
+
+    fn may_see(&self, pattern: &str) -> bool {
+        may_see_channel(&self.call.server.access, self.call.login(), pattern)
+    }
+
+    fn may_see_policy(&self, policy: &Policy) -> bool {
+        policy.channels.is_empty() || self.channels(policy).next().is_some()
+    }
+
+    fn channels<'p>(&self, policy: &'p Policy) -> impl Iterator<Item = &'p str> {
+        let patterns = policy.channels.iter().map(Pattern::as_str);
+        patterns.filter(|pattern| self.may_see(pattern))
+    }
+
+    fn name(&self, account: &AccountId) -> String {
+        let mut name = account.name.to_string();
+        self.visibility.redact_names([&mut name]);
+        name
+    }
+
+    /// Returns the distinct types of an account's working contact methods, in the order of their use.
+    fn method_kinds(&self, account: &AccountId) -> Vec<String> {
+        let cache = self.coverage.access.cache();
+        let exists = cache.account(&account.name).map(|it| it.serial) == Some(account.serial);
+        let mut kinds = Vec::new();
+        for contact in self.coverage.table.contacts_of(&fold_case(&account.name)) {
+            let kind = contact.target.kind().to_owned();
+            if exists && !self.coverage.is_failing(contact) && !kinds.contains(&kind) {
+                kinds.push(kind);
+            }
+        }
+        kinds
+    }
+
+    fn recipient(&self, reach: &Reach<'_>) -> RecipientInfo {
+        let (recipient, target) = match reach.recipient {
+            Recipient::Person(account) => (SubjectKind::Person.qualify(&self.name(account)), None),
+            Recipient::Target(id) if self.call.is_admin() => {
+                (reach.recipient.to_string(), self.coverage.table.get(*id))
+            }
+            other => (other.to_string(), None),
+        };
+        let methods = reach.methods.iter().map(|(method, starts_s)| MethodInfo {
+            kind: method.target.kind().to_owned(),
+            starts_s: *starts_s,
+        });
+        RecipientInfo {
+            recipient,
+            person: reach.person.as_ref().map(|account| self.name(account)),
+            target: target.map(|destination| destination.target.masked()),
+            methods: methods.collect(),
+            obstacle: reach.obstacle,
+            last_error: target.and_then(|it| self.observations.failing.get(&it.id)?.clone()),
+        }
+    }
+}

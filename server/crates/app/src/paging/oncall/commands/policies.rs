@@ -1,0 +1,377 @@
+//! The `policy` command.
+
+use super::Viewer;
+use super::rotations::find_rotation;
+use crate::context::{OwnedCall, Result, SqlResult};
+use crate::paging::change::{Draft, change, describe_changes};
+use crate::paging::delivery::commands::targets;
+use crate::paging::delivery::db::destinations::{Definition, DestinationId};
+use crate::paging::delivery::{DeliveryTable, Purpose};
+use crate::paging::oncall::forecast::example_channel;
+use crate::paging::oncall::policy::{DEFAULT_POLICY, Policy, PolicyStep, Recipient};
+use crate::paging::oncall::validate_name;
+use crate::paging::time::{Zone, parse_next_time};
+use crate::paging::{arguments, lists};
+use hubbub_net::rt;
+use hubbub_shared::clock;
+use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
+use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
+use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, quote};
+use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_FIRST_PAGE_DELAY, MAX_POLICIES, MAX_POLICY_ITEMS, MIN_ALERT_REPEAT,
+};
+use hubbub_shared::protocol::oncall::PolicyReply;
+use hubbub_shared::protocol::reply::{Done, Reply};
+use serde::Deserialize;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest delay of a step, and the longest interval of repeats.
+const MAX_DELAY: Duration = Duration::from_secs(86_400);
+/// The value of `repeat` for an interval that grows.
+const GROWING: &str = "auto";
+/// The value of `ack_timeout` for acknowledgments that do not expire.
+const NO_TIMEOUT: &str = "off";
+/// The bounds of a fixed interval of repeats.
+const REPEATS: RangeInclusive<Duration> = MIN_ALERT_REPEAT..=MAX_DELAY;
+/// The bounds of an acknowledgment timeout.
+const ACK_TIMEOUTS: RangeInclusive<Duration> = MIN_ALERT_REPEAT..=Duration::from_secs(30 * 86_400);
+
+/// The alert for which `policy set` shows whom the policy would page.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Preview {
+    channel: Option<String>,
+    priority: Option<u8>,
+    at: Option<String>,
+}
+
+pub(crate) async fn policy(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
+    let action = command.choice("action", &["set", "delete", "test"])?;
+    let is_dry_run = arguments::dry_run(command, action != Some("test"))?;
+    match action {
+        Some("set") => set_and_describe(&call, is_dry_run).await,
+        Some("delete") => Ok(change(&call, is_dry_run, delete).await?.into_reply()),
+        _ => test(&call).await,
+    }
+}
+
+async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
+    let command = &call.command();
+    let preview: Preview = match command.value("preview") {
+        Some(Value::Json(json)) if is_dry_run => serde_json::from_str(json).map_err(|_| {
+            ProtocolError::bad_argument(
+                r#"preview must be an object such as {"channel":"ops","priority":4}"#,
+            )
+        })?,
+        _ => Preview::default(),
+    };
+    let preview_ms = match preview.at {
+        Some(text) => {
+            let parse = move || parse_next_time(&text, &Zone::get(None)?, clock::unix_ms());
+            Some(rt::unblock(parse).await?)
+        }
+        None => None,
+    };
+    let changed = change(call, is_dry_run, set).await?;
+
+    let name = command.required("name")?;
+    let table = &changed.table;
+    let viewer = Viewer::new(call, table, &changed.observations, changed.now_ms)?;
+    let policy = find_policy(table, &name)?;
+    let channel = match &preview.channel {
+        Some(pattern) => example_channel(pattern),
+        None => viewer.sample_channel(policy),
+    };
+    let priority = preview.priority.unwrap_or(policy.typical_priority());
+    let at_ms = preview_ms.unwrap_or(changed.now_ms);
+    let followed = table.policies.select(&channel, priority, at_ms);
+    let (changes, secrets) = changed.value;
+    Ok(Reply::Policy(Box::new(PolicyReply {
+        policy: viewer.policy(policy, Some(&channel), Some(priority), at_ms),
+        changes,
+        dry_run: is_dry_run,
+        follows: followed.map(|policy| policy.name.clone()),
+        problems: viewer.problems(&changed.forecast, &[policy]),
+        secrets: if is_dry_run { Vec::new() } else { secrets },
+        warning: changed.warning,
+    })))
+}
+
+fn find_policy<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Policy> {
+    table.policies.get(name).ok_or_else(|| {
+        ProtocolError::bad_argument(format!(
+            "there is no policy named {}; the policies command lists them",
+            quote(name)
+        ))
+    })
+}
+
+/// Creates a policy, or changes the options that the command specifies. Returns the changes, and
+/// the secrets of new webhooks.
+fn set(draft: &mut Draft<'_>) -> SqlResult<(Vec<String>, Vec<String>)> {
+    let command = &draft.call.command();
+    let name = command.required("name")?;
+    let old = draft.table.policies.get(validate_name(&name)?).cloned();
+    if old.is_none() && draft.table.policies.iter().count() >= MAX_POLICIES {
+        let message =
+            format!("the hub has reached its limit of {MAX_POLICIES} escalation policies");
+        return Err(ProtocolError::new(Code::TooMany, message).into());
+    }
+    let mut policy = old.clone().unwrap_or_else(|| Policy {
+        name: name.to_string(),
+        steps: Vec::new(),
+        ..Policy::default()
+    });
+    parse_options(command, &mut policy)?;
+
+    let mut parser = StepParser {
+        draft,
+        new_targets: Vec::new(),
+    };
+    let steps = parser.parse_steps(command)?;
+    let new_targets = parser.new_targets;
+    if !steps.is_empty() {
+        policy.steps = steps;
+    }
+    check(&policy)?;
+    draft.reserve(new_targets.len())?;
+
+    for (index, definition) in (1..).zip(new_targets) {
+        let id = draft.put_destination(None, definition)?;
+        for recipient in policy.steps.iter_mut().flat_map(|it| &mut it.recipients) {
+            if *recipient == Recipient::Target(-index) {
+                *recipient = Recipient::Target(id);
+            }
+        }
+    }
+
+    let mut changes = match &old {
+        Some(old) => describe_changes(
+            summarize(old, &draft.table),
+            summarize(&policy, &draft.table),
+        ),
+        None => vec![format!("created policy {name}")],
+    };
+    if changes.is_empty() && old.as_ref() != Some(&policy) {
+        changes.push("replaced recipients with new ones of the same names".to_owned());
+    }
+    for id in policy.targets() {
+        if let Some(stored) = draft.table.get(id).cloned()
+            && stored.definition.is_ended
+        {
+            draft.enable(&stored)?;
+            changes.push(format!("enabled {} again", stored.target.masked()));
+        }
+    }
+    if !changes.is_empty() {
+        let [(_, channels), .., (_, steps)] = summarize(&policy, &draft.table);
+        let entry = format!("{}; pages {steps} for {channels}", changes.join("; "));
+        draft.put_policy(&name, Some(policy), &entry)?;
+    }
+    let describe = |(target, secret): &(String, String)| format!("{target} {secret}");
+    Ok((changes, draft.new_secrets.iter().map(describe).collect()))
+}
+
+/// Applies the command's channels, conditions and intervals to `policy`.
+fn parse_options(command: &Command<'_>, policy: &mut Policy) -> Result<()> {
+    let channels = arguments::list(command, "channels")?;
+    if !channels.is_empty() {
+        let patterns = channels.iter().map(|text| Pattern::parse(text));
+        policy.channels = patterns.collect::<Result<_>>()?;
+    }
+    policy.filter = arguments::filter(command, &policy.filter)?;
+    policy.repeat_s = match command.text("repeat")?.as_deref() {
+        None => policy.repeat_s,
+        Some(GROWING) => None,
+        Some(text) => Some(arguments::parse_seconds("repeat", text, REPEATS)?),
+    };
+    policy.ack_timeout_s = match command.text("ack_timeout")?.as_deref() {
+        None => policy.ack_timeout_s,
+        Some(NO_TIMEOUT) => None,
+        Some(text) => Some(arguments::parse_seconds("ack_timeout", text, ACK_TIMEOUTS)?),
+    };
+    Ok(())
+}
+
+/// Checks the rules that concern a policy as a whole.
+fn check(policy: &Policy) -> Result<()> {
+    let channels = &policy.channels;
+    let steps = &policy.steps;
+    let is_default = policy.name == DEFAULT_POLICY;
+    let is_reserved =
+        |pattern: &Pattern| is_system_channel(pattern.as_str()) && pattern.as_str() != HUB_ALERTS;
+
+    let is_filtered =
+        policy.filter.has_hours() || policy.filter.min_priority() > DEFAULT_ALERT_PRIORITY;
+
+    let problem = if is_default && (!channels.is_empty() || is_filtered) {
+        "the default policy covers all channels at all hours, from priority high or lower; give a narrower policy another name".to_owned()
+    } else if !is_default && channels.is_empty() || steps.is_empty() {
+        "a policy needs channels, as in channels=ops.*, and at least one step, such as rotation:ops"
+            .to_owned()
+    } else if channels.iter().any(is_reserved) {
+        format!("channels that start with $ have no alerts, except for {HUB_ALERTS}")
+    } else if steps.len().max(channels.len()) > MAX_POLICY_ITEMS {
+        format!("a policy may have {MAX_POLICY_ITEMS} channels, and as many steps")
+    } else if steps[0].after_s > MAX_FIRST_PAGE_DELAY.as_secs() {
+        "the first step must start within an hour".to_owned()
+    } else if !steps.is_sorted_by(|step, next| step.after_s < next.after_s) {
+        "each step needs a longer delay than the one before, counted from the start, as in 10m=person:ann,admins".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(ProtocolError::bad_argument(problem))
+}
+
+/// Parses steps without writing anything.
+struct StepParser<'a, 'b> {
+    draft: &'a Draft<'b>,
+    /// The outside targets that are not stored yet. The first has the placeholder id -1, and so on.
+    new_targets: Vec<Definition>,
+}
+
+impl StepParser<'_, '_> {
+    fn parse_steps(&mut self, command: &Command<'_>) -> Result<Vec<PolicyStep>> {
+        let mut steps = Vec::new();
+        // One more than the limit suffices for the error.
+        for text in command.words("steps")?.iter().take(MAX_POLICY_ITEMS + 1) {
+            let (after_s, recipients) = match text.split_once('=') {
+                Some((delay, rest)) if !delay.contains(':') => (
+                    arguments::parse_seconds("a step's delay", delay, Duration::ZERO..=MAX_DELAY)?,
+                    rest,
+                ),
+                _ => (0, &**text),
+            };
+            let mut step = PolicyStep {
+                after_s,
+                recipients: Vec::new(),
+            };
+            if recipients.split(',').count() > MAX_POLICY_ITEMS {
+                let message = format!("a step may have {MAX_POLICY_ITEMS} recipients");
+                return Err(ProtocolError::bad_argument(message));
+            }
+            for text in recipients.split(',') {
+                let recipient = self.parse_recipient(text.trim())?;
+                if !step.recipients.contains(&recipient) {
+                    step.recipients.push(recipient);
+                }
+            }
+            steps.push(step);
+        }
+        Ok(steps)
+    }
+
+    fn parse_recipient(&mut self, text: &str) -> Result<Recipient> {
+        let Draft { call, table, .. } = self.draft;
+        let rotation = |name: &str| find_rotation(table, name).map(|it| it.name.clone());
+        let all = table.destinations();
+        let mut stored = all.filter(|it| it.purpose == Purpose::PolicyTarget);
+        match text.split_once(':') {
+            None if text == "admins" => Ok(Recipient::Admins),
+            Some(("person", name)) => arguments::person(call, name).map(Recipient::Person),
+            Some(("rotation", name)) => match name.strip_suffix("+1") {
+                Some(name) => rotation(name).map(Recipient::NextOnCall),
+                None => rotation(name).map(Recipient::OnCall),
+            },
+            Some(("target", id)) => {
+                let found = stored.find(|it| id.parse() == Ok(it.id));
+                let unknown =
+                    || ProtocolError::bad_argument("no policy has that target; give its address");
+                found.map(|it| Recipient::Target(it.id)).ok_or_else(unknown)
+            }
+            None if rotation(text.trim_end_matches("+1")).is_ok() => Err(
+                ProtocolError::bad_argument(format!("write a rotation as rotation:{text}")),
+            ),
+            None if arguments::account(call, text).is_ok() => Err(ProtocolError::bad_argument(
+                format!("write an account as person:{text}"),
+            )),
+            None if text != "ntfy-ios"
+                && !text.contains('@')
+                && !arguments::is_phone_number(text) =>
+            {
+                Err(ProtocolError::bad_argument(
+                    "a recipient is person:NAME, rotation:NAME, rotation:NAME+1, admins or an outside target \
+                 such as https://example.org/hook, in which a comma must be written as %2C",
+                ))
+            }
+            _ => {
+                let target = targets::parse_outside(call, text)?;
+                if let Some(found) = stored.find(|it| it.definition.target == text) {
+                    return Ok(Recipient::Target(found.id));
+                }
+                let new = self.draft.define(text, &target);
+                let pending = &mut self.new_targets;
+                let known = pending
+                    .iter()
+                    .position(|it| it.fingerprint == new.fingerprint);
+                let index = known.unwrap_or(pending.len());
+                if known.is_none() {
+                    pending.push(new);
+                }
+                Ok(Recipient::Target(-1 - index as DestinationId))
+            }
+        }
+    }
+}
+
+/// Returns a policy's parts as the command takes them, with outside targets masked.
+fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String); 5] {
+    let or_none = |text: String| match &*text {
+        "" => "none".to_owned(),
+        _ => text,
+    };
+    let recipient = |recipient: &Recipient| match recipient {
+        Recipient::Target(id) if let Some(stored) = table.get(*id) => stored.target.masked(),
+        _ => recipient.to_string(),
+    };
+    let step = |step: &PolicyStep| {
+        let recipients = Vec::from_iter(step.recipients.iter().map(recipient)).join(",");
+        match step.after_s {
+            0 => recipients,
+            after_s => format!("{}={recipients}", format_seconds(after_s)),
+        }
+    };
+    let channels = Vec::from_iter(policy.channels.iter().map(Pattern::as_str)).join(",");
+    let conditions = format_conditions(&policy.filter.conditions());
+    let interval =
+        |seconds: Option<u64>, none: &str| seconds.map_or(none.to_owned(), format_seconds);
+    let ack_timeout = interval(policy.ack_timeout_s, NO_TIMEOUT);
+    let steps = Vec::from_iter(policy.steps.iter().map(step)).join(" ");
+    [
+        ("channels", or_none(channels)),
+        ("conditions", or_none(conditions)),
+        ("repeat", interval(policy.repeat_s, GROWING)),
+        ("acknowledgment timeout", ack_timeout),
+        ("steps", steps),
+    ]
+}
+
+/// Deletes a policy. The default policy is reset to paging the admins instead.
+fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
+    let name = draft.call.command().required("name")?;
+    if let Err(missing) = find_policy(&draft.table, &name) {
+        return Ok(lists::nothing_deleted(missing));
+    }
+    draft.put_policy(&name, None, "deleted")?;
+    Ok(draft.deleted(&format!("policy {name}")))
+}
+
+/// Tests a policy's outside targets.
+async fn test(call: &Arc<OwnedCall>) -> Result<Reply> {
+    let name = call.command().required("name")?;
+    let table = call.server.delivery.table();
+    let policy = find_policy(&table, &name)?;
+    let used = table.destinations().filter(|it| policy.uses_target(it.id));
+    let used: Vec<_> = used.cloned().collect();
+    if used.is_empty() {
+        let message =
+            "the policy has no outside target; to test a person, use contact test person=NAME";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    targets::test(call, used).await
+}

@@ -1,0 +1,361 @@
+//! The `rotation` and `rotations` commands.
+
+use super::{Viewer, view};
+use crate::context::{OwnedCall, Result, SqlResult};
+use crate::paging::change::{Draft, change, describe_changes};
+use crate::paging::delivery::DeliveryTable;
+use crate::paging::delivery::commands::contacts::require_account;
+use crate::paging::oncall::forecast::HORIZON_MS;
+use crate::paging::oncall::policy::DEFAULT_POLICY;
+use crate::paging::oncall::rotation::{Override, Rotation, RotationSchedule, Shift};
+use crate::paging::oncall::validate_name;
+use crate::paging::time::{Hours, LocalTime, TimeSpec, Zone};
+use crate::paging::{arguments, lists};
+use hubbub_shared::duration::whole_months;
+use hubbub_shared::encoding::text::delivery::format_seconds;
+use hubbub_shared::encoding::text::oncall::{format_shift_length, unused_rotation};
+use hubbub_shared::names::quote;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
+use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
+use hubbub_shared::protocol::reply::{Done, Reply};
+use std::sync::Arc;
+use std::time::Duration;
+
+const DEFAULT_EVERY_S: u64 = 7 * 86_400;
+/// The time of day of a hand-over in a rotation without hours.
+const DEFAULT_TIME: &str = "09:00";
+const MIN_SHIFT: Duration = Duration::from_secs(3_600);
+/// How long a rotation is paged alone if it is put first in the default policy, in seconds.
+const HEAD_START_S: u64 = 15 * 60;
+/// The maximum number of shifts that a reply lists for one rotation.
+const MAX_LISTED_SHIFTS: usize = 400;
+
+pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
+    let action = command.choice("action", &["set", "override", "cancel", "delete"])?;
+    let is_dry_run = arguments::dry_run(command, true)?;
+    require_account(&call)?;
+    if matches!(action, Some("set" | "delete")) {
+        call.require_admin("changing a rotation")?;
+    }
+    let work = match action {
+        Some("set") => set,
+        Some("override") => add_override,
+        Some("cancel") => cancel_override,
+        _ => return Ok(change(&call, is_dry_run, delete).await?.into_reply()),
+    };
+
+    let changed = change(&call, is_dry_run, work).await?;
+    let name = command.required("name")?;
+    let rotation = find_rotation(&changed.table, &name)?;
+    let shifts = preview(rotation, changed.now_ms).into_iter();
+    let viewer = Viewer::new(&call, &changed.table, &changed.observations, changed.now_ms)?;
+    let mut warning = changed.warning;
+    if action == Some("cancel") && changed.value.is_empty() {
+        warning = Some(format!("rotation {name} has no such override"));
+    } else if changed.table.policies.user_of(&name).is_none() {
+        let mut text = unused_rotation(&rotation.name);
+        if action == Some("set") {
+            text += &offer_default_policy(&changed.table, &rotation.name);
+        }
+        warning = Some(text);
+    }
+    Ok(Reply::Rotation(Box::new(RotationReply {
+        rotation: viewer.rotation(rotation, shifts),
+        changes: changed.value,
+        dry_run: is_dry_run,
+        warning,
+    })))
+}
+
+pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
+    let max_bytes = lists::max_bytes(&call.caller)?;
+    let list = view(&call, move |viewer| {
+        let command = &viewer.call.command();
+        let table = viewer.coverage.table;
+        let listed = match command.text("name")? {
+            Some(name) => vec![find_rotation(table, &name)?],
+            None => table.rotations.values().collect(),
+        };
+
+        let mut rotations = Vec::new();
+        let mut is_cut = false;
+        for rotation in listed {
+            let zone = &rotation.schedule().0.zone;
+            let from_ms = arguments::time(command, "from", zone, viewer.now_ms)?;
+            let end_ms = arguments::end_ms(command, zone, from_ms)?.unwrap_or(from_ms + HORIZON_MS);
+            let mut shifts = rotation.shifts(from_ms..end_ms);
+            rotations.push(viewer.rotation(rotation, shifts.by_ref().take(MAX_LISTED_SHIFTS)));
+            is_cut |= shifts.next().is_some();
+        }
+        let truncated = lists::truncate(&mut rotations, max_bytes) || is_cut;
+        Ok(Reply::Rotations(RotationsReply {
+            rotations,
+            truncated,
+        }))
+    });
+    list.await
+}
+
+pub(crate) fn find_rotation<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Rotation> {
+    table.rotation(name).ok_or_else(|| {
+        ProtocolError::bad_argument(format!(
+            "there is no rotation named {}; the rotations command lists them, and rotation set ops ann bob creates one",
+            quote(name)
+        ))
+    })
+}
+
+/// Returns a line with the command that puts a rotation before the steps of the default policy.
+fn offer_default_policy(table: &DeliveryTable, name: &str) -> String {
+    let mut command = format!("hubbub policy set {DEFAULT_POLICY} --step rotation:{name}");
+    let default = table.policies.get(DEFAULT_POLICY);
+    for step in default.into_iter().flat_map(|policy| &policy.steps) {
+        let delay = format_seconds(step.after_s + HEAD_START_S);
+        let recipients = Vec::from_iter(step.recipients.iter().map(ToString::to_string));
+        command += &format!(" --step {delay}={}", recipients.join(","));
+    }
+    format!("\nto use it in the default policy, run: {command}")
+}
+
+/// Returns enough shifts from `now_ms` to show everybody's turn in the latest schedule.
+fn preview(rotation: &Rotation, now_ms: i64) -> Vec<Shift<'_>> {
+    let (schedule, applies_ms) = rotation.schedule();
+    let mut missing = schedule.people.clone();
+    let mut shifts = Vec::new();
+    for shift in rotation.shifts(now_ms..i64::MAX).take(MAX_ROTATION_ITEMS) {
+        if missing.is_empty() && shifts.len() >= schedule.people.len() + 2 {
+            break;
+        }
+        missing.retain(|person| shift.period.end <= applies_ms || shift.person != Some(person));
+        shifts.push(shift);
+    }
+    shifts
+}
+
+/// Formats a Unix time for a sentence, in the form that clients convert to their user's zone.
+fn time_text(unix_ms: i64) -> String {
+    format!("{}Z", TimeSpec::Once(LocalTime(unix_ms)))
+}
+
+/// Creates a rotation, or changes the people and the options that the command gives.
+fn set(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
+    let call = draft.call;
+    call.require_admin("changing a rotation")?;
+    let command = &call.command();
+    let name = command.required("name")?;
+    let old = draft.table.rotation(validate_name(&name)?);
+    let schedule = parse_schedule(call, old.map(|old| old.schedule().0))?;
+    let now_ms = draft.now_ms;
+
+    let (rotation, changes) = match old {
+        None if draft.table.rotations.len() >= MAX_POLICIES => {
+            let message = format!("the hub has reached its limit of {MAX_POLICIES} rotations");
+            return Err(ProtocolError::new(Code::TooMany, message).into());
+        }
+        None => (
+            Rotation::new(name.to_string(), schedule, now_ms),
+            vec![format!("created rotation {name}")],
+        ),
+        Some(old) => {
+            let (latest, applies_ms) = old.schedule();
+            let mut changes = describe_changes(summarize(latest), summarize(&schedule));
+            if changes.is_empty() && *latest != schedule {
+                changes
+                    .push("replaced deleted accounts with new ones of the same names".to_owned());
+            }
+            let mut rotation = old.clone();
+            for Override { id, person, .. } in old.overrides(now_ms) {
+                let name = &person.name;
+                if latest.people.contains(person) && !schedule.people.contains(person) {
+                    changes.push(format!("{name} keeps override {id} until you cancel it"));
+                }
+            }
+            if command.flag("immediately")? == Some(true)
+                && (*latest != schedule || applies_ms > now_ms)
+            {
+                rotation.restart(schedule, now_ms);
+                changes.push("this applies at once, as if the rotation were new".to_owned());
+            } else if *latest != schedule {
+                rotation.edit(schedule, now_ms);
+                let applies_ms = rotation.schedule().1;
+                if applies_ms > now_ms {
+                    changes.push(format!("this applies from {}", time_text(applies_ms)));
+                }
+            }
+            (rotation, changes)
+        }
+    };
+    if !changes.is_empty() {
+        draft.put_rotation(&name, Some(rotation), &changes.join("; "))?;
+    }
+    Ok(changes)
+}
+
+/// Parses the arguments of `rotation set`. Those that are missing keep their `old` values.
+fn parse_schedule(call: &OwnedCall, old: Option<&RotationSchedule>) -> Result<RotationSchedule> {
+    let command = &call.command();
+    let names = arguments::list(command, "people")?;
+    let people = match old {
+        Some(old) if names.is_empty() => old.people.clone(),
+        _ if (1..=MAX_ROTATION_ITEMS).contains(&names.len()) => names
+            .iter()
+            .map(|name| arguments::person(call, name))
+            .collect::<Result<_>>()?,
+        _ => {
+            return Err(ProtocolError::bad_argument(format!(
+                "a rotation needs 1 to {MAX_ROTATION_ITEMS} people, as in rotation set ops ann bob"
+            )));
+        }
+    };
+    let zone = match (command.text("tz")?, old) {
+        (None, Some(old)) => old.zone.clone(),
+        (name, _) => Zone::get(name.as_deref())?,
+    };
+    let every_s = arguments::seconds(command, "every", MIN_SHIFT)?.or(old.map(|old| old.every_s));
+    let every_s = every_s.unwrap_or(DEFAULT_EVERY_S);
+    let hours = match command.text("hours")?.as_deref() {
+        None => old.and_then(|old| old.hours),
+        Some(arguments::OFF) => None,
+        Some(text) => Some(Hours::parse(text)?),
+    };
+    let time = hours.map_or(DEFAULT_TIME.to_owned(), |hours| hours.start().to_string());
+    let from = match (command.text("from")?, old) {
+        (Some(text), _) => TimeSpec::parse(&text, &zone)?,
+        (None, Some(old)) => old.from,
+        // Monthly shifts begin on the first day of the month.
+        _ if whole_months(every_s).is_some() => TimeSpec::parse(&time, &zone)?,
+        _ => TimeSpec::parse(&format!("Mon {time}"), &zone)?,
+    };
+    Ok(RotationSchedule {
+        people,
+        every_s,
+        from,
+        zone,
+        hours,
+    })
+}
+
+fn summarize(schedule: &RotationSchedule) -> [(&'static str, String); 5] {
+    let hours = schedule.hours.map(|hours| hours.to_string());
+    let names: Vec<_> = schedule.people.iter().map(|person| &*person.name).collect();
+    [
+        ("people", names.join(" ")),
+        ("every", format_shift_length(schedule.every_s)),
+        ("the hand-over", schedule.from.to_string()),
+        ("tz", schedule.zone.name().to_owned()),
+        ("hours", hours.unwrap_or(arguments::OFF.to_owned())),
+    ]
+}
+
+/// Returns the command's rotation, if the caller may override it.
+fn find_for_override(draft: &Draft<'_>) -> Result<Rotation> {
+    let call = draft.call;
+    let name = call.command().required("name")?;
+    let rotation = find_rotation(&draft.table, &name)?;
+    let own = call.caller.principal().account();
+    let mut participants = rotation.participants(draft.now_ms);
+    if !call.is_admin() && !participants.any(|person| Some(person) == own) {
+        let message = format!("only the people of rotation {name} and admins can override it");
+        return Err(ProtocolError::new(Code::NotAllowed, message));
+    }
+    Ok(rotation.clone())
+}
+
+fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
+    let call = draft.call;
+    let command = &call.command();
+    let now_ms = draft.now_ms;
+    let mut rotation = find_for_override(draft)?;
+    let own = call.caller.principal().account();
+    let person = match (&arguments::list(command, "people")?[..], own) {
+        ([name], _) => arguments::person(call, name)?,
+        ([], Some(own)) => own.clone(),
+        _ => {
+            let message = "name one person, as in rotation override ops dan for=2d";
+            return Err(ProtocolError::bad_argument(message).into());
+        }
+    };
+    let zone = match command.text("tz")? {
+        Some(name) => Zone::get(Some(&name))?,
+        None => rotation.schedule().0.zone.clone(),
+    };
+    let keeps_hours = match command.text("hours")?.as_deref() {
+        None => true,
+        Some(arguments::OFF) => false,
+        Some(_) => {
+            let message =
+                "an override keeps the rotation's hours, or with hours=off covers all hours";
+            return Err(ProtocolError::bad_argument(message).into());
+        }
+    };
+    let start_ms = arguments::time(command, "from", &zone, now_ms)?;
+    let end_ms = arguments::end_ms(command, &zone, start_ms)?
+        .unwrap_or_else(|| rotation.next_hand_over_ms(start_ms));
+    if end_ms <= now_ms {
+        let message = "the override would already be over; give a later time, as in from=\"Fri 18:00\" for=2d";
+        return Err(ProtocolError::bad_argument(message).into());
+    }
+    let limit = draft.share_of(MAX_ROTATION_ITEMS);
+    if rotation.overrides(now_ms).count() >= limit {
+        let message =
+            format!("a rotation may have {limit} overrides; remove some with rotation cancel");
+        return Err(ProtocolError::new(Code::TooMany, message).into());
+    }
+
+    // An override cannot change who was on call in the past.
+    let start_ms = start_ms.max(now_ms);
+    let Some(added) = rotation.add_override(person, start_ms..end_ms, keeps_hours, now_ms) else {
+        return Ok(Vec::new());
+    };
+    let mut change = format!(
+        "added override {}: {} is on call from {} until {}",
+        added.id,
+        added.person.name,
+        time_text(start_ms),
+        time_text(end_ms)
+    );
+    if added.keeps_hours {
+        change += ", only during the rotation's hours (set hours to off to cover the rest)";
+    } else if rotation.scheduled_at(start_ms).is_off_hours {
+        change += ", also outside the rotation's hours";
+    }
+    draft.put_rotation(&rotation.name.clone(), Some(rotation), &change)?;
+    Ok(vec![change])
+}
+
+fn cancel_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
+    let mut rotation = find_for_override(draft)?;
+    let id = match &arguments::list(&draft.call.command(), "people")?[..] {
+        [id] => id.parse().ok(),
+        _ => None,
+    };
+    let id = id.ok_or_else(|| {
+        ProtocolError::bad_argument("name an override by its id, as in rotation cancel ops 3")
+    })?;
+    if !rotation.cancel_override(id) {
+        return Ok(Vec::new());
+    }
+    let change = format!("canceled override {id}");
+    draft.put_rotation(&rotation.name.clone(), Some(rotation), &change)?;
+    Ok(vec![change])
+}
+
+fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
+    let call = draft.call;
+    call.require_admin("deleting a rotation")?;
+    let name = call.command().required("name")?;
+    if let Err(missing) = find_rotation(&draft.table, &name) {
+        return Ok(lists::nothing_deleted(missing));
+    }
+    if let Some(policy) = draft.table.policies.user_of(&name) {
+        let message = format!(
+            "policy {} pages this rotation; change that policy first",
+            policy.name
+        );
+        return Err(ProtocolError::new(Code::NotAllowed, message).into());
+    }
+    draft.put_rotation(&name, None, "deleted")?;
+    Ok(draft.deleted(&format!("rotation {name}")))
+}

@@ -1,0 +1,657 @@
+//! Rotations: who is on call at a given time. Unless they are local, times are in milliseconds since
+//! the Unix epoch.
+//!
+//! Hand-overs divide the time into numbered shifts. Each shift is the next person's *turn*, unless it
+//! lies wholly outside the schedule's hours.
+
+use crate::paging::time::{DAY_MS, Hours, LocalTime, TimeSpec, WEEK_MS, Zone};
+use hubbub_broker::AccountId;
+use hubbub_shared::duration::whole_months;
+use serde::{Deserialize, Serialize};
+use std::iter::successors;
+use std::ops::Range;
+
+/// How long a rotation remembers overrides that have ended and schedules that were replaced.
+const HISTORY_MS: i64 = 31 * DAY_MS;
+/// The maximum number of each that it remembers.
+const MAX_HISTORY: usize = 10;
+/// The number of shifts that are searched for the next person. Daily hours divide a year into fewer.
+const MAX_LOOKAHEAD: usize = 400;
+
+/// The order in which people take turns, and when.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RotationSchedule {
+    /// At least one. Somebody may appear several times.
+    pub people: Vec<AccountId>,
+    /// The length of a shift, in seconds of local time, or in [`whole_months`]. At least an hour, so
+    /// that hand-overs stay in order when clocks go forward.
+    pub every_s: u64,
+    /// The time of a hand-over.
+    pub from: TimeSpec,
+    pub zone: Zone,
+    /// Outside these hours, nobody is on call.
+    pub hours: Option<Hours>,
+}
+
+/// A schedule with the time from which it applies. It lasts until the next version applies.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Version {
+    schedule: RotationSchedule,
+    applies_ms: i64,
+    /// Shift *n* starts at this time plus *n* lengths. Shift 0 reaches back to `applies_ms`.
+    start: LocalTime,
+    /// The index of the person who has the first turn.
+    first: usize,
+    /// `false` if Hubbub 0.3.0 has stored it. All months are then equally long, and all shifts are turns.
+    #[serde(default)]
+    follows_calendar: bool,
+}
+
+/// A period during which somebody is on call regardless of the schedule.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Override {
+    pub id: u64,
+    pub person: AccountId,
+    pub period: Range<i64>,
+    /// Whether it leaves out the times that are outside the schedule's hours.
+    #[serde(default)]
+    pub keeps_hours: bool,
+}
+
+/// A schedule with its earlier and pending versions, and its overrides.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Rotation {
+    pub name: String,
+    /// At least one, oldest first.
+    versions: Vec<Version>,
+    /// Oldest first. Where they overlap, the newest wins.
+    overrides: Vec<Override>,
+    last_override_id: u64,
+    /// When the database was migrated from Hubbub 0.3.0, until [`Rotation::upgrade`] has run.
+    #[serde(default, skip_serializing)]
+    upgraded_ms: Option<i64>,
+}
+
+/// A period during which the same person, or nobody, is on call.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Shift<'a> {
+    pub period: Range<i64>,
+    pub person: Option<&'a AccountId>,
+    pub override_id: Option<u64>,
+    /// Whether nobody is on call because of the schedule's hours.
+    pub is_off_hours: bool,
+}
+
+impl RotationSchedule {
+    /// Returns `true` if a shift of full length may lie wholly outside the hours.
+    fn may_skip(&self) -> bool {
+        self.hours.is_some() && self.every_s as i64 * 1000 < WEEK_MS
+    }
+}
+
+impl Version {
+    /// Returns `true` if the shifts would be different if they followed the calendar.
+    fn is_outdated(&self) -> bool {
+        let schedule = &self.schedule;
+        !self.follows_calendar && (schedule.may_skip() || whole_months(schedule.every_s).is_some())
+    }
+
+    /// Returns the local time at which a shift is scheduled to start.
+    fn hand_over(&self, number: i64) -> LocalTime {
+        let RotationSchedule { every_s, from, .. } = self.schedule;
+        match whole_months(every_s) {
+            Some(months) if self.follows_calendar => {
+                // After an edit, `start` need not be on the right day. Use the nearest monthly
+                // hand-over instead.
+                let earliest = LocalTime(self.start.0 - 15 * DAY_MS);
+                let first =
+                    earliest.month() + i64::from(from.in_month(earliest.month()) < earliest);
+                from.in_month(first + number * months as i64)
+            }
+            _ => LocalTime(self.start.0 + number * every_s as i64 * 1000),
+        }
+    }
+
+    fn shift_start_ms(&self, number: i64) -> i64 {
+        if number == 0 {
+            return self.applies_ms;
+        }
+        let local = self.hand_over(number);
+        self.schedule.zone.to_unix_ms(local).max(self.applies_ms)
+    }
+
+    /// Returns the number of the shift at `at_ms`, which must not be before the version applies.
+    fn shift_number(&self, at_ms: i64) -> i64 {
+        let elapsed_ms = self.schedule.zone.to_local(at_ms).0 - self.start.0;
+        let mut number = (elapsed_ms / (self.schedule.every_s as i64 * 1000)).max(0);
+        // The estimate is off while clocks change, and because months differ in length.
+        while self.shift_start_ms(number) > at_ms {
+            number -= 1;
+        }
+        while self.shift_start_ms(number + 1) <= at_ms {
+            number += 1;
+        }
+        number
+    }
+
+    fn is_turn(&self, number: i64) -> bool {
+        let Some(hours) = self.schedule.hours else {
+            return true;
+        };
+        let mut shift = self.hand_over(number)..self.hand_over(number + 1);
+        let applies = self.schedule.zone.to_local(self.applies_ms);
+        if number == 0 && applies < shift.end {
+            shift.start = applies;
+        }
+        !self.follows_calendar || hours.overlaps(shift)
+    }
+
+    /// Counts the turns among the shifts before the one with this number.
+    fn turns_before(&self, number: i64) -> usize {
+        if number == 0 {
+            return 0;
+        }
+        if !self.schedule.may_skip() {
+            return number as usize - usize::from(!self.is_turn(0));
+        }
+        // After shift 0, the pattern repeats when a shift starts at the same time of the week again.
+        let every_ms = self.schedule.every_s as i64 * 1000;
+        let cycle = (1..number)
+            .find(|count| count * every_ms % WEEK_MS == 0)
+            .unwrap_or(number);
+        let count = |shifts: Range<i64>| shifts.filter(|it| self.is_turn(*it)).count();
+        let cycles = ((number - 1) / cycle) as usize;
+        cycles * count(1..1 + cycle) + count(0..1 + (number - 1) % cycle)
+    }
+
+    /// Iterates once over the people, from the one who has the first turn in or after this shift.
+    fn people_from(&self, number: i64) -> impl Iterator<Item = &AccountId> {
+        let people = &self.schedule.people;
+        let index = (self.first + self.turns_before(number)) % people.len();
+        let (earlier, later) = people.split_at(index);
+        later.iter().chain(earlier)
+    }
+}
+
+impl Rotation {
+    /// Creates a rotation. If its hand-over time recurs, the first person is on call now, or else
+    /// when its hours next begin.
+    pub fn new(name: String, schedule: RotationSchedule, now_ms: i64) -> Rotation {
+        let mut rotation = Rotation {
+            name,
+            versions: Vec::new(),
+            overrides: Vec::new(),
+            last_override_id: 0,
+            upgraded_ms: None,
+        };
+        rotation.restart(schedule, now_ms);
+        rotation
+    }
+
+    /// Replaces the schedule at once, as if the rotation were new. Overrides stay.
+    pub fn restart(&mut self, schedule: RotationSchedule, now_ms: i64) {
+        let now = schedule.zone.to_local(now_ms);
+        let start = match schedule.from {
+            TimeSpec::Once(start) => start,
+            from if whole_months(schedule.every_s).is_some() => {
+                from.in_month(now.month() - i64::from(from.in_month(now.month()) > now))
+            }
+            from => {
+                let elapsed_ms = now.0 - from.previous(now).0;
+                LocalTime(now.0 - elapsed_ms % (schedule.every_s as i64 * 1000))
+            }
+        };
+        let mut applies_ms = schedule.zone.to_unix_ms(start);
+        // Hours that are already over must not use up the first turn.
+        if !matches!(schedule.from, TimeSpec::Once(_))
+            && let Some(hours) = schedule.hours
+            && let (false, pause) = hours.period_at(&schedule.zone, now_ms)
+        {
+            applies_ms = applies_ms.max(pause.start);
+        }
+        self.versions = vec![Version {
+            applies_ms,
+            schedule,
+            start,
+            first: 0,
+            follows_calendar: true,
+        }];
+    }
+
+    /// Makes a rotation that Hubbub 0.3.0 has stored follow the calendar. The person who was on
+    /// call during the upgrade, or else the next one, keeps that shift, and the order continues
+    /// from there.
+    pub(crate) fn upgrade(&mut self) {
+        let Some(mut at_ms) = self.upgraded_ms.take() else {
+            return;
+        };
+        let begun = self.versions.partition_point(|it| it.applies_ms <= at_ms);
+        let pending = self.versions.split_off(begun);
+        if let Some(current) = self.versions.last().cloned() {
+            while self.scheduled_at(at_ms).is_off_hours {
+                at_ms = self.scheduled_at(at_ms).period.end;
+            }
+            self.edit(current.schedule, at_ms);
+        }
+        for mut version in pending {
+            version.follows_calendar |= version.is_outdated();
+            self.versions
+                .retain(|it| it.applies_ms < version.applies_ms);
+            self.versions.push(version);
+        }
+    }
+
+    /// Replaces the schedule from the next hand-over on, in place of any edit that is waiting for it.
+    ///
+    /// The order continues after the person who has the current shift, so that adding or removing
+    /// somebody moves nobody else's turn. Only a new start date begins again with the first person.
+    pub fn edit(&mut self, schedule: RotationSchedule, now_ms: i64) {
+        self.versions.retain(|version| version.applies_ms <= now_ms);
+        let Some(current) = self.versions.last() else {
+            return self.restart(schedule, now_ms);
+        };
+        if current.schedule == schedule && !current.is_outdated() {
+            return;
+        }
+
+        let number = current.shift_number(now_ms);
+        let applies_ms = current.shift_start_ms(number + 1);
+        let old = &current.schedule;
+        let hand_over = current.hand_over(number + 1);
+        let position = |person: &AccountId| schedule.people.iter().position(|new| new == person);
+        let order: Vec<_> = current.people_from(number).map(position).collect();
+        let next = match order[0] {
+            _ if schedule.people == old.people => current.first + current.turns_before(number + 1),
+            Some(on_call) if current.is_turn(number) => on_call + 1,
+            _ => order.into_iter().flatten().next().unwrap_or(0),
+        };
+        let (start, first) = match schedule.from {
+            TimeSpec::Once(start) if schedule.from != old.from => (start, 0),
+            _ if whole_months(schedule.every_s).is_some() => (hand_over, next),
+            from if from == old.from && schedule.every_s == old.every_s => (hand_over, next),
+            from => {
+                // Of the hand-overs that `from` implies, the one closest to the next takes its place.
+                let every_ms = schedule.every_s as i64 * 1000;
+                let latest = hand_over.0 + every_ms / 2;
+                let excess_ms = (latest - from.nearest(hand_over).0).rem_euclid(every_ms);
+                (LocalTime(latest - excess_ms), next)
+            }
+        };
+        // The old schedule continues until a start date that is further away.
+        let applies_ms = match schedule.from {
+            TimeSpec::Once(_) if schedule.from != old.from => {
+                applies_ms.max(schedule.zone.to_unix_ms(start))
+            }
+            _ => applies_ms,
+        };
+
+        self.versions.push(Version {
+            first: first % schedule.people.len(),
+            schedule,
+            applies_ms,
+            start,
+            follows_calendar: true,
+        });
+        while self.versions.len() > MAX_HISTORY || self.versions[1].applies_ms < now_ms - HISTORY_MS
+        {
+            self.versions.remove(0);
+        }
+    }
+
+    /// Returns the latest schedule, and when it applies.
+    pub fn schedule(&self) -> (&RotationSchedule, i64) {
+        let latest = &self.versions[self.versions.len() - 1];
+        (&latest.schedule, latest.applies_ms)
+    }
+
+    /// Iterates over the people of the schedule at `now_ms` and of a pending edit.
+    pub fn participants(&self, now_ms: i64) -> impl Iterator<Item = &AccountId> {
+        let current = self.versions.partition_point(|it| it.applies_ms <= now_ms);
+        let versions = &self.versions[current.saturating_sub(1)..];
+        versions.iter().flat_map(|version| &version.schedule.people)
+    }
+
+    /// Iterates over the overrides that have not ended at `now_ms`, oldest first.
+    pub fn overrides(&self, now_ms: i64) -> impl Iterator<Item = &Override> {
+        self.overrides
+            .iter()
+            .filter(move |it| it.period.end > now_ms)
+    }
+
+    /// Puts `person` on call during `period`, and returns the override. Returns `None` if one
+    /// override already does that.
+    ///
+    /// `keeps_hours` is ignored if all of the period is outside the hours, because the override
+    /// would otherwise have no effect.
+    pub fn add_override(
+        &mut self,
+        person: AccountId,
+        period: Range<i64>,
+        keeps_hours: bool,
+        now_ms: i64,
+    ) -> Option<&Override> {
+        let (is_inside, mut same) = self.hours_at(period.start);
+        while same.end < period.end && self.hours_at(same.end).0 == is_inside {
+            same = self.hours_at(same.end).1;
+        }
+        let keeps_hours = keeps_hours && same.end < period.end;
+
+        // An override that begins now ends a little later each time that its command is repeated.
+        let slack_ms = if period.start == now_ms {
+            ((period.end - now_ms) / 100).min(60_000)
+        } else {
+            0
+        };
+        let overlaps = |it: &&Override| !intersect(&it.period, &period).is_empty();
+        if let Some(newest) = self.overrides.iter().rfind(overlaps)
+            && newest.person == person
+            && newest.period.start <= period.start
+            && newest.period.end + slack_ms >= period.end
+            && (keeps_hours || !newest.keeps_hours)
+        {
+            return None;
+        }
+
+        self.forget_overrides(now_ms);
+        self.last_override_id += 1;
+        self.overrides.push(Override {
+            id: self.last_override_id,
+            person,
+            period,
+            keeps_hours,
+        });
+        self.overrides.last()
+    }
+
+    /// Removes the ended overrides that exceed [`HISTORY_MS`] or [`MAX_HISTORY`].
+    fn forget_overrides(&mut self, now_ms: i64) {
+        let mut ended = self.overrides.len() - self.overrides(now_ms).count();
+        self.overrides.retain(|old| {
+            let retention_ms = if ended > MAX_HISTORY { 0 } else { HISTORY_MS };
+            let is_kept = old.period.end > now_ms - retention_ms;
+            ended -= usize::from(!is_kept);
+            is_kept
+        });
+    }
+
+    /// Removes an override. Returns `false` if there is none with this id.
+    pub fn cancel_override(&mut self, id: u64) -> bool {
+        self.overrides.extract_if(.., |it| it.id == id).count() > 0
+    }
+
+    /// Returns the shift at `at_ms`, with overrides.
+    pub fn shift_at(&self, at_ms: i64) -> Shift<'_> {
+        let mut shift = self.scheduled_at(at_ms);
+        let (is_inside, hours) = self.hours_at(at_ms);
+        for it in &self.overrides {
+            if it.period.end <= at_ms {
+                shift.period.start = shift.period.start.max(it.period.end);
+            } else if at_ms < it.period.start {
+                shift.period.end = shift.period.end.min(it.period.start);
+            } else if it.keeps_hours && !is_inside {
+                shift.period = intersect(&shift.period, &intersect(&it.period, &hours));
+            } else {
+                let limits = if it.keeps_hours { &hours } else { &it.period };
+                shift = Shift {
+                    period: intersect(&it.period, limits),
+                    person: Some(&it.person),
+                    override_id: Some(it.id),
+                    is_off_hours: false,
+                };
+            }
+        }
+        shift
+    }
+
+    /// Returns the shift at `at_ms` as it would be without overrides.
+    pub fn scheduled_at(&self, at_ms: i64) -> Shift<'_> {
+        let (is_inside, period) = self.hours_at(at_ms);
+        let mut shift = Shift {
+            period,
+            person: None,
+            override_id: None,
+            is_off_hours: !is_inside,
+        };
+        if let (Some(version), _) = self.version_at(at_ms) {
+            let number = version.shift_number(at_ms);
+            let whole = version.shift_start_ms(number)..version.shift_start_ms(number + 1);
+            shift.period = intersect(&shift.period, &whole);
+            if is_inside {
+                shift.person = version.people_from(number).next();
+            }
+        }
+        shift
+    }
+
+    /// Returns when the first turn after `at_ms` begins, or a pending edit applies.
+    pub fn next_hand_over_ms(&self, at_ms: i64) -> i64 {
+        let (Some(version), period) = self.version_at(at_ms) else {
+            return self.versions[0].applies_ms;
+        };
+        let mut number = version.shift_number(at_ms) + 1;
+        while !version.is_turn(number) {
+            number += 1;
+        }
+        version.shift_start_ms(number).min(period.end)
+    }
+
+    /// Returns the first shift after `at_ms` that belongs to another person than the one on call at
+    /// `at_ms`.
+    pub fn next_shift(&self, at_ms: i64) -> Option<Shift<'_>> {
+        let current = self.shift_at(at_ms);
+        let substitutes = self.overrides(at_ms).map(|it| &it.person);
+        let mut everybody = self.participants(at_ms).chain(substitutes);
+        if everybody.all(|person| Some(person) == current.person) {
+            return None;
+        }
+        self.shifts(current.period.end..i64::MAX)
+            .take(MAX_LOOKAHEAD)
+            .find(|shift| shift.person != current.person)
+    }
+
+    /// Iterates over the shifts that overlap `period` and have somebody on call.
+    pub fn shifts(&self, period: Range<i64>) -> impl Iterator<Item = Shift<'_>> {
+        let next = move |shift: &Shift<'_>| {
+            (shift.period.end < period.end).then(|| self.shift_at(shift.period.end))
+        };
+        successors(Some(self.shift_at(period.start)), next).filter(|shift| shift.person.is_some())
+    }
+
+    /// Returns the version at `at_ms`, or `None` if the rotation has not begun, and the period in
+    /// which that holds.
+    fn version_at(&self, at_ms: i64) -> (Option<&Version>, Range<i64>) {
+        let count = self.versions.partition_point(|it| it.applies_ms <= at_ms);
+        let (begun, pending) = self.versions.split_at(count);
+        let start_ms = begun.last().map_or(i64::MIN, |it| it.applies_ms);
+        let end_ms = pending.first().map_or(i64::MAX, |it| it.applies_ms);
+        (begun.last(), start_ms..end_ms)
+    }
+
+    /// Returns whether `at_ms` is inside the hours, if there are any, and a period in which that stays so.
+    fn hours_at(&self, at_ms: i64) -> (bool, Range<i64>) {
+        let (version, period) = self.version_at(at_ms);
+        if let Some(Version { schedule, .. }) = version
+            && let Some(hours) = schedule.hours
+        {
+            let (is_inside, same) = hours.period_at(&schedule.zone, at_ms);
+            return (is_inside, intersect(&period, &same));
+        }
+        (true, period)
+    }
+}
+
+fn intersect(first: &Range<i64>, second: &Range<i64>) -> Range<i64> {
+    first.start.max(second.start)..first.end.min(second.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const WEEK_S: u64 = 7 * 86_400;
+
+    fn at(text: &str) -> i64 {
+        let time: jiff::Timestamp = format!("{text}Z").parse().expect("a time");
+        time.as_millisecond()
+    }
+
+    fn person(name: &str) -> AccountId {
+        AccountId {
+            name: name.into(),
+            serial: 1,
+        }
+    }
+
+    fn schedule(people: &str, every_s: u64, from: &str) -> RotationSchedule {
+        let zone = Zone::get(Some("Europe/Berlin")).expect("a known zone");
+        RotationSchedule {
+            people: people.split(' ').map(person).collect(),
+            every_s,
+            from: TimeSpec::parse(from, &zone).expect("a time"),
+            zone,
+            hours: None,
+        }
+    }
+
+    /// Returns the people of the next `count` shifts.
+    fn order(rotation: &Rotation, from_ms: i64, count: usize) -> String {
+        let shifts = rotation.shifts(from_ms..i64::MAX).take(count);
+        let names: Vec<_> = shifts
+            .filter_map(|shift| Some(&*shift.person?.name))
+            .collect();
+        names.join(" ")
+    }
+
+    fn next(rotation: &Rotation, at_ms: i64) -> &str {
+        let person = rotation.next_shift(at_ms).and_then(|shift| shift.person);
+        person.map_or("nobody", |person| &person.name)
+    }
+
+    #[test]
+    fn hand_over_in_a_skipped_hour_moves_only_once() {
+        let now_ms = at("2027-03-27T12:00");
+        let rotation = Rotation::new("ops".into(), schedule("a b", 86_400, "02:30"), now_ms);
+        let shifts = rotation.shifts(now_ms..at("2027-03-29T12:00"));
+        let starts: Vec<_> = shifts.map(|shift| shift.period.start).collect();
+        assert_eq!(
+            starts,
+            ["2027-03-27T01:30", "2027-03-28T01:30", "2027-03-29T00:30"].map(at)
+        );
+    }
+
+    #[test]
+    fn edit_applies_from_the_next_hand_over_and_keeps_the_order() {
+        let created_ms = at("2027-01-05T12:00");
+        let now_ms = created_ms + 7 * DAY_MS;
+        for (people, from, expected) in [
+            ("a b c d", "Mon 09:00", "b c d a"),
+            ("b c d", "Mon 09:00", "b c d b"),
+            ("a c d", "Mon 09:00", "b c d a"),
+            ("a b d", "Mon 09:00", "b d a b"),
+            ("a b e c d", "Mon 09:00", "b e c d"),
+            ("x y", "Mon 09:00", "b x y x"),
+            ("a b c d", "Mon 10:00", "b c d a"),
+            ("a b c d", "2027-01-18T09:00", "b a b c"),
+        ] {
+            let original = schedule("a b c d", WEEK_S, "Mon 09:00");
+            let mut rotation = Rotation::new("ops".into(), original, created_ms);
+            rotation.edit(schedule("z", WEEK_S, "Mon 09:00"), now_ms);
+            rotation.edit(schedule(people, WEEK_S, from), now_ms);
+            assert_eq!(order(&rotation, now_ms, 4), expected, "{people} {from}");
+            assert_eq!(rotation.shift_at(now_ms).period.end, at("2027-01-18T08:00"));
+            assert!(rotation.shift_at(at("2027-01-18T08:00")).period.end >= at("2027-01-25T08:00"));
+        }
+    }
+
+    #[test]
+    fn edited_hand_over_falls_on_the_given_time() {
+        // A Wednesday.
+        let now_ms = at("2027-01-06T12:00");
+        for (every_s, from, end) in [
+            (WEEK_S, "Mon 09:00", "2027-01-11T08:00"),
+            (86_400, "Mon 10:00", "2027-01-08T09:00"),
+        ] {
+            let daily = schedule("a b c", 86_400, "Mon 09:00");
+            let mut rotation = Rotation::new("ops".into(), daily, now_ms);
+            rotation.edit(schedule("a c", every_s, from), now_ms);
+            assert_eq!(order(&rotation, now_ms, 3), "a c a");
+            assert_eq!(next(&rotation, now_ms), "c");
+            assert_eq!(
+                rotation.shift_at(at("2027-01-07T08:00")).period.end,
+                at(end)
+            );
+        }
+    }
+
+    #[test]
+    fn newest_override_wins() {
+        let now_ms = at("2027-01-05T12:00");
+        let day = |number: i64| now_ms + number * DAY_MS;
+        let mut rotation =
+            Rotation::new("ops".into(), schedule("a b", WEEK_S, "Mon 09:00"), now_ms);
+        for (name, period, id) in [
+            ("b", day(1)..day(4), Some(1)),
+            ("b", day(1)..day(4), None),
+            ("c", day(2)..day(3), Some(2)),
+        ] {
+            let added = rotation.add_override(person(name), period, true, now_ms);
+            assert_eq!(added.map(|it| it.id), id);
+        }
+        assert_eq!(order(&rotation, now_ms, 6), "a b c b a b");
+        assert_eq!(next(&rotation, day(1)), "c");
+        assert_eq!(next(&rotation, day(2)), "b");
+
+        assert!(rotation.cancel_override(1));
+        assert_eq!(order(&rotation, now_ms, 4), "a c a b");
+    }
+
+    proptest! {
+        #[test]
+        fn each_shift_inside_the_hours_is_the_next_turn(
+            every_h in 1..200_u64,
+            from in "(Mon|Sat) (00|09|17):00",
+            hours in "(Mon-Fri|Sun|Tue,Thu) (9-17|22-6|0-24)",
+        ) {
+            let schedule = RotationSchedule {
+                hours: Some(Hours::parse(&hours)?),
+                ..schedule("a b c d e f g", every_h * 3_600, &from)
+            };
+            let rotation = Rotation::new("ops".into(), schedule, at("2027-04-07T12:00"));
+            let version = &rotation.versions[0];
+            let mut shifts = Vec::from_iter(rotation.shifts(version.applies_ms..at("2027-06-01T00:00")));
+            shifts.dedup_by_key(|shift| version.shift_number(shift.period.start));
+            for (shift, person) in shifts.iter().zip(version.schedule.people.iter().cycle()) {
+                prop_assert_eq!(shift.person, Some(person));
+            }
+        }
+
+        #[test]
+        fn shifts_tile_the_time_while_clocks_change(
+            every_h in 1..30_u64,
+            from in "0[0-3]:[03]0",
+            hours in proptest::option::of("(Sat-Sun )?0?[0-3](:30)?-(2:15|24)"),
+            now in prop_oneof![Just("2027-03-27T12:00"), Just("2027-10-30T12:00")],
+            overrides in proptest::collection::vec((0..40_i64, 1..30_i64, any::<bool>()), 0..3),
+        ) {
+            let schedule = RotationSchedule {
+                hours: hours.map(|hours| Hours::parse(&hours)).transpose()?,
+                ..schedule("a b c", every_h * 3_600, &from)
+            };
+            let mut rotation = Rotation::new("ops".into(), schedule, at(now));
+            for (start_h, length_h, keeps_hours) in overrides {
+                let start_ms = at(now) + start_h * 3_600_000;
+                let period = start_ms..start_ms + length_h * 3_600_000;
+                rotation.add_override(person("d"), period, keeps_hours, at(now));
+            }
+            let mut shift = rotation.shift_at(at(now));
+            while shift.period.end < at(now) + 2 * DAY_MS {
+                let next = rotation.shift_at(shift.period.end);
+                prop_assert_eq!(&rotation.shift_at(shift.period.end - 1), &shift);
+                prop_assert_eq!(next.period.start, shift.period.end);
+                prop_assert!(!next.period.is_empty());
+                shift = next;
+            }
+        }
+    }
+}

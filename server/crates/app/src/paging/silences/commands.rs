@@ -1,0 +1,443 @@
+//! The `silence` and `silences` commands.
+
+use super::db::{self, Silence};
+use crate::accounts::db::acl;
+use crate::accounts::revocation::silence_permissions;
+use crate::chat::db::conversations;
+use crate::context::{Call, Outcome, OwnedCall, Result, Server, SqlResult, validate_short_text};
+use crate::paging::time::{Zone, parse_next_time};
+use crate::paging::{alerts, arguments, lists};
+use hubbub_auth::records::Account;
+use hubbub_auth::{AccessControl, Visibility, changes_channel};
+use hubbub_broker::Login;
+use hubbub_broker::quota::exceeded;
+use hubbub_shared::names::{Pattern, fold_case, overlap};
+use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::conversation::ConversationChange;
+use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_MEMBER_SILENCE, MAX_MEMBER_SILENCE_TOTAL, MAX_SILENCES, MAX_SILENCES_PER_TENANT,
+    MIN_SILENCE_GAP,
+};
+use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_store::{Sql, Transaction, Urgency, lock_hub};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The effect of a `silence` command.
+struct Change {
+    pattern: Pattern,
+    /// The silence to set, unless the command lifts one.
+    new: Option<Silence>,
+    /// The silences that the command replaces or lifts.
+    ended: Vec<Silence>,
+    /// All other silences of the hub.
+    others: Vec<Silence>,
+}
+
+/// Sets, plans, changes or lifts a silence of a channel or pattern.
+pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
+    let pattern = Pattern::parse(&call.command().required("channel")?)?;
+    // Neither a sensor that may only publish nor a mere reader may stop the notifications of others.
+    for permission in silence_permissions(&pattern) {
+        call.authorize(permission, pattern.as_str())?;
+    }
+
+    let write = call.transact(move |sql, call| write(sql, call, &pattern));
+    let change = write.await?;
+    if !change.is_empty() {
+        notify(&call, &change).await;
+    }
+    Ok(reply(&call, &change))
+}
+
+/// Lists the silences that cover a channel which the caller may read.
+pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
+    let access = &call.server.access;
+    let login = call.caller.login.as_deref();
+    let table = call.server.delivery.table();
+    let mut silences: Vec<_> = table
+        .silences(call.turn.now.unix_ms)
+        .filter(|(pattern, _)| may_see(access, login, pattern.as_str()))
+        .map(|(_, silence)| describe(silence))
+        .collect();
+
+    let truncated = lists::truncate(&mut silences, lists::max_bytes(call.caller)?);
+    Ok(Outcome::Reply(Reply::Silences(SilencesReply {
+        silences,
+        warning: None,
+        truncated,
+    })))
+}
+
+/// Tells open clients that the caller has set a silence, or has caused it to be lifted. Only the
+/// accounts that may see it and have a conversation that it covers are told.
+pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted: bool) {
+    let read = call.query(move |sql, call| {
+        let mut events = Vec::new();
+        for (name, login) in affected_accounts(sql, &call.server, &silence.pattern)? {
+            let mut by = call.caller.actor().name;
+            Visibility::new(&call.server.access, Some(login.into())).redact_names([&mut by]);
+            let event = ConversationChange::Silence {
+                channel: silence.pattern.clone(),
+                by,
+                reason: silence.reason.clone(),
+                since: lists::time(silence.since_ms),
+                until: (!is_lifted).then(|| lists::time(silence.until_ms)),
+            };
+            events.push((name, event));
+        }
+        Ok(events)
+    });
+
+    // The change has been made even if it cannot be announced.
+    let events = read.await.unwrap_or_default();
+    call.turn(|turn| {
+        for (name, event) in &events {
+            call.server.announce_conversation(name, event, turn);
+        }
+    });
+}
+
+/// Returns the command that lifts a silence.
+pub(crate) fn lift_command(silence: &Silence) -> String {
+    let mut command = format!("silence {} off", silence.pattern);
+    if silence.is_planned {
+        command += &format!(" from={}", lists::time(silence.since_ms));
+    }
+    command
+}
+
+/// Finds the silences that the command refers to, changes them and saves the result.
+fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlResult<Change> {
+    sql.set_urgency(Urgency::Critical)?;
+    lock_hub(sql)?;
+    // A revocation lifts its victim's silences, but would miss this one if it has committed first.
+    let newer = acl::load_if_changed(sql, &call.server.access)?;
+    let access = newer.as_ref().unwrap_or(&call.server.access);
+    let now_ms = hubbub_store::now_ms(sql)?;
+    check_not_revoked(call, access, pattern, now_ms)?;
+
+    let command = &call.command();
+    let from_ms = parse_start(command, now_ms)?;
+    let mut change = Change::find(sql, pattern, from_ms, now_ms)?;
+    if !command
+        .required("for")?
+        .eq_ignore_ascii_case(arguments::OFF)
+    {
+        let new = parse_silence(call, pattern, from_ms, now_ms)?;
+        if access.has_accounts() && !access.is_admin(call.login()) {
+            check_member_limits(access, &new, &change.others, now_ms)?;
+        }
+        check_quota(call, &new, &change.others)?;
+        change.new = Some(new);
+    } else if change.ended.is_empty() && from_ms.is_none() {
+        check_not_covered(pattern, &change.others, now_ms)?;
+    }
+
+    change.save(sql)?;
+    Ok(change)
+}
+
+impl Change {
+    /// Returns the change that ends the silence of `pattern` that starts at `from_ms`, or else
+    /// those that have begun.
+    fn find(
+        sql: &mut dyn Sql,
+        pattern: &Pattern,
+        from_ms: Option<i64>,
+        now_ms: i64,
+    ) -> SqlResult<Change> {
+        let (ended, others) = db::current(sql)?.into_iter().partition(|old| {
+            old.pattern == pattern.as_str()
+                && from_ms.map_or(old.has_begun(now_ms), |ms| ms == old.since_ms)
+        });
+        Ok(Change {
+            pattern: pattern.clone(),
+            new: None,
+            ended,
+            others,
+        })
+    }
+
+    /// Returns `true` if the silences stay as they are.
+    fn is_empty(&self) -> bool {
+        self.ended == self.new.as_slice()
+    }
+
+    fn save(&self, sql: &mut dyn Sql) -> SqlResult<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        for old in &self.ended {
+            db::delete(sql, old)?;
+        }
+        if let Some(new) = &self.new {
+            db::put(sql, new)?;
+        }
+        // A silence may now begin or end earlier than the timers of its alerts expect.
+        alerts::db::expedite_timers(sql, std::slice::from_ref(&self.pattern))
+    }
+
+    /// Iterates over the ended silences that somebody other than the caller had set.
+    fn overruled(&self, call: &OwnedCall) -> impl Iterator<Item = &Silence> + use<'_> {
+        let author = call.caller.actor().name;
+        self.ended.iter().filter(move |old| old.author != author)
+    }
+}
+
+/// Reports a committed change to the audit log, all servers, the timers of alerts and open clients.
+async fn notify(call: &Arc<OwnedCall>, change: &Change) {
+    let mut clauses = vec![match &change.new {
+        Some(new) => format!("set {}", describe_period(new)),
+        None => "lifted".to_owned(),
+    }];
+    clauses.extend(change.overruled(call).map(describe_ended));
+    call.audit(&format!("silence/{}", change.pattern), &clauses.join("; "));
+
+    call.server.delivery.propagate().await;
+    let timers = call.server.store.queue(alerts::db::TIMER_QUEUE);
+    timers.wake_consumers();
+    if let Some(new) = &change.new {
+        return announce(call, new.clone(), false).await;
+    }
+    for old in &change.ended {
+        announce(call, old.clone(), true).await;
+    }
+}
+
+fn reply(call: &OwnedCall, change: &Change) -> Reply {
+    let mut warnings = Vec::new();
+    for mut old in change.overruled(call).cloned() {
+        call.visibility().redact_names([&mut old.author]);
+        warnings.push(describe_ended(&old));
+    }
+    if let Some(new) = &change.new {
+        return Reply::Silences(SilencesReply {
+            silences: vec![describe(new)],
+            warning: lists::warning(&warnings),
+            truncated: false,
+        });
+    }
+
+    let name = change.pattern.as_str();
+    let remaining = change.others.iter().find(|other| other.pattern == name);
+    warnings.extend(remaining.map(describe_remaining));
+    if change.is_empty() {
+        let missing = format!("{name} has no such silence; the silences command lists them");
+        warnings.insert(0, missing);
+        return Reply::Done(Done::unchanged(warnings.join("; ")));
+    }
+    let done = Done::new(format!("lifted the silence of {name}"));
+    Reply::Done(done.with_warning(lists::warning(&warnings)))
+}
+
+/// Parses the arguments `from` and `tz` into milliseconds since the Unix epoch. This may read files.
+fn parse_start(command: &Command<'_>, now_ms: i64) -> Result<Option<i64>> {
+    match (command.text("from")?, command.text("tz")?) {
+        (Some(from), tz) => parse_next_time(&from, &Zone::get(tz.as_deref())?, now_ms).map(Some),
+        (None, None) => Ok(None),
+        (None, Some(_)) => {
+            let message = "tz needs a start, as in from=22:00 tz=Europe/Berlin";
+            Err(ProtocolError::bad_argument(message))
+        }
+    }
+}
+
+/// Returns the silence that the command sets. It begins at `from_ms`, or else now.
+fn parse_silence(
+    call: &OwnedCall,
+    pattern: &Pattern,
+    from_ms: Option<i64>,
+    now_ms: i64,
+) -> Result<Silence> {
+    let command = &call.command();
+    let seconds = arguments::seconds(command, "for", Duration::from_secs(1))?;
+    let since_ms = from_ms.unwrap_or(now_ms);
+    let silence = Silence {
+        pattern: pattern.to_string(),
+        tenant: call.tenant(),
+        author: call.caller.actor().name,
+        principal: call.caller.principal().clone(),
+        reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
+        since_ms,
+        until_ms: since_ms + seconds.unwrap_or(0) as i64 * 1000,
+        is_planned: from_ms.is_some(),
+    };
+    if silence.until_ms <= now_ms {
+        let message =
+            "the silence would already be over; give a later time, as in from=\"Sat 22:00\"";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    Ok(silence)
+}
+
+/// Fails with `not-allowed` if the caller has lost the permissions that a silence needs.
+fn check_not_revoked(
+    call: &OwnedCall,
+    access: &AccessControl,
+    pattern: &Pattern,
+    now_ms: i64,
+) -> Result<()> {
+    let permissions = silence_permissions(pattern);
+    if access.still_allows(
+        call.caller.principal(),
+        &permissions,
+        pattern.as_str(),
+        now_ms,
+    ) {
+        return Ok(());
+    }
+    let message = format!("a silence requires read-write access to {pattern}");
+    Err(ProtocolError::new(Code::NotAllowed, message))
+}
+
+/// Fails with `bad-argument` if one of `others` silences all of `pattern` now. Lifting the silence
+/// of `pattern` would then wrongly suggest that it pages again.
+fn check_not_covered(pattern: &Pattern, others: &[Silence], now_ms: i64) -> Result<()> {
+    for other in others {
+        if other.has_begun(now_ms) && overlap(&other.pattern, pattern.as_str()) == Some(true) {
+            let wider = &other.pattern;
+            let message = format!("{pattern} has no silence of its own; lift that of {wider}");
+            return Err(ProtocolError::bad_argument(message));
+        }
+    }
+    Ok(())
+}
+
+/// Fails with `too-many` unless the caller's quota has room for `new` besides `others`.
+fn check_quota(call: &OwnedCall, new: &Silence, others: &[Silence]) -> Result<()> {
+    let own = others.iter().filter(|it| it.tenant == new.tenant).count();
+    let tenant = call.tenant();
+    if !tenant.may_add(own, MAX_SILENCES_PER_TENANT, others.len(), MAX_SILENCES) {
+        return Err(exceeded("silences"));
+    }
+    Ok(())
+}
+
+/// Fails with `not-allowed` if only an admin may add the silence `new` to `others`.
+fn check_member_limits(
+    access: &AccessControl,
+    new: &Silence,
+    others: &[Silence],
+    now_ms: i64,
+) -> Result<()> {
+    let mut related: Vec<_> = others
+        .iter()
+        .filter(|other| overlap(&other.pattern, &new.pattern).is_some())
+        .filter(|other| !access.is_admin(Some(&access.login(other.principal.clone()))))
+        .chain([new])
+        .collect();
+    related.sort_by_key(|silence| silence.since_ms);
+
+    let message = if new.pattern.starts_with(['*', '>']) {
+        "only admins can silence a pattern that starts with a wildcard; use one such as ops.>"
+    } else if planned_ms(new, &related, now_ms) > MAX_MEMBER_SILENCE_TOTAL.as_millis() as i64 {
+        "only admins can plan more than 3d of silence for a channel"
+    } else if continuous_ms(new, &related, now_ms) > MAX_MEMBER_SILENCE.as_millis() as i64 {
+        "only admins can silence a channel for more than 1d; silences that are less than 1h apart count as one"
+    } else {
+        return Ok(());
+    };
+    Err(ProtocolError::new(Code::NotAllowed, message))
+}
+
+/// Returns the remaining milliseconds of all `silences` that the author of `new` has set.
+fn planned_ms(new: &Silence, silences: &[&Silence], now_ms: i64) -> i64 {
+    // Compare accounts, because a tenant changes with the role of its account.
+    silences
+        .iter()
+        .filter(|silence| silence.principal.account() == new.principal.account())
+        .map(|silence| silence.until_ms - silence.since_ms.max(now_ms))
+        .sum()
+}
+
+/// Returns the remaining milliseconds of the period that includes `new`, and in which `silences`
+/// leave no gap of [`MIN_SILENCE_GAP`]. They must be sorted by their start.
+fn continuous_ms(new: &Silence, silences: &[&Silence], now_ms: i64) -> i64 {
+    let mut period = 0..0;
+    for silence in silences {
+        if silence.since_ms - period.end < MIN_SILENCE_GAP.as_millis() as i64 {
+            period.end = period.end.max(silence.until_ms);
+        } else if silence.since_ms <= new.since_ms {
+            period = silence.since_ms..silence.until_ms;
+        }
+    }
+    period.end - period.start.max(now_ms)
+}
+
+/// Returns the case-folded name and the login of each account that has a client open, may see
+/// `pattern`, and has a conversation that a silence of it covers.
+fn affected_accounts(
+    sql: &mut dyn Sql,
+    server: &Server,
+    pattern: &str,
+) -> SqlResult<Vec<(Box<str>, Login)>> {
+    let access = &server.access;
+    let principals = Vec::from_iter(access.cache().accounts().map(Account::password_principal));
+    let mut affected = Vec::new();
+    for principal in principals {
+        let name = match principal.account() {
+            Some(id) if server.hub.channels.is_subscribed(&changes_channel(id)) => {
+                fold_case(&id.name)
+            }
+            _ => continue,
+        };
+        let login = access.login(principal);
+        if may_see(access, Some(&login), pattern)
+            && conversations::list(sql, &name)?.iter().any(|it| {
+                covers(access, pattern, &it.channel) && may_see(access, Some(&login), &it.channel)
+            })
+        {
+            affected.push((name, login));
+        }
+    }
+    Ok(affected)
+}
+
+/// Returns `true` if a silence of `pattern` affects a conversation, which is a channel or a pattern.
+fn covers(access: &AccessControl, pattern: &str, conversation: &str) -> bool {
+    let is_public = !access.is_private(conversation) && !access.is_private(pattern);
+    conversation == pattern || is_public && overlap(conversation, pattern).is_some()
+}
+
+/// Returns `true` if `login` may know of a channel, or of some that a pattern matches.
+fn may_see(access: &AccessControl, login: Option<&Login>, pattern: &str) -> bool {
+    access.may_read_some_channels(login, pattern)
+        && (pattern.contains(['*', '>']) || access.can_see(login, SubjectKind::Channel, pattern))
+}
+
+fn describe(silence: &Silence) -> SilenceInfo {
+    SilenceInfo {
+        channel: silence.pattern.clone(),
+        by: silence.author.clone(),
+        reason: silence.reason.clone(),
+        since: lists::time(silence.since_ms),
+        until: lists::time(silence.until_ms),
+    }
+}
+
+fn describe_period(silence: &Silence) -> String {
+    let until = lists::time(silence.until_ms);
+    if silence.is_planned {
+        format!("from {} until {until}", lists::time(silence.since_ms))
+    } else {
+        format!("until {until}")
+    }
+}
+
+fn describe_ended(silence: &Silence) -> String {
+    let period = describe_period(silence);
+    format!(
+        "this ends the silence that {} had set {period}",
+        silence.author
+    )
+}
+
+fn describe_remaining(silence: &Silence) -> String {
+    let period = describe_period(silence);
+    let command = lift_command(silence);
+    format!("the silence {period} remains; {command} lifts it")
+}

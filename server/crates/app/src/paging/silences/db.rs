@@ -1,0 +1,92 @@
+//! Silences: periods during which destinations do not send the messages of a channel or pattern.
+//!
+//! Servers cache the silences together with the destinations, under [`destinations::version`]. Functions that
+//! write require [`hubbub_store::lock_hub`]. [`crate::paging::health::liveness::stamp`] deletes those that have ended.
+
+use crate::paging::delivery::db::destinations;
+use hubbub_shared::principal::Principal;
+use hubbub_shared::tenant::Tenant;
+use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, ToParam};
+
+/// A stored silence. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Silence {
+    /// The channel or pattern. Together with `is_planned` and `since_ms`, it identifies the silence.
+    pub pattern: String,
+    /// The tenant whose quota the silence counts toward.
+    pub tenant: Tenant,
+    /// The name that lists show as the author.
+    pub author: String,
+    /// The principal that set the silence.
+    pub principal: Principal,
+    pub reason: String,
+    pub since_ms: i64,
+    pub until_ms: i64,
+    /// Whether its author has chosen the start. It remains so after the silence has begun.
+    pub is_planned: bool,
+}
+
+impl Silence {
+    /// Returns `false` until a planned silence begins. An unplanned silence has always begun, even
+    /// if the clock was set back.
+    pub fn has_begun(&self, now_ms: i64) -> bool {
+        !self.is_planned || self.since_ms <= now_ms
+    }
+}
+
+/// Returns the silences that are in effect or planned, sorted by their end.
+pub(crate) fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
+    let select = "SELECT pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned
+        FROM silence WHERE until_ms > now_ms() ORDER BY until_ms, pattern, since_ms";
+    sql.query(select, &[])
+}
+
+/// Stores a silence, replacing any with the same identity.
+pub(crate) fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
+    delete(sql, silence)?;
+    // If the clock were set back, a silence that has ended could get the same start as this one.
+    let ended = "DELETE FROM silence WHERE pattern = $1 AND until_ms <= now_ms()";
+    sql.execute(ended, &[&silence.pattern])?;
+    let insert = "INSERT INTO silence
+            (pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8)";
+    sql.execute(
+        insert,
+        &[
+            &silence.pattern,
+            &silence.tenant.to_string(),
+            &silence.author,
+            &silence.reason,
+            &silence.since_ms,
+            &silence.until_ms,
+            &silence.principal.to_json(),
+            &silence.is_planned,
+        ],
+    )?;
+    destinations::bump_version(sql, &[])
+}
+
+/// Deletes a silence, if it exists.
+pub(crate) fn delete(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
+    let delete = "DELETE FROM silence WHERE pattern = $1 AND is_planned = $2 AND since_ms = $3";
+    let key: [&dyn ToParam; 3] = [&silence.pattern, &silence.is_planned, &silence.since_ms];
+    if sql.execute(delete, &key)? == 0 {
+        return Ok(());
+    }
+    destinations::bump_version(sql, &[])
+}
+
+impl FromRow for Silence {
+    fn from_row(row: &mut Row) -> Result<Silence, Error> {
+        Ok(Silence {
+            pattern: row.take("pattern")?,
+            tenant: row.take("tenant")?,
+            author: row.take("author")?,
+            principal: row.take("principal")?,
+            reason: row.take("reason")?,
+            since_ms: row.take("since_ms")?,
+            until_ms: row.take("until_ms")?,
+            is_planned: row.take("is_planned")?,
+        })
+    }
+}

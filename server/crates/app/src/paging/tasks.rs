@@ -1,0 +1,142 @@
+//! Tasks that claim the due timers of alerts and monitors, show pages in open clients, and write
+//! the liveness stamp. They run on every server.
+
+use super::delivery::emergency;
+use super::health::liveness;
+use super::timers::HubMessage;
+use super::{alerts, monitors};
+use crate::context::{Result, Server};
+use futures::future::join_all;
+use hubbub_broker::Now;
+use hubbub_broker::quota::Tenant;
+use hubbub_net::rt;
+use hubbub_shared::clock;
+use hubbub_shared::protocol::conversation::{ConversationChange, PageEvent};
+use hubbub_store::queue::{ClaimLimits, Job};
+use std::collections::{BTreeSet, HashMap};
+use std::future::Future;
+use std::iter;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The limits for one batch of timers, whose transaction takes a few milliseconds.
+const CLAIM: ClaimLimits = ClaimLimits {
+    max_jobs: 64,
+    max_bytes: usize::MAX,
+    lease_duration: Duration::from_secs(10),
+};
+
+/// The shortest interval between two pages that a server shows in one client.
+const RING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Starts the tasks. Call this after the server has connected to its peers.
+pub(crate) async fn start(server: &Arc<Server>) {
+    let servers = server.cluster.list(&server.hub, Now::read());
+    let is_alone = servers
+        .iter()
+        .all(|peer| peer.is_self || peer.state != "alive");
+    // If this fails, the outage lasts until the next stamp.
+    let _ = stamp(server, is_alone).await;
+    set_available(server, true);
+    rt::spawn(keep_stamping(server.clone()));
+    rt::spawn(ring_clients(server.clone()));
+
+    spawn_consumer(server, alerts::db::TIMER_QUEUE, Server::handle_alert_timers);
+    spawn_consumer(
+        server,
+        monitors::db::TIMER_QUEUE,
+        Server::handle_monitor_timers,
+    );
+    spawn_consumer(
+        server,
+        emergency::TIMER_QUEUE,
+        Server::handle_emergency_timers,
+    );
+}
+
+/// Starts a task that passes the due timers of a queue to `handle`, and publishes the messages that
+/// it returns, until the server drains.
+///
+/// Errors are ignored, because the timers fire again when their leases expire.
+fn spawn_consumer<F>(
+    server: &Arc<Server>,
+    queue: &'static str,
+    handle: fn(Arc<Server>, Vec<Job>) -> F,
+) where
+    F: Future<Output = Result<Vec<HubMessage>>> + Send + 'static,
+{
+    let server = server.clone();
+    rt::spawn(async move {
+        let consumer = server.store.queue(queue).consumer().for_paging();
+        while !server.hub.is_draining() {
+            let timers = consumer.claim(CLAIM).await;
+            let messages = handle(server.clone(), timers).await.unwrap_or_default();
+
+            let mut turn = server.writer.turn();
+            let mut receipts = Vec::new();
+            for message in messages {
+                receipts.extend(server.publish_hub_message(message, &mut turn));
+            }
+            turn.finish().await;
+            join_all(receipts).await;
+        }
+    });
+}
+
+/// Shows pages in people's open clients. Of the pages within one [`RING_INTERVAL`], each person
+/// gets the one with the highest priority, with a count of the others.
+async fn ring_clients(server: Arc<Server>) {
+    let pages = server.delivery.pages();
+    while let Ok(first) = pages.recv().await {
+        let mut worst = HashMap::<Box<str>, (PageEvent, BTreeSet<u64>)>::new();
+        for (person, page) in iter::once(first).chain(iter::from_fn(|| pages.try_recv().ok())) {
+            let entry = worst.entry(person);
+            let (shown, ids) = entry.or_insert_with(|| (page.clone(), BTreeSet::new()));
+            ids.insert(page.alert_id);
+            if page.priority > shown.priority {
+                *shown = page;
+            }
+        }
+
+        let mut turn = server.writer.turn();
+        for (person, (mut page, mut ids)) in worst {
+            ids.remove(&page.alert_id);
+            page.more = ids.len() as u64;
+            page.more_ids.extend(ids);
+            server.announce_conversation(&person, &ConversationChange::Paged(page), &mut turn);
+        }
+        turn.finish().await;
+        rt::sleep(RING_INTERVAL).await;
+    }
+}
+
+/// Advances the hub's [`liveness`] stamp, for the last time when the server begins to drain.
+async fn keep_stamping(server: Arc<Server>) {
+    let mut was_down = false;
+    while server.drain_timeout().is_none() {
+        let next = clock::now() + liveness::STAMP_INTERVAL;
+        rt::timeout_at(next, server.drain_requested()).await;
+        was_down = server.store.is_replica_down() || stamp(&server, was_down).await.is_err();
+        set_available(&server, !was_down);
+    }
+}
+
+fn set_available(server: &Server, is_available: bool) {
+    let since_ms = &server.delivery.available_since_ms;
+    if is_available {
+        since_ms.fetch_min(clock::unix_ms(), Ordering::Relaxed);
+    } else {
+        since_ms.store(i64::MAX, Ordering::Relaxed);
+    }
+}
+
+async fn stamp(server: &Server, was_down: bool) -> Result<()> {
+    let store = &server.store;
+    let is_needed = store.query(Tenant::default().id, |sql| liveness::is_needed(sql));
+    if is_needed.await? {
+        let write = store.transact_without_fsync(move |sql| liveness::stamp(sql, was_down));
+        write.await?;
+    }
+    Ok(())
+}
