@@ -34,8 +34,8 @@ use hubbub_http::WebConfig;
 use hubbub_net::logging::LogFormat;
 
 use clap::ArgMatches;
-use hubbub_broker::Retention;
 use hubbub_broker::quota::TenantLimits;
+use hubbub_shared::Retention;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::limits::Limits;
 use log::LevelFilter;

@@ -4,9 +4,9 @@
 //! was set.
 
 use bytesize::ByteSize;
-use hubbub_broker::{Retention, retention};
-use hubbub_shared::duration;
+use hubbub_broker::retention;
 use hubbub_shared::names::{ClientName, Pattern, closest_match, quote};
+use hubbub_shared::{Retention, duration};
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;

@@ -6,16 +6,15 @@
 use futures::executor::block_on;
 use hubbub_app::history::stored::{ForwardRead, read_before};
 use hubbub_app::{Caller, Server};
-use hubbub_broker::{Principal, Retention};
+use hubbub_broker::Principal;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, Pattern};
-use hubbub_shared::{Code, clock};
-use hubbub_store::Store;
+use hubbub_shared::{Code, Retention, clock};
 use hubbub_store::messages::history;
 use hubbub_store::messages::retention::policy::RetentionPolicy;
 use hubbub_store::queue::{ClaimLimits, NewJob, enqueue};
-use hubbub_store::{Record, Sqlite};
+use hubbub_store::{Record, Sqlite, Store};
 use std::sync::Arc;
 use std::time::Duration;
 

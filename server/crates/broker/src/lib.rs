@@ -43,7 +43,6 @@ pub use history::clock_monitor::ClockMonitor;
 pub use history::{
     ActivityIndex, Backlog, CachedRecord, History, HistoryLimits, ReadStart, RecordBuffer,
 };
-pub use hubbub_shared::Retention;
 pub use hubbub_shared::principal::{AccountId, Credential, Principal};
 pub use message::{
     AcceptedBatch, Audience, CommitInfo, DeliveryScope, Item, MessageBatch, PublishOutcome,
@@ -137,7 +136,7 @@ pub struct Hub {
     pub clients: ClientManager,
     /// Connections that may be evicted when the server is full, usually because they have not
     /// logged in yet.
-    pub provisional: quota::ProvisionalConnections,
+    pub provisional: quota::ProvisionalConnections<Client>,
     pub channels: ChannelManager,
     /// Recently used idempotency keys. This lock is acquired before any channel's lock, and is held
     /// while a batch with keys is published.

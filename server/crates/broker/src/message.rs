@@ -13,6 +13,7 @@ pub use hubbub_shared::message::Item;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The sender of a batch, and its delivery options.
@@ -149,6 +150,10 @@ impl PublishOutcome {
         }
     }
 }
+
+/// The names of the groups in which a local member received the batch, or `None` if there are no
+/// groups.
+pub(crate) type ServedGroups = Option<HashSet<Arc<str>, foldhash::fast::RandomState>>;
 
 /// Selects the subscribers on one server that receive a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

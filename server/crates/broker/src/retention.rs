@@ -3,11 +3,10 @@
 //! A retention is a duration or `forever`, optionally followed by a size limit: `30d`, `30d/1GiB`.
 //! A rule assigns a retention to the channels that match a pattern: `alerts.>=30d`.
 
-use crate::Retention;
 use bytesize::ByteSize;
-use hubbub_shared::duration;
 use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::{Retention, duration};
 use std::time::Duration;
 
 /// Parses a retention such as `30d`, `forever` or `30d/1GiB`.

@@ -28,7 +28,7 @@
 //! # }
 //! ```
 
-mod copy;
+pub mod copy;
 mod error;
 pub mod feed;
 pub mod hints;

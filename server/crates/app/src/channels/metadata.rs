@@ -16,8 +16,7 @@ use crate::paging::alerts::commands::resolve_all;
 use crate::paging::{alerts, monitors};
 use futures::TryFutureExt;
 use hubbub_broker::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
-use hubbub_broker::{Now, Retention, retention};
-use hubbub_shared::Topic;
+use hubbub_broker::{Now, retention};
 use hubbub_shared::names::{HUB_SENDER, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -25,6 +24,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
 use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
+use hubbub_shared::{Retention, Topic};
 use hubbub_store::Sql;
 use hubbub_store::messages::channels::{
     self, StoredChannel, StoredMetadata, TEAM_DISK_SHARE, parent_share,

@@ -8,8 +8,9 @@
 use super::metadata::ChannelUpdate;
 use crate::context::{Caller, Server};
 use hubbub_auth::records::Account;
-use hubbub_broker::{Channel, Now, Principal, Retention};
+use hubbub_broker::{Channel, Now, Principal};
 use hubbub_net::rt;
+use hubbub_shared::Retention;
 use hubbub_shared::names::{is_inbox, is_system_channel};
 use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::TEAM_HISTORY_BYTES;

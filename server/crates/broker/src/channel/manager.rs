@@ -3,7 +3,6 @@
 //!
 //! Commands never scan all channels, so their latency does not grow with the number of channels.
 
-use crate::Retention;
 use crate::channel::eviction::IdleChannels;
 use crate::channel::metadata::{Metadata, MetadataCache};
 use crate::channel::tail::Tail;
@@ -20,6 +19,7 @@ use crate::routing::remote::{self, Interest, Remote, RemoteInterests};
 use crate::time::Now;
 use crate::turn::TurnContext;
 use dashmap::DashMap;
+use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{

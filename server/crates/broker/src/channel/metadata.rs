@@ -4,10 +4,9 @@
 //! [`crate::ChannelManager::set_metadata`]. While its lock is held, no other lock may be acquired,
 //! except those of quotas.
 
-use crate::Retention;
 use crate::quota::QuotaLease;
-use hubbub_shared::Topic;
 use hubbub_shared::names::{Pattern, is_inbox};
+use hubbub_shared::{Retention, Topic};
 use parking_lot::RwLock;
 use std::collections::{HashMap, HashSet};
 

@@ -18,8 +18,10 @@ use crate::groups::group::ConsumerGroup;
 use crate::history::{
     ActivityIndex, History, HistoryIndex, QUIET_CHANNEL_MESSAGES, ReadStart, RecordBuffer,
 };
-use crate::message::{Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher};
-use crate::routing::fan_out::{FanOut, ServedGroups};
+use crate::message::{
+    Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher, ServedGroups,
+};
+use crate::routing::fan_out::FanOut;
 use crate::routing::matcher::{Matcher, PatternMatches, PatternNode};
 use crate::routing::remote::{self, Interest, RemoteInterests};
 use crate::routing::subscribers::Subscribers;

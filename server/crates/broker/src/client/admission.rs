@@ -1,5 +1,6 @@
 //! Admission control: the quota of a connection's tenant, and the resources charged to it.
 
+use super::Client;
 use crate::quota::{ProvisionalSlot, Quota, QuotaLease, Resource, Tier, memory};
 
 /// The quota state of one connection.
@@ -19,7 +20,7 @@ pub struct Admission {
     pub http_lease: Option<QuotaLease>,
     /// Set while the connection may be evicted. See
     /// [`ProvisionalConnections`](crate::quota::ProvisionalConnections).
-    pub provisional: Option<Box<ProvisionalSlot>>,
+    pub provisional: Option<Box<ProvisionalSlot<Client>>>,
     /// Whether this is a proxy's idle keep-alive connection, which belongs to no tenant.
     pub is_parked: bool,
     /// Whether the connection is using a public feature, such as a download, and so need not log

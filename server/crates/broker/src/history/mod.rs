@@ -25,12 +25,12 @@ pub(crate) use log::Log;
 pub use record::CachedRecord;
 pub use record_buffer::RecordBuffer;
 
-use crate::Retention;
 use crate::channel::Channel;
 use crate::history::clock_monitor::ClockMonitor;
 use crate::quota::memory;
 use crate::time::Now;
 use futures::task::AtomicWaker;
+use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::direct::is_direct_channel;

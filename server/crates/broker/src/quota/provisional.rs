@@ -4,7 +4,6 @@
 //! A connection is provisional until it has made an authorized request, such as a login. It is also
 //! provisional while its tenant has no quota left for it.
 
-use crate::client::Client;
 use event_listener::Event;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -18,17 +17,15 @@ use std::time::Instant;
 const WEIGHT_BYTES: usize = 128 << 10;
 
 /// The provisional connections of one server.
-#[derive(Default)]
-pub struct ProvisionalConnections {
-    state: Arc<Mutex<State>>,
+pub struct ProvisionalConnections<T> {
+    state: Arc<Mutex<State<T>>>,
     /// Notified when a connection is registered.
     pub added: Event,
 }
 
-#[derive(Default)]
-struct State {
+struct State<T> {
     last_id: u64,
-    networks: HashMap<IpAddr, Network>,
+    networks: HashMap<IpAddr, Network<T>>,
     /// Networks ordered by weight, then by the age of their oldest connection.
     ranking: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
     /// The memory of the connections in `networks`, in bytes.
@@ -38,24 +35,23 @@ struct State {
     unreleased_bytes: usize,
 }
 
-#[derive(Default)]
-struct Network {
+struct Network<T> {
     /// Each connection with its memory in bytes, oldest first.
-    connections: BTreeMap<u64, (Weak<Client>, usize)>,
+    connections: BTreeMap<u64, (Weak<T>, usize)>,
     weight: usize,
 }
 
 /// An entry of [`ProvisionalConnections`], removed on drop.
-pub struct ProvisionalSlot {
+pub struct ProvisionalSlot<T> {
     /// When the connection became provisional.
     pub since: Instant,
     id: u64,
     network: IpAddr,
     bytes: usize,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<State<T>>>,
 }
 
-impl ProvisionalSlot {
+impl<T> ProvisionalSlot<T> {
     /// Records that the connection holds `bytes` of memory.
     ///
     /// Returns `false` if it must be closed at once: it has grown, its network has the highest
@@ -75,7 +71,7 @@ impl ProvisionalSlot {
     }
 }
 
-impl Drop for ProvisionalSlot {
+impl<T> Drop for ProvisionalSlot<T> {
     fn drop(&mut self) {
         let mut state = self.state.lock();
         state.unreleased_bytes -= self.bytes;
@@ -83,14 +79,30 @@ impl Drop for ProvisionalSlot {
     }
 }
 
-impl ProvisionalConnections {
+impl<T> Default for ProvisionalConnections<T> {
+    fn default() -> Self {
+        let state = State {
+            last_id: 0,
+            networks: HashMap::new(),
+            ranking: BTreeSet::new(),
+            bytes: 0,
+            unreleased_bytes: 0,
+        };
+        ProvisionalConnections {
+            state: Arc::new(Mutex::new(state)),
+            added: Event::new(),
+        }
+    }
+}
+
+impl<T> ProvisionalConnections<T> {
     /// Registers a connection from `network`.
     pub fn register(
         &self,
-        connection: &Arc<Client>,
+        connection: &Arc<T>,
         network: IpAddr,
         since: Instant,
-    ) -> Box<ProvisionalSlot> {
+    ) -> Box<ProvisionalSlot<T>> {
         let mut state = self.state.lock();
         state.last_id += 1;
         let id = state.last_id;
@@ -112,7 +124,7 @@ impl ProvisionalConnections {
 
     /// Removes and returns the oldest connection of the network with the highest weight. A flood
     /// from one network therefore evicts its own connections first.
-    pub fn pop_victim(&self) -> Option<Arc<Client>> {
+    pub fn pop_victim(&self) -> Option<Arc<T>> {
         let mut state = self.state.lock();
         loop {
             let (_, Reverse(id), network) = *state.ranking.last()?;
@@ -123,7 +135,7 @@ impl ProvisionalConnections {
     }
 
     /// Returns all registered connections.
-    pub fn connections(&self) -> Vec<Arc<Client>> {
+    pub fn connections(&self) -> Vec<Arc<T>> {
         let state = self.state.lock();
         let entries = state
             .networks
@@ -133,21 +145,19 @@ impl ProvisionalConnections {
     }
 }
 
-impl State {
+impl<T> State<T> {
     /// Replaces the entry `id` of a network, or removes it if `entry` is `None`. Returns the
     /// connection of the previous entry.
-    fn set(
-        &mut self,
-        addr: IpAddr,
-        id: u64,
-        entry: Option<(Weak<Client>, usize)>,
-    ) -> Option<Weak<Client>> {
-        let rank = |network: &Network| {
+    fn set(&mut self, addr: IpAddr, id: u64, entry: Option<(Weak<T>, usize)>) -> Option<Weak<T>> {
+        let rank = |network: &Network<T>| {
             let oldest = *network.connections.keys().next()?;
             Some((network.weight, Reverse(oldest), addr))
         };
         let weight = |bytes: usize| bytes / WEIGHT_BYTES + 1;
-        let network = self.networks.entry(addr).or_default();
+        let network = self.networks.entry(addr).or_insert_with(|| Network {
+            connections: BTreeMap::new(),
+            weight: 0,
+        });
         if let Some(rank) = rank(network) {
             self.ranking.remove(&rank);
         }

@@ -7,7 +7,7 @@
 //! See [`crate::routing::remote`] for delivery to other servers.
 
 use crate::client::{Client, Handler, HandlerAction};
-use crate::message::{Audience, DeliveryScope, Item, MessageBatch, Publisher};
+use crate::message::{Audience, DeliveryScope, Item, MessageBatch, Publisher, ServedGroups};
 use crate::outbox::block::{Block, EncodedBlock, MIN_SHARED_LEN};
 use crate::outbox::format::{Format, TEXT};
 use crate::routing::matcher::PatternNode;
@@ -135,10 +135,6 @@ struct EncodingKey<'a> {
     via: Option<&'a str>,
     range: Range<usize>,
 }
-
-/// The names of the groups in which a local member received the batch, or `None` if there are no
-/// groups.
-pub(crate) type ServedGroups = Option<HashSet<Arc<str>, foldhash::fast::RandomState>>;
 
 impl<'a, 'b> FanOut<'a, 'b> {
     /// Prepares the fan-out of a batch. `audience` restricts it to some subscribers, as for a batch

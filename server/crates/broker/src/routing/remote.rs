@@ -3,11 +3,10 @@
 //! A batch is queued once per peer, however many subscribers the peer has. Batches received from
 //! peers never pass through this module, which prevents forwarding loops.
 
-use crate::message::{Audience, MessageBatch};
+use crate::message::{Audience, MessageBatch, ServedGroups};
 use crate::outbox::Outbox;
 use crate::outbox::block::EncodedBlock;
 use crate::outbox::stream::Stream;
-use crate::routing::fan_out::ServedGroups;
 use crate::turn::TurnContext;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use serde::{Deserialize, Serialize};

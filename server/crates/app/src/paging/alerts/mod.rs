@@ -19,8 +19,9 @@ pub(crate) mod responders;
 pub(crate) mod transition;
 
 use crate::context::usage::{self, StoredResource};
+use hubbub_broker::Hub;
 use hubbub_broker::quota::{Tenant, exceeded};
-use hubbub_broker::{Hub, Retention};
+use hubbub_shared::Retention;
 use hubbub_shared::protocol::limits::{
     Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, TEAM_HISTORY_BYTES,
 };

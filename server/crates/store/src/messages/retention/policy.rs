@@ -5,7 +5,8 @@
 
 use crate::messages::channels;
 use crate::{ChannelRow, Database, Durability, Error, Sql, SqlExt, WriteIntent};
-use hubbub_broker::{History, Retention};
+use hubbub_broker::History;
+use hubbub_shared::Retention;
 use hubbub_shared::names::Pattern;
 use std::collections::HashMap;
 
