@@ -3,6 +3,11 @@
 use crate::protocol::limits::MAX_DURATION;
 use std::time::Duration;
 
+/// One hour.
+pub const HOUR: Duration = Duration::from_secs(3_600);
+/// Twenty-four hours.
+pub const DAY: Duration = Duration::from_secs(86_400);
+
 /// The maximum input length in bytes, enough to spell out every unit once.
 const MAX_INPUT_LEN: usize = 128;
 

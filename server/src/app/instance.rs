@@ -140,7 +140,7 @@ impl Instance {
 
     /// Saves the write-behind buffers. Call this when neither clients nor peers can change them.
     pub async fn flush(&self) {
-        self.server.acl.save_uses();
+        self.server.accounts.acl.save_uses();
         rt::timeout_at(flush_deadline(clock::now()), self.protocols.flush()).await;
     }
 

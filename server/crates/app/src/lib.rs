@@ -25,6 +25,7 @@ pub use accounts::invitations::parse_channels;
 pub use accounts::login::PendingLogin;
 pub use accounts::oidc::{AuthorizationRequest, AuthorizationResponse, OidcConfig, check_oidc_url};
 pub use accounts::sso::finish_sso;
+pub use accounts::state::InvitationDefaults;
 pub use channels::confirm_subscriptions;
 pub use channels::metadata::ChannelUpdate;
 pub use channels::team::UpdateCause;
@@ -33,8 +34,8 @@ pub use context::check_channel_count;
 pub use context::slot::CommandSlot;
 pub use context::task::{BlockingTask, ClientTask};
 pub use context::{
-    Call, Caller, InvitationDefaults, Outcome, OwnedCall, Result, Server, ServerConfig, reply_done,
-    text_reply, validate_short_text,
+    Call, Caller, Outcome, OwnedCall, Result, Server, ServerConfig, reply_done, text_reply,
+    validate_short_text,
 };
 pub use history::reader::check_database;
 pub use history::replay::latest::replay_latest;
@@ -65,7 +66,6 @@ use hubbub_auth::Visibility;
 use hubbub_shared::Op;
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use std::sync::Arc;
 
 /// Authorizes and runs a command.
 ///
@@ -86,18 +86,6 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Visibility::new(&call.server.access, call.caller.login.clone()).redact(reply);
     }
     Ok(outcome)
-}
-
-impl Server {
-    /// Registers the procedures that commands call on peers.
-    fn serve_procedures(self: &Arc<Self>) {
-        channels::serve_procedures(self);
-        clients::serve_procedures(self);
-        queues::serve_procedures(self);
-        history::serve_procedures(self);
-        publish::peer_receipts::serve_procedures(self);
-        services::serve_procedures(self);
-    }
 }
 
 fn dispatch(call: Call<'_>) -> Result<Outcome> {

@@ -8,6 +8,7 @@ use crate::context::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate
 use hubbub_auth::Visibility;
 use hubbub_broker::{Client, TurnContext};
 use hubbub_cluster::rpc::Procedure;
+use hubbub_net::rt;
 use hubbub_services::NewRequest;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::validate_channel_name;
@@ -27,7 +28,10 @@ const SERVICE_COST: usize = 1 << 10;
 /// Lists the services that a peer provides.
 const SERVICES: Procedure<ListRequest<()>, ServicesReply> = Procedure::bulk("list-services");
 
-pub(crate) fn serve_procedures(server: &Arc<Server>) {
+/// Starts the tasks that complete requests, and answers the peers.
+pub(crate) fn start(server: &Arc<Server>) {
+    rt::spawn(expire_replies(server.clone()));
+    rt::spawn(deliver_results(server.clone()));
     server.serve_procedure(&SERVICES, |server, request| async move {
         Ok(list_local(&server, &request.visibility(&server)).await)
     });
@@ -214,4 +218,34 @@ fn service_bytes(service: &ServiceInfo) -> usize {
 pub(super) fn reverse(call: Call<'_>) -> Result<Outcome> {
     let text = hubbub_services::builtin::text::reversed(&call.command.required("text")?);
     Ok(Outcome::Reply(Reply::Text(TextReply { text })))
+}
+
+/// Delivers the results of the worker pool to the requesting clients.
+async fn deliver_results(server: Arc<Server>) {
+    while let Some(outcome) = server.services.pool.next_outcome().await {
+        let mut turn = server.writer.turn();
+        server
+            .services
+            .on_pool_outcome(&outcome, &server.hub, &mut turn);
+        turn.finish().await;
+    }
+}
+
+/// Times out pending requests at their deadlines.
+async fn expire_replies(server: Arc<Server>) {
+    let services = &server.services;
+    loop {
+        let deadline_changed = services.deadline_changed.listen();
+        match services.next_deadline() {
+            None => deadline_changed.await,
+            Some(deadline) => {
+                if rt::timeout_at(deadline, deadline_changed).await.is_none() {
+                    let mut turn = server.writer.turn();
+                    services.expire(&server.hub, &mut turn);
+                    turn.finish().await;
+                    rt::acquire_time_slice().await;
+                }
+            }
+        }
+    }
 }

@@ -158,7 +158,7 @@ impl Smtp {
         let secret = address.secret.as_deref().unwrap_or_default();
         // Only failures are throttled, so that nobody can block the mail of a shared relay.
         let wrong_secret = || {
-            let throttled = server.passwords.throttle_wrong_url(client, secret);
+            let throttled = server.accounts.passwords.throttle_wrong_url(client, secret);
             throttled.err().unwrap_or_else(unknown_recipient)
         };
 

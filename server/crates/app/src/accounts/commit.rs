@@ -59,7 +59,7 @@ impl OwnedCall {
             renew_login(&self.client, &server.access, changes);
         };
 
-        let commit = server.acl.commit(validate, write, on_commit);
+        let commit = server.accounts.acl.commit(validate, write, on_commit);
         let consequences = self.commit(commit).await?;
         if consequences.adds_followers || !consequences.audit_entries.is_empty() {
             server.delivery.propagate().await;
@@ -83,7 +83,7 @@ impl OwnedCall {
         }
 
         self.server.require_shared_database()?;
-        self.server.acl.refresh().await?;
+        self.server.accounts.acl.refresh().await?;
         let preview = self.query(move |sql, call| {
             let access = &call.server.access;
             let mut changes = AclChanges::default();

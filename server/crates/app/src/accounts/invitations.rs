@@ -60,7 +60,7 @@ pub(crate) async fn invite(call: Arc<OwnedCall>) -> Result<Reply> {
 
 async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
-    let defaults = &call.server.invitation_defaults;
+    let defaults = &call.server.accounts.invitation_defaults;
     let now_ms = clock::unix_ms();
     let max_uses = parse_uses(command)?;
     let expires_ms = parse_expiry(command, "expires", now_ms)?
@@ -154,6 +154,7 @@ pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
     let token = command.required("token")?.into_owned();
     let found = find(server, &token, now_ms);
     let grant = server
+        .accounts
         .passwords
         .throttle_invitation(&call.client, &token, found)?;
 
@@ -226,7 +227,10 @@ impl Signup {
         let access = &server.access;
         let cache = access.cache();
         let (role, channels) = match find(server, &self.token, self.now_ms)? {
-            Grant::FirstAdmin => (Role::Admin, server.invitation_defaults.channels.clone()),
+            Grant::FirstAdmin => (
+                Role::Admin,
+                server.accounts.invitation_defaults.channels.clone(),
+            ),
             Grant::Member(id, mut invitation) => {
                 require_admin_account(server)?;
                 let mut names = [name].into_iter().chain(self.display_name.as_deref());
@@ -312,7 +316,7 @@ fn require_admin_account(server: &Server) -> Result<()> {
 }
 
 fn describe(server: &Server, id: &str, invitation: &Invitation) -> InviteInfo {
-    let base_url = server.invitation_defaults.base_url.as_deref();
+    let base_url = server.accounts.invitation_defaults.base_url.as_deref();
     let issuer = invitation.issued_by.account();
     InviteInfo {
         id: id.to_owned(),

@@ -65,7 +65,9 @@ impl Server {
         if let Some(name) = name {
             let (hash, principal) = self.access.password_hash(name).unzip();
             let login = principal.map(|principal| self.access.login(principal));
-            if let Some(verification) = self.passwords.verify(client, name, secret, hash)? {
+            if let Some(verification) =
+                self.accounts.passwords.verify(client, name, secret, hash)?
+            {
                 return Ok(Some(PendingLogin {
                     verification,
                     login,
@@ -108,11 +110,12 @@ impl Server {
         match &login {
             Some(login) if self.access.validate_login(login, None, now.unix_ms).is_ok() => {
                 if let Some(id) = login.principal.token() {
-                    self.acl
+                    self.accounts
+                        .acl
                         .record_use(id, now.unix_ms, || self.secret_name(id));
                 }
             }
-            _ => self.acl.record_rejection(secret),
+            _ => self.accounts.acl.record_rejection(secret),
         }
         login
     }
@@ -269,7 +272,7 @@ impl Server {
             self.assign_name(client, default_name(&principal), turn);
         }
         self.reauthorize(client, turn);
-        self.inboxes.deliver_to(client);
+        self.chat.inboxes.deliver_to(client);
         Ok(())
     }
 }

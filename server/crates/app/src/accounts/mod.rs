@@ -18,7 +18,9 @@ mod rule_warning;
 mod setup;
 pub(crate) mod setup_key;
 pub(crate) mod sso;
+pub(crate) mod state;
 pub(crate) mod sync;
+pub(crate) mod tasks;
 
 pub(crate) use report::by_other;
 
@@ -287,7 +289,7 @@ pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
     // Each change makes all servers authorize their clients again. It has a quota key of its own,
     // because a stolen token could use up the quota for profile changes.
     let key = format!("password/{}", call.caller.principal().namespace());
-    if !call.server.people_quota.consume(&key, 1, clock::now()) {
+    if !call.server.chat.people_quota.consume(&key, 1, clock::now()) {
         let message = format!(
             "an account may change its password at most {MAX_PEOPLE_CHANGES_PER_DAY} times per day"
         );
@@ -391,7 +393,11 @@ pub(super) async fn with_token_quota<T>(
     let Some(namespace) = namespace else {
         return commit.await;
     };
-    if !server.token_quota.consume(&namespace, 1, clock::now()) {
+    if !server
+        .accounts
+        .token_quota
+        .consume(&namespace, 1, clock::now())
+    {
         let message = format!(
             "an account may create at most {MAX_TOKENS_PER_DAY} tokens per day; reuse an existing \
              token"
@@ -400,7 +406,7 @@ pub(super) async fn with_token_quota<T>(
     }
     let result = commit.await;
     if result.is_err() {
-        server.token_quota.refund(&namespace, 1);
+        server.accounts.token_quota.refund(&namespace, 1);
     }
     result
 }
@@ -573,7 +579,7 @@ pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
 /// Lists the accounts, tokens, bans and rules of one account, or all of them if `account` is
 /// `None`. A script sees no token but its own.
 async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply> {
-    let acl = &call.server.acl;
+    let acl = &call.server.accounts.acl;
     let tenant = call.tenant().id;
     let (last_used, authors) = futures::join!(
         acl.token_last_used(tenant, account.clone()),

@@ -10,7 +10,7 @@ use hubbub_auth::digest;
 impl Server {
     /// Returns `true` if the hub has no account, and its set-up link can create one.
     pub(crate) fn needs_setup(&self) -> bool {
-        self.setup_key.is_some() && self.access.cache().accounts().next().is_none()
+        self.accounts.setup_key.is_some() && self.access.cache().accounts().next().is_none()
     }
 
     /// Returns the secret link that creates the first admin, or `None` if the hub has an account.
@@ -25,7 +25,7 @@ impl Server {
         }
         // A used link remains in old logs, and must not work again when the last account is deleted.
         let deleted_ms = self.access.cache().last_deleted_ms().unwrap_or_default();
-        let secret = digest(&[self.setup_key.as_deref()?, &deleted_ms.to_string()]);
+        let secret = digest(&[self.accounts.setup_key.as_deref()?, &deleted_ms.to_string()]);
         Some(format!("setup_{secret}"))
     }
 }

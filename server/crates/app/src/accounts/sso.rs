@@ -31,7 +31,7 @@ const NAME_CLAIMS: &str =
 impl Server {
     /// Returns the issuer of the identity provider, if single sign-on is configured.
     pub fn sso_issuer(&self) -> Option<&str> {
-        Some(&self.relying_party.as_ref()?.config.issuer)
+        Some(&self.accounts.relying_party.as_ref()?.config.issuer)
     }
 
     /// Starts a login that returns to `redirect_uri`. Stores nothing. Fails with `no-responders` if
@@ -47,7 +47,7 @@ impl Server {
     }
 
     fn relying_party(&self) -> Result<&Arc<RelyingParty>> {
-        self.relying_party.as_ref().ok_or_else(|| {
+        self.accounts.relying_party.as_ref().ok_or_else(|| {
             ProtocolError::bad_argument("single sign-on is not set up; it needs --oidc-issuer")
         })
     }
@@ -60,7 +60,7 @@ impl Server {
     ) -> Result<T> {
         self.require_shared_database()?;
         let party = self.relying_party()?.clone();
-        let task = BlockingTask::start(&self.sso_pool, client, move || work(&party))?;
+        let task = BlockingTask::start(&self.accounts.sso_pool, client, move || work(&party))?;
         let canceled = || ProtocolError::new(Code::Internal, "the login was canceled");
         task.join().await.ok_or_else(canceled)?
     }
@@ -96,7 +96,11 @@ async fn log_in(
     let identify = server.ask_provider(client, move |party| {
         party.identify(&response, &redirect_uri)
     });
-    let identity = server.passwords.throttle_sso(client, identify).await?;
+    let identity = server
+        .accounts
+        .passwords
+        .throttle_sso(client, identify)
+        .await?;
     let person = Person::new(server, identity)?;
     let actor = Actor {
         id: "$sso".to_owned(),
@@ -320,7 +324,7 @@ impl Person {
         }
 
         let key = String::from(fold_case(&account.name));
-        for channel in &server.invitation_defaults.channels {
+        for channel in &server.accounts.invitation_defaults.channels {
             if cache.private_channel(channel).is_none() {
                 changes.followed.insert((key.clone(), channel.clone()));
             }

@@ -1,6 +1,7 @@
 //! The `subscribe` and `unsubscribe` commands.
 
 pub mod db;
+pub(crate) mod durable;
 pub(crate) mod import;
 pub(crate) mod list;
 pub(crate) mod metadata;

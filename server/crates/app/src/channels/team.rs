@@ -56,7 +56,7 @@ impl Server {
     /// Returns `true` for the channels that new accounts start with. They belong to nobody.
     #[inline]
     pub(crate) fn is_default_channel(&self, name: &str) -> bool {
-        let defaults = &self.invitation_defaults.channels;
+        let defaults = &self.accounts.invitation_defaults.channels;
         defaults.iter().any(|channel| channel == name)
     }
 

@@ -183,7 +183,10 @@ pub(crate) fn charge_storage(server: &Server, caller: &Caller, bytes: usize) -> 
     let account = caller.principal().namespace();
     let size = (ROW_BYTES + bytes) as u64;
     server.access.is_admin(caller.login.as_deref())
-        || server.direct_quota.consume(&account, size, clock::now())
+        || server
+            .chat
+            .direct_quota
+            .consume(&account, size, clock::now())
 }
 
 /// Returns the payload of a `direct` event, which has no headers to describe an attachment.

@@ -70,7 +70,7 @@ pub(super) async fn reply(
     markers: Vec<ConversationRow>,
 ) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
-    let sync = &server.conversations;
+    let sync = &server.chat.conversations;
     let account = server.access.personal_account(call.login());
     let mut reply = ConversationsReply::default();
     if let Some(account) = account {

@@ -44,7 +44,7 @@ const MAX_CLAIM: usize = 100;
 
 /// Tracks the logged-in connections that may still have offline messages to receive.
 #[derive(Default)]
-pub struct Inboxes {
+pub(crate) struct Inboxes {
     /// The connections of each account, in login order. An account has an entry while its delivery
     /// task is running or about to start.
     readers: Mutex<HashMap<AccountId, Readers>>,
@@ -64,7 +64,7 @@ struct Readers {
 impl Inboxes {
     /// Schedules delivery of offline messages to `client`, if it is logged in to an account and
     /// accepts direct messages.
-    pub fn deliver_to(&self, client: &Arc<Client>) {
+    pub(crate) fn deliver_to(&self, client: &Arc<Client>) {
         let principal = client.principal();
         let Some(account) = principal.account() else {
             return;
@@ -88,7 +88,7 @@ impl Inboxes {
     }
 
     /// Starts a delivery task for each account that needs one. Never returns.
-    pub async fn run(self: Arc<Self>, store: Arc<Store>, writer: Arc<Writer>) {
+    pub(crate) async fn run(self: Arc<Self>, store: Arc<Store>, writer: Arc<Writer>) {
         let hints = store.hints.subscribe(|hint| matches!(hint, Hint::Inbox(_)));
         loop {
             let account_added = self.account_added.listen();

@@ -8,7 +8,9 @@ pub(crate) mod list;
 pub(crate) mod mailbox;
 mod offline;
 pub(crate) mod people;
+pub(crate) mod state;
 pub(crate) mod sync;
+pub(crate) mod tasks;
 
 use crate::context::{OwnedCall, Result, text_reply};
 use crate::paging::delivery::db::destinations;
@@ -59,7 +61,7 @@ async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Resul
     let notify = notify.and_then(NotifyLevel::parse);
     let read = parse_marker(&call, "read")?;
 
-    let sync = &server.conversations;
+    let sync = &server.chat.conversations;
     let key = account.clone();
     let name = channel.clone();
     // If this fails, the conversation merely starts with its newest messages unread.

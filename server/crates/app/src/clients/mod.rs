@@ -38,10 +38,6 @@ const KICK: Procedure<Kick, usize> = Procedure::new("kick");
 
 pub(crate) fn serve_procedures(server: &Arc<Server>) {
     list::serve_procedures(server);
-    server.serve_procedure(
-        &crate::chat::direct::DELIVER,
-        crate::chat::direct::deliver_forwarded,
-    );
     server.serve_procedure(&WHOIS, |server, name| async move {
         let clients = server.hub.clients.find(&name);
         describe(&server, &clients).ok_or_else(|| not_connected_here(&server.hub, &name))

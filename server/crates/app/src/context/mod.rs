@@ -13,19 +13,19 @@ pub(crate) use self::owned::SqlResult;
 use self::owned::RunningCommands;
 use super::publish::effects::EffectContext;
 use crate::accounts::oidc::{OidcConfig, RelyingParty};
-use crate::accounts::passwords::PasswordVerifier;
+use crate::accounts::state::{AccountsState, InvitationDefaults};
 use crate::accounts::sync::AclSync;
 use crate::channels::sync::ChannelSync;
-use crate::chat::mailbox::Inboxes;
+use crate::chat::state::ChatState;
 use crate::chat::sync::Conversations;
 use crate::paging::delivery::DeliveryService;
-use crate::paging::health::status::PagingHealth;
+use crate::paging::state::PagingState;
 use crate::schedules::timers::Schedules;
 use event_listener::Event;
 use futures::future::BoxFuture;
 use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
 use hubbub_broker::outbox::format;
-use hubbub_broker::quota::{Quotas, RateLimiter, Tenant, WindowQuota};
+use hubbub_broker::quota::{Quotas, RateLimiter};
 use hubbub_broker::{
     ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, Timestamp,
     TurnContext, random_name,
@@ -36,7 +36,6 @@ use hubbub_net::files::data_dir::Marker;
 use hubbub_net::logging::audit::Actor;
 use hubbub_net::rt;
 use hubbub_net::writer::Writer;
-use hubbub_services::pool::{Priority, WorkerPool};
 use hubbub_services::{Authorizer, Services};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
@@ -45,11 +44,7 @@ use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
-use hubbub_shared::protocol::limits::{
-    Limits, MAX_ADDRESS_CODES_PER_HOUR, MAX_COMMAND_CHANNELS, MAX_CONTACT_TESTS_PER_HOUR,
-    MAX_DIRECT_BYTES_PER_DAY, MAX_PAID_TESTS_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY,
-    MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_TOKENS_PER_DAY, MAX_VERIFICATION_CODES_PER_HOUR,
-};
+use hubbub_shared::protocol::limits::{Limits, MAX_COMMAND_CHANNELS};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Database;
 use hubbub_store::messages::retention::policy::RetentionPolicy;
@@ -59,18 +54,12 @@ use read_queue::ReadQueue;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Maximum size of a line or frame from a client that must still log in, in bytes. Passwords are at
 /// most 1,000 bytes.
 const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
-
-/// Maximum number of concurrent requests to the identity provider.
-const SSO_THREADS: usize = 4;
-
-const HOUR: Duration = Duration::from_secs(3_600);
-const DAY: Duration = Duration::from_secs(86_400);
 
 /// An index of the channels that have a retained message.
 pub trait RetainedChannels: Send + Sync {
@@ -86,15 +75,6 @@ pub trait RetainedChannels: Send + Sync {
         visibility: Visibility,
         limit: usize,
     ) -> BoxFuture<'static, Vec<String>>;
-}
-
-/// The server options that `invite create` uses.
-#[derive(Debug, Clone, Default)]
-pub struct InvitationDefaults {
-    /// The hub's public URL, without a trailing slash.
-    pub base_url: Option<String>,
-    /// The channels that a new account starts with, unless its invitation names others.
-    pub channels: Vec<String>,
 }
 
 /// The identity and options of a [`Server`].
@@ -135,52 +115,18 @@ pub struct Server {
     running: RunningCommands,
     /// Whether the last read of stored history has failed. Consecutive failures are logged once.
     pub(super) is_history_failing: Arc<AtomicBool>,
-    /// Limits the number of tokens that each account creates per day.
-    pub(super) token_quota: WindowQuota,
-    /// Limits the daily changes that each account makes to its profile, password and private channels.
-    pub(super) people_quota: WindowQuota,
-    /// The address in invitation links, and the channels that new accounts start with.
-    pub invitation_defaults: InvitationDefaults,
-    /// The secret behind [`Server::setup_url`]. `None` if the hub cannot store accounts.
-    pub(crate) setup_key: Option<String>,
-    /// Commits ACL changes, and applies those made by peers.
-    pub acl: Arc<AclSync>,
     /// Commits changes to channel metadata, and applies those made by peers.
     pub channel_sync: Arc<ChannelSync>,
-    /// Flushes unsaved messages on request, and applies edits and deletions.
-    pub conversations: Arc<Conversations>,
     /// Delivers messages and pages to targets outside the hub.
     pub delivery: Arc<DeliveryService>,
-    /// The result of the latest self-check. See [`Server::paging_health`].
-    pub(crate) paging_health: Mutex<PagingHealth>,
     /// The components that a durable publish updates in its transaction.
     pub effects: Arc<EffectContext>,
-    /// The tenant of each command that is sending tests or verification codes. Each of its threads
-    /// holds a strong reference, so the reference count is the number of threads.
-    pub(super) test_threads: Mutex<Vec<Weak<Tenant>>>,
-    /// Limits the number of `contact test` commands that each non-admin account runs per hour.
-    pub(super) contact_test_quota: WindowQuota,
-    /// Limits the calls and text messages that each non-admin account causes per day.
-    pub(super) paid_test_quota: WindowQuota,
-    /// Limits the number of verification codes per hour, by account and by address.
-    pub(super) verification_quota: WindowQuota,
-    pub(super) address_verification_quota: WindowQuota,
-    /// Limits the bytes of direct messages that each non-admin account stores per day.
-    pub(super) direct_quota: WindowQuota,
-    /// Limits the bytes that each account's snoozes add per day to channels that it may only read.
-    pub(super) snooze_quota: WindowQuota,
-    /// Delivers offline direct messages.
-    pub inboxes: Arc<Inboxes>,
-    /// The password verifier and login throttle.
-    pub passwords: PasswordVerifier,
-    /// The client of the identity provider, and the threads that wait for it.
-    pub(super) relying_party: Option<Arc<RelyingParty>>,
-    pub(super) sso_pool: WorkerPool,
-    /// A dedicated thread for rendering ntfy message templates, so that notifications do not wait
-    /// behind other work.
-    pub template_pool: WorkerPool,
     /// Runs transactions and queries.
     pub store: Arc<Store>,
+    /// Logins, tokens and invitations.
+    pub accounts: AccountsState,
+    pub(crate) chat: ChatState,
+    pub(crate) paging: PagingState,
     pub schedules: Schedules,
     /// The index of MQTT's retained messages, which registers itself when that protocol starts.
     pub retained_channels: OnceLock<Arc<dyn RetainedChannels>>,
@@ -252,7 +198,7 @@ impl Server {
         ));
         let delivery = DeliveryService::new(&cluster, store.clone(), &writer, config.delivery);
         let delivery = Arc::new(delivery);
-        let server = Arc::new(Server {
+        Ok(Arc::new(Server {
             rpc: Rpc::new(&cluster, &writer),
             pre_login_limits: Limits {
                 max_line: hub.limits.max_line.min(MAX_PRE_LOGIN_BYTES),
@@ -269,31 +215,21 @@ impl Server {
                 default_channels: config.invitation_defaults.channels.clone(),
             }),
             delivery,
-            paging_health: Mutex::new(Err("the server is starting")),
-            test_threads: Mutex::default(),
-            contact_test_quota: WindowQuota::new(MAX_CONTACT_TESTS_PER_HOUR, HOUR),
-            paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, DAY),
-            verification_quota: WindowQuota::new(MAX_VERIFICATION_CODES_PER_HOUR, HOUR),
-            address_verification_quota: WindowQuota::new(MAX_ADDRESS_CODES_PER_HOUR, HOUR),
             channel_sync,
             quotas,
             read_queue: ReadQueue::new(hub.limits.max_memory).into(),
             running: RunningCommands::default(),
             is_history_failing: Arc::default(),
-            token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, DAY),
-            people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, DAY),
-            invitation_defaults: config.invitation_defaults,
-            setup_key,
-            direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, DAY),
-            snooze_quota: WindowQuota::new(MAX_READER_SNOOZE_BYTES_PER_DAY, DAY),
-            acl: AclSync::new(cluster.clone(), store.clone(), &writer).into(),
-            conversations,
-            inboxes: Arc::default(),
-            passwords: PasswordVerifier::new(config.workers),
-            relying_party,
-            sso_pool: WorkerPool::new(Priority::Normal, SSO_THREADS),
-            template_pool: WorkerPool::new(Priority::Normal, 1),
             retained_channels: OnceLock::new(),
+            accounts: AccountsState::new(
+                AclSync::new(cluster.clone(), store.clone(), &writer),
+                config.workers,
+                relying_party,
+                config.invitation_defaults,
+                setup_key,
+            ),
+            chat: ChatState::new(conversations),
+            paging: PagingState::default(),
             schedules: Schedules::new(&store),
             writer,
             hub,
@@ -303,9 +239,7 @@ impl Server {
             store,
             drain_requested: Event::new(),
             drain_timeout: Mutex::default(),
-        });
-        server.serve_procedures();
-        Ok(server)
+        }))
     }
 
     /// Registers the handler of a procedure that peers call.

@@ -203,7 +203,7 @@ async fn page_before(call: &Arc<OwnedCall>, channel: String, limit: usize) -> Re
     let server = &call.server;
     let before = parse_before(&call.command(), clock::unix_ms())?;
     server.require_shared_database()?;
-    let sync = &server.conversations;
+    let sync = &server.chat.conversations;
     let flushed = sync.flush_channels(vec![channel.clone()]).await;
     // Older pages remain readable while the database cannot be written.
     if before == END {

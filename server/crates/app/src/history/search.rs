@@ -33,7 +33,11 @@ pub(crate) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let channel = request.channel().unwrap_or(ALL_CHANNELS).to_owned();
     // Older matches remain useful if the newest messages cannot be saved.
-    let flushed = server.conversations.flush_channels(vec![channel]).await;
+    let flushed = server
+        .chat
+        .conversations
+        .flush_channels(vec![channel])
+        .await;
 
     // The reply must fit into the client's outbox.
     let max_bytes = server.hub.limits.max_queue / 4;

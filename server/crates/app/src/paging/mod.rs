@@ -3,13 +3,14 @@
 pub mod alerts;
 pub mod delivery;
 pub(crate) mod health;
+mod hub_message;
 pub mod monitors;
 pub(crate) mod oncall;
 pub(crate) mod silences;
+pub(crate) mod state;
 pub(crate) mod tasks;
 mod time;
 
 mod arguments;
 pub(crate) mod change;
 mod lists;
-mod timers;

@@ -1,17 +1,20 @@
-//! Tasks that claim the due timers of alerts and monitors, show pages in open clients, and write
-//! the liveness stamp. They run on every server.
+//! The tasks that send deliveries, claim the due timers of alerts and monitors, show pages in open
+//! clients, and write the liveness stamp. They run on every server.
 
+use super::delivery::dispatcher;
 use super::delivery::emergency;
 use super::health::liveness;
-use super::timers::HubMessage;
+use super::hub_message::HubMessage;
 use super::{alerts, monitors};
 use crate::context::{Result, Server};
+use futures::channel::oneshot;
 use futures::future::join_all;
 use hubbub_broker::Now;
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::conversation::{ConversationChange, PageEvent};
+use hubbub_shared::protocol::limits::MAX_ROUTE_BACKLOG_BYTES;
 use hubbub_store::queue::{ClaimLimits, Job};
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
@@ -30,8 +33,28 @@ const CLAIM: ClaimLimits = ClaimLimits {
 /// The shortest interval between two pages that a server shows in one client.
 const RING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Starts the tasks. Call this after the server has connected to its peers.
-pub(crate) async fn start(server: &Arc<Server>) {
+/// Loads the paging configuration, and starts to send deliveries. The result completes once they
+/// have stopped in a drain. Fails with `storage` if the database cannot be read.
+pub(crate) async fn start(server: &Arc<Server>) -> Result<oneshot::Receiver<()>> {
+    server.delivery.start().await?;
+    let (guard, stopped) = oneshot::channel();
+    // In a drill, the deliveries stay in their queues, with all of their attempts left.
+    if !server.is_drill() {
+        rt::spawn(dispatch_routes(server.clone(), guard));
+    }
+    Ok(stopped)
+}
+
+/// Sends the routes' deliveries until the server drains, and then drops `_guard`.
+async fn dispatch_routes(server: Arc<Server>, _guard: oneshot::Sender<()>) {
+    let delivery = server.delivery.clone();
+    let max_backlog_bytes = MAX_ROUTE_BACKLOG_BYTES.min(server.hub.limits.max_job_bytes);
+    let stop = async move { server.drain_requested().await };
+    dispatcher::run(delivery, max_backlog_bytes, stop).await;
+}
+
+/// Starts the tasks that publish messages. Call this after the server has connected to its peers.
+pub(crate) async fn start_timers(server: &Arc<Server>) {
     let servers = server.cluster.list(&server.hub, Now::read());
     let is_alone = servers
         .iter()

@@ -3,11 +3,12 @@
 
 use super::submission::Submission;
 use crate::accounts::db::acl;
+use crate::channels::durable::make_durable;
 use crate::channels::sync::ChannelSync;
 use crate::chat::db::conversations;
 use crate::paging::alerts::escalation::Pager;
 use crate::paging::alerts::transition::{self, AlertMessage};
-use crate::paging::alerts::{self, make_durable, quota};
+use crate::paging::alerts::{self, quota};
 use crate::paging::delivery::{
     DeliveryService, Wakeups, ack_denial, enqueue_messages, enqueue_stored_direct,
 };

@@ -428,7 +428,7 @@ impl Server {
 
         // A credential that is not in the cache yet appears to be revoked, so refresh the cache and
         // check again.
-        self.acl.refresh().await?;
+        self.accounts.acl.refresh().await?;
         senders.retain(is_revoked);
         let deleted = schedules.delete_by_senders(&senders).await?;
         if deleted > 0 {

@@ -66,7 +66,7 @@ pub(crate) async fn publish_due(server: Arc<Server>) {
     while let Either::Right((due, _)) = select(stop.as_mut(), pin!(consumer.claim(CLAIM))).await {
         // Refresh the ACL cache first, because a sender's credentials may be newer than the cache.
         // If the refresh fails, the leases expire and the jobs are claimed again.
-        if server.acl.refresh().await.is_ok() {
+        if server.accounts.acl.refresh().await.is_ok() {
             let (schedules, corrupt) = decode(due);
             publish(&server, &consumer, schedules).await;
             discard(&server, &consumer, corrupt).await;

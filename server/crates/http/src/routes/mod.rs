@@ -108,7 +108,10 @@ impl HttpSession {
             if let Some(secret) = &secret
                 && matches!(error.status(), 401 | 404)
                 && !self.is_authenticated()
-                && let Err(throttled) = server.passwords.throttle_wrong_url(&self.client, secret)
+                && let Err(throttled) = server
+                    .accounts
+                    .passwords
+                    .throttle_wrong_url(&self.client, secret)
             {
                 return error_response(&throttled.into());
             }
@@ -579,7 +582,7 @@ impl HttpSession {
         &self,
         work: impl FnOnce() -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
-        let rendering = BlockingTask::start(&self.shared.server.template_pool, &self.client, work)
+        let rendering = BlockingTask::start(&self.shared.template_pool, &self.client, work)
             .map_err(|error| HttpError::from(error).retryable())?;
         rendering
             .join()

@@ -11,6 +11,7 @@ use super::error::HttpError;
 use super::request::HttpRequest;
 use super::routes::metrics::Metrics;
 use super::transport::SharedSocket;
+use hubbub_services::pool::WorkerPool;
 use hubbub_shared::clock;
 
 use crate::WebConfig;
@@ -39,6 +40,9 @@ pub struct HttpContext {
     pub files: Option<Arc<Attachments>>,
     /// State retained between scrapes of `/metrics`.
     pub metrics: Metrics,
+    /// A dedicated thread for rendering ntfy message templates, so that notifications do not wait
+    /// behind other work.
+    pub template_pool: WorkerPool,
     /// Creates the native protocol for WebSockets at `/v1/connect`.
     pub native_protocol: ProtocolFactory,
     /// Other protocols available over WebSockets, by name. The name is both the URL path and the

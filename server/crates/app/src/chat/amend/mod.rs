@@ -84,7 +84,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
         return Err(exceeded("stored direct messages"));
     }
 
-    let sync = &server.conversations;
+    let sync = &server.chat.conversations;
     let amendment = Arc::new(AmendRequest {
         channel: channel.clone(),
         id,

@@ -23,7 +23,7 @@ fn admit_change(call: &OwnedCall) -> Result<Option<String>> {
         let message = format!("{command} requires an account; log in first");
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
     }
-    let quota = &call.server.people_quota;
+    let quota = &call.server.chat.people_quota;
     if !quota.consume(&principal.namespace(), 1, clock::now()) {
         let message = format!(
             "an account may change its profile and private channels at most \

@@ -6,11 +6,12 @@
 use super::clock::elapsed_ms;
 use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
+use super::timers::reopening;
 use super::transition::{self, key_of, normalize_key};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, optional_pattern};
 use crate::paging::delivery::{DeliveryTable, Skip, Wakeups, ack_denial, respond_permission};
+use crate::paging::hub_message::{HubMessage, alert_item};
 use crate::paging::oncall::coverage::Coverage;
-use crate::paging::timers::{self, HubMessage, alert_item};
 use crate::paging::{arguments, lists};
 use crate::publish::parse_headers;
 use crate::publish::submission::PublishFuture;
@@ -375,7 +376,7 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     call.audit(&object, "escalated");
 
     // Its timer would reopen an acknowledged alert too, but not in time for the reply.
-    let reopening = timers::reopening(&alert);
+    let reopening = reopening(&alert);
     let published = call.turn(|turn| call.server.publish_hub_message(reopening, turn))?;
     call.commit(published).await?;
     reply_with(&call, AlertRef::Id(alert.id), 0, |_| true).await
@@ -428,7 +429,7 @@ fn charge_snooze(call: &OwnedCall, alert: &Alert) -> Result<()> {
     }
     let account = call.caller.principal().namespace();
     let bytes = 2 * transition::message_bytes(alert) as u64;
-    let quota = &call.server.snooze_quota;
+    let quota = &call.server.paging.snooze_quota;
     if quota.consume(&account, bytes, clock::now()) {
         return Ok(());
     }

@@ -8,8 +8,8 @@
 use super::emergency::EmergencyTimer;
 use crate::context::{Result, Server};
 use crate::paging::alerts;
+use crate::paging::hub_message::HubMessage;
 use crate::paging::oncall::coverage::Coverage;
-use crate::paging::timers::HubMessage;
 use futures::{StreamExt, stream};
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;

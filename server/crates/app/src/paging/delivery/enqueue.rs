@@ -57,7 +57,7 @@ impl PendingDelivery<'_> {
 
 /// A direct message to an account.
 #[derive(Clone)]
-pub struct DirectMessage {
+pub(crate) struct DirectMessage {
     /// The case-folded name of the recipient.
     pub to: Box<str>,
     pub from: String,
@@ -75,7 +75,7 @@ pub struct DirectMessage {
 }
 
 /// A direct message from the hub.
-pub struct Notice<'a> {
+pub(crate) struct Notice<'a> {
     /// The message replaces an unread one with the same key.
     pub key: String,
     pub text: &'a str,
@@ -95,7 +95,7 @@ pub(super) fn routed_priority(item: &Item<'_>) -> Option<u8> {
 }
 
 /// Enqueues the deliveries of a channel's ordinary messages, once per destination.
-pub fn enqueue_messages(
+pub(crate) fn enqueue_messages(
     transaction: &mut dyn Transaction,
     service: &DeliveryService,
     channel: &str,
@@ -180,7 +180,7 @@ pub fn enqueue_messages(
 }
 
 /// Enqueues the deliveries of a direct message, on all of the recipient's contact methods but `except`.
-pub fn enqueue_direct(
+pub(crate) fn enqueue_direct(
     transaction: &mut dyn Transaction,
     table: &DeliveryTable,
     message: &DirectMessage,
@@ -225,7 +225,7 @@ pub fn enqueue_direct(
 impl<'a> Notice<'a> {
     /// Creates a notice that replaces an unread one about the same destination, or else with the
     /// same text. It is not sent through the destination that it is `about`.
-    pub fn new(text: &'a str, about: Option<DestinationId>) -> Notice<'a> {
+    pub(crate) fn new(text: &'a str, about: Option<DestinationId>) -> Notice<'a> {
         Notice {
             key: about.map_or_else(|| digest(&[text]), |id| format!("route-{id}")),
             text,
@@ -235,7 +235,7 @@ impl<'a> Notice<'a> {
     }
 
     /// Adds the notice to the inboxes of `recipients`, and enqueues it for their contact methods.
-    pub fn send(
+    pub(crate) fn send(
         &self,
         sql: &mut dyn Transaction,
         table: &DeliveryTable,
@@ -286,7 +286,7 @@ fn direct_item(payload: Payload<'_>, is_quiet: bool) -> Item<'_> {
 }
 
 /// Enqueues the deliveries of new messages in the direct conversation `channel`.
-pub fn enqueue_stored_direct(
+pub(crate) fn enqueue_stored_direct(
     transaction: &mut dyn Transaction,
     table: &DeliveryTable,
     channel: &str,
@@ -362,7 +362,7 @@ fn fit<'a>(item: &Item<'a>, destination: &Destination) -> ItemBuf<'a> {
 }
 
 /// Returns the payload that is queued for a target that people read. A long text loses its middle.
-pub fn fit_payload(payload: Payload<'_>) -> PayloadBuf<'_> {
+pub(crate) fn fit_payload(payload: Payload<'_>) -> PayloadBuf<'_> {
     match payload {
         Payload::Text(text) | Payload::Json(text) if text.len() > MAX_DISPLAYED_BYTES => {
             PayloadBuf::Text(shorten(text, MAX_DISPLAYED_BYTES))

@@ -19,7 +19,7 @@ pub(crate) mod wakeups;
 
 pub use super::alerts::responders::{Skip, ack_denial, respond_permission};
 pub use destination::{Destination, Purpose};
-pub use enqueue::{
+pub(crate) use enqueue::{
     DirectMessage, Notice, enqueue_direct, enqueue_messages, enqueue_stored_direct, fit_payload,
 };
 pub use table::{DeliveryTable, SigningKeys};

@@ -48,7 +48,7 @@ impl Server {
         } else if self.hub.is_draining() {
             Err("the server is stopping")
         } else {
-            *self.paging_health.lock()
+            *self.paging.health.lock()
         }
     }
 }
@@ -152,7 +152,7 @@ async fn check(
     is_suspicious: bool,
 ) -> Result<PagingHealth> {
     let disk = probe(server, is_suspicious).await?;
-    let rejected = server.acl.take_rejected().await?;
+    let rejected = server.accounts.acl.take_rejected().await?;
     let capacity = check_capacity(server);
     let this = server.clone();
     let read = server.store.query(Tenant::default().id, move |sql| {
@@ -280,7 +280,7 @@ impl OutageDetector {
     /// Records the result of a check, which is `None` if the database has failed it.
     fn record(&mut self, result: Option<PagingHealth>) {
         let health = result.unwrap_or(Err("the database does not accept alerts"));
-        if std::mem::replace(&mut *self.server.paging_health.lock(), health) != health
+        if std::mem::replace(&mut *self.server.paging.health.lock(), health) != health
             && let Err(reason) = health
         {
             log::warn!("the hub cannot page: {reason}");

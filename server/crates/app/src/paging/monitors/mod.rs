@@ -5,3 +5,4 @@ mod cron;
 pub mod db;
 pub(crate) mod pings;
 pub(crate) mod state;
+mod timers;

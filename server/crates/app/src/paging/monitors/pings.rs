@@ -112,12 +112,12 @@ impl Server {
         // reported as a revoked ping URL.
         let secret = format!("{key}/{channel}");
         let Some(monitor) = monitor.filter(|it| constant_time_eq(&it.ping_key, key)) else {
-            self.acl.record_rejection(&secret);
+            self.accounts.acl.record_rejection(&secret);
             return Ok(None);
         };
         let owner = require_owner(&monitor)?;
         let (id, _) = token_id_and_hash(&secret);
-        self.acl.record_use(&id, clock::unix_ms(), || {
+        self.accounts.acl.record_use(&id, clock::unix_ms(), || {
             let channel = self.public_name(channel);
             Some(SecretName {
                 owner: owner.to_string(),

@@ -322,8 +322,11 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
     let address = &contact.definition.fingerprint;
     let server = &call.server;
     let now = clock::now();
-    if !server.verification_quota.consume(&account, 1, now)
-        || !server.address_verification_quota.consume(address, 1, now)
+    if !server.paging.verification_quota.consume(&account, 1, now)
+        || !server
+            .paging
+            .address_verification_quota
+            .consume(address, 1, now)
     {
         let message = format!(
             "an account gets at most {MAX_VERIFICATION_CODES_PER_HOUR} codes per hour, and an address \
@@ -414,7 +417,7 @@ async fn test(call: &Arc<OwnedCall>, table: &DeliveryTable) -> Result<Reply> {
     }
 
     let account = call.caller.principal().namespace();
-    let quota = &call.server.contact_test_quota;
+    let quota = &call.server.paging.contact_test_quota;
     if !call.is_admin() && !quota.consume(&account, 1, clock::now()) {
         let message = format!("an account may run {MAX_CONTACT_TESTS_PER_HOUR} tests per hour");
         return Err(ProtocolError::new(Code::RateLimited, message));

@@ -106,7 +106,7 @@ pub(crate) async fn test(call: &Arc<OwnedCall>, targets: Vec<Arc<Destination>>) 
 fn reserve_threads(call: &OwnedCall, count: usize) -> Result<(Arc<Tenant>, QuotaLease)> {
     let tenant = Arc::new(call.tenant());
     let quota = call.server.quotas.for_tenant(*tenant, clock::now());
-    let mut running = call.server.test_threads.lock();
+    let mut running = call.server.paging.test_threads.lock();
     running.retain(|it| it.strong_count() > 0);
     if running.iter().map(Weak::strong_count).sum::<usize>() >= MAX_TEST_THREADS {
         let message = "too many tests are in progress; try again when they have ended";
@@ -137,7 +137,7 @@ async fn charge_paid(call: &OwnedCall, targets: &[Arc<Destination>]) -> Result<(
     let charge_hub = move |sql: &mut dyn Transaction| {
         providers::charge_tests(sql, count, MAX_HUB_PAID_TESTS_PER_DAY)
     };
-    let quota = &server.paid_test_quota;
+    let quota = &server.paging.paid_test_quota;
     let (payer, limit) = if !call.is_admin() && !quota.consume(&account, count, clock::now()) {
         ("an account", MAX_PAID_TESTS_PER_DAY)
     } else if !server.store.transact(charge_hub).await? {

@@ -1,0 +1,111 @@
+//! Handles the due timers of alerts and rotations.
+
+use super::db::{self, Alert};
+use super::escalation::{Pager, expiry_ms};
+use super::{reminder, transition};
+use crate::context::{Result, Server};
+use crate::paging::delivery::Wakeups;
+use crate::paging::health::liveness;
+use crate::paging::hub_message::HubMessage;
+use crate::paging::oncall::hand_over;
+use hubbub_shared::clock;
+use hubbub_shared::message::alert::{self as header, AlertState};
+use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::names::{ClientName, HUB_SENDER};
+use hubbub_store::queue::{self, Job};
+use hubbub_store::{Urgency, lock_hub};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long one batch of alert timers may occupy the database. The rest return to their queue.
+const TIME_BUDGET: Duration = Duration::from_millis(20);
+
+impl Server {
+    /// Creates the pages and reminders that are due for the alerts of `timers`, deletes expired alerts, and
+    /// announces the hand-overs of their rotations.
+    ///
+    /// Returns the messages that reopen alerts; see [`transition::is_reopening_due`].
+    pub(crate) async fn handle_alert_timers(
+        self: Arc<Self>,
+        timers: Vec<Job>,
+    ) -> Result<Vec<HubMessage>> {
+        let store = &self.store;
+        let delivery = self.delivery.clone();
+        let may_expire = store.may_expire();
+        let handle = store.transact_without_fsync(move |sql| {
+            sql.set_urgency(Urgency::Critical)?;
+            lock_hub(sql)?;
+            let rotations: Vec<_> = timers.iter().filter_map(hand_over::rotation_of).collect();
+            if !rotations.is_empty() {
+                // If the clock is later set back, this stamp reveals it, and the timers fire again.
+                liveness::stamp(sql, false)?;
+            }
+            let table = delivery.current_table(sql)?;
+            let mut wakeups = Wakeups::default();
+            let mut pager = Pager::new(sql, &delivery, &table, &mut wakeups)?;
+            let now_ms = pager.now_ms;
+            for name in rotations {
+                pager.advance_rotation(name)?;
+            }
+
+            let mut messages = Vec::new();
+            let started = clock::now();
+            for timer in &timers {
+                if hand_over::rotation_of(timer).is_some() {
+                    continue;
+                }
+                if clock::since(started) > TIME_BUDGET {
+                    queue::release(sql, &[timer.lease])?;
+                    continue;
+                }
+                let id = timer.key.as_ref().and_then(|key| key.parse().ok());
+                match db::get(sql, id.unwrap_or(0))? {
+                    None => drop(queue::ack(sql, &[timer.lease])?),
+                    Some(alert) if transition::is_reopening_due(&alert, now_ms) => {
+                        messages.push(reopening(&alert));
+                    }
+                    Some(alert) if may_expire && expiry_ms(&alert) <= now_ms => {
+                        db::delete(sql, &[alert.id])?;
+                    }
+                    Some(mut alert) => {
+                        let mut pager = Pager::new(sql, &delivery, &table, &mut wakeups)?;
+                        if reminder::due_ms(&alert).is_some_and(|due_ms| due_ms <= now_ms) {
+                            reminder::send(&mut pager, &alert)?;
+                            alert.reminded_ms = Some(now_ms);
+                        }
+                        pager.advance(&mut alert)?;
+                    }
+                }
+            }
+            Ok((messages, wakeups))
+        });
+
+        let (messages, wakeups) = handle.await?;
+        self.delivery.wake(wakeups);
+        Ok(messages)
+    }
+}
+
+/// Returns the message that reopens an alert whose acknowledgment has expired, or that announces
+/// its deferred news.
+pub(crate) fn reopening(alert: &Alert) -> HubMessage {
+    let mut headers = Headers::trusted(alert.headers.clone());
+    headers.set(header::STATE, AlertState::Open.as_str());
+
+    let item = ItemBuf {
+        payload: alert.payload().to_buf(),
+        headers,
+        reply: None,
+    };
+
+    // If the precondition fails because the state has changed, that change has set the timer anew.
+    let reload = transition::reloader(alert);
+    let mut message = HubMessage::new(&alert.channel, item, move |sql| {
+        let now_ms = hubbub_store::now_ms(sql)?;
+        Ok(reload(sql)?.is_some_and(|alert| transition::is_reopening_due(&alert, now_ms)))
+    });
+    if alert.sender != HUB_SENDER {
+        message.from = ClientName::parse(&alert.sender).unwrap_or_else(|_| ClientName::relay());
+    }
+    message
+}

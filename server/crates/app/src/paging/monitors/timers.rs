@@ -1,0 +1,91 @@
+//! Handles the due timers of monitors.
+
+use super::db::{self, Monitor};
+use super::state::{self, Step};
+use crate::context::{Result, Server};
+use crate::paging::health::liveness;
+use crate::paging::hub_message::HubMessage;
+use hubbub_shared::message::alert::{self as header, AlertState};
+use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::names::ClientName;
+use hubbub_store::Urgency;
+use hubbub_store::queue::{self, Job};
+use std::sync::Arc;
+
+impl Server {
+    /// Returns the messages that open or resolve the alerts of the monitors of `timers`, and sets
+    /// the other timers anew.
+    pub(crate) async fn handle_monitor_timers(
+        self: Arc<Self>,
+        timers: Vec<Job>,
+    ) -> Result<Vec<HubMessage>> {
+        // Pings are being rejected. The timers fire again when their leases expire.
+        if self.store.is_replica_down() {
+            return Ok(Vec::new());
+        }
+        let handle = self.store.transact_without_fsync(move |sql| {
+            sql.set_urgency(Urgency::Critical)?;
+            // An outage that has just ended must be known before any deadline is judged.
+            let now_ms = liveness::stamp(sql, false)?;
+            let outages = liveness::outages(sql)?;
+
+            let mut messages = Vec::new();
+            for timer in &timers {
+                let Some(stored) = db::get(sql, timer.key.as_deref().unwrap_or_default())? else {
+                    queue::ack(sql, &[timer.lease])?;
+                    continue;
+                };
+                let mut monitor = stored.clone();
+                state::catch_up(&mut monitor, &outages, now_ms);
+                if monitor != stored {
+                    db::update(sql, &monitor)?;
+                }
+                match state::next_step(&monitor, now_ms) {
+                    Step::Wait(until_ms) => db::set_timer(sql, &monitor, Some(until_ms))?,
+                    step => messages.push(monitor_message(&monitor, step)),
+                }
+            }
+            Ok(messages)
+        });
+        handle.await
+    }
+}
+
+/// Returns the message that carries out a monitor's `step`.
+fn monitor_message(monitor: &Monitor, step: Step) -> HubMessage {
+    let recovery = if monitor.counts_activity {
+        "Resolved: messages are arriving again"
+    } else {
+        "Resolved: the job has reported a success"
+    };
+    let (state, condition, priority, text) = match &step {
+        Step::Open(text) => (AlertState::Open, "down", monitor.priority, text.clone()),
+        _ => (AlertState::Resolved, "up", 2, recovery.to_owned()),
+    };
+    let mut headers = Headers::default();
+    headers.set("title", &format!("{} is {condition}", monitor.channel));
+    headers.set("priority", &priority.to_string());
+    headers.set(header::STATE, state.as_str());
+    headers.set(header::KEY, header::HEARTBEAT_KEY);
+
+    let channel = monitor.channel.clone();
+    let item = ItemBuf::text(text, headers);
+    let mut message = HubMessage::new(&monitor.channel, item, move |sql| {
+        let Some(mut monitor) = db::get(sql, &channel)? else {
+            return Ok(false);
+        };
+        let now_ms = hubbub_store::now_ms(sql)?;
+        let is_current = state::next_step(&monitor, now_ms) == step;
+        if is_current {
+            state::complete(&mut monitor, &step, now_ms);
+            db::update(sql, &monitor)?;
+        }
+        state::set_timer(sql, &monitor, now_ms)?;
+        Ok(is_current)
+    });
+    // The text of a failure is the job's output, which must not appear to come from the hub.
+    if monitor.failure.is_some() {
+        message.from = ClientName::relay();
+    }
+    message
+}

@@ -1,0 +1,44 @@
+//! The state that a server holds for the commands and tasks of paging.
+
+use super::health::status::PagingHealth;
+use hubbub_broker::quota::WindowQuota;
+use hubbub_shared::duration::{DAY, HOUR};
+use hubbub_shared::protocol::limits::{
+    MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_PAID_TESTS_PER_DAY,
+    MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_VERIFICATION_CODES_PER_HOUR,
+};
+use hubbub_shared::tenant::Tenant;
+use parking_lot::Mutex;
+use std::sync::Weak;
+
+/// The result of the self-check, and the limits on tests, verifications and snoozes.
+pub(crate) struct PagingState {
+    /// The result of the latest self-check. See [`crate::Server::paging_health`].
+    pub health: Mutex<PagingHealth>,
+    /// The tenant of each command that is sending tests or verification codes. Each of its threads
+    /// holds a strong reference, so the reference count is the number of threads.
+    pub test_threads: Mutex<Vec<Weak<Tenant>>>,
+    /// Limits the number of `contact test` commands that each non-admin account runs per hour.
+    pub contact_test_quota: WindowQuota,
+    /// Limits the calls and text messages that each non-admin account causes per day.
+    pub paid_test_quota: WindowQuota,
+    /// Limits the number of verification codes per hour, by account and by address.
+    pub verification_quota: WindowQuota,
+    pub address_verification_quota: WindowQuota,
+    /// Limits the bytes that each account's snoozes add per day to channels that it may only read.
+    pub snooze_quota: WindowQuota,
+}
+
+impl Default for PagingState {
+    fn default() -> PagingState {
+        PagingState {
+            health: Mutex::new(Err("the server is starting")),
+            test_threads: Mutex::default(),
+            contact_test_quota: WindowQuota::new(MAX_CONTACT_TESTS_PER_HOUR, HOUR),
+            paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, DAY),
+            verification_quota: WindowQuota::new(MAX_VERIFICATION_CODES_PER_HOUR, HOUR),
+            address_verification_quota: WindowQuota::new(MAX_ADDRESS_CODES_PER_HOUR, HOUR),
+            snooze_quota: WindowQuota::new(MAX_READER_SNOOZE_BYTES_PER_DAY, DAY),
+        }
+    }
+}
