@@ -1,7 +1,7 @@
 //! Formats incoming items for the line-based front ends.
 
 use crate::alerts::page_lines;
-use crate::inbox::InboxItem;
+use crate::stream::StreamItem;
 use hubbub_client::conversation::ConversationChange;
 use hubbub_client::{Event, Message};
 use hubbub_console::output::{OutputFormat, push_json};
@@ -15,22 +15,22 @@ const BELL: u8 = 7;
 
 /// Appends `incoming` to `out` as lines of text or JSON.
 pub(crate) fn push_incoming(
-    incoming: &InboxItem,
+    incoming: &StreamItem,
     format: OutputFormat,
     style: Style,
     out: &mut Vec<u8>,
 ) {
     match incoming {
-        InboxItem::Message(message) => render::push_message(message, format, style, out),
-        InboxItem::Gap(gap) => push_notice("gap", &render::gap(gap), format, style, out),
-        InboxItem::Event(Event::Amended(message)) => push_amended(message, format, style, out),
-        InboxItem::Event(event) => push_event(event, format, style, out),
-        InboxItem::Request(request) => push_request(request, format, out),
-        InboxItem::Unsubscribed(pattern) => {
+        StreamItem::Message(message) => render::push_message(message, format, style, out),
+        StreamItem::Gap(gap) => push_notice("gap", &render::gap(gap), format, style, out),
+        StreamItem::Event(Event::Amended(message)) => push_amended(message, format, style, out),
+        StreamItem::Event(event) => push_event(event, format, style, out),
+        StreamItem::Request(request) => push_request(request, format, out),
+        StreamItem::Unsubscribed(pattern) => {
             let message = format!("unsubscribed from {pattern}: the hub rejected the subscription");
             push_notice("error", &message, format, style, out);
         }
-        InboxItem::Change(ConversationChange::Paged(page)) => {
+        StreamItem::Change(ConversationChange::Paged(page)) => {
             for line in page_lines(page) {
                 let line = style.error(&format!("! {}", escape_text(&line)));
                 out.extend_from_slice(format!("{line}\n").as_bytes());
@@ -38,7 +38,7 @@ pub(crate) fn push_incoming(
             // The line editor prints only complete lines.
             out.insert(out.len() - 1, BELL);
         }
-        InboxItem::Change(_) | InboxItem::Replayed(..) | InboxItem::Closed => {}
+        StreamItem::Change(_) | StreamItem::Replayed(..) | StreamItem::Closed => {}
     }
 }
 

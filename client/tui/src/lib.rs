@@ -8,7 +8,6 @@ mod alerts;
 mod format;
 mod full;
 mod history;
-mod inbox;
 mod local_commands;
 mod parser;
 mod piped;
@@ -16,6 +15,7 @@ mod plain;
 mod replay;
 mod reply;
 mod session;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod upload;

@@ -101,8 +101,8 @@ impl Script {
     fn print(&mut self, output: &[u8]) -> Result<(), Failure> {
         self.out.bytes(output)?;
         self.out.flush()?;
-        if self.session.inbox.is_closed() && !self.session.is_draining() {
-            return Err(self.session.inbox.close_error());
+        if self.session.stream.is_closed() && !self.session.is_draining() {
+            return Err(self.session.stream.close_error());
         }
         Ok(())
     }

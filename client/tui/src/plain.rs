@@ -86,8 +86,8 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
             }
         }
 
-        if session.inbox.is_closed() {
-            printer.print_line(&style.error(&session.inbox.close_error().message));
+        if session.stream.is_closed() {
+            printer.print_line(&style.error(&session.stream.close_error().message));
             break Exit::NoConnection;
         }
 

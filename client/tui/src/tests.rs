@@ -3,9 +3,9 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::inbox::InboxItem;
 use crate::parser::InputMode;
 use crate::session::{ChatOutcome, ChatSession, Execution};
+use crate::stream::StreamItem;
 use async_io::{Timer, block_on};
 use futures::future::{Either, join, select};
 use hubbub_client::Event;
@@ -315,15 +315,15 @@ fn publish_during_replays(patterns: &str) {
         eve.run_ok("/join ops.>").await;
         bob.run_ok(&format!("/join {patterns}")).await;
         let client = bob.0.client().clone();
-        let inbox = &mut bob.0.inbox;
+        let stream = &mut bob.0.stream;
         let publish = || eve.0.client().publish("ops.db", "x");
 
         // Only one copy of the first message has been read when the replay starts.
         let since = publish().await.unwrap().id;
         client.flush().await.unwrap();
-        assert!(matches!(inbox.next().await, InboxItem::Message(_)));
+        assert!(matches!(stream.next().await, StreamItem::Message(_)));
         let pattern = Pattern::parse("ops.>").unwrap();
-        inbox.replay(&client, pattern.clone(), since, 0).unwrap();
+        stream.replay(&client, pattern.clone(), since, 0).unwrap();
 
         let send = async {
             for _ in 1..COUNT {
@@ -333,15 +333,15 @@ fn publish_during_replays(patterns: &str) {
         let receive = async {
             for seq in 2..=COUNT {
                 loop {
-                    match inbox.next().await {
-                        InboxItem::Message(message) => {
+                    match stream.next().await {
+                        StreamItem::Message(message) => {
                             break assert_eq!(message.seq.get(), seq, "{patterns}");
                         }
-                        InboxItem::Replayed(_, Ok(_)) => {
-                            inbox.replay(&client, pattern.clone(), since, 0).unwrap();
+                        StreamItem::Replayed(_, Ok(_)) => {
+                            stream.replay(&client, pattern.clone(), since, 0).unwrap();
                         }
                         // The replay lacks what the hub has sent to the other subscription.
-                        InboxItem::Event(Event::Gap(_)) => {}
+                        StreamItem::Event(Event::Gap(_)) => {}
                         other => panic!("{patterns}: {other:?}"),
                     }
                 }

@@ -9,7 +9,7 @@ use hubbub_cluster::membership::MemberState;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{ClusterView, Load, Member, Peer};
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) struct Host {
     pub process: ProcessId,
     pub member: Member,
     pub view: Arc<ClusterView>,
-    pub writer: Arc<Writer>,
+    pub writer: Arc<SocketWriter>,
     /// A handle to each connection, so that a crash can close them all.
     pub connections: RefCell<Vec<Pipe>>,
 }

@@ -11,9 +11,9 @@ use super::model::saved_state::{SavedState, StateStore};
 use super::query::run_query;
 use super::screen::{self, Screen, ScreenOptions};
 use crate::history::{HistoryFile, contains_secret};
-use crate::inbox::InboxItem;
 use crate::parser::Addressee;
 use crate::session::{ChatOutcome, ChatSession, Execution, connect_interactive};
+use crate::stream::StreamItem;
 use async_channel::Receiver;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
@@ -164,7 +164,7 @@ pub(crate) async fn run(
         exclusive_line,
         ..
     } = event_loop;
-    let close_error = session.inbox.close_error();
+    let close_error = session.stream.close_error();
     drop(screen);
     // Print unsent lines after the terminal is restored, so that they remain visible.
     let running = exclusive_line.map(|line| ("possibly not sent", line));
@@ -343,7 +343,7 @@ impl EventLoop {
                 }
                 _ = tick.next().fuse() => self.tick(),
                 _ = FutureExt::fuse(frame_timer) => {}
-                incoming = self.session.inbox.next().fuse() => self.handle_incoming(incoming),
+                incoming = self.session.stream.next().fuse() => self.handle_incoming(incoming),
             }
             // Batch all ready events into the same frame.
             poll_fn(|cx| Poll::Ready(self.drain_ready(&mut events, cx))).await?;
@@ -360,7 +360,7 @@ impl EventLoop {
         }
         let start = clock::now();
         while clock::since(start) < INCOMING_BUDGET {
-            let Poll::Ready(incoming) = self.session.inbox.poll(cx) else {
+            let Poll::Ready(incoming) = self.session.stream.poll(cx) else {
                 break;
             };
             self.handle_incoming(incoming);
@@ -368,16 +368,16 @@ impl EventLoop {
         Ok(())
     }
 
-    fn handle_incoming(&mut self, incoming: InboxItem) {
+    fn handle_incoming(&mut self, incoming: StreamItem) {
         self.app.set_now(now());
         // The identity changes only together with a connection event.
-        if matches!(incoming, InboxItem::Event(_)) {
+        if matches!(incoming, StreamItem::Event(_)) {
             self.app.set_identity(identity(&self.session));
         }
         // A notice can announce that a subscription was revoked.
         let may_have_unsubscribed = matches!(
             incoming,
-            InboxItem::Unsubscribed(_) | InboxItem::Event(ClientEvent::Notice(_))
+            StreamItem::Unsubscribed(_) | StreamItem::Event(ClientEvent::Notice(_))
         );
         self.app.handle_incoming(incoming);
         if may_have_unsubscribed {
@@ -389,8 +389,8 @@ impl EventLoop {
     /// Updates the list of conversations to match the subscriptions. Returns the index of a newly
     /// added conversation, if any.
     fn sync_channels(&mut self) -> Option<usize> {
-        let joined: Vec<Pattern> = self.session.inbox.joined().cloned().collect();
-        self.app.set_has_feeds(self.session.inbox.has_feeds());
+        let joined: Vec<Pattern> = self.session.stream.joined().cloned().collect();
+        self.app.set_has_feeds(self.session.stream.has_feeds());
         self.app.sync_channels(&joined)
     }
 
@@ -402,7 +402,7 @@ impl EventLoop {
         match what {
             Subscribed::Feeds => self
                 .app
-                .handle_feeds_subscribed(self.session.inbox.has_feeds()),
+                .handle_feeds_subscribed(self.session.stream.has_feeds()),
             Subscribed::Channels(patterns) => self.app.handle_subscribed(&patterns),
         }
 
@@ -508,7 +508,7 @@ impl EventLoop {
                         self.subscribing.push(done.boxed_local());
                     }
                     UiEffect::Unsubscribe(pattern) => {
-                        self.session.inbox.leave(&pattern);
+                        self.session.stream.leave(&pattern);
                         has_unsubscribed = true;
                     }
                     UiEffect::Replay {
@@ -518,7 +518,7 @@ impl EventLoop {
                     } => {
                         let client = self.session.client().clone();
                         if let Err(reason) =
-                            self.session.inbox.replay(&client, pattern, since, serial)
+                            self.session.stream.replay(&client, pattern, since, serial)
                         {
                             self.app.handle_replayed(serial, Err(reason.to_owned()));
                         }
@@ -650,9 +650,9 @@ impl EventLoop {
     fn restore(&mut self) {
         self.restored = true;
         self.app.handle_subscribed(&self.unjoined);
-        let inbox = &self.session.inbox;
+        let stream = &self.session.stream;
         self.unjoined
-            .retain(|pattern| !inbox.is_joined(pattern.as_str()));
+            .retain(|pattern| !stream.is_joined(pattern.as_str()));
         self.app.restore(&self.saved);
         let labels = std::mem::take(&mut self.initial_labels);
         // Index 0 is the initial conversation. Stay in any other, because the user has selected it.

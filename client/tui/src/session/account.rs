@@ -100,7 +100,7 @@ impl ChatSession {
 
     /// Remembers the text of `command` if it is a direct message that the hub may echo.
     pub(super) fn expect_echo(&mut self, command: &HubCommand) {
-        if command.op != Op::Msg || self.full_screen || !self.inbox.has_feeds() {
+        if command.op != Op::Msg || self.full_screen || !self.stream.has_feeds() {
             return;
         }
         if self.pending_echoes.len() == MAX_PENDING_ECHOES {

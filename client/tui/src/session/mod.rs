@@ -10,13 +10,13 @@ use self::help::push_help;
 use crate::account::{AccountFeeds, resolve_channel_argument};
 use crate::alerts;
 use crate::format::push_incoming;
-use crate::inbox::{Inbox, InboxItem};
 use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
 use crate::parser::{
     Addressee, HubCommand, InputMode, ParseContext, ParsedLine, last_channel, parse_line,
     send_action,
 };
 use crate::reply::{push_done, push_reply};
+use crate::stream::{SessionStream, StreamItem};
 use crate::upload::LocalFile;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
@@ -83,7 +83,7 @@ pub(crate) struct ChatSession {
     format: OutputFormat,
     style: Style,
     full_screen: bool,
-    pub inbox: Inbox,
+    pub stream: SessionStream,
     target: Option<Addressee>,
     /// Whether publish confirmations are suppressed.
     quiet: bool,
@@ -151,7 +151,7 @@ impl ChatSession {
     pub(crate) fn new(client: Client, globals: &Globals, mode: InputMode, style: Style) -> Self {
         let format = globals.output_format(false);
         ChatSession {
-            inbox: Inbox::new(&client),
+            stream: SessionStream::new(&client),
             client,
             globals: globals.clone(),
             mode,
@@ -209,7 +209,7 @@ impl ChatSession {
 
     /// Parses `line` and starts executing it.
     pub(crate) fn start(&mut self, line: &str) -> Execution {
-        let joined: Vec<String> = self.inbox.joined().map(Pattern::to_string).collect();
+        let joined: Vec<String> = self.stream.joined().map(Pattern::to_string).collect();
         let context = ParseContext {
             target: self.target.as_ref(),
             mode: self.mode,
@@ -263,7 +263,7 @@ impl ChatSession {
                 })
             }
             ParsedLine::Unserve { service } => {
-                let Some(requests) = self.inbox.unserve(&service) else {
+                let Some(requests) = self.stream.unserve(&service) else {
                     let message = format!("this session does not serve {service}");
                     return rejected(ProtocolError::new(Code::NoSuchService, message));
                 };
@@ -271,7 +271,7 @@ impl ChatSession {
                 catch_errors(requests.unserve().map_ok(|()| ChatOutcome::output(lines)))
             }
             ParsedLine::Respond { request_id, text } => {
-                let Some(request) = self.inbox.take_request(&request_id) else {
+                let Some(request) = self.stream.take_request(&request_id) else {
                     let message = format!("no pending request with ID {request_id}");
                     return rejected(ProtocolError::bad_argument(message));
                 };
@@ -282,7 +282,7 @@ impl ChatSession {
             ParsedLine::AckPages => {
                 let client = self.client.clone();
                 let format = self.format;
-                let ids = std::mem::take(&mut self.inbox.paged);
+                let ids = std::mem::take(&mut self.stream.paged);
                 catch_errors(async move {
                     let outcome = alerts::acknowledge(&client, ids).await?;
                     Ok(ChatOutcome::output(ok_line(format, outcome)))
@@ -381,7 +381,7 @@ impl ChatSession {
         }
         let new_patterns: Vec<Pattern> = patterns
             .iter()
-            .filter(|p| !self.inbox.is_joined(p.as_str()))
+            .filter(|p| !self.stream.is_joined(p.as_str()))
             .cloned()
             .collect();
         let client = self.client.clone();
@@ -431,7 +431,7 @@ impl ChatSession {
         let mut removed = Vec::new();
         let mut outcome = ChatOutcome::default();
         for pattern in patterns {
-            match self.inbox.leave(&pattern) {
+            match self.stream.leave(&pattern) {
                 Some(subscription) => removed.push((pattern, subscription)),
                 None => {
                     let message = format!("not subscribed to {pattern}");
@@ -553,12 +553,12 @@ impl ChatSession {
                     is_group,
                 } => {
                     self.denied.retain(|denied| *denied != pattern);
-                    self.inbox.join(pattern, subscription, is_group);
+                    self.stream.join(pattern, subscription, is_group);
                 }
                 ChatChange::Denied(pattern) if self.denied.contains(&pattern) => {}
                 ChatChange::Denied(pattern) => self.denied.push(pattern),
-                ChatChange::Feeds(feeds) => self.inbox.set_feeds(feeds),
-                ChatChange::Serving(service, requests) => self.inbox.serve(service, requests),
+                ChatChange::Feeds(feeds) => self.stream.set_feeds(feeds),
+                ChatChange::Serving(service, requests) => self.stream.serve(service, requests),
                 ChatChange::Draining => self.draining = true,
             }
         }
@@ -569,12 +569,12 @@ impl ChatSession {
     /// that is no longer joined.
     fn ensure_target(&mut self) {
         let is_valid = match &self.target {
-            Some(Addressee::Channel(name)) => self.inbox.is_joined(name),
+            Some(Addressee::Channel(name)) => self.stream.is_joined(name),
             Some(Addressee::User(_)) => true,
             None => false,
         };
         if !is_valid {
-            let newest = self.inbox.joined().rev().find_map(Pattern::to_channel);
+            let newest = self.stream.joined().rev().find_map(Pattern::to_channel);
             self.target = newest.map(|channel| Addressee::Channel(channel.as_str().to_owned()));
         }
     }
@@ -595,19 +595,19 @@ impl ChatSession {
         let mut closed = false;
         let identity = (self.mode == InputMode::Interactive).then(|| self.client.server_info());
         while out.len() < MAX_BATCH_BYTES {
-            let Poll::Ready(incoming) = self.inbox.poll(cx) else {
+            let Poll::Ready(incoming) = self.stream.poll(cx) else {
                 break;
             };
-            closed = closed || matches!(incoming, InboxItem::Closed);
+            closed = closed || matches!(incoming, StreamItem::Closed);
             if matches!(
                 incoming,
-                InboxItem::Unsubscribed(_) | InboxItem::Event(Event::Notice(_))
+                StreamItem::Unsubscribed(_) | StreamItem::Event(Event::Notice(_))
             ) {
                 // The target channel may have been unsubscribed.
                 self.ensure_target();
             }
             match (&incoming, &identity) {
-                (InboxItem::Message(m), Some(_)) if is_direct_channel(&m.channel) => {
+                (StreamItem::Message(m), Some(_)) if is_direct_channel(&m.channel) => {
                     if !self.take_echo(m) {
                         push_incoming(&incoming, self.format, self.style, &mut out);
                     }
@@ -615,7 +615,7 @@ impl ChatSession {
                 // Do not print what the user has typed. The hub must still send them, because the
                 // library needs every sequence number to detect gaps. `origin` identifies the
                 // server that a message was published on.
-                (InboxItem::Message(m), Some(identity))
+                (StreamItem::Message(m), Some(identity))
                     if m.from == identity.name
                         && m.origin == identity.origin
                         && m.headers.get(TYPED).is_some() => {}

@@ -8,7 +8,7 @@ use hubbub_broker::outbox::format;
 use hubbub_broker::{Client, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_net::{rt, supervisor};
 use hubbub_shared::clock;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -76,7 +76,7 @@ impl Protocol for FaultyProtocol {
     }
 }
 
-fn serve() -> (SocketAddr, Arc<Writer>) {
+fn serve() -> (SocketAddr, Arc<SocketWriter>) {
     let server = hubbub_test_app::server(hubbub_test_app::config("alpha"));
     let writer = server.writer.clone();
     let port = Port {

@@ -63,9 +63,9 @@ fn task_publishes_and_reads_history_in_both_directions() {
     let publish = |channel: &str, message: &ItemBuf<'_>| {
         let mut turn = server.writer.turn();
         let message = server.authorize_message(&caller, channel, message, turn.now)?;
-        let receipt = server.publish_message(message, &mut turn);
+        let publish = server.publish_message(message, &mut turn);
         block_on(turn.finish());
-        block_on(receipt?).map(|published| published.unwrap().first_id)
+        block_on(publish?).map(|published| published.unwrap().first_id)
     };
 
     let sent = [&b"first"[..], b"\xff\0", b"third", b"fourth"].map(|bytes| {

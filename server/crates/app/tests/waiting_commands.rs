@@ -194,7 +194,7 @@ fn alert_opens_without_memory_quota() {
         .quotas
         .for_tenant(tenant, Now::read().instant);
     fixture.client.admission.lock().quota = Some(quota);
-    let leases = std::iter::from_fn(|| fixture.client.lease_memory(8 << 10).ok());
+    let leases = std::iter::from_fn(|| fixture.client.reserve_memory(8 << 10).ok());
     let _leases: Vec<_> = leases.collect();
 
     let text = "x".repeat(16 << 10);

@@ -1,8 +1,8 @@
 //! Tells a publisher whether all the commits that its batch needs have succeeded.
 //!
 //! One batch may be committed several times: to the history, as the jobs of consumer groups and
-//! routes, and to MQTT sessions. Each of these writes holds a clone of the batch's [`CommitReceipt`]
-//! until it has been committed or has failed. Like a wait group, the receipt is complete when its
+//! routes, and to MQTT sessions. Each of these writes holds a clone of the batch's [`CommitStatus`]
+//! until it has been committed or has failed. Like a wait group, the commit status is complete when its
 //! last clone is dropped.
 
 use hubbub_shared::protocol::error::ProtocolError;
@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 /// The first failure among the commits of a batch. Clones share it.
 #[derive(Clone, Default)]
-pub struct CommitReceipt(Arc<Shared>);
+pub struct CommitStatus(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -23,15 +23,15 @@ struct Shared {
 pub trait CommitCallback: Any + Send + Sync {
     /// Receives the first failure, if there was one.
     ///
-    /// It runs on the thread that drops the last clone of the receipt, which may hold any lock. It
+    /// It runs on the thread that drops the last clone of the commit status, which may hold any lock. It
     /// must therefore only pass the result on, for example to a channel or a write buffer.
     fn complete(self: Box<Self>, failure: Option<&ProtocolError>);
 }
 
-impl CommitReceipt {
-    /// Creates a receipt that calls `callback` when it is complete.
-    pub fn with_callback(callback: impl CommitCallback) -> CommitReceipt {
-        CommitReceipt(Arc::new(Shared {
+impl CommitStatus {
+    /// Creates a commit status that calls `callback` when it is complete.
+    pub fn with_callback(callback: impl CommitCallback) -> CommitStatus {
+        CommitStatus(Arc::new(Shared {
             failure: OnceLock::new(),
             callback: Some(Box::new(callback)),
         }))

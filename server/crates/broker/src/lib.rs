@@ -37,7 +37,7 @@ pub use client::reply::{CommandResult, HttpReply};
 pub use client::{
     ChannelFilter, Client, ClientSubscription, Handler, HandlerAction, Login, MemberConfig, Owner,
 };
-pub use commit::{CommitCallback, CommitReceipt};
+pub use commit::{CommitCallback, CommitStatus};
 pub use counters::{Counters, Traffic};
 pub use history::clock_monitor::ClockMonitor;
 pub use history::{
@@ -405,7 +405,7 @@ impl Hub {
                 first_id: published.first_id,
                 items,
                 publisher: publisher.client,
-                receipt: publisher.receipt,
+                commit_status: publisher.commit_status,
             };
             published.receivers += hook.on_accepted(&batch, turn);
         }

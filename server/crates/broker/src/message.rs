@@ -5,7 +5,7 @@
 
 use crate::client::Client;
 use crate::client::pending::PendingCommand;
-use crate::commit::CommitReceipt;
+use crate::commit::CommitStatus;
 use crate::dedup::IdempotencyKeys;
 use crate::outbox::buffers::ReceiveBuffer;
 use crate::time::Timestamp;
@@ -24,7 +24,7 @@ pub struct Publisher<'a> {
     pub client: Option<&'a Arc<Client>>,
     /// Set if the publisher's acknowledgment must wait for database commits. Records whether any of
     /// those commits failed.
-    pub receipt: Option<&'a CommitReceipt>,
+    pub commit_status: Option<&'a CommitStatus>,
     /// Whether the publisher receives its own messages.
     pub echo: bool,
     /// The network buffer that contains the payloads. If it is set, large payloads can be retained
@@ -54,7 +54,7 @@ impl<'a> Publisher<'a> {
         Publisher {
             name,
             client: None,
-            receipt: None,
+            commit_status: None,
             echo: true,
             receive_buffer: None,
             idempotency_keys: &[],
@@ -67,7 +67,7 @@ impl<'a> Publisher<'a> {
     /// one.
     pub fn pending_command(&self) -> Option<PendingCommand> {
         self.client
-            .map(|client| PendingCommand::with_receipt(client, self.receipt))
+            .map(|client| PendingCommand::with_status(client, self.commit_status))
     }
 }
 
@@ -137,7 +137,7 @@ pub struct AcceptedBatch<'a> {
     /// The publisher's connection, if it is local.
     pub publisher: Option<&'a Arc<Client>>,
     /// Set if the publisher waits for the hook to store the messages.
-    pub receipt: Option<&'a CommitReceipt>,
+    pub commit_status: Option<&'a CommitStatus>,
 }
 
 impl PublishOutcome {

@@ -7,7 +7,7 @@ use crate::ClusterView;
 use crate::rpc::{Procedure, Rpc};
 use futures::future::{Either, select};
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::Store;
@@ -76,7 +76,11 @@ pub struct Follower {
 
 impl Follower {
     /// Creates this server's follower of the feed `name`.
-    pub fn new(name: &'static str, cluster: &Arc<ClusterView>, writer: &Arc<Writer>) -> Follower {
+    pub fn new(
+        name: &'static str,
+        cluster: &Arc<ClusterView>,
+        writer: &Arc<SocketWriter>,
+    ) -> Follower {
         Follower {
             refresh: Procedure::new(name),
             rpc: Rpc::new(cluster, writer),

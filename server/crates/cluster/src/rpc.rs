@@ -13,7 +13,7 @@ use futures::channel::oneshot;
 use futures::future::{BoxFuture, join_all};
 use hubbub_broker::{Remote, TurnContext};
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::{Mutex, RwLock};
@@ -94,11 +94,11 @@ pub struct Responses<R> {
 #[derive(Clone)]
 pub struct Rpc {
     cluster: Arc<ClusterView>,
-    writer: Arc<Writer>,
+    writer: Arc<SocketWriter>,
 }
 
 impl Rpc {
-    pub fn new(cluster: &Arc<ClusterView>, writer: &Arc<Writer>) -> Rpc {
+    pub fn new(cluster: &Arc<ClusterView>, writer: &Arc<SocketWriter>) -> Rpc {
         Rpc {
             cluster: cluster.clone(),
             writer: writer.clone(),
@@ -290,7 +290,7 @@ type StartHandler = dyn Fn(&str) -> Result<HandlerFuture> + Send + Sync;
 struct Handler {
     is_bulk: bool,
     /// Weak, because the writer's hub owns the handlers.
-    writer: Weak<Writer>,
+    writer: Weak<SocketWriter>,
     start: Box<StartHandler>,
 }
 
@@ -324,7 +324,7 @@ impl Handlers {
     }
 }
 
-async fn serve_bulk(peer: Arc<Peer>, id: u64, future: HandlerFuture, writer: Arc<Writer>) {
+async fn serve_bulk(peer: Arc<Peer>, id: u64, future: HandlerFuture, writer: Arc<SocketWriter>) {
     let mut time_used = peer.calls.bulk_permit.lock().await;
     while peer.is_congested() {
         rt::sleep(CONGESTION_BACKOFF).await;
@@ -340,7 +340,7 @@ async fn serve_bulk(peer: Arc<Peer>, id: u64, future: HandlerFuture, writer: Arc
     }
 }
 
-async fn serve(peer: Arc<Peer>, id: u64, future: HandlerFuture, writer: Arc<Writer>) {
+async fn serve(peer: Arc<Peer>, id: u64, future: HandlerFuture, writer: Arc<SocketWriter>) {
     let result = future.await;
     respond(&peer, id, result, &mut writer.turn());
 }

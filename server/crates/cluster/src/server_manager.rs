@@ -10,7 +10,7 @@ use crate::peer_port::{PeerPort, advertised_addr};
 use crate::{ClusterView, Member};
 use anyhow::Context;
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
 use hubbub_store::Store;
 use std::net::SocketAddr;
@@ -53,7 +53,7 @@ impl ServerManager {
         config: &ClusterConfig,
         peer_port: PeerPort,
         discovery: Discovery,
-        writer: &Arc<Writer>,
+        writer: &Arc<SocketWriter>,
     ) -> anyhow::Result<ServerManager> {
         let addr = peer_port.addr;
         let me = advertise(view, config, addr);

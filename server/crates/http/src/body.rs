@@ -4,8 +4,8 @@ use super::error::HttpError;
 use super::transport::SharedSocket;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hubbub_broker::quota::QuotaLease;
-use hubbub_net::connection_handler::lease_buffer;
+use hubbub_broker::quota::QuotaPermit;
+use hubbub_net::connection_handler::reserve_buffer;
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hyper::body::{Body as _, Incoming};
@@ -30,7 +30,7 @@ pub(super) struct RequestBody {
     /// Bytes received but not yet consumed.
     buffer: Bytes,
     /// The share of the client's memory quota that is reserved for `buffer`.
-    lease: QuotaLease,
+    permit: QuotaPermit,
     has_started_reading: bool,
     is_fully_received: bool,
     frames_read: usize,
@@ -44,7 +44,7 @@ impl RequestBody {
             incoming,
             socket: socket.clone(),
             buffer: Bytes::new(),
-            lease: QuotaLease::default(),
+            permit: QuotaPermit::default(),
             frames_read: 0,
         }
     }
@@ -112,8 +112,8 @@ impl RequestBody {
             if needed > buffer.capacity() {
                 let capacity = (2 * buffer.capacity()).min(length).max(needed);
                 // Release the old reservation first, so that the buffer is not charged twice.
-                self.lease = QuotaLease::default();
-                self.lease = lease_buffer(&self.socket.client, capacity)?;
+                self.permit = QuotaPermit::default();
+                self.permit = reserve_buffer(&self.socket.client, capacity)?;
                 buffer.reserve_exact(capacity - buffer.len());
             }
             buffer.extend_from_slice(&data);

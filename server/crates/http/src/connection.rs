@@ -8,7 +8,7 @@ use super::transport::{HttpActivity, SharedSocket, Transport};
 use futures::future::{BoxFuture, FutureExt};
 use hubbub_broker::{Client, Stream, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, TakeoverOutcome};
-use hubbub_net::writer::{WriteTarget, Writer};
+use hubbub_net::writer::{SocketWriter, WriteTarget};
 use hubbub_net::{rt, supervisor};
 use hubbub_shared::clock;
 use hyper::body::Incoming;
@@ -72,7 +72,7 @@ impl Protocol for HttpConnection {
 
     fn take_over(
         &mut self,
-        writer: &Arc<Writer>,
+        writer: &Arc<SocketWriter>,
         unread: &mut Vec<u8>,
     ) -> Option<BoxFuture<'static, TakeoverOutcome>> {
         self.is_finished = true;
@@ -177,7 +177,7 @@ struct HttpDriver {
     /// The result of `http`, held until the remaining responses have been sent.
     result: Option<hyper::Result<()>>,
     socket: Arc<SharedSocket>,
-    writer: Arc<Writer>,
+    writer: Arc<SocketWriter>,
     client: Arc<Client>,
     /// The completion of the most recently started response, set by [`HttpService`].
     next_completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,

@@ -53,7 +53,7 @@ impl HttpActivity {
 
     /// Estimates the memory of the connection's HTTP state and buffers, in bytes.
     pub(super) fn memory_size(&self) -> usize {
-        // Input is copied twice, and a longer body is streamed or has a lease of its own.
+        // Input is copied twice, and a longer body is streamed or has a permit of its own.
         let input = 3 * self.max_request_bytes.min(64 << 10);
         let output = if self.is_write_blocked {
             BLOCKED_BYTES

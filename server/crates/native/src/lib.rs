@@ -312,7 +312,7 @@ impl NativeSession {
             self.client.set_wants_ids(ids);
         }
         if let Some(ordered) = ordered {
-            self.caller.pipeline_receipt = ordered.then(Default::default);
+            self.caller.pipeline_status = ordered.then(Default::default);
         }
         self.echo = echo.unwrap_or(self.echo);
         self.heartbeat = heartbeat;
@@ -351,7 +351,7 @@ impl NativeSession {
         // later ones are rejected too. A publish with `resume` resets the fence.
         if command.values[RESUME].is_some() && command.flag("resume")? == Some(true) {
             self.flush_batch(batch, turn);
-            self.caller.pipeline_receipt = Some(Default::default());
+            self.caller.pipeline_status = Some(Default::default());
         }
 
         let name = match command.values[CHANNEL] {

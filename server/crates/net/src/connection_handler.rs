@@ -5,12 +5,12 @@
 //! and has a limited work budget. An idle connection holds no read buffer.
 
 use super::listener::Port;
-use super::writer::{PendingFlush, Writer};
+use super::writer::{PendingFlush, SocketWriter};
 use crate::logging::audit;
 use crate::{rt, supervisor};
 use futures::future::BoxFuture;
 use hubbub_broker::outbox::buffers::{MAX_PINNED_RATIO, ReceiveBuffer};
-use hubbub_broker::quota::{QuotaLease, memory};
+use hubbub_broker::quota::{QuotaPermit, memory};
 use hubbub_broker::{Client, CloseReason, Hub, Now, Stream, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -81,7 +81,7 @@ pub trait Protocol: Send + Sync {
     /// the bytes in `unread`.
     fn take_over(
         &mut self,
-        _writer: &Arc<Writer>,
+        _writer: &Arc<SocketWriter>,
         _unread: &mut Vec<u8>,
     ) -> Option<BoxFuture<'static, TakeoverOutcome>> {
         None
@@ -198,7 +198,7 @@ enum WakeReason {
 
 /// Serves one client: reads its stream and drives its [`Protocol`].
 struct ConnectionHandler {
-    writer: Arc<Writer>,
+    writer: Arc<SocketWriter>,
     client: Arc<Client>,
     protocol: Box<dyn Protocol>,
     /// The port that accepted the connection. `None` once the protocol has been detected.
@@ -236,7 +236,12 @@ fn internal_error() -> CloseReason {
 }
 
 /// Registers a client with the hub and spawns its [`ConnectionHandler`].
-pub fn start(writer: &Arc<Writer>, port: &Arc<Port>, stream: Box<dyn Stream>, addr: SocketAddr) {
+pub fn start(
+    writer: &Arc<SocketWriter>,
+    port: &Arc<Port>,
+    stream: Box<dyn Stream>,
+    addr: SocketAddr,
+) {
     let mut turn = TurnContext::new(Now::read());
     let client = writer.hub.open(addr, Some(stream), port.format, &mut turn);
     let Some(protocol) = supervisor::isolate(|| (port.default_protocol)(&client, &mut turn)) else {
@@ -426,9 +431,9 @@ impl ConnectionHandler {
     /// Charges the input buffer to the client's memory quota, closing the connection if the quota
     /// is exhausted.
     fn charge_input(&mut self, turn: &mut TurnContext) {
-        self.client.admission.lock().input = QuotaLease::default();
-        match lease_input(&self.client, self.unread.capacity()) {
-            Ok(lease) => self.client.admission.lock().input = lease,
+        self.client.admission.lock().input = QuotaPermit::default();
+        match reserve_input(&self.client, self.unread.capacity()) {
+            Ok(permit) => self.client.admission.lock().input = permit,
             Err(error) => self.reject_input(error, turn),
         }
     }
@@ -622,19 +627,19 @@ impl ConnectionHandler {
 
 /// Charges a buffer of `bytes` to the client's memory quota, unless it is no larger than one read.
 /// Fails with `too-many` if the quota is exhausted.
-pub fn lease_input(client: &Client, bytes: usize) -> Result<QuotaLease, ProtocolError> {
+pub fn reserve_input(client: &Client, bytes: usize) -> Result<QuotaPermit, ProtocolError> {
     if bytes <= UNCHARGED_INPUT {
-        return Ok(QuotaLease::default());
+        return Ok(QuotaPermit::default());
     }
-    client.lease_memory(bytes)
+    client.reserve_memory(bytes)
 }
 
-/// Like [`lease_input`], but also fails with `too-many` if the server is low on memory.
-pub fn lease_buffer(client: &Client, bytes: usize) -> Result<QuotaLease, ProtocolError> {
+/// Like [`reserve_input`], but also fails with `too-many` if the server is low on memory.
+pub fn reserve_buffer(client: &Client, bytes: usize) -> Result<QuotaPermit, ProtocolError> {
     if !memory::may_hold(bytes) {
         return Err(memory::exhausted_error());
     }
-    lease_input(client, bytes)
+    reserve_input(client, bytes)
 }
 
 /// Maps a read error to a close reason, or to `None` if the read can be retried. Logs failures of

@@ -1,7 +1,7 @@
 //! Keeps the [provisional connections](hubbub_broker::quota::ProvisionalConnections) within their share
 //! of the memory, and makes room for new clients.
 
-use super::writer::Writer;
+use super::writer::SocketWriter;
 use hubbub_broker::quota::{memory, network};
 use hubbub_broker::{Client, CloseReason};
 use hubbub_shared::clock;
@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 /// An upper bound of the memory of a connection without buffers, in bytes.
 const CONNECTION_BYTES: usize = 4 << 10;
 
-impl Writer {
+impl SocketWriter {
     /// Charges a connection's memory to its tenant. If that fails, registers the connection as
     /// provisional, and evicts provisional connections that exceed their share. Call this after
     /// each of its turns. `input_bytes` is the size of its incomplete input.

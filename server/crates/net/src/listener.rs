@@ -6,7 +6,7 @@ use super::proxy_protocol::ProxyProtocol;
 use super::request_line::{FirstLine, classify_first_line};
 use super::tcp::Tcp;
 use super::tls::TlsAcceptor;
-use super::writer::Writer;
+use super::writer::SocketWriter;
 use crate::rt::{self, Acceptor, Socket};
 use hubbub_broker::quota::memory;
 use hubbub_broker::{Client, Format, Hub, LogLimit, TurnContext};
@@ -116,7 +116,7 @@ impl Listener {
     }
 
     /// Accepts clients forever. Dropping the future closes the socket.
-    pub async fn run(mut self, port: Arc<Port>, writer: Arc<Writer>) {
+    pub async fn run(mut self, port: Arc<Port>, writer: Arc<SocketWriter>) {
         for attempt in 1_u64.. {
             // `accept` never yields while connections are pending, which would starve other tasks.
             if attempt % ACCEPTS_PER_YIELD == 0 {
@@ -141,7 +141,7 @@ impl Listener {
         socket: Socket,
         addr: SocketAddr,
         port: &Arc<Port>,
-        writer: &Arc<Writer>,
+        writer: &Arc<SocketWriter>,
     ) {
         let max_clients = writer.hub.limits.max_clients;
         let is_low_on_memory = memory::is_exhausted();
@@ -203,7 +203,7 @@ impl Listener {
         socket: Socket,
         proxy: SocketAddr,
         port: Arc<Port>,
-        writer: Arc<Writer>,
+        writer: Arc<SocketWriter>,
     ) {
         let guard = writer.sockets.register();
         let proxy_protocol = self.proxy_protocol.clone();
@@ -251,7 +251,7 @@ fn start(
     addr: SocketAddr,
     tls: Option<&Arc<TlsAcceptor>>,
     port: &Arc<Port>,
-    writer: &Arc<Writer>,
+    writer: &Arc<SocketWriter>,
 ) {
     let stream = match tls {
         None => Box::new(tcp),
@@ -262,7 +262,7 @@ fn start(
 
 /// Evicts provisional connections (usually those not yet logged in) until the server is below its
 /// client limit or there are no more to evict.
-async fn evict_if_full(writer: &Arc<Writer>) {
+async fn evict_if_full(writer: &Arc<SocketWriter>) {
     while writer.sockets.count() >= writer.hub.limits.max_clients as u64 {
         let Some(victim) = writer.hub.provisional.pop_victim() else {
             return;

@@ -56,7 +56,7 @@ const MAX_CYCLE_MS: i64 = 50;
 const LARGE_CHUNK_BYTES: usize = 128 << 10;
 
 /// Flushes the outboxes of a hub's clients and peers.
-pub struct Writer {
+pub struct SocketWriter {
     pub hub: Arc<Hub>,
     /// The number of open client sockets.
     pub sockets: Arc<SocketCounter>,
@@ -107,7 +107,7 @@ pub struct PendingFlush {
 /// Output that is queued in a turn is not written before the turn ends. A task must therefore await
 /// nothing but the methods of its turn.
 pub struct Turn<'a> {
-    writer: &'a Writer,
+    writer: &'a SocketWriter,
     /// `None` while the task waits between two turns.
     context: Option<TurnContext>,
 }
@@ -157,10 +157,10 @@ impl Drop for Turn<'_> {
     }
 }
 
-impl Writer {
+impl SocketWriter {
     /// Starts the writer's tasks.
-    pub fn start(hub: Arc<Hub>) -> Arc<Writer> {
-        let writer = Arc::new(Writer {
+    pub fn start(hub: Arc<Hub>) -> Arc<SocketWriter> {
+        let writer = Arc::new(SocketWriter {
             hub,
             sockets: Arc::default(),
             input_gate: InputGate::new(),
@@ -202,7 +202,7 @@ impl Writer {
         }
     }
 
-    /// Begins a turn for a long command. Like [`Writer::begin_turn`], it has a reduced budget under
+    /// Begins a turn for a long command. Like [`SocketWriter::begin_turn`], it has a reduced budget under
     /// overload.
     pub fn command_turn(&self) -> Turn<'_> {
         let mut context = self.begin_turn();
@@ -378,7 +378,7 @@ impl FlushQueue {
 
 impl PendingFlush {
     /// Waits until the output is flushed, which limits publishers to the writer's speed.
-    pub async fn wait(self, writer: &Writer) {
+    pub async fn wait(self, writer: &SocketWriter) {
         if let Some((is_bulk, cycle)) = self.cycle {
             poll_fn(|context| writer.queues[usize::from(is_bulk)].poll_flushed(cycle, context))
                 .await;
@@ -392,7 +392,7 @@ enum WriteStatus {
     Failed,
 }
 
-/// A client or peer (another server) whose outbox the [`Writer`] flushes.
+/// A client or peer (another server) whose outbox the [`SocketWriter`] flushes.
 pub trait WriteTarget: Clone + Send + 'static {
     fn outbox(&self) -> &Outbox;
     /// Returns the stream to write to, or `None` in tests.
@@ -402,7 +402,7 @@ pub trait WriteTarget: Clone + Send + 'static {
     /// Called when the outbox becomes empty.
     fn on_drained(&self) {}
     /// Called when the recipient has read nothing within the stall timeout.
-    fn on_stalled(&self, writer: &Arc<Writer>, timeout: Duration);
+    fn on_stalled(&self, writer: &Arc<SocketWriter>, timeout: Duration);
 }
 
 impl WriteTarget for Arc<Client> {
@@ -428,7 +428,7 @@ impl WriteTarget for Arc<Client> {
     }
 
     /// Closes the client as a slow consumer.
-    fn on_stalled(&self, writer: &Arc<Writer>, timeout: Duration) {
+    fn on_stalled(&self, writer: &Arc<SocketWriter>, timeout: Duration) {
         let error = ProtocolError::new(Code::SlowConsumer, stall_message(timeout));
         let mut turn = TurnContext::new(Now::read());
         writer.hub.close(self, CloseReason::Error(error), &mut turn);
@@ -450,7 +450,7 @@ impl WriteTarget for Arc<dyn Remote> {
     }
 
     /// Only logs the stall. The task that reads from the peer detects the closed connection.
-    fn on_stalled(&self, _: &Arc<Writer>, timeout: Duration) {
+    fn on_stalled(&self, _: &Arc<SocketWriter>, timeout: Duration) {
         let message = stall_message(timeout);
         log::warn!(server = &**self.name(); "closing link: {message}");
     }
@@ -460,7 +460,7 @@ fn stall_message(timeout: Duration) -> String {
     format!("no data was read for {} s", timeout.as_secs())
 }
 
-impl Writer {
+impl SocketWriter {
     /// Writes as much of an outbox as its stream accepts without blocking, and returns the number
     /// of bytes written.
     ///

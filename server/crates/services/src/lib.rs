@@ -144,7 +144,7 @@ impl Services {
         }
 
         let name: Arc<str> = name.into();
-        let memory_charge = client.lease_memory(SERVICE_BYTES)?;
+        let memory_charge = client.reserve_memory(SERVICE_BYTES)?;
         let mut dispatcher = self.dispatcher.lock();
         // If the client closes right after this check, `client_closed` waits for the lock and then
         // removes the new service.
@@ -298,7 +298,7 @@ impl Services {
             return Err(ProtocolError::new(Code::TooMany, message));
         }
 
-        let memory_charge = caller.lease_memory(charged_bytes as usize)?;
+        let memory_charge = caller.reserve_memory(charged_bytes as usize)?;
         let tenant = caller.tenant();
         let from = caller.name();
         let mut dispatcher = self.dispatcher.lock();

@@ -7,7 +7,7 @@
 use super::RemoteServer;
 use super::pool::JobHandle;
 use hubbub_broker::Client;
-use hubbub_broker::quota::QuotaLease;
+use hubbub_broker::quota::QuotaPermit;
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::limits::MAX_ORPHANED_REQUEST_BYTES;
@@ -48,7 +48,7 @@ pub(super) struct Pending {
     /// Bytes counted toward the caller's limit on pending requests.
     pub charged_bytes: u64,
     /// Reserves `charged_bytes` of the caller's memory quota until the request is dropped.
-    pub _memory_charge: QuotaLease,
+    pub _memory_charge: QuotaPermit,
     /// Identifies the caller for fair queuing in the pool.
     pub fairness_key: u64,
     /// The keys of all providers tried so far, ending with the current one.

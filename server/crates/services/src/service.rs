@@ -4,7 +4,7 @@ use super::dispatch::find_builtin;
 use super::remote::{Offer, RemoteServer};
 use hdrhistogram::Histogram;
 use hubbub_broker::Client;
-use hubbub_broker::quota::QuotaLease;
+use hubbub_broker::quota::QuotaPermit;
 use hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT;
 use hubbub_shared::protocol::reply::ServiceInfo;
 use indexmap::IndexMap;
@@ -32,7 +32,7 @@ pub(super) struct LocalProvider {
     /// The name under which the client knows the service, if it differs.
     pub alias: Option<Arc<str>>,
     /// The client's memory quota for this offer. Released on drop.
-    pub _memory_charge: QuotaLease,
+    pub _memory_charge: QuotaPermit,
 }
 
 impl Service {

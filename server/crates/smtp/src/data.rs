@@ -2,8 +2,8 @@
 
 use hubbub_app::Result;
 use hubbub_broker::Client;
-use hubbub_broker::quota::QuotaLease;
-use hubbub_net::connection_handler::lease_buffer;
+use hubbub_broker::quota::QuotaPermit;
+use hubbub_net::connection_handler::reserve_buffer;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_MAIL_BYTES;
 
@@ -13,7 +13,7 @@ const TERMINATOR: &[u8] = b".\r\n";
 #[derive(Default)]
 pub(crate) struct RawMail {
     pub bytes: Vec<u8>,
-    pub memory: QuotaLease,
+    pub memory: QuotaPermit,
 }
 
 /// The line ending, if any, that precedes the next byte.
@@ -105,8 +105,8 @@ impl RawMail {
         check_size(length)?;
         if length > self.bytes.capacity() {
             let capacity = MAX_MAIL_BYTES.min(length + length / 2);
-            self.memory = QuotaLease::default();
-            self.memory = lease_buffer(client, capacity)?;
+            self.memory = QuotaPermit::default();
+            self.memory = reserve_buffer(client, capacity)?;
             self.bytes.reserve_exact(capacity - self.bytes.len());
         }
         self.bytes.extend_from_slice(piece);

@@ -8,7 +8,7 @@ use crate::reply::is_temporary;
 use futures::channel::oneshot;
 use hubbub_app::attachments::UploadTarget;
 use hubbub_app::{BlockingTask, Caller, MAX_PING_BYTES, Messages, PingSignal, Result};
-use hubbub_broker::{Client, CommitCallback, CommitReceipt, Principal, TurnContext};
+use hubbub_broker::{Client, CommitCallback, CommitStatus, Principal, TurnContext};
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -224,10 +224,10 @@ impl Smtp {
         let published = self.run_turn(&caller, |turn| {
             // The permission may have been revoked while the files were stored.
             let grant = server.authorize_publish(&caller, channel, turn.now)?;
-            let receipt = CommitReceipt::with_callback(CommitSender(sender));
+            let commit_status = CommitStatus::with_callback(CommitSender(sender));
             let items = [message.item()];
             let messages = Messages {
-                receipt: Some(&receipt),
+                commit_status: Some(&commit_status),
                 ..Messages::new(&items)
             };
             server.publish(&caller, &grant, messages, turn)

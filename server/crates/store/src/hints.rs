@@ -23,7 +23,7 @@ pub enum Hint {
     /// The queue with this name has new or released jobs.
     NamedQueue(String),
     /// The account with this name has a new offline message.
-    Inbox(String),
+    Mailbox(String),
     /// A consumer group was created or deleted, or has a new owner.
     Groups,
     /// MQTT retained messages have changed.

@@ -6,8 +6,8 @@ use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::{ChatMessage, EntryKind, parse_timestamp, text_payload};
 use crate::full::text::mention;
-use crate::inbox::InboxItem;
 use crate::session::SentDirect;
+use crate::stream::StreamItem;
 use hubbub_client::conversation::{NotifyLevel, PageEvent};
 use hubbub_client::direct::is_direct_channel;
 use hubbub_client::notification::TYPED;
@@ -36,23 +36,23 @@ enum Urgency {
 }
 
 impl App {
-    /// Handles an item from the session's inbox.
-    pub(crate) fn handle_incoming(&mut self, incoming: InboxItem) {
+    /// Handles an item from the session's stream.
+    pub(crate) fn handle_incoming(&mut self, incoming: StreamItem) {
         match incoming {
-            InboxItem::Message(message) => self.handle_message(message),
-            InboxItem::Gap(gap) => self.handle_gap(&gap),
-            InboxItem::Event(event) => self.handle_event(event),
-            InboxItem::Change(change) => self.handle_change(change),
-            InboxItem::Replayed(serial, result) => self.handle_replayed(serial, result),
-            InboxItem::Request(request) => self.handle_request(&request),
-            InboxItem::Unsubscribed(pattern) => {
+            StreamItem::Message(message) => self.handle_message(message),
+            StreamItem::Gap(gap) => self.handle_gap(&gap),
+            StreamItem::Event(event) => self.handle_event(event),
+            StreamItem::Change(change) => self.handle_change(change),
+            StreamItem::Replayed(serial, result) => self.handle_replayed(serial, result),
+            StreamItem::Request(request) => self.handle_request(&request),
+            StreamItem::Unsubscribed(pattern) => {
                 let text = format!(
                     "unsubscribed from {pattern}: the hub rejected the subscription; use /join to \
                      retry"
                 );
                 self.report_error(&text);
             }
-            InboxItem::Closed => self.closed = true,
+            StreamItem::Closed => self.closed = true,
         }
     }
 

@@ -6,7 +6,7 @@ use super::draw;
 use crate::full::app::tests::{join, new_app, press, receive, receive_notification, type_text};
 use crate::full::app::{App, QueryResult};
 use crate::full::model::conversation::Participant;
-use crate::inbox::InboxItem;
+use crate::stream::StreamItem;
 use hubbub_client::{Event, Gap};
 use proptest::prelude::*;
 use ratatui::Terminal;
@@ -134,7 +134,7 @@ fn message_style_reflects_priority() {
 #[test]
 fn narrow_screen_hides_sidebars() {
     let mut app = sample_app();
-    app.handle_incoming(InboxItem::Event(Event::Disconnected {
+    app.handle_incoming(StreamItem::Event(Event::Disconnected {
         reason: "gone".into(),
     }));
     assert_eq!(
@@ -296,15 +296,15 @@ proptest! {
                     receive(&mut app, "ops", "eve", json!({ text.clone(): [text, 1, null] }))
                 }
                 Step::Disconnect => {
-                    app.handle_incoming(InboxItem::Event(Event::Disconnected { reason: "x".into() }))
+                    app.handle_incoming(StreamItem::Event(Event::Disconnected { reason: "x".into() }))
                 }
-                Step::Reconnect => app.handle_incoming(InboxItem::Event(Event::Reconnected {
+                Step::Reconnect => app.handle_incoming(StreamItem::Event(Event::Reconnected {
                     name: "bob".into(),
                     server: "beta".into(),
                     addr: "b:1".into(),
                     previous_server: "alpha".into(),
                 })),
-                Step::Gap(missed) => app.handle_incoming(InboxItem::Gap(Gap {
+                Step::Gap(missed) => app.handle_incoming(StreamItem::Gap(Gap {
                     channel: "ops".into(), origin: "a-1".into(), missed,
                 })),
                 Step::Resize(columns, rows) => size = (columns, rows),

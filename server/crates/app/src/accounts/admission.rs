@@ -1,14 +1,14 @@
 //! Admission control: assigns each connection to a tenant and charges it to that tenant's quota.
 //!
 //! A tenant is an account, or the address of an anonymous client. The connection holds its share of
-//! the quota as a `QuotaLease`, which returns the share when it is dropped.
+//! the quota as a `QuotaPermit`, which returns the share when it is dropped.
 //!
 //! A connection's account is unknown until it logs in, so an anonymous connection is never rejected
 //! outright. If it has no permissions, or its address is over quota, it may log in, but is closed
 //! after a timeout. Until then, it is [provisional](hubbub_broker::quota::ProvisionalConnections).
 
 use crate::context::{Caller, Result, Server};
-use hubbub_broker::quota::{self, QuotaLease, Resource, Tenant, Tier, network};
+use hubbub_broker::quota::{self, QuotaPermit, Resource, Tenant, Tier, network};
 use hubbub_broker::{Admission, Client, CloseReason, Login, Principal, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -52,11 +52,11 @@ impl Server {
             .quota
             .as_ref()
             .is_some_and(|old| old.tenant.id == quota.tenant.id);
-        let reuse_or_acquire = |current: &Option<QuotaLease>, resource| match current {
-            Some(lease) if is_same_tenant => Ok(lease.clone()),
+        let reuse_or_acquire = |current: &Option<QuotaPermit>, resource| match current {
+            Some(permit) if is_same_tenant => Ok(permit.clone()),
             _ => quota.acquire(resource, 1),
         };
-        let leases =
+        let permits =
             reuse_or_acquire(&admission.connection, Resource::Connections).and_then(|connection| {
                 let needs_socket = has_permissions || admission.is_public;
                 let socket = needs_socket
@@ -64,16 +64,16 @@ impl Server {
                     .transpose()?;
                 Ok((Some(connection), socket))
             });
-        if leases.is_err() && login.is_some() {
-            return leases.map(drop);
+        if permits.is_err() && login.is_some() {
+            return permits.map(drop);
         }
 
         client
             .is_over_quota
-            .store(leases.is_err(), Ordering::Relaxed);
+            .store(permits.is_err(), Ordering::Relaxed);
         let was_waiting = admission.socket.is_none() && !admission.is_parked && is_same_tenant;
-        (admission.connection, admission.socket) = leases.clone().unwrap_or_default();
-        admission.http_lease.take_if(|_| !is_same_tenant);
+        (admission.connection, admission.socket) = permits.clone().unwrap_or_default();
+        admission.http_permit.take_if(|_| !is_same_tenant);
         if login.is_some() || admission.is_public {
             client.has_request.store(true, Ordering::Relaxed);
         }
@@ -81,7 +81,7 @@ impl Server {
             admission.provisional = Some(self.hub.provisional.register(client, network(addr), now));
         }
         (admission.quota, admission.is_parked) = (Some(quota), false);
-        leases.map(drop)
+        permits.map(drop)
     }
 
     /// Recomputes a connection's tenant after its login or the ACLs have changed.

@@ -272,7 +272,7 @@ impl Server {
             self.assign_name(client, default_name(&principal), turn);
         }
         self.reauthorize(client, turn);
-        self.chat.inboxes.deliver_to(client);
+        self.chat.mailboxes.deliver_to(client);
         Ok(())
     }
 }

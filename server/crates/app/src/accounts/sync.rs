@@ -8,7 +8,7 @@ use hubbub_broker::quota::Tenant;
 use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::{Follower, RefreshTrigger, SYNC_TIMEOUT};
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::Store;
@@ -61,7 +61,11 @@ struct SecretUses {
 impl AclSync {
     /// Creates a synchronizer for the ACL cache of `cluster`. Updates begin with
     /// [`AclSync::start`].
-    pub fn new(cluster: Arc<ClusterView>, store: Arc<Store>, writer: &Arc<Writer>) -> AclSync {
+    pub fn new(
+        cluster: Arc<ClusterView>,
+        store: Arc<Store>,
+        writer: &Arc<SocketWriter>,
+    ) -> AclSync {
         AclSync {
             follower: Follower::new("acl", &cluster, writer),
             store,
@@ -140,7 +144,7 @@ impl AclSync {
     /// immediately, and all others at the next database poll.
     ///
     /// Must be called before the first peer connects.
-    pub fn start(self: &Arc<Self>, writer: &Arc<Writer>) {
+    pub fn start(self: &Arc<Self>, writer: &Arc<SocketWriter>) {
         rt::spawn(self.clone().keep_gate_open(writer.clone()));
         self.follower.start(self, AclSync::handle_refresh);
     }
@@ -236,7 +240,7 @@ impl AclSync {
 
     /// Renews the input gate periodically. If it has closed, this server may have missed a change,
     /// and first catches up. If the database does not respond in time, the cached ACLs apply.
-    async fn keep_gate_open(self: Arc<Self>, writer: Arc<Writer>) {
+    async fn keep_gate_open(self: Arc<Self>, writer: Arc<SocketWriter>) {
         loop {
             let mut now = clock::wall();
             if writer.input_gate.is_closed(now) {

@@ -15,7 +15,7 @@ use crate::context::{
 use crate::paging::alerts::commands::resolve_all;
 use crate::paging::{alerts, monitors};
 use futures::TryFutureExt;
-use hubbub_broker::quota::{QuotaLease, Resource, Tenant, exceeded, memory};
+use hubbub_broker::quota::{QuotaPermit, Resource, Tenant, exceeded, memory};
 use hubbub_broker::{Now, retention};
 use hubbub_shared::names::{HUB_SENDER, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
@@ -314,7 +314,7 @@ impl Server {
 
     /// Reserves memory and quota for one more permanent channel. Dropping the returned guard
     /// releases the quota.
-    fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<QuotaLease> {
+    fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<QuotaPermit> {
         if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
             let message = format!(
                 "the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels"
@@ -340,7 +340,7 @@ struct UpdatePlan {
     /// The quota reserved for the channel, or the error from reserving it. The quota is held until
     /// the metadata cache has charged the channel to its tenant. The error is ignored if the
     /// channel is already permanent.
-    reservation: Result<QuotaLease>,
+    reservation: Result<QuotaPermit>,
     permanent_count: usize,
     /// The number of messages that this server knows of, if the channel is in its memory.
     cached_messages: Option<u64>,

@@ -6,7 +6,7 @@ use hubbub_broker::{Hub, Now};
 use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::Follower;
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::Store;
 use hubbub_store::feed::FeedCursor;
@@ -52,7 +52,7 @@ impl ChannelSync {
     pub fn new(
         cluster: &Arc<ClusterView>,
         store: Arc<Store>,
-        writer: &Arc<Writer>,
+        writer: &Arc<SocketWriter>,
         conversations: Arc<Conversations>,
         quotas: Arc<Quotas>,
     ) -> ChannelSync {
@@ -246,7 +246,7 @@ impl ChannelSync {
             is_permanent: metadata.is_permanent,
             topic: metadata.topic,
             retention: metadata.retention,
-            lease: self.quotas.record_shared(tenant, Resource::Channels, &name),
+            permit: self.quotas.record_shared(tenant, Resource::Channels, &name),
         };
         let becomes_durable =
             metadata.retention.is_some() && !is_first_load && !self.is_durable(&name);

@@ -2,7 +2,7 @@
 //!
 //! A message between two accounts is first committed to the channel of their conversation. Every
 //! message then goes to the recipient's connections as a `direct` event, or to the recipient's
-//! inbox if none of them accepts it.
+//! mailbox if none of them accepts it.
 
 use super::offline;
 use crate::clients::{UserConnections, not_connected_here, resolve_name, successes};
@@ -214,7 +214,7 @@ fn is_offline(server: &Server, direct: &OutgoingDirect) -> bool {
         && has_no_connection(direct.account())
 }
 
-/// Sends a message to the recipient's routes, and to the recipient's connections or inbox.
+/// Sends a message to the recipient's routes, and to the recipient's connections or mailbox.
 async fn send(call: &OwnedCall, direct: &OutgoingDirect) -> Result<Reply> {
     let server = &call.server;
     let routed = routed_copy(call, direct);
@@ -317,7 +317,7 @@ async fn send_to_connections(
     let remote = server
         .rpc
         .gather(&DELIVER, &message, user.remote, server.cluster.peer_timeout);
-    // A message to an account may yet go to its inbox, where later ones must not overtake it.
+    // A message to an account may yet go to its mailbox, where later ones must not overtake it.
     let remote = if server.access.is_account(&user.name) {
         remote.await
     } else {

@@ -1,4 +1,4 @@
-//! Delivers offline direct messages from an account's inbox to one of its connections.
+//! Delivers offline direct messages from an account's mailbox to one of its connections.
 //!
 //! The protocol does not acknowledge direct messages, so delivery is inferred from TCP: a client
 //! that closes its socket with unread data resets the connection. After a message has been written,
@@ -11,7 +11,7 @@ use event_listener::Event;
 use futures::future::{Either, select};
 use hubbub_broker::{AccountId, Client, Hub, Timestamp, TurnContext};
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::DirectRef;
 use hubbub_shared::names::fold_case;
@@ -44,7 +44,7 @@ const MAX_CLAIM: usize = 100;
 
 /// Tracks the logged-in connections that may still have offline messages to receive.
 #[derive(Default)]
-pub(crate) struct Inboxes {
+pub(crate) struct Mailboxes {
     /// The connections of each account, in login order. An account has an entry while its delivery
     /// task is running or about to start.
     readers: Mutex<HashMap<AccountId, Readers>>,
@@ -56,12 +56,12 @@ pub(crate) struct Inboxes {
 #[derive(Default)]
 struct Readers {
     clients: Vec<Weak<Client>>,
-    /// Whether the inbox must be read again, because a client has logged in or a message has been
+    /// Whether the mailbox must be read again, because a client has logged in or a message has been
     /// stored since the last read began.
     is_stale: bool,
 }
 
-impl Inboxes {
+impl Mailboxes {
     /// Schedules delivery of offline messages to `client`, if it is logged in to an account and
     /// accepts direct messages.
     pub(crate) fn deliver_to(&self, client: &Arc<Client>) {
@@ -88,8 +88,10 @@ impl Inboxes {
     }
 
     /// Starts a delivery task for each account that needs one. Never returns.
-    pub(crate) async fn run(self: Arc<Self>, store: Arc<Store>, writer: Arc<Writer>) {
-        let hints = store.hints.subscribe(|hint| matches!(hint, Hint::Inbox(_)));
+    pub(crate) async fn run(self: Arc<Self>, store: Arc<Store>, writer: Arc<SocketWriter>) {
+        let hints = store
+            .hints
+            .subscribe(|hint| matches!(hint, Hint::Mailbox(_)));
         loop {
             let account_added = self.account_added.listen();
             for account in std::mem::take(&mut *self.new_accounts.lock()) {
@@ -97,11 +99,11 @@ impl Inboxes {
                 rt::spawn(this.deliver_all(account, store.clone(), writer.clone()));
             }
 
-            // An inbox hint is a notification that a message was stored. Its recipient may have
+            // A mailbox hint is a notification that a message was stored. Its recipient may have
             // logged in during the commit, too early to find the message.
             if let Either::Left((hints, _)) = select(pin!(hints.next()), account_added).await {
                 for hint in hints {
-                    let Hint::Inbox(name) = hint else {
+                    let Hint::Mailbox(name) = hint else {
                         continue;
                     };
                     let clients = writer.hub.clients.find(&name);
@@ -113,12 +115,12 @@ impl Inboxes {
         }
     }
 
-    /// Delivers messages until the inbox is empty or the account has no local connection.
+    /// Delivers messages until the mailbox is empty or the account has no local connection.
     async fn deliver_all(
         self: Arc<Self>,
         account: AccountId,
         store: Arc<Store>,
-        writer: Arc<Writer>,
+        writer: Arc<SocketWriter>,
     ) {
         let mut is_empty = false;
         while let Some(client) = self.next_reader(&account, is_empty) {
@@ -140,7 +142,7 @@ impl Inboxes {
     }
 
     /// Returns the account's newest connection that can receive messages. If there is none, or the
-    /// inbox is empty, unregisters the account and returns `None`.
+    /// mailbox is empty, unregisters the account and returns `None`.
     fn next_reader(&self, account: &AccountId, is_empty: bool) -> Option<Arc<Client>> {
         let clients = {
             let mut accounts = self.readers.lock();
@@ -188,7 +190,7 @@ async fn claim(
 /// Writes messages to a client and spawns a task to confirm their delivery.
 async fn send(
     store: &Arc<Store>,
-    writer: &Writer,
+    writer: &SocketWriter,
     account: &AccountId,
     client: Arc<Client>,
     jobs: Vec<Job>,
@@ -204,7 +206,7 @@ async fn send(
     if is_queued && wait_until_written(store, &client, &leases).await {
         rt::spawn(confirm(store.clone(), client, leases));
     } else {
-        // If the release fails, the messages return to the inbox when their leases expire.
+        // If the release fails, the messages return to the mailbox when their leases expire.
         let release = store.transact_without_fsync(move |sql| queue::release(sql, &leases));
         let _ = release.await;
     }
@@ -255,7 +257,7 @@ async fn wait_until_written(store: &Store, client: &Client, leases: &[Lease]) ->
     !client.outbox.has_discarded()
 }
 
-/// Deletes written messages, or returns them to the inbox if the connection is reset.
+/// Deletes written messages, or returns them to the mailbox if the connection is reset.
 async fn confirm(store: Arc<Store>, client: Arc<Client>, leases: Vec<Lease>) {
     let written_at = clock::now();
     let is_reset = loop {

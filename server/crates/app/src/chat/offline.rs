@@ -1,7 +1,7 @@
-//! Stores direct messages for offline accounts. [`super::mailbox::Inboxes`] delivers them at the
+//! Stores direct messages for offline accounts. [`super::mailbox::Mailboxes`] delivers them at the
 //! next login.
 
-use super::db::mailboxes::{self, InboxUsage, OfflineEnvelope};
+use super::db::mailboxes::{self, MailboxUsage, OfflineEnvelope};
 use super::direct::{OutgoingDirect, with_attachment_url};
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::delivery::job::message_job_key;
@@ -33,11 +33,11 @@ const MAX_MESSAGES: usize = 25_000;
 /// The stored payloads may total at most `--max-memory` divided by this value.
 const MEMORY_DIVISOR: usize = 16;
 
-/// Commits a message to the inbox of its recipient, and returns the reply. `routed` is its copy for
+/// Commits a message to the mailbox of its recipient, and returns the reply. `routed` is its copy for
 /// the account's routes, which is committed with it.
 ///
-/// If the message is stored in a conversation, the inbox holds only a copy for clients that do not
-/// read conversations. If that copy exceeds a quota, the command still succeeds, and the inbox gets
+/// If the message is stored in a conversation, the mailbox holds only a copy for clients that do not
+/// read conversations. If that copy exceeds a quota, the command still succeeds, and the mailbox gets
 /// one note that points to the conversation's history.
 pub(crate) async fn store(
     call: &OwnedCall,
@@ -116,12 +116,12 @@ pub(crate) async fn store(
         hub.record_direct_key(key, clock::now());
     }
     // The recipient may have logged in to any server meanwhile.
-    let hint = Hint::Inbox(fold_case(to).into());
+    let hint = Hint::Mailbox(fold_case(to).into());
     server.store.hints.broadcast(hint);
     Ok(reply)
 }
 
-/// Returns the payload for the inbox, or `None` if the message has been deleted. The conversation
+/// Returns the payload for the mailbox, or `None` if the message has been deleted. The conversation
 /// takes precedence over the command, which may be a retry or may have been overtaken by an edit.
 fn current_payload(
     sql: &mut dyn Sql,
@@ -138,7 +138,7 @@ fn current_payload(
     Ok(Some(direct.payload.clone()))
 }
 
-/// Returns the key and the message of the note that an inbox gets when it is over quota.
+/// Returns the key and the message of the note that a mailbox gets when it is over quota.
 fn overflow_note(copy: &OfflineEnvelope) -> (String, (OfflineEnvelope, ItemBuf<'static>)) {
     let channel = copy.stored.as_ref().map_or("", |stored| &stored.channel);
     let text = format!("(I have sent more than your inbox holds; see: history {channel})");
@@ -146,7 +146,7 @@ fn overflow_note(copy: &OfflineEnvelope) -> (String, (OfflineEnvelope, ItemBuf<'
     (format!("overflow/{channel}"), (copy.clone(), note))
 }
 
-fn is_within_quota(usage: InboxUsage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
+fn is_within_quota(usage: MailboxUsage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
     bytes <= MAX_BYTES
         && usage.conversation_messages < MAX_PER_CONVERSATION
         && usage.recipient_messages < MAX_PER_RECIPIENT

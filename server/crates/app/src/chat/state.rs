@@ -1,6 +1,6 @@
 //! The state that a server holds for chat.
 
-use super::mailbox::Inboxes;
+use super::mailbox::Mailboxes;
 use super::sync::Conversations;
 use hubbub_broker::quota::WindowQuota;
 use hubbub_shared::duration::DAY;
@@ -12,7 +12,7 @@ pub(crate) struct ChatState {
     /// Flushes unsaved messages on request, and applies edits and deletions.
     pub conversations: Arc<Conversations>,
     /// Delivers offline direct messages.
-    pub inboxes: Arc<Inboxes>,
+    pub mailboxes: Arc<Mailboxes>,
     /// Limits the bytes of direct messages that each non-admin account stores per day.
     pub direct_quota: WindowQuota,
     /// Limits the daily changes that each account makes to its profile, password and private channels.
@@ -23,7 +23,7 @@ impl ChatState {
     pub(crate) fn new(conversations: Arc<Conversations>) -> ChatState {
         ChatState {
             conversations,
-            inboxes: Arc::default(),
+            mailboxes: Arc::default(),
             direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, DAY),
             people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, DAY),
         }

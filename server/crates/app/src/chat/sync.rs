@@ -13,7 +13,7 @@ use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::Follower;
 use hubbub_cluster::rpc::{Procedure, Rpc};
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -46,7 +46,7 @@ const FLUSH: Procedure<Vec<String>, bool> = Procedure::new("flush");
 /// server.
 pub struct Conversations {
     store: Arc<Store>,
-    writer: Arc<Writer>,
+    writer: Arc<SocketWriter>,
     cluster: Arc<ClusterView>,
     /// The version of the last amendment that was applied. Locked while amendments are applied.
     version: Mutex<i64>,
@@ -55,7 +55,11 @@ pub struct Conversations {
 }
 
 impl Conversations {
-    pub fn new(cluster: Arc<ClusterView>, store: Arc<Store>, writer: Arc<Writer>) -> Conversations {
+    pub fn new(
+        cluster: Arc<ClusterView>,
+        store: Arc<Store>,
+        writer: Arc<SocketWriter>,
+    ) -> Conversations {
         Conversations {
             rpc: Rpc::new(&cluster, &writer),
             amendments: Follower::new("amendments", &cluster, &writer),

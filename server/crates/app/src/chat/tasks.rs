@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub(crate) async fn start(server: &Arc<Server>) -> Result<()> {
     server.serve_procedure(&direct::DELIVER, direct::deliver_forwarded);
     server.chat.conversations.start().await?;
-    let inboxes = server.chat.inboxes.clone();
-    rt::spawn(inboxes.run(server.store.clone(), server.writer.clone()));
+    let mailboxes = server.chat.mailboxes.clone();
+    rt::spawn(mailboxes.run(server.store.clone(), server.writer.clone()));
     Ok(())
 }

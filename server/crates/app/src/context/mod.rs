@@ -27,7 +27,7 @@ use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
 use hubbub_broker::outbox::format;
 use hubbub_broker::quota::{Quotas, RateLimiter};
 use hubbub_broker::{
-    ChannelPolicy, Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, Timestamp,
+    ChannelPolicy, Client, CloseReason, CommitStatus, Hub, Login, Now, Principal, Timestamp,
     TurnContext, random_name,
 };
 use hubbub_cluster::rpc::{Procedure, Rpc};
@@ -35,7 +35,7 @@ use hubbub_cluster::{ClusterView, LocalServer};
 use hubbub_net::files::data_dir::Marker;
 use hubbub_net::logging::audit::Actor;
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_services::{Authorizer, Services};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
@@ -100,7 +100,7 @@ pub struct Server {
     /// Clients, channels and subscriptions.
     pub hub: Arc<Hub>,
     /// Sends the queued output of clients and peers.
-    pub writer: Arc<Writer>,
+    pub writer: Arc<SocketWriter>,
     /// Registered services and pending requests.
     pub services: Arc<Services>,
     /// Cluster membership and the connections to other servers.
@@ -175,7 +175,7 @@ impl Server {
             setup_key = crate::accounts::setup_key::load(&mut *database);
         }
 
-        let writer = Writer::start(hub.clone());
+        let writer = SocketWriter::start(hub.clone());
         let store = Arc::new(Store::start(
             database,
             config.marker,
@@ -382,8 +382,8 @@ pub struct Caller {
     /// The rate limiter that the caller's messages are charged to, if any.
     pub rate: Option<Arc<RateLimiter>>,
     /// Set if the client has asked for its durable publishes to stay in order. Once a commit fails,
-    /// this receipt records the failure, and the publishes queued behind that commit fail too.
-    pub pipeline_receipt: Option<CommitReceipt>,
+    /// this commit status records the failure, and the publishes queued behind that commit fail too.
+    pub pipeline_status: Option<CommitStatus>,
     /// The number of routes that the current HTTP request has passed through, if a route sent it.
     pub hops: Option<u8>,
     /// Whether the caller is sending a UnifiedPush message, for which
@@ -401,7 +401,7 @@ impl Caller {
             login: client.login(),
             rate: client.rate_limiter(),
             client: Some(client),
-            pipeline_receipt: None,
+            pipeline_status: None,
             hops: None,
             is_pushing: false,
             skips_monitor: false,
@@ -432,7 +432,7 @@ impl Caller {
             login: Some(login),
             client: None,
             rate: None,
-            pipeline_receipt: None,
+            pipeline_status: None,
             hops: None,
             is_pushing: false,
             skips_monitor: false,

@@ -16,10 +16,10 @@ use super::{Call, Caller, Outcome, Result, Server};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
 use hubbub_auth::Visibility;
-use hubbub_broker::quota::{QuotaLease, Tenant, memory};
+use hubbub_broker::quota::{QuotaPermit, Tenant, memory};
 use hubbub_broker::{Client, Concurrency, Login, PendingCommand, TurnContext};
 use hubbub_cluster::rpc::{Procedure, Responses, Targets};
-use hubbub_net::connection_handler::lease_input;
+use hubbub_net::connection_handler::reserve_input;
 use hubbub_net::{rt, supervisor};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
@@ -61,7 +61,7 @@ pub struct OwnedCall {
     /// Set from the command's first wait until its reply.
     pending: Mutex<Option<PendingCommand>>,
     read_ticket: Mutex<Option<ReadTicket>>,
-    _memory: QuotaLease,
+    _memory: QuotaPermit,
 }
 
 impl Call<'_> {
@@ -113,7 +113,7 @@ impl RunningCommands {
 
 /// Starting and ending.
 impl OwnedCall {
-    /// Fails like [`lease_input`], because the arguments are charged like any other input.
+    /// Fails like [`reserve_input`], because the arguments are charged like any other input.
     fn new(call: &Call<'_>) -> Result<Arc<OwnedCall>> {
         let client = call.caller.client()?;
         let arguments = call.command.values.map(|value| match value? {
@@ -132,7 +132,7 @@ impl OwnedCall {
             is_cancelable: AtomicBool::new(false),
             pending: Mutex::default(),
             read_ticket: Mutex::default(),
-            _memory: lease_input(client, bytes)?,
+            _memory: reserve_input(client, bytes)?,
         }))
     }
 

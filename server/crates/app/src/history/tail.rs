@@ -8,7 +8,7 @@
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{CloseReason, Hub, MessageBatch, Timestamp, TurnContext};
 use hubbub_net::rt;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -31,7 +31,7 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Reads and delivers committed messages whenever this server is behind, and periodically in case
 /// it missed the latest commit.
-pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
+pub async fn follow_commits(store: Arc<Store>, writer: Arc<SocketWriter>) {
     let tail = &writer.hub.channels.tail;
     loop {
         let behind = poll_fn(|context| tail.poll_behind(context));
@@ -91,7 +91,7 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
 /// Delivers the messages in `page`, which follow position `previous`. `last_position` is the newest
 /// position in the database.
 async fn deliver_page(
-    writer: &Writer,
+    writer: &SocketWriter,
     mut previous: Position,
     last_position: Position,
     page: &Page,

@@ -13,7 +13,7 @@ use crate::context::{Caller, Result, Server};
 use crate::mqtt::db::sessions::{Fence, Mutation};
 use crate::publish::{Messages, PublishGrant};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
-use hubbub_broker::{Client, CommitReceipt, Item, PublishOutcome, TurnContext};
+use hubbub_broker::{Client, CommitStatus, Item, PublishOutcome, TurnContext};
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::ClientName;
@@ -89,12 +89,12 @@ impl<'b> PublishBatch<'b> {
     }
 
     /// Publishes the batch. Returns `None` if a commit is pending, in which case any failure is
-    /// recorded in `receipt`.
+    /// recorded in `commit_status`.
     #[inline]
     pub fn publish(
         &mut self,
         echo: bool,
-        receipt: Option<&CommitReceipt>,
+        commit_status: Option<&CommitStatus>,
         caller: &Caller,
         server: &Server,
         turn: &mut TurnContext,
@@ -121,7 +121,7 @@ impl<'b> PublishBatch<'b> {
         let messages = Messages {
             echo,
             receive_buffer,
-            receipt,
+            commit_status,
             session: session.as_ref(),
             ..Messages::new(items)
         };

@@ -97,12 +97,12 @@ fn spawn_consumer<F>(
             let messages = handle(server.clone(), timers).await.unwrap_or_default();
 
             let mut turn = server.writer.turn();
-            let mut receipts = Vec::new();
+            let mut publishes = Vec::new();
             for message in messages {
-                receipts.extend(server.publish_hub_message(message, &mut turn));
+                publishes.extend(server.publish_hub_message(message, &mut turn));
             }
             turn.finish().await;
-            join_all(receipts).await;
+            join_all(publishes).await;
         }
     });
 }

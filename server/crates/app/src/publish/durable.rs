@@ -13,7 +13,7 @@ use hubbub_broker::channel::tail::LocalPublisher;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::groups::GroupId;
 use hubbub_broker::{
-    AcceptedBatch, CloseReason, CommitInfo, CommitReceipt, DeliveryScope, Hub, PendingCommand,
+    AcceptedBatch, CloseReason, CommitInfo, CommitStatus, DeliveryScope, Hub, PendingCommand,
     PublishOutcome, Publisher, TurnContext,
 };
 use hubbub_shared::clock;
@@ -44,9 +44,9 @@ pub(crate) struct DurableBatch {
     /// Changes to the publisher's MQTT session, applied in the same transaction. The batch is
     /// rejected if another connection has taken over the session.
     pub(super) session: Option<(Fence, Vec<Mutation>)>,
-    /// Makes the batch fail if an earlier batch with the same receipt has failed, so that a
+    /// Makes the batch fail if an earlier batch with the same status has failed, so that a
     /// publisher's messages are never committed out of order.
-    pub(super) pipeline_receipt: Option<CommitReceipt>,
+    pub(super) pipeline_status: Option<CommitStatus>,
 }
 
 /// A [`Partition`] after it has been written.
@@ -71,7 +71,7 @@ impl DurableBatch {
             segments: Vec::new(),
             groups: Vec::new(),
             session: None,
-            pipeline_receipt: None,
+            pipeline_status: None,
         }
     }
 
@@ -107,7 +107,10 @@ impl DurableBatch {
             let publisher = Publisher {
                 name: self.from.as_str(),
                 client: batch.client(),
-                receipt: batch.pending.as_ref().and_then(PendingCommand::receipt),
+                commit_status: batch
+                    .pending
+                    .as_ref()
+                    .and_then(PendingCommand::commit_status),
                 echo: batch.echo,
                 receive_buffer: None,
                 idempotency_keys: &keys,
@@ -153,8 +156,8 @@ impl WriteOp for DurableBatch {
         self.effects.is_paging()
     }
 
-    fn pipeline_receipt(&self) -> Option<&CommitReceipt> {
-        self.pipeline_receipt.as_ref()
+    fn pipeline_status(&self) -> Option<&CommitStatus> {
+        self.pipeline_status.as_ref()
     }
 
     fn write_intents(&self) -> Vec<WriteIntent> {
@@ -297,7 +300,7 @@ impl WriteOp for DurableBatch {
                 first_id: segment.published.first_id,
                 items: &items[segment.messages.clone()],
                 publisher: self.batch.client(),
-                receipt: None,
+                commit_status: None,
             });
         }
     }

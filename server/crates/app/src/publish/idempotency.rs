@@ -73,7 +73,7 @@ impl KeyedBatch<'_> {
         server.authorize(caller, Permission::Write, &channel.name)?;
         let publisher = Publisher {
             client: caller.client.as_ref(),
-            receipt: messages.receipt,
+            commit_status: messages.commit_status,
             idempotency_keys: messages.keys,
             ..Publisher::named(caller.name.as_str(), DeliveryScope::Cluster)
         };

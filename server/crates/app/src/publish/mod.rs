@@ -28,7 +28,7 @@ use hubbub_auth::records::Account;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
 use hubbub_broker::{
-    Channel, CommitReceipt, DeliveryScope, Hub, Item, Now, PublishOutcome, Publisher, TurnContext,
+    Channel, CommitStatus, DeliveryScope, Hub, Item, Now, PublishOutcome, Publisher, TurnContext,
     check_size,
 };
 use hubbub_shared::encoding::Payload;
@@ -91,7 +91,7 @@ pub struct Messages<'a> {
     /// in place instead of being copied.
     pub receive_buffer: Option<&'a ReceiveBuffer>,
     /// Records the failure of any commit that the messages depend on.
-    pub receipt: Option<&'a CommitReceipt>,
+    pub commit_status: Option<&'a CommitStatus>,
     /// Changes to the publisher's MQTT session, to be committed with the messages. Applied only on
     /// a durable channel.
     pub session: Option<&'a (Fence, Vec<Mutation>)>,
@@ -107,7 +107,7 @@ impl<'a> Messages<'a> {
             acks: Acks::ById(&[]),
             echo: true,
             receive_buffer: None,
-            receipt: None,
+            commit_status: None,
             session: None,
             delivery_scope: DeliveryScope::Cluster,
         }
@@ -310,7 +310,7 @@ impl Server {
         let publisher = Publisher {
             name: caller.name.as_str(),
             client,
-            receipt: messages.receipt,
+            commit_status: messages.commit_status,
             echo: messages.echo,
             // Without it, messages can be encoded directly into the outboxes.
             receive_buffer: (messages.receive_buffer)
@@ -375,10 +375,10 @@ impl Server {
             });
         let mut batch = DurableBatch::new(batch, caller.name.clone(), effects);
         batch.session = session.cloned();
-        // After a failed commit, the pipeline receipt makes all publishes fail until the client
+        // After a failed commit, the pipeline status makes all publishes fail until the client
         // retries. Clients retry only publishes with idempotency keys, so it applies only to those.
         if has_keys {
-            batch.pipeline_receipt = caller.pipeline_receipt.clone();
+            batch.pipeline_status = caller.pipeline_status.clone();
         }
         submit(batch, self)
     }

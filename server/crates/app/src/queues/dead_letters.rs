@@ -1,7 +1,7 @@
 //! Dead letters: consumer group jobs that have exhausted their delivery attempts.
 //!
 //! A failed job is handled in two transactions. The first charges it to the dead-letter quotas and
-//! moves it to a staging queue. The second, on any server, publishes it to `$dead.GROUP` and
+//! moves it to a queue of dead letters. The second, on any server, publishes it to `$dead.GROUP` and
 //! deletes it from that queue. A crash can therefore neither lose nor duplicate a dead letter.
 
 use super::db;
@@ -26,9 +26,9 @@ pub(crate) struct DeadLetterQuotas {
     quotas: Vec<(String, u64)>,
 }
 
-/// The result of [`DeadLetterQuotas::stage`].
+/// The result of [`DeadLetterQuotas::enqueue`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StageOutcome {
+pub(crate) enum DeadLetterOutcome {
     /// The job is queued for publishing.
     Queued,
     /// The job exceeded a quota, and was deleted.
@@ -39,16 +39,16 @@ pub(crate) enum StageOutcome {
 }
 
 impl DeadLetterQuotas {
-    /// Moves a leased job to the staging queue, if it fits the quotas.
-    pub(crate) fn stage(
+    /// Moves a leased job to the queue of dead letters, if it fits the quotas.
+    pub(crate) fn enqueue(
         &self,
         sql: &mut dyn Sql,
         lease: Lease,
         reason: &str,
         attempts: u32,
-    ) -> SqlResult<StageOutcome> {
+    ) -> SqlResult<DeadLetterOutcome> {
         let Some((metadata, bytes)) = db::lock_job(sql, lease)? else {
-            return Ok(StageOutcome::LeaseLost);
+            return Ok(DeadLetterOutcome::LeaseLost);
         };
         let mut fits = true;
         for (scope, limit) in &self.quotas {
@@ -65,9 +65,9 @@ impl DeadLetterQuotas {
             envelope.failure = Some(failure)
         }) {
             Some(metadata) if fits => {
-                db::dead_letter(sql, lease.job, &metadata).map(|()| StageOutcome::Queued)
+                db::dead_letter(sql, lease.job, &metadata).map(|()| DeadLetterOutcome::Queued)
             }
-            _ => queue::ack(sql, &[lease]).map(|_| StageOutcome::Discarded),
+            _ => queue::ack(sql, &[lease]).map(|_| DeadLetterOutcome::Discarded),
         }
     }
 }
@@ -120,7 +120,7 @@ impl Server {
         quotas
     }
 
-    /// Publishes a job from the staging queue, and deletes it in the same transaction.
+    /// Publishes a job from the queue of dead letters, and deletes it in the same transaction.
     ///
     /// # Errors
     /// `internal` if the job is corrupt. Other errors are temporary.

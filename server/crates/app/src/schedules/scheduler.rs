@@ -128,14 +128,14 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
         server.writer.input_gate.wait().await;
         let mut turn = server.writer.turn();
         let mut bytes = 0;
-        let mut receipts = Vec::new();
+        let mut publishes = Vec::new();
         while let Some((lease, schedule)) =
             due.next_if(|_| bytes <= server.hub.limits.max_queue / 8)
         {
             let item = schedule.message.item();
             bytes += escaped_len(&item.payload.to_str()) + item.headers.map_or(0, escaped_len);
-            let receipt = server.publish_scheduled(&schedule, lease, &mut turn);
-            receipts.push((lease, schedule, receipt));
+            let publish = server.publish_scheduled(&schedule, lease, &mut turn);
+            publishes.push((lease, schedule, publish));
             turn.yield_if_needed().await;
         }
         turn.finish().await;
@@ -143,9 +143,9 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
         let mut rejected = Vec::new();
         let mut over_capacity = Vec::new();
         let mut storage_failed = Vec::new();
-        for (lease, schedule, receipt) in receipts {
-            let published = match receipt {
-                Ok(receipt) => receipt.await,
+        for (lease, schedule, publish) in publishes {
+            let published = match publish {
+                Ok(publish) => publish.await,
                 Err(error) => Err(error),
             };
             let Err(error) = published else {

@@ -648,7 +648,7 @@ impl ChannelManager {
         }
 
         let new = ClientSubscription {
-            leases: client.lease_subscription(&new, old, bytes)?,
+            permits: client.reserve_subscription(&new, old, bytes)?,
             ..new
         };
         // Opening a channel may evict another, so do it before locking the client.

@@ -4,7 +4,7 @@
 //! [`crate::ChannelManager::set_metadata`]. While its lock is held, no other lock may be acquired,
 //! except those of quotas.
 
-use crate::quota::QuotaLease;
+use crate::quota::QuotaPermit;
 use hubbub_shared::names::{Pattern, is_inbox};
 use hubbub_shared::{Retention, Topic};
 use parking_lot::RwLock;
@@ -20,7 +20,7 @@ pub struct Metadata {
     /// channels that match a pattern durable.
     pub retention: Option<Retention>,
     /// The charge for this channel against its creator's quota, released on drop.
-    pub lease: QuotaLease,
+    pub permit: QuotaPermit,
 }
 
 /// Caches the metadata of a channel if the channel is permanent, or if its retention differs from

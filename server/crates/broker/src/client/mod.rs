@@ -12,7 +12,7 @@ use crate::outbox::Outbox;
 use crate::outbox::format::Format;
 use crate::outbox::pipe::Pipe;
 use crate::outbox::stream::Stream;
-use crate::quota::{Quota, QuotaLease, RateLimiter, Resource, Tenant};
+use crate::quota::{Quota, QuotaPermit, RateLimiter, Resource, Tenant};
 use crate::time::{Now, Timestamp, seconds};
 use crate::turn::TurnContext;
 use crossbeam_utils::atomic::AtomicCell;
@@ -293,7 +293,7 @@ pub struct ClientSubscription {
     pub handler: Option<Arc<dyn Handler>>,
     /// The charges against the client's quota for the subscription's memory, channel and group, in
     /// that order. Set when the subscription is added, and released on drop.
-    pub leases: [QuotaLease; 3],
+    pub permits: [QuotaPermit; 3],
 }
 
 impl ClientSubscription {
@@ -306,7 +306,7 @@ impl ClientSubscription {
             number: 0,
             consumer_config: None,
             handler: None,
-            leases: Default::default(),
+            permits: Default::default(),
         }
     }
 
@@ -576,49 +576,49 @@ impl Client {
 
     /// Charges `bytes` of memory to the client's quota. Fails with `too-many` if that exceeds the
     /// quota.
-    pub fn lease_memory(&self, bytes: usize) -> Result<QuotaLease, ProtocolError> {
+    pub fn reserve_memory(&self, bytes: usize) -> Result<QuotaPermit, ProtocolError> {
         let quota = &self.admission.lock().quota;
-        quota.as_ref().map_or(Ok(QuotaLease::default()), |quota| {
+        quota.as_ref().map_or(Ok(QuotaPermit::default()), |quota| {
             quota.acquire(Resource::Memory, bytes)
         })
     }
 
     /// Charges a channel or filter to the client's quota. An `item` that is already charged does
     /// not count again. Fails with `too-many` if the quota would be exceeded.
-    pub fn lease_shared(
+    pub fn reserve_shared(
         &self,
         resource: Resource,
         item: impl std::hash::Hash,
-    ) -> Result<QuotaLease, ProtocolError> {
+    ) -> Result<QuotaPermit, ProtocolError> {
         let quota = &self.admission.lock().quota;
-        quota.as_ref().map_or(Ok(QuotaLease::default()), |quota| {
+        quota.as_ref().map_or(Ok(QuotaPermit::default()), |quota| {
             quota.acquire_shared(resource, item)
         })
     }
 
     /// Charges a subscription of size `bytes` to the client's quota. If it replaces an existing
     /// subscription, it takes over that subscription's charges for memory and the channel.
-    pub(crate) fn lease_subscription(
+    pub(crate) fn reserve_subscription(
         &self,
         new: &ClientSubscription,
         replaced: Option<ClientSubscription>,
         bytes: usize,
-    ) -> Result<[QuotaLease; 3], ProtocolError> {
+    ) -> Result<[QuotaPermit; 3], ProtocolError> {
         let Some(quota) = self.quota().filter(|quota| quota.tenant.is_limited()) else {
             return Ok(Default::default());
         };
         let pattern = new.pattern.as_str();
         let group = match &new.group {
             Some(group) => quota.acquire_group(pattern, group)?,
-            None => QuotaLease::default(),
+            None => QuotaPermit::default(),
         };
         if let Some(old) = replaced {
-            let [memory, channel, _] = old.leases;
+            let [memory, channel, _] = old.permits;
             return Ok([memory, channel, group]);
         }
 
         let memory = quota.acquire(Resource::Memory, bytes)?;
-        let mut channel = QuotaLease::default();
+        let mut channel = QuotaPermit::default();
         if !new.pattern.has_wildcards() {
             channel = quota.acquire_shared(Resource::Channels, pattern)?;
         }

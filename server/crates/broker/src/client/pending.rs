@@ -1,7 +1,7 @@
 //! The commands of a client that have started but not finished, and how it waits for them.
 
 use crate::client::Client;
-use crate::commit::CommitReceipt;
+use crate::commit::CommitStatus;
 use crossbeam_utils::atomic::AtomicCell;
 use futures::task::AtomicWaker;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -25,7 +25,7 @@ pub enum Concurrency {
 pub struct PendingCommand {
     client: Arc<Client>,
     concurrency: Concurrency,
-    receipt: Option<CommitReceipt>,
+    commit_status: Option<CommitStatus>,
 }
 
 impl PendingCommand {
@@ -39,14 +39,17 @@ impl PendingCommand {
         PendingCommand {
             client: client.clone(),
             concurrency,
-            receipt: None,
+            commit_status: None,
         }
     }
 
-    /// Like [`PendingCommand::new`], but [`PendingCommand::fail`] records failures in `receipt`.
-    pub fn with_receipt(client: &Arc<Client>, receipt: Option<&CommitReceipt>) -> PendingCommand {
+    /// Like [`PendingCommand::new`], but [`PendingCommand::fail`] records failures in `commit_status`.
+    pub fn with_status(
+        client: &Arc<Client>,
+        commit_status: Option<&CommitStatus>,
+    ) -> PendingCommand {
         let mut pending = PendingCommand::new(client);
-        pending.receipt = receipt.cloned();
+        pending.commit_status = commit_status.cloned();
         pending
     }
 
@@ -54,15 +57,15 @@ impl PendingCommand {
         &self.client
     }
 
-    /// Returns the receipt, if the client's protocol requested one.
-    pub fn receipt(&self) -> Option<&CommitReceipt> {
-        self.receipt.as_ref()
+    /// Returns the commit status, if the client's protocol requested one.
+    pub fn commit_status(&self) -> Option<&CommitStatus> {
+        self.commit_status.as_ref()
     }
 
-    /// Records a failure in the receipt, if there is one.
+    /// Records a failure in the commit status, if there is one.
     pub fn fail(&self, error: &ProtocolError) {
-        if let Some(receipt) = &self.receipt {
-            receipt.fail(error);
+        if let Some(commit_status) = &self.commit_status {
+            commit_status.fail(error);
         }
     }
 }
@@ -70,7 +73,7 @@ impl PendingCommand {
 impl Clone for PendingCommand {
     fn clone(&self) -> PendingCommand {
         let mut clone = PendingCommand::with_concurrency(&self.client, self.concurrency);
-        clone.receipt.clone_from(&self.receipt);
+        clone.commit_status.clone_from(&self.commit_status);
         clone
     }
 }

@@ -1,8 +1,8 @@
 //! Per-tenant quotas. A tenant is an account, or the network of an anonymous client.
 //!
-//! A connection's [`Quota`] issues a [`QuotaLease`], an RAII guard, for each shared resource that
-//! the connection uses. Dropping the lease releases the resource. Data in the database outlives the
-//! process, so it is stored with its [`Tenant`] instead of holding a lease.
+//! A connection's [`Quota`] issues a [`QuotaPermit`], an RAII guard, for each shared resource that
+//! the connection uses. Dropping the permit releases the resource. Data in the database outlives the
+//! process, so it is stored with its [`Tenant`] instead of holding a permit.
 //!
 //! The server decides which tenant a connection belongs to; this module only counts. No other
 //! module's lock is acquired while one of its locks is held.
@@ -111,9 +111,9 @@ impl Quotas {
         tenant: Tenant,
         resource: Resource,
         item: impl Hash,
-    ) -> QuotaLease {
+    ) -> QuotaPermit {
         if !tenant.is_limited() {
-            return QuotaLease::default();
+            return QuotaPermit::default();
         }
         let item = Some(self.hasher.hash_one(item));
         Charge {
@@ -184,23 +184,23 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// Leases `amount` units of a resource. Fails with `too-many` if that exceeds the quota.
-    pub fn acquire(&self, resource: Resource, amount: usize) -> Result<QuotaLease, ProtocolError> {
+    /// Reserves `amount` units of a resource. Fails with `too-many` if that exceeds the quota.
+    pub fn acquire(&self, resource: Resource, amount: usize) -> Result<QuotaPermit, ProtocolError> {
         self.charge(resource, amount, None)
     }
 
-    /// Leases a shared item, such as a channel. The item counts once toward the quota, no matter
-    /// how many leases it has. Fails with `too-many` if the quota would be exceeded.
+    /// Reserves a shared item, such as a channel. The item counts once toward the quota, no matter
+    /// how many permits it has. Fails with `too-many` if the quota would be exceeded.
     pub fn acquire_shared(
         &self,
         resource: Resource,
         item: impl Hash,
-    ) -> Result<QuotaLease, ProtocolError> {
+    ) -> Result<QuotaPermit, ProtocolError> {
         self.charge(resource, 1, Some(self.quotas.hasher.hash_one(item)))
     }
 
-    /// Leases a slot for a group on a pattern. Fails with `too-many` if that exceeds the quota.
-    pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<QuotaLease, ProtocolError> {
+    /// Reserves a slot for a group on a pattern. Fails with `too-many` if that exceeds the quota.
+    pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<QuotaPermit, ProtocolError> {
         let pattern = self.quotas.hasher.hash_one(pattern);
         self.acquire_shared(Resource::Groups(pattern), group)
     }
@@ -210,7 +210,7 @@ impl Quota {
         resource: Resource,
         amount: usize,
         item: Option<u64>,
-    ) -> Result<QuotaLease, ProtocolError> {
+    ) -> Result<QuotaPermit, ProtocolError> {
         let quotas = &self.quotas;
         let tenant = self.tenant;
         let is_counted = match resource {
@@ -224,7 +224,7 @@ impl Quota {
             | Resource::ContactTests => tenant.is_limited(),
         };
         if !is_counted {
-            return Ok(QuotaLease::default());
+            return Ok(QuotaPermit::default());
         }
 
         let this_tenant = Some(tenant.id);
@@ -255,13 +255,13 @@ impl Quota {
 /// A charge against a quota, released when its last clone is dropped. The default charges nothing.
 #[derive(Clone, Default)]
 #[must_use]
-pub struct QuotaLease {
+pub struct QuotaPermit {
     _charge: Option<Arc<Charge>>,
 }
 
-impl std::fmt::Debug for QuotaLease {
+impl std::fmt::Debug for QuotaPermit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Lease").finish_non_exhaustive()
+        f.debug_struct("QuotaPermit").finish_non_exhaustive()
     }
 }
 
@@ -274,15 +274,15 @@ struct Charge {
 }
 
 impl Charge {
-    fn apply(self, usage: &mut ResourceUsage) -> QuotaLease {
+    fn apply(self, usage: &mut ResourceUsage) -> QuotaPermit {
         // Update both the tenant's counters and the totals. A shared item counts only for its first
-        // lease.
+        // permit.
         for tenant_id in [Some(self.tenant), None] {
             if self.item.is_none() || usage.add((tenant_id, self.resource, self.item), 1) == 1 {
                 usage.add((tenant_id, self.resource, None), self.amount);
             }
         }
-        QuotaLease {
+        QuotaPermit {
             _charge: Some(Arc::new(self)),
         }
     }
@@ -303,7 +303,7 @@ impl Drop for Charge {
 /// Identifies a counter by tenant ID (`None` for the total of all tenants), resource, and hash of a
 /// shared item.
 ///
-/// With an item, the counter is the number of leases on that item. Without one, it is the amount of
+/// With an item, the counter is the number of permits for that item. Without one, it is the amount of
 /// the resource in use.
 type UsageKey = (Option<u64>, Resource, Option<u64>);
 
@@ -348,7 +348,7 @@ mod tests {
         )
     }
 
-    fn exhaust(quotas: &Arc<Quotas>, id: u64, tier: Tier) -> Vec<QuotaLease> {
+    fn exhaust(quotas: &Arc<Quotas>, id: u64, tier: Tier) -> Vec<QuotaPermit> {
         let quota = quotas.for_tenant(Tenant { id, tier }, clock::now());
         (0..100)
             .map_while(|n| quota.acquire_shared(Resource::Channels, (id, n)).ok())

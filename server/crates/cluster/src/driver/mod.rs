@@ -23,7 +23,7 @@ use hubbub_broker::outbox::PushResult;
 use hubbub_broker::outbox::block::{Block, EncodedBlock};
 use hubbub_broker::{Hub, Now, Remote, SysEvent, TurnContext};
 use hubbub_net::rt::{self, Acceptor, DatagramSocket};
-use hubbub_net::writer::{PendingFlush, Writer};
+use hubbub_net::writer::{PendingFlush, SocketWriter};
 use hubbub_store::Store;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub struct NodeDriver {
     pub hub: Arc<Hub>,
     pub view: Arc<ClusterView>,
-    pub writer: Arc<Writer>,
+    pub writer: Arc<SocketWriter>,
     pub keys: KeyRing,
     /// The database, if the servers share one.
     pub store: Option<Arc<Store>>,
@@ -80,7 +80,7 @@ impl NodeDriver {
     /// Creates the driver for the member `me` of `cluster`, and spawns its accept, gossip, timer and
     /// heartbeat tasks. `store` is the database, if the servers share one.
     pub fn start(
-        writer: &Arc<Writer>,
+        writer: &Arc<SocketWriter>,
         view: &Arc<ClusterView>,
         me: Member,
         cluster: &str,

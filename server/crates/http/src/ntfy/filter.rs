@@ -8,7 +8,7 @@ use super::publication::{parameter_names, parse_priority};
 use crate::error::HttpError;
 use crate::request::HttpRequest;
 use hubbub_broker::Client;
-use hubbub_broker::quota::{QuotaLease, Resource};
+use hubbub_broker::quota::{QuotaPermit, Resource};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
@@ -45,7 +45,7 @@ pub(super) struct FilterHandle {
     /// The id of the filter, or 0 if the stream is unfiltered.
     pub filter_id: u64,
     /// This filter's share of the client's filter quota, released on drop.
-    _lease: QuotaLease,
+    _permit: QuotaPermit,
 }
 
 impl FilterHandle {
@@ -76,7 +76,7 @@ impl FilterHandle {
             return Ok(FilterHandle::default());
         }
 
-        let lease = client.lease_shared(Resource::Filters, &filter)?;
+        let permit = client.reserve_shared(Resource::Filters, &filter)?;
         let mut filters = FILTERS.write();
         let filter_id = match filters.iter().find(|(_, (other, _))| *other == filter) {
             Some((filter_id, _)) => *filter_id,
@@ -90,7 +90,7 @@ impl FilterHandle {
         *ref_count += 1;
         Ok(FilterHandle {
             filter_id,
-            _lease: lease,
+            _permit: permit,
         })
     }
 }

@@ -15,7 +15,7 @@ use hubbub_app::{
     Call, Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, Server, confirm_subscriptions,
     replay_latest,
 };
-use hubbub_broker::quota::QuotaLease;
+use hubbub_broker::quota::QuotaPermit;
 use hubbub_broker::{Client, ClientSubscription, CloseReason, Format, Hub, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use hubbub_net::websocket::{self, WsDecoded};
@@ -188,7 +188,7 @@ struct NtfyStream {
     awaits_pong: bool,
     is_done: bool,
     /// The charge for the request's scheduled messages against the tenant's memory quota.
-    scheduled_lease: QuotaLease,
+    scheduled_lease: QuotaPermit,
 }
 
 /// A validated and authorized subscription request.
@@ -294,7 +294,7 @@ impl StreamRequest {
             NtfySince::Latest => Some(ReplayStart::At(turn.now.unix_ms)),
         };
         client.begin_stream(&self.kind.format);
-        let scheduled_lease = client.lease_memory(self.scheduled.capacity())?;
+        let scheduled_lease = client.reserve_memory(self.scheduled.capacity())?;
         if let Some(start) = start
             && !self.is_poll
         {
@@ -358,7 +358,7 @@ impl NtfyStream {
     fn send_scheduled(&mut self, turn: &mut TurnContext) {
         if self.command_slot.is_empty() && !self.request.scheduled.is_empty() {
             let scheduled = std::mem::take(&mut self.request.scheduled);
-            self.scheduled_lease = QuotaLease::default();
+            self.scheduled_lease = QuotaPermit::default();
             turn.write(&self.client, 0, |out| out.extend(scheduled));
         }
     }

@@ -13,7 +13,7 @@ use hubbub_app::attachments::{
     UploadTarget,
 };
 use hubbub_broker::Now;
-use hubbub_net::connection_handler::{lease_buffer, wait_until};
+use hubbub_net::connection_handler::{reserve_buffer, wait_until};
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::notification::Attachment;
@@ -186,7 +186,7 @@ pub(crate) fn download(
     let Range { start, end } = requested_range.clone().unwrap_or(0..size);
     let client = session.client.clone();
     let guards = (
-        lease_buffer(&client, CHUNK_BYTES.min(size))?,
+        reserve_buffer(&client, CHUNK_BYTES.min(size))?,
         session.begin_download(),
     );
     let chunks = futures::stream::try_unfold(start, move |offset| {

@@ -8,7 +8,7 @@ use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use crate::session::HttpSession;
 use hubbub_app::{Caller, Server};
-use hubbub_broker::quota::{QuotaLease, memory};
+use hubbub_broker::quota::{QuotaPermit, memory};
 use hubbub_broker::{Client, CloseReason, Format, LogLimit, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use hubbub_net::listener::ProtocolFactory;
@@ -123,7 +123,7 @@ struct WebSocketTunnel {
     /// Whether `pending` may contain complete commands.
     has_commands: bool,
     /// The memory quota held for `pending` and for the fragments in `decoder`.
-    lease: QuotaLease,
+    permit: QuotaPermit,
     /// Whether the client has sent a close frame or an invalid frame. Earlier commands are still
     /// executed.
     is_closing: bool,
@@ -155,7 +155,7 @@ impl HttpSession {
                 has_commands: false,
                 decoder: WsDecoder::default(),
                 pending: Vec::new(),
-                lease: QuotaLease::default(),
+                permit: QuotaPermit::default(),
                 is_closing: false,
             }))
         });
@@ -185,13 +185,13 @@ impl WebSocketTunnel {
     /// Charges buffered input to the client's memory quota. Fails with `too-many` if the quota is
     /// exhausted.
     fn charge_buffers(&mut self) -> Result<(), ProtocolError> {
-        self.lease = QuotaLease::default();
+        self.permit = QuotaPermit::default();
         let bytes = self.pending.len() + self.decoder.buffered();
         if !self.has_commands && !memory::may_hold(bytes) {
             return Err(memory::exhausted_error());
         }
         if bytes > 0 {
-            self.lease = self.client.lease_memory(bytes)?;
+            self.permit = self.client.reserve_memory(bytes)?;
         }
         Ok(())
     }

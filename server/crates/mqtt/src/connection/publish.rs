@@ -12,7 +12,7 @@ use hubbub_app::interop::translate::TOPICS;
 use hubbub_app::mqtt::db::sessions::PACKET_BYTES;
 use hubbub_app::{PublishBatch, Server};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
-use hubbub_broker::{CommitReceipt, PendingCommand, PublishOutcome, TurnContext, check_size};
+use hubbub_broker::{CommitStatus, PendingCommand, PublishOutcome, TurnContext, check_size};
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ENCODED_CHANNEL_BYTES;
@@ -28,7 +28,7 @@ pub(super) struct PendingPublishes<'b> {
     /// `(packet type, packet ID)` for each message with QoS 1 or 2.
     acks: Vec<(u8, u16)>,
     /// Records whether the batch's commit fails. `None` if no message requires an acknowledgment.
-    receipt: Option<CommitReceipt>,
+    commit_status: Option<CommitStatus>,
 }
 
 impl<'b> PendingPublishes<'b> {
@@ -36,7 +36,7 @@ impl<'b> PendingPublishes<'b> {
         PendingPublishes {
             batch: PublishBatch::new(receive_buffer),
             acks: Vec::new(),
-            receipt: None,
+            commit_status: None,
         }
     }
 
@@ -115,7 +115,7 @@ impl ActiveConnection {
         if incoming.qos > 0 {
             let kind = if incoming.qos == 1 { PUBACK } else { PUBREC };
             pending.acks.push((kind, packet_id));
-            pending.receipt.get_or_insert_default();
+            pending.commit_status.get_or_insert_default();
         }
 
         let published = match message {
@@ -152,17 +152,17 @@ impl ActiveConnection {
         let owner = self.client.tenant();
         retained.check(owner, pending.batch.channel(), &message)?;
 
-        let receipt = self.track_packet_ids(pending);
+        let commit_status = self.track_packet_ids(pending);
         let batch = &mut pending.batch;
         batch.messages.push(message.clone());
-        let Some(receipt) = receipt else {
+        let Some(commit_status) = commit_status else {
             let published = self.publish_batch(batch, None, turn)?;
             retained.set(owner, batch.channel(), message);
             return Ok(published);
         };
-        let publisher = PendingCommand::with_receipt(&self.client, Some(&receipt));
-        let staged = retained.stage(owner, batch.channel(), message, publisher);
-        self.publish_batch(batch, Some(&staged), turn)
+        let publisher = PendingCommand::with_status(&self.client, Some(&commit_status));
+        let commit_status = retained.hold(owner, batch.channel(), message, publisher);
+        self.publish_batch(batch, Some(&commit_status), turn)
     }
 
     /// Publishes the pending batch and queues its acknowledgments.
@@ -175,22 +175,22 @@ impl ActiveConnection {
         if pending.batch.messages.is_empty() {
             return Ok(());
         }
-        let receipt = self.track_packet_ids(pending);
-        let published = self.publish_batch(&mut pending.batch, receipt.as_ref(), turn);
+        let commit_status = self.track_packet_ids(pending);
+        let published = self.publish_batch(&mut pending.batch, commit_status.as_ref(), turn);
         self.finish_batch(published, pending, turn)
     }
 
-    /// Publishes `batch`. If that fails immediately, the error is also recorded in `receipt`.
+    /// Publishes `batch`. If that fails immediately, the error is also recorded in `commit_status`.
     #[inline]
     fn publish_batch(
         &self,
         batch: &mut PublishBatch<'_>,
-        receipt: Option<&CommitReceipt>,
+        commit_status: Option<&CommitStatus>,
         turn: &mut TurnContext,
     ) -> Result<Option<PublishOutcome>, ProtocolError> {
         // If the whole batch is stored in a single transaction, store its QoS 2 packet IDs in the
         // same one.
-        batch.session = match PacketIds::from_receipt(receipt) {
+        batch.session = match PacketIds::from_status(commit_status) {
             Some(ids)
                 if batch.is_durable() && !self.mqtt.has_offline_group(batch.channel(), turn) =>
             {
@@ -199,24 +199,24 @@ impl ActiveConnection {
             _ => None,
         };
         let echo = true;
-        let published = batch.publish(echo, receipt, &self.caller, &self.mqtt.server, turn);
-        if let (Err(error), Some(receipt)) = (&published, receipt) {
-            receipt.fail(error);
+        let published = batch.publish(echo, commit_status, &self.caller, &self.mqtt.server, turn);
+        if let (Err(error), Some(commit_status)) = (&published, commit_status) {
+            commit_status.fail(error);
         }
         published
     }
 
-    /// Returns a receipt that wraps the batch's, and persists its QoS 2 packet IDs. Returns `None`
+    /// Returns a commit status that wraps the batch's, and persists its QoS 2 packet IDs. Returns `None`
     /// if no message requires an acknowledgment.
     #[inline]
-    fn track_packet_ids(&self, pending: &PendingPublishes<'_>) -> Option<CommitReceipt> {
-        let receipt = pending.receipt.as_ref()?;
+    fn track_packet_ids(&self, pending: &PendingPublishes<'_>) -> Option<CommitStatus> {
+        let commit_status = pending.commit_status.as_ref()?;
         let ids = pending.qos2_ids();
         Some(PacketIds::track(
             ids,
             &self.session,
             self.wire.is_v5,
-            receipt,
+            commit_status,
         ))
     }
 
@@ -235,7 +235,7 @@ impl ActiveConnection {
             }
         }
 
-        let Some(receipt) = pending.receipt.take() else {
+        let Some(commit_status) = pending.commit_status.take() else {
             return Ok(());
         };
         for (kind, packet_id) in pending.acks.drain(..) {
@@ -252,7 +252,7 @@ impl ActiveConnection {
                         kind,
                         packet_id,
                         code,
-                        commit: Some(receipt.clone()),
+                        commit: Some(commit_status.clone()),
                     }
                 }
                 // Before MQTT 5, an acknowledgment cannot report a failure. Only an unauthorized

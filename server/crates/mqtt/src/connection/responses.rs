@@ -3,7 +3,7 @@
 use super::ActiveConnection;
 use crate::codec::packet::reason::UNSPECIFIED;
 use crate::codec::packet::{MqttError, PINGRESP, PUBREC};
-use hubbub_broker::{CommitReceipt, TurnContext};
+use hubbub_broker::{CommitStatus, TurnContext};
 
 /// The number of socket reads allowed while responses wait for a commit. Reading ahead lets the
 /// server notice a `DISCONNECT`. The limit exists because each new packet may delay the responses
@@ -18,7 +18,7 @@ pub(super) enum Response {
         packet_id: u16,
         code: u8,
         /// The commit of the acknowledged message. If it fails, an error is sent instead.
-        commit: Option<CommitReceipt>,
+        commit: Option<CommitStatus>,
     },
     /// A `SUBACK` or `UNSUBACK`, with one reason code per filter.
     FilterAck {

@@ -4,7 +4,7 @@
 //! channel, and reads the changes made by other servers (peers). Without a database, retained
 //! messages exist only in the cache.
 //!
-//! An update whose publisher expects an acknowledgment is *staged*: it is not saved until the
+//! An update whose publisher expects an acknowledgment is *uncommitted*: it is not saved until the
 //! message's other database writes have been committed, and it is rolled back if the publish fails.
 //!
 //! A retained message is also delivered as a *live copy* to existing subscriptions. The live copy
@@ -32,7 +32,7 @@ use hubbub_app::mqtt::db::sessions;
 use hubbub_app::{RetainedChannels, Server};
 use hubbub_auth::Visibility;
 use hubbub_broker::quota::Tenant;
-use hubbub_broker::{Client, CommitCallback, CommitReceipt, Now, PendingCommand};
+use hubbub_broker::{Client, CommitCallback, CommitStatus, Now, PendingCommand};
 use hubbub_cluster::follower::Poller;
 use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
@@ -82,15 +82,15 @@ pub(super) struct RetainedStore {
     server: Arc<Server>,
     state: Mutex<RetainedState>,
     wake: Event,
-    /// Notified when an update is no longer staged.
-    unstaged: Event,
+    /// Notified when an update has been committed or has failed.
+    committed: Event,
 }
 
 #[derive(Default)]
 struct RetainedState {
     cache: RetainedCache,
     /// The numbers of the updates that must not be saved yet.
-    staged: BTreeSet<u64>,
+    uncommitted: BTreeSet<u64>,
     save_at: Option<Instant>,
     /// When the large updates that nobody waits for are due. Earlier saves skip them.
     save_large_at: Option<Instant>,
@@ -114,13 +114,13 @@ struct AwaitedUpdate {
 }
 
 /// An update that is saved only once the other database writes for its message have been committed.
-struct StagedUpdate(Arc<RetainedStore>, AwaitedUpdate);
+struct UncommittedUpdate(Arc<RetainedStore>, AwaitedUpdate);
 
-impl CommitCallback for StagedUpdate {
+impl CommitCallback for UncommittedUpdate {
     fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
-        let StagedUpdate(store, update) = *self;
+        let UncommittedUpdate(store, update) = *self;
         let mut state = store.state.lock();
-        state.staged.remove(&update.number);
+        state.uncommitted.remove(&update.number);
         if let Some(error) = failure {
             state.reject(&update, error);
         } else {
@@ -128,7 +128,7 @@ impl CommitCallback for StagedUpdate {
             state.save_within(Duration::ZERO, clock::now());
             store.wake.notify(1);
         }
-        store.unstaged.notify(usize::MAX);
+        store.committed.notify(usize::MAX);
     }
 }
 
@@ -186,7 +186,7 @@ impl RetainedStore {
             server: server.clone(),
             state: Mutex::default(),
             wake: Event::new(),
-            unstaged: Event::new(),
+            committed: Event::new(),
         })
     }
 
@@ -203,7 +203,7 @@ impl RetainedStore {
         let this = self.clone();
         self.server
             .rpc
-            .serve(&FLUSH, move |()| this.clone().flush_staged().map(Ok));
+            .serve(&FLUSH, move |()| this.clone().flush_after_commits().map(Ok));
         let _ = self.server.retained_channels.set(self.clone());
         rt::spawn(task.run());
         Ok(())
@@ -270,25 +270,25 @@ impl RetainedStore {
     /// Like [`RetainedStore::set`], but keeps `publisher` pending until the update is committed or
     /// rolled back.
     ///
-    /// Returns the receipt with which to publish the message.
-    pub(super) fn stage(
+    /// Returns the commit status with which to publish the message.
+    pub(super) fn hold(
         self: &Arc<Self>,
         owner: Tenant,
         channel: &str,
         message: ItemBuf<'_>,
         publisher: PendingCommand,
-    ) -> CommitReceipt {
+    ) -> CommitStatus {
         let channel = Arc::from(channel);
         let message = to_retained(message, owner);
         let mut state = self.state.lock();
         let number = state.cache.push(&channel, message, clock::now());
-        state.staged.insert(number);
+        state.uncommitted.insert(number);
         let update = AwaitedUpdate {
             channel,
             number,
             publisher,
         };
-        CommitReceipt::with_callback(StagedUpdate(self.clone(), update))
+        CommitStatus::with_callback(UncommittedUpdate(self.clone(), update))
     }
 
     /// Waits until the peers have saved the updates that they have accepted so far, unless they
@@ -349,7 +349,7 @@ impl RetainedStore {
         }
     }
 
-    /// Saves the buffered updates that are not staged, unless the database is failing.
+    /// Saves the buffered updates that are not uncommitted, unless the database is failing.
     pub(super) async fn flush(&self) {
         let saved = {
             let mut state = self.state.lock();
@@ -362,16 +362,16 @@ impl RetainedStore {
         let _ = saved.await;
     }
 
-    /// Like [`RetainedStore::flush`], but first waits for the currently staged updates.
-    async fn flush_staged(self: Arc<Self>) {
-        let last = self.state.lock().staged.last().copied();
+    /// Like [`RetainedStore::flush`], but first waits for the currently uncommitted updates.
+    async fn flush_after_commits(self: Arc<Self>) {
+        let last = self.state.lock().uncommitted.last().copied();
         loop {
-            let unstaged = self.unstaged.listen();
-            let first = self.state.lock().staged.first().copied();
+            let committed = self.committed.listen();
+            let first = self.state.lock().uncommitted.first().copied();
             if first.is_none() || first > last {
                 break;
             }
-            unstaged.await;
+            committed.await;
         }
         self.flush().await;
     }
@@ -496,7 +496,7 @@ impl RetainedSync {
             let updates = state.cache.unsaved().filter_map(|(channel, updates)| {
                 let latest = updates
                     .iter()
-                    .rfind(|update| !state.staged.contains(&update.number))?;
+                    .rfind(|update| !state.uncommitted.contains(&update.number))?;
                 let can_wait = state.save_large_at.is_some()
                     && is_large(latest.message.as_deref())
                     && !awaited_channels.contains(channel);
@@ -507,7 +507,7 @@ impl RetainedSync {
 
         let packet_ids = awaited
             .iter()
-            .filter_map(|update| PacketIds::from_receipt(update.publisher.receipt()));
+            .filter_map(|update| PacketIds::from_status(update.publisher.commit_status()));
         let packet_ids: Vec<_> = packet_ids.map(PacketIds::claim).collect();
 
         let has_expired = self.has_expired && store.may_expire();

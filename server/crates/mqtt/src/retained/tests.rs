@@ -1,4 +1,4 @@
-//! Tests that updates to retained messages stay in order when some are *staged*: held back from the
+//! Tests that updates to retained messages stay in order when some are *uncommitted*: held back from the
 //! database while others are saved.
 
 #![allow(clippy::unwrap_used)]
@@ -29,18 +29,18 @@ fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
     )
 }
 
-/// Stages an update that was published `age_s` seconds ago, and returns its number.
-fn stage(task: &RetainedSync, text: &'static str, age_s: u64) -> u64 {
+/// Holds back an update that was published `age_s` seconds ago, and returns its number.
+fn hold(task: &RetainedSync, text: &'static str, age_s: u64) -> u64 {
     let mut state = task.retained.state.lock();
     let at = clock::now() - Duration::from_secs(age_s);
     let number = state.cache.push(&CHANNEL.into(), message(text), at);
-    state.staged.insert(number);
+    state.uncommitted.insert(number);
     number
 }
 
-/// Saves a staged update and returns the stored payload, or an empty string if there is none.
+/// Saves an uncommitted update and returns the stored payload, or an empty string if there is none.
 fn save(task: &mut RetainedSync, number: u64) -> String {
-    task.retained.state.lock().staged.remove(&number);
+    task.retained.state.lock().uncommitted.remove(&number);
     block_on(task.save());
     assert!(!task.retained.state.lock().writes_failing);
 
@@ -54,11 +54,11 @@ fn save(task: &mut RetainedSync, number: u64) -> String {
 }
 
 #[test]
-fn staged_update_does_not_overwrite_newer_peer_update() {
+fn uncommitted_update_does_not_overwrite_newer_peer_update() {
     // An empty payload is a deletion.
     for peer_payload in ["later", ""] {
         let mut task = task();
-        let staged = [stage(&task, "first", 60), stage(&task, "second", 60)];
+        let uncommitted = [hold(&task, "first", 60), hold(&task, "second", 60)];
         let peer_update = task.store.transact(move |sql| {
             let message = message(peer_payload)
                 .as_deref()
@@ -75,10 +75,10 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
         });
         block_on(peer_update).unwrap();
 
-        // A staged update must keep its old timestamp, both across an unrelated save and when an
+        // An uncommitted update must keep its old timestamp, both across an unrelated save and when an
         // earlier update of the same channel is saved.
         block_on(task.save());
-        for number in staged {
+        for number in uncommitted {
             assert_eq!(save(&mut task, number), peer_payload);
         }
     }
@@ -87,7 +87,7 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
 #[test]
 fn delayed_update_does_not_outlive_newer_message_that_expired() {
     let mut task = task();
-    let delayed = stage(&task, "older", 60);
+    let delayed = hold(&task, "older", 60);
     let peer_update = task.store.transact(|sql| {
         let mut row = message("newer").unwrap().to_row();
         row.expires_ms = Some(1);
@@ -104,11 +104,11 @@ fn local_updates_keep_their_order() {
     // Converting a publish time to the database's clock is inexact. Simulate a large error by
     // making the later updates appear a minute older.
     let mut task = task();
-    let first = stage(&task, "first", 0);
-    let second = stage(&task, "second", 60);
+    let first = hold(&task, "first", 0);
+    let second = hold(&task, "second", 60);
     assert_eq!(save(&mut task, first), "first");
     assert_eq!(save(&mut task, second), "second");
 
-    let third = stage(&task, "third", 60);
+    let third = hold(&task, "third", 60);
     assert_eq!(save(&mut task, third), "third");
 }

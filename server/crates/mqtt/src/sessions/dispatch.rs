@@ -93,7 +93,7 @@ impl PublishHook for Mqtt {
             first_id: batch.first_id,
             items: batch.items,
             publisher: None,
-            receipt: None,
+            commit_status: None,
         };
         self.dispatch(&batch, targets, None, turn);
     }
@@ -284,11 +284,12 @@ impl Mqtt {
         }
 
         let messages = queueable_messages(batch);
-        // Only MQTT publishers have a receipt, and wait until the sessions' copies are safe. For
+        // Only MQTT publishers have a commit status, and wait until the sessions' copies are safe. For
         // other protocols, the hub does not guarantee delivery to persistent sessions.
-        let must_wait = !messages.is_empty() && batch.receipt.is_some();
+        let must_wait = !messages.is_empty() && batch.commit_status.is_some();
         let publisher = if must_wait { batch.publisher } else { None };
-        let pending = publisher.map(|client| PendingCommand::with_receipt(client, batch.receipt));
+        let pending =
+            publisher.map(|client| PendingCommand::with_status(client, batch.commit_status));
         let waiter = waiter.or(pending.map(AckWaiter::Publisher)).map(Arc::new);
         let deadline = turn.now.instant + self.timeout();
         let hold = || waiter.as_ref().map(|waiter| AckHold::new(waiter, deadline));
@@ -297,8 +298,12 @@ impl Mqtt {
         // the batch causes no other write. Durable history and the jobs of groups and routes are
         // written in separate transactions.
         let is_only_write = batch.first_id.position().is_none() && turn.matched_queues == 0;
-        let receipt = if is_only_write { batch.receipt } else { None };
-        let packet_ids = || PacketIds::from_receipt(receipt);
+        let commit_status = if is_only_write {
+            batch.commit_status
+        } else {
+            None
+        };
+        let packet_ids = || PacketIds::from_status(commit_status);
         let mut connected = Vec::new();
 
         targets.retain(|target| {

@@ -9,7 +9,7 @@ use super::buffer::{SessionWrite, WriteBuffer};
 use super::record::SessionKey;
 use crate::session::LiveSession;
 use hubbub_app::mqtt::db::sessions::{Fence, Mutation};
-use hubbub_broker::{CommitCallback, CommitReceipt, PendingCommand};
+use hubbub_broker::{CommitCallback, CommitStatus, PendingCommand};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::sync::Arc;
@@ -27,41 +27,41 @@ pub(crate) struct PacketIds {
 }
 
 impl PacketIds {
-    /// Returns a receipt that wraps `receipt` and also persists `ids`. Publish the batch with the
-    /// returned receipt; any failure propagates to `receipt`.
+    /// Returns a commit status that wraps `commit_status` and also persists `ids`. Publish the batch with the
+    /// returned commit status; any failure propagates to `commit_status`.
     #[inline]
     pub(crate) fn track(
         ids: impl Iterator<Item = u16>,
         session: &LiveSession,
         is_v5: bool,
-        receipt: &CommitReceipt,
-    ) -> CommitReceipt {
+        commit_status: &CommitStatus,
+    ) -> CommitStatus {
         let mut ids = ids.peekable();
         let fence = match session.fence {
             Some(fence) if ids.peek().is_some() => fence,
-            _ => return receipt.clone(),
+            _ => return commit_status.clone(),
         };
-        CommitReceipt::with_callback(PacketIds {
+        CommitStatus::with_callback(PacketIds {
             key: session.key,
             fence,
             buffer: session.buffer.clone(),
             ids: ids.collect(),
             is_claimed: AtomicBool::new(false),
             is_v5,
-            publisher: PendingCommand::with_receipt(&session.client, Some(receipt)),
+            publisher: PendingCommand::with_status(&session.client, Some(commit_status)),
         })
     }
 
-    /// Returns the IDs attached to a receipt by [`PacketIds::track`], unless the batch has failed.
+    /// Returns the IDs attached to a commit status by [`PacketIds::track`], unless the batch has failed.
     #[inline]
-    pub(crate) fn from_receipt(receipt: Option<&CommitReceipt>) -> Option<&PacketIds> {
-        receipt
-            .filter(|receipt| receipt.failure().is_none())?
+    pub(crate) fn from_status(commit_status: Option<&CommitStatus>) -> Option<&PacketIds> {
+        commit_status
+            .filter(|commit_status| commit_status.failure().is_none())?
             .downcast_callback()
     }
 
     /// Returns the changes that persist the IDs. The caller must either commit them or fail the
-    /// receipt.
+    /// commit status.
     pub(crate) fn claim(&self) -> (Fence, Vec<Mutation>) {
         self.is_claimed.store(true, Ordering::Relaxed);
         let changes = self.ids.iter().copied().map(Mutation::Receive);

@@ -244,7 +244,7 @@ impl Mqtt {
                     first_id: record::message_id(job).unwrap_or(first_id),
                     items,
                     publisher: None,
-                    receipt: None,
+                    commit_status: None,
                 };
                 self.dispatch_to_offline_member(&batch, group, turn)
                     .map(RedeliveryOutcome::Storing)

@@ -44,12 +44,12 @@ impl Mqtt {
             }
 
             let mut turn = writer.turn();
-            let mut receipts = Vec::new();
+            let mut publishes = Vec::new();
             let mut dropped = Vec::new();
             for job in jobs {
                 let will = serde_json::from_str(&job.metadata).ok();
                 match will.and_then(|will| self.publish_will(will, Some(job.lease), &mut turn)) {
-                    Some(receipt) => receipts.push(receipt),
+                    Some(publish) => publishes.push(publish),
                     None => dropped.push(job.lease),
                 }
                 turn.yield_if_needed().await;
@@ -57,7 +57,7 @@ impl Mqtt {
             turn.finish().await;
 
             // A timer whose commit fails is claimed again when its lease expires.
-            join_all(receipts).await;
+            join_all(publishes).await;
             let _ = consumer.ack(dropped).await;
         }
     }
@@ -133,7 +133,7 @@ mod tests {
     use hubbub_app::mqtt::db::sessions::{AttachRequest, MqttIdentity, Mutation};
     use hubbub_broker::Hub;
     use hubbub_net::rt;
-    use hubbub_net::writer::Writer;
+    use hubbub_net::writer::SocketWriter;
     use hubbub_store::Sqlite;
     use hubbub_store::Store;
     use hubbub_store::queue::consumer::ClaimOutcome;
@@ -159,7 +159,7 @@ mod tests {
         );
         rt::spawn(hubbub_store::run_store_callbacks(
             store.clone(),
-            Writer::start(hub.clone()),
+            SocketWriter::start(hub.clone()),
         ));
         let identity = MqttIdentity {
             key: "app".into(),

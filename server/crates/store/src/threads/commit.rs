@@ -1,6 +1,6 @@
 //! Group commits, and their priority over background work.
 
-use super::history_writer::Writer;
+use super::history_writer::DatabaseWriter;
 use super::{Callback, StoreShared, WriteOp, health};
 use crate::{BatchSize, Durability, Error, ErrorKind, Urgency, WriteIntent};
 use hubbub_net::files::data_dir::Marker;
@@ -39,7 +39,7 @@ impl StoreShared {
     }
 }
 
-impl Writer {
+impl DatabaseWriter {
     /// Like [`StoreShared::batch_size`], but large after [`MAX_SMALL_BATCH_TIME`].
     pub(super) fn batch_size(&self) -> BatchSize {
         if clock::since(self.background_started) > MAX_SMALL_BATCH_TIME {
@@ -60,7 +60,7 @@ impl Writer {
         }
     }
 
-    /// Returns the current time, minus the total time spent in [`Writer::yield_to_commits`].
+    /// Returns the current time, minus the total time spent in [`DatabaseWriter::yield_to_commits`].
     pub(super) fn background_time(&self) -> Instant {
         clock::now() - self.yielded
     }
@@ -163,8 +163,8 @@ impl Writer {
 
         let result = commit_result.map_err(|error| health::client_error(&error));
         if let Err(error) = &result {
-            for receipt in ops.iter().filter_map(|op| op.pipeline_receipt()) {
-                receipt.fail(error);
+            for commit_status in ops.iter().filter_map(|op| op.pipeline_status()) {
+                commit_status.fail(error);
             }
         }
         self.finish(ops, |_| result.clone());
@@ -187,5 +187,5 @@ impl Writer {
 
 /// Returns the error of an earlier operation that the same client has pipelined.
 fn earlier_failure(op: &dyn WriteOp) -> Option<ProtocolError> {
-    op.pipeline_receipt()?.failure().cloned()
+    op.pipeline_status()?.failure().cloned()
 }

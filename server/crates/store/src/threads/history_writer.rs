@@ -70,7 +70,7 @@ const MAX_ATTEMPTS: usize = 3;
 /// A transaction that has taken this long is not attempted again. It has waited in vain for a lock.
 const MAX_RETRY_TIME: Duration = Duration::from_secs(5);
 
-/// When to call [`Writer::tick`] next.
+/// When to call [`DatabaseWriter::tick`] next.
 pub(super) struct NextTick {
     pub at: Instant,
     /// An alternative time, which applies if a channel changes before `at`. The earlier of the two
@@ -80,7 +80,7 @@ pub(super) struct NextTick {
 
 /// The write side of the database. Between group commits, it flushes buffered channel history,
 /// indexes it, and deletes expired messages.
-pub(super) struct Writer {
+pub(super) struct DatabaseWriter {
     pub database: Box<dyn Database>,
     pub hub: Arc<Hub>,
     pub shared: Arc<StoreShared>,
@@ -92,7 +92,7 @@ pub(super) struct Writer {
     pub in_doubt: Vec<Box<dyn WriteOp>>,
     /// When the current tick or round of requested flushes began.
     pub background_started: Instant,
-    /// The total time spent in [`Writer::yield_to_commits`].
+    /// The total time spent in [`DatabaseWriter::yield_to_commits`].
     pub yielded: Duration,
     /// The kind of the current database failure, or `None` if the database is healthy.
     pub last_error: Option<ErrorKind>,
@@ -140,15 +140,15 @@ fn public_channels(access: Arc<AccessControl>) -> Option<ChannelPredicate> {
     })
 }
 
-impl Writer {
+impl DatabaseWriter {
     pub(super) fn new(
         database: Box<dyn Database>,
         hub: &Arc<Hub>,
         shared: Arc<StoreShared>,
         marker: Option<Marker>,
         callbacks: Sender<Vec<Callback>>,
-    ) -> Writer {
-        Writer {
+    ) -> DatabaseWriter {
+        DatabaseWriter {
             database,
             hub: hub.clone(),
             shared,

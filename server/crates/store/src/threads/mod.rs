@@ -27,11 +27,11 @@ use crate::{
 use flush::FlushRequest;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
-use history_writer::{NextTick, Writer};
+use history_writer::{DatabaseWriter, NextTick};
 use hubbub_auth::AccessControl;
 use hubbub_broker::fair_queue::FairQueue;
 use hubbub_broker::quota::memory;
-use hubbub_broker::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
+use hubbub_broker::{AcceptedBatch, CommitStatus, Hub, RestoredChannel, TurnContext};
 use hubbub_net::files::data_dir::Marker;
 use hubbub_net::rt;
 use hubbub_shared::clock;
@@ -72,11 +72,11 @@ pub trait WriteOp: Send {
     fn writes_acl(&self) -> bool {
         false
     }
-    /// Returns the receipt shared by all operations that a client has pipelined.
+    /// Returns the commit status shared by all operations that a client has pipelined.
     ///
     /// Once one of these operations fails, the writer rejects the later ones. Otherwise, they would
     /// be stored before the client's retry of the failed one.
-    fn pipeline_receipt(&self) -> Option<&CommitReceipt> {
+    fn pipeline_status(&self) -> Option<&CommitStatus> {
         None
     }
     /// Executes the write inside `transaction`.
@@ -167,7 +167,7 @@ pub fn restore(
 }
 
 /// Runs the callbacks of completed database operations on the executor until the store is closed.
-pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<hubbub_net::writer::Writer>) {
+pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<hubbub_net::writer::SocketWriter>) {
     while let Some(callbacks) = store.next_callbacks().await {
         let mut turn = writer.turn();
         for callback in callbacks {
@@ -274,7 +274,7 @@ impl Store {
         let server = database.server();
         let fence = database.fence();
 
-        let mut writer = Writer::new(database, hub, shared.clone(), marker, callbacks);
+        let mut writer = DatabaseWriter::new(database, hub, shared.clone(), marker, callbacks);
         if let Some(database) = writer.database.concurrent_writer()
             && let Some(indexer) = writer.indexer.take()
         {
@@ -426,7 +426,7 @@ impl Store {
 
 /// The state of the writer thread.
 struct WriterThread {
-    writer: Writer,
+    writer: DatabaseWriter,
     timer: rt::LazyTimer,
     /// The earliest time at which to serve calls of [`Store::flush`].
     next_flush_round: Instant,

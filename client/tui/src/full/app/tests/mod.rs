@@ -14,8 +14,8 @@ use crate::full::config::{TuiConfig, parse};
 use crate::full::input::keys::parse_key;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::EntryKind;
-use crate::inbox::InboxItem;
 use crate::parser::Addressee;
+use crate::stream::StreamItem;
 use chrono::DateTime;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use hubbub_client::{Event, Gap};
@@ -101,7 +101,9 @@ fn receive_with_seq(
         "channel": channel, "from": from, "seq": seq, "origin": origin, "at": timestamp,
         "data": data,
     });
-    app.handle_incoming(InboxItem::Message(serde_json::from_value(message).unwrap()));
+    app.handle_incoming(StreamItem::Message(
+        serde_json::from_value(message).unwrap(),
+    ));
 }
 
 /// Delivers a message with these headers to `dev`.
@@ -110,7 +112,9 @@ pub(crate) fn receive_notification(app: &mut App, headers: serde_json::Value) {
         "channel": "dev", "from": "eve", "seq": 1, "origin": "beta-0000bb", "at": "",
         "data": "disk full", "headers": headers,
     });
-    app.handle_incoming(InboxItem::Message(serde_json::from_value(message).unwrap()));
+    app.handle_incoming(StreamItem::Message(
+        serde_json::from_value(message).unwrap(),
+    ));
 }
 
 fn receive_direct(app: &mut App, from: &str, origin: &str, text: &str) {
@@ -118,7 +122,7 @@ fn receive_direct(app: &mut App, from: &str, origin: &str, text: &str) {
         .unwrap()
         .to_rfc3339();
     let direct = json!({ "from": from, "origin": origin, "at": timestamp, "data": text });
-    app.handle_incoming(InboxItem::Event(Event::Direct(
+    app.handle_incoming(StreamItem::Event(Event::Direct(
         serde_json::from_value(direct).unwrap(),
     )));
 }
@@ -339,7 +343,7 @@ fn page_rings_even_if_muted_but_not_twice_with_its_message() {
                 "change": "paged", "alert_id": id, "channel": "dev", "key": "db1",
                 "summary": "disk full", "priority": 4, "more": 0,
             });
-            app.handle_incoming(InboxItem::Change(serde_json::from_value(page).unwrap()));
+            app.handle_incoming(StreamItem::Change(serde_json::from_value(page).unwrap()));
         } else {
             receive_notification(app, json!({ "alert": "open", "alert-id": id.to_string() }));
         }
@@ -406,7 +410,7 @@ fn disconnect_and_missed_messages_are_reported() {
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 1, json!("one"));
     type_text(&mut app, "half");
-    app.handle_incoming(InboxItem::Event(Event::Disconnected {
+    app.handle_incoming(StreamItem::Event(Event::Disconnected {
         reason: "connection reset".into(),
     }));
     app.take_effects();
@@ -416,13 +420,13 @@ fn disconnect_and_missed_messages_are_reported() {
         (Some(NOON), vec![]),
         "no queries while disconnected"
     );
-    app.handle_incoming(InboxItem::Gap(Gap {
+    app.handle_incoming(StreamItem::Gap(Gap {
         channel: "ops".into(),
         origin: "beta-0000bb".into(),
         missed: 2,
     }));
     receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 4, json!("four"));
-    app.handle_incoming(InboxItem::Event(Event::Reconnected {
+    app.handle_incoming(StreamItem::Event(Event::Reconnected {
         name: "bob".into(),
         server: "gamma".into(),
         addr: "127.0.0.1:7413".into(),

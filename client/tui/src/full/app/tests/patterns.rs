@@ -56,7 +56,7 @@ fn take_replay(app: &mut App) -> Option<(MessageId, u64)> {
 fn pattern_is_replayed_without_private_channels_and_again_after_amendments() {
     let mut app = open_pattern(4);
     let (_, outdated) = take_replay(&mut app).unwrap();
-    app.handle_incoming(InboxItem::Event(Event::Amended(message_in("ops.db", 3))));
+    app.handle_incoming(StreamItem::Event(Event::Amended(message_in("ops.db", 3))));
     let (since, serial) = take_replay(&mut app).unwrap();
     assert_eq!(since, id(2));
     app.handle_replayed(outdated, Ok(vec![message_in("ops.db", 1)]));
@@ -65,7 +65,7 @@ fn pattern_is_replayed_without_private_channels_and_again_after_amendments() {
         serial,
         Ok(messages.map(|(c, seq)| message_in(c, seq)).into()),
     );
-    app.handle_incoming(InboxItem::Message(message_in("ops.hr", 6)));
+    app.handle_incoming(StreamItem::Message(message_in("ops.hr", 6)));
     assert_eq!(entry_texts(&app), ["eve: 3", "eve: 4"]);
     assert_eq!(unread_counts(&app, "ops.>"), (2, 0));
     assert!(app.mark_frame_read());
@@ -109,7 +109,7 @@ fn pattern_stays_unread_until_its_messages_are_replayed() {
     // Message 3 has expired, and only another subscription receives message 5.
     let (since, serial) = reopen(&mut app);
     assert_eq!(since, id(2));
-    app.handle_incoming(InboxItem::Message(message_in("ops.db", 5)));
+    app.handle_incoming(StreamItem::Message(message_in("ops.db", 5)));
     app.handle_replayed(serial, Ok(vec![message_in("ops.db", 4)]));
     let texts = entry_texts(&app);
     assert!(texts[0].starts_with("* 1 earlier unread message not shown"));

@@ -84,7 +84,7 @@ fn app_with_account() -> App {
 fn counts_stay_exact_while_messages_race_with_replies() {
     let mut app = app_with_account();
     let live =
-        |app: &mut App, seq, text| app.handle_incoming(InboxItem::Message(message(seq, text)));
+        |app: &mut App, seq, text| app.handle_incoming(StreamItem::Message(message(seq, text)));
     answer_counts(&mut app, ops(2, 100, 0), |app| {
         live(app, 99, "counted by the hub");
         live(app, 101, "@bob too late for the hub's count");
@@ -118,7 +118,7 @@ fn counts_stay_exact_while_messages_race_with_replies() {
 
     let channel = "ops".into();
     let read = id(102);
-    app.handle_incoming(InboxItem::Change(ConversationChange::Read {
+    app.handle_incoming(StreamItem::Change(ConversationChange::Read {
         channel,
         read,
     }));
@@ -137,7 +137,7 @@ fn silence_is_shown_in_the_conversations_that_it_covers() {
             "change": "silence", "channel": channel, "by": "ann", "reason": "upgrade",
             "since": "2027-01-08T22:00:00Z", "until": until,
         });
-        app.handle_incoming(InboxItem::Change(from_value(change).unwrap()));
+        app.handle_incoming(StreamItem::Change(from_value(change).unwrap()));
     }
     let texts = entry_texts(&app);
     assert_eq!(texts.len(), 2, "{texts:?}");
@@ -152,7 +152,7 @@ fn first_message_is_unread_even_if_the_first_count_overtakes_it() {
     let mut app = new_app("");
     app.sync_channels(&[Pattern::parse("ops").unwrap()]);
     answer_counts(&mut app, ops(5, 5, 0), |_| {});
-    app.handle_incoming(InboxItem::Message(message(5, "hello")));
+    app.handle_incoming(StreamItem::Message(message(5, "hello")));
     assert_eq!(unread_counts(&app, "ops"), (1, 0));
 }
 
@@ -161,7 +161,7 @@ fn messages_watched_before_the_first_count_are_not_a_backlog() {
     let mut app = app_with_account();
     app.activate(1);
     answer_counts(&mut app, ops(2, 3, 0), |app| {
-        app.handle_incoming(InboxItem::Message(message(3, "@bob")));
+        app.handle_incoming(StreamItem::Message(message(3, "@bob")));
     });
     assert_eq!(page_request(&mut app).page, PageSpec::Latest);
     assert_eq!(unread_counts(&app, "ops"), (0, 0));
@@ -173,7 +173,7 @@ fn deleted_text_survives_neither_in_a_late_page_nor_a_reconnect() {
     answer_counts(&mut app, ops(2, 2, 0), |_| {});
     app.activate(1);
     let outdated = page_request(&mut app);
-    app.handle_incoming(InboxItem::Event(Event::Amended(message(2, ""))));
+    app.handle_incoming(StreamItem::Event(Event::Amended(message(2, ""))));
     answer_page(&mut app, outdated, 1..3, false);
     assert_eq!(entry_texts(&app), [""; 0]);
     let request = page_request(&mut app);
@@ -228,7 +228,7 @@ fn deleted_text_survives_neither_in_search_results_nor_in_command_output() {
         channel: "dev".into(),
         ..message(2, "")
     };
-    app.handle_incoming(InboxItem::Event(Event::Amended(elsewhere)));
+    app.handle_incoming(StreamItem::Event(Event::Amended(elsewhere)));
     assert!(!answer(&mut app, outdated));
     let current = take_search(&mut app);
     assert!(answer(&mut app, current));

@@ -423,7 +423,7 @@ fn disconnect_cancels_pending_queries() {
     advance_clock(&mut app, 10_000);
     type_text(&mut app, "/query e");
     press(&mut app, "tab");
-    app.handle_incoming(InboxItem::Event(Event::Disconnected {
+    app.handle_incoming(StreamItem::Event(Event::Disconnected {
         reason: "connection reset".into(),
     }));
     assert!(app.take_effects().contains(&UiEffect::CancelQueries) && !app.is_fetching_names());

@@ -114,7 +114,7 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
 
 /// Writes `changes` and returns the new etag. Requires the hub lock and an up-to-date `cache`.
 ///
-/// Deleting an account also deletes its inbox, the jobs that it owns, and its contact methods.
+/// Deleting an account also deletes its mailbox, the jobs that it owns, and its contact methods.
 /// The routes that it has added and its monitors pass to the operator.
 pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Result<i64, Error> {
     write_accounts(sql, cache, changes)?;

@@ -86,7 +86,7 @@ impl Original<'_> {
         Ok(())
     }
 
-    /// Deletes the copies that wait in routes, inboxes, consumer groups and MQTT sessions.
+    /// Deletes the copies that wait in routes, mailboxes, consumer groups and MQTT sessions.
     pub(crate) fn delete_jobs(&self, sql: &mut dyn Sql) -> Result<(), Error> {
         for job in self.jobs(sql)? {
             if DeliveryJob::of(&job).is_some_and(|delivery| delivery.more > 0) {
@@ -99,7 +99,7 @@ impl Original<'_> {
         session_queue::remove_message(sql, self.channel, &format!("{}/", self.id))
     }
 
-    /// Returns the message's jobs in routes, inboxes and consumer groups.
+    /// Returns the message's jobs in routes, mailboxes and consumer groups.
     fn jobs(&self, sql: &mut dyn Sql) -> Result<Vec<Job>, Error> {
         let keys = [message_job_key(self.id), self.id.to_string()];
         queue::find_by_keys(sql, self.channel, &keys)

@@ -22,12 +22,12 @@ pub struct OfflineEnvelope {
     pub stored: Option<StoredDirect>,
 }
 
-/// The storage that inboxes use: in total, and broken down for one sender and one recipient.
+/// The storage that mailboxes use: in total, and broken down for one sender and one recipient.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct InboxUsage {
-    /// The number of messages in all inboxes.
+pub struct MailboxUsage {
+    /// The number of messages in all mailboxes.
     pub messages: usize,
-    /// The payload bytes in all inboxes.
+    /// The payload bytes in all mailboxes.
     pub bytes: usize,
     /// The number of messages from the sender.
     pub sender_messages: usize,
@@ -39,7 +39,7 @@ pub struct InboxUsage {
     pub conversation_messages: usize,
 }
 
-/// Returns the inbox of an account, if it has ever received a message. `serial` distinguishes the
+/// Returns the mailbox of an account, if it has ever received a message. `serial` distinguishes the
 /// account from deleted accounts with the same name.
 pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
     let select = "SELECT queue
@@ -48,7 +48,7 @@ pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
     sql.query_opt(select, &[&account, &(serial as i64)])
 }
 
-/// Like [`find`], but creates the inbox if necessary. Returns `None` if the account does not exist.
+/// Like [`find`], but creates the mailbox if necessary. Returns `None` if the account does not exist.
 /// The caller must hold [`hubbub_store::lock_hub`].
 pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
     if let Some(id) = find(sql, account, serial)? {
@@ -68,7 +68,7 @@ pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
 /// tenant.
 pub fn push(
     sql: &mut dyn Sql,
-    inbox: QueueId,
+    mailbox: QueueId,
     sender: u64,
     key: Option<&str>,
     (envelope, message): &(OfflineEnvelope, ItemBuf<'_>),
@@ -84,17 +84,17 @@ pub fn push(
         payload,
         ..NewJob::default()
     };
-    queue::enqueue(sql, inbox, &[job])
+    queue::enqueue(sql, mailbox, &[job])
 }
 
-/// Measures all inboxes. The cost is linear in the number of messages.
-pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<InboxUsage, Error> {
+/// Measures all mailboxes. The cost is linear in the number of messages.
+pub fn usage(sql: &mut dyn Sql, mailbox: QueueId, sender: u64) -> Result<MailboxUsage, Error> {
     // `CROSS JOIN` keeps SQLite from scanning the jobs of other queues.
     let select =
         "SELECT owner = $1, inbox.queue = $2, count(*), CAST(sum(length(payload)) AS BIGINT)
         FROM inbox CROSS JOIN job WHERE job.queue = inbox.queue GROUP BY 1, 2";
-    let mut usage = InboxUsage::default();
-    let rows: Vec<(bool, bool, usize, usize)> = sql.query(select, &[&owner(sender), &inbox])?;
+    let mut usage = MailboxUsage::default();
+    let rows: Vec<(bool, bool, usize, usize)> = sql.query(select, &[&owner(sender), &mailbox])?;
     for (is_sender, is_recipient, messages, bytes) in rows {
         usage.messages += messages;
         usage.bytes += bytes;
@@ -112,7 +112,7 @@ pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<InboxUsag
     Ok(usage)
 }
 
-/// Deletes an account's inbox with its messages.
+/// Deletes an account's mailbox with its messages.
 pub fn delete(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
     let delete = "DELETE FROM queue WHERE id IN (SELECT queue FROM inbox WHERE account = $1)";
     sql.execute(delete, &[&account]).map(drop)

@@ -138,7 +138,7 @@ async fn catch_up(
     let mut replaced = Vec::new();
     for subscription in &subscriptions {
         if let Some(mut old) = client.replaced_by(subscription) {
-            old.leases = Default::default();
+            old.permits = Default::default();
             replaced.push(old);
         }
         channels.unsubscribe(client, &subscription.pattern);

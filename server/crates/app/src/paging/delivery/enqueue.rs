@@ -30,7 +30,7 @@ const MAX_DISPLAYED_BYTES: usize = 16 << 10;
 /// would collapse any further ones anyway.
 const MAX_PERSONAL_BATCH: usize = 16;
 
-/// The maximum number of the hub's messages in one inbox. Members can cause them, and all inboxes
+/// The maximum number of the hub's messages in one mailbox. Members can cause them, and all mailboxes
 /// share one quota.
 const MAX_UNREAD_REPORTS: usize = 100;
 
@@ -234,7 +234,7 @@ impl<'a> Notice<'a> {
         }
     }
 
-    /// Adds the notice to the inboxes of `recipients`, and enqueues it for their contact methods.
+    /// Adds the notice to the mailboxes of `recipients`, and enqueues it for their contact methods.
     pub(crate) fn send(
         &self,
         sql: &mut dyn Transaction,
@@ -259,7 +259,7 @@ impl<'a> Notice<'a> {
             let hub = Tenant::default().id;
             if mailboxes::usage(sql, queue, hub)?.conversation_messages < MAX_UNREAD_REPORTS {
                 mailboxes::push(sql, queue, hub, Some(key), &stored)?;
-                wakeups.hints.insert(Hint::Inbox(name.to_string()));
+                wakeups.hints.insert(Hint::Mailbox(name.to_string()));
             }
 
             let message = DirectMessage {

@@ -33,7 +33,7 @@ use hubbub_broker::{Channel, Hub, Item};
 use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::Follower;
 use hubbub_net::supervisor;
-use hubbub_net::writer::Writer;
+use hubbub_net::writer::SocketWriter;
 use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, SenderConfig};
 use hubbub_shared::clock;
 use hubbub_shared::message::mentions;
@@ -104,7 +104,7 @@ impl DeliveryService {
     pub fn new(
         cluster: &Arc<ClusterView>,
         store: Arc<Store>,
-        writer: &Arc<Writer>,
+        writer: &Arc<SocketWriter>,
         settings: SenderConfig,
     ) -> DeliveryService {
         DeliveryService {

@@ -10,7 +10,7 @@
 
 use crate::context::Server;
 use crate::queues::db::DEAD_LETTER_QUEUE;
-use crate::queues::dead_letters::{DeadLetterQuotas, StageOutcome};
+use crate::queues::dead_letters::{DeadLetterOutcome, DeadLetterQuotas};
 use crate::queues::job::Envelope;
 use futures::future::{Either, FutureExt, select};
 use hubbub_broker::groups::{ConsumerGroup, Disposition, FinishedJob, GroupId, LeasedJob};
@@ -374,9 +374,9 @@ impl RoundWrites {
                 JobUpdate::Retry(delay) => lease_valid.extend(queue::nack(sql, &leases, *delay)?),
                 JobUpdate::Release => lease_valid.extend(queue::release(sql, &leases)?),
                 JobUpdate::DeadLetter(reason, attempts, quotas) => {
-                    let staged = quotas.stage(sql, leases[0], reason, *attempts)?;
-                    lease_valid.push(staged != StageOutcome::LeaseLost);
-                    if staged == StageOutcome::Discarded {
+                    let outcome = quotas.enqueue(sql, leases[0], reason, *attempts)?;
+                    lease_valid.push(outcome != DeadLetterOutcome::LeaseLost);
+                    if outcome == DeadLetterOutcome::Discarded {
                         discarded.push(quotas.group.1.to_string());
                     }
                 }

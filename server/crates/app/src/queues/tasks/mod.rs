@@ -230,21 +230,21 @@ async fn relay_dead_letters(server: Arc<Server>) {
     }
 }
 
-/// Publishes dead letters that were claimed from the staging queue. Returns `false` if any must
+/// Publishes dead letters that were claimed from the queue of dead letters. Returns `false` if any must
 /// be retried.
 async fn publish_dead_letters(server: &Server, consumer: &Consumer, jobs: Vec<Job>) -> bool {
-    let mut receipts = Vec::new();
+    let mut publishes = Vec::new();
     let mut turn = server.writer.turn();
     for job in &jobs {
         turn.yield_if_needed().await;
-        let receipt = server.publish_dead_letter(job, &mut turn);
-        receipts.push(async move { receipt?.await });
+        let publish = server.publish_dead_letter(job, &mut turn);
+        publishes.push(async move { publish?.await });
     }
     turn.finish().await;
 
     let mut corrupt = Vec::new();
     let mut failed = Vec::new();
-    for (job, result) in jobs.iter().zip(join_all(receipts).await) {
+    for (job, result) in jobs.iter().zip(join_all(publishes).await) {
         match result {
             Ok(_) => {}
             Err(error) if error.code == Code::Internal => {

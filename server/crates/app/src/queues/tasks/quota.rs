@@ -10,7 +10,7 @@
 use crate::context::{Result, Server};
 use crate::queues;
 use crate::queues::db::{DEAD_LETTER_QUEUE, JobOrder};
-use crate::queues::dead_letters::StageOutcome;
+use crate::queues::dead_letters::DeadLetterOutcome;
 use hubbub_broker::groups::{ConsumerGroup, GroupId};
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
@@ -78,24 +78,24 @@ async fn evict(server: &Server, group: &ConsumerGroup, last: JobOrder) -> Result
         let id = group.id;
         let quotas = server.dead_letter_quotas(group);
         let evict = server.store.transact_without_fsync(move |sql| {
-            let mut staged = Vec::new();
+            let mut outcomes = Vec::new();
             for (lease, attempts) in queues::db::lock_waiting(sql, id, last, EVICTION_BATCH)? {
                 let reason = "the group has exceeded its quota of waiting jobs";
-                staged.push(quotas.stage(sql, lease, reason, attempts)?);
+                outcomes.push(quotas.enqueue(sql, lease, reason, attempts)?);
             }
-            Ok(staged)
+            Ok(outcomes)
         });
-        let staged = evict.await?;
-        if staged.is_empty() {
+        let outcomes = evict.await?;
+        if outcomes.is_empty() {
             return Ok(());
         }
 
-        let discarded = staged
+        let discarded = outcomes
             .iter()
-            .filter(|job| **job == StageOutcome::Discarded)
+            .filter(|job| **job == DeadLetterOutcome::Discarded)
             .count();
         log::warn!(
-            group = &*group.key.1, evicted = staged.len(), discarded;
+            group = &*group.key.1, evicted = outcomes.len(), discarded;
             "a group has exceeded --max-job-bytes"
         );
         server.store.queue(DEAD_LETTER_QUEUE).wake_consumers();

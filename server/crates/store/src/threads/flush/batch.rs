@@ -2,7 +2,7 @@
 
 use crate::messages::history;
 use crate::messages::retention::{self, cost};
-use crate::threads::history_writer::Writer;
+use crate::threads::history_writer::DatabaseWriter;
 use crate::{BatchSize, Durability, Error, Record, Transaction, WriteIntent};
 use hubbub_broker::{CachedRecord, Channel, Hub, RecordBuffer, UnsavedState};
 use hubbub_shared::message::Seq;
@@ -25,7 +25,7 @@ const SMALL_TRIM: usize = 2 * SMALL_FLUSH;
 /// The number of changed channels that takes a quiet server about half a second to save.
 pub(super) const LONG_BACKLOG: usize = 10_000;
 
-impl Writer {
+impl DatabaseWriter {
     /// Saves one batch from the end of a [`LONG_BACKLOG`], so that a channel that changes after a
     /// burst does not wait for all of it. This is also known as adaptive LIFO.
     pub(crate) fn flush_newest(&mut self) -> Result<(), Error> {
@@ -38,7 +38,7 @@ impl Writer {
     }
 
     /// Flushes the channels that have changed so far, stopping when
-    /// [`Writer::background_time`] passes `deadline`. Returns `true` if all were flushed.
+    /// [`DatabaseWriter::background_time`] passes `deadline`. Returns `true` if all were flushed.
     pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let hub = self.hub.clone();
         let mut backlog = hub.channels.history.backlog();

@@ -10,7 +10,7 @@ use self::batch::MAX_STAGED_CHANNELS;
 pub(crate) use self::batch::history_limits;
 pub use self::batch::to_stored_record;
 use super::Store;
-use super::history_writer::{RETRY_DELAY, Writer};
+use super::history_writer::{DatabaseWriter, RETRY_DELAY};
 use crate::Error;
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -74,7 +74,7 @@ impl Store {
 
 /// Runs one round, and returns the earliest time for the next. Unfinished requests remain in
 /// `requests`.
-pub(super) fn serve(writer: &mut Writer, requests: &mut Vec<FlushRequest>) -> Instant {
+pub(super) fn serve(writer: &mut DatabaseWriter, requests: &mut Vec<FlushRequest>) -> Instant {
     let started = writer.background_time();
     writer.background_started = clock::now();
     let pause = match run_round(writer, requests, started + MAX_ROUND) {
@@ -88,7 +88,7 @@ pub(super) fn serve(writer: &mut Writer, requests: &mut Vec<FlushRequest>) -> In
 }
 
 fn run_round(
-    writer: &mut Writer,
+    writer: &mut DatabaseWriter,
     requests: &mut Vec<FlushRequest>,
     deadline: Instant,
 ) -> Result<(), Error> {

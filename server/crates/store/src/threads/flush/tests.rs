@@ -15,13 +15,13 @@ use hubbub_shared::token_bucket::TokenBucket;
 use parking_lot::Mutex;
 
 /// Returns a hub with `limits`, and its writer on a database in memory.
-fn hub_and_writer(limits: Limits) -> (Arc<Hub>, Writer) {
+fn hub_and_writer(limits: Limits) -> (Arc<Hub>, DatabaseWriter) {
     let hub = Hub::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
     let hub = Arc::new(hub);
     hub.channels.history.resume(7, Hlc::ZERO);
     let database = Box::new(Sqlite::in_memory(1 << 28).unwrap());
     let callbacks = async_channel::unbounded().0;
-    let writer = Writer::new(database, &hub, Arc::default(), None, callbacks);
+    let writer = DatabaseWriter::new(database, &hub, Arc::default(), None, callbacks);
     (hub, writer)
 }
 
@@ -35,14 +35,14 @@ fn publish(hub: &Hub, name: &str, text: &str, count: usize) {
 }
 
 /// Returns the number of a channel's stored messages, including staged ones.
-fn stored(writer: &Writer, name: &str) -> u64 {
+fn stored(writer: &DatabaseWriter, name: &str) -> u64 {
     let select = "SELECT count(*) FROM history WHERE channel = $1";
     let mut reader = writer.database.reader().unwrap();
     reader.query_one(select, &[&name]).unwrap()
 }
 
 /// Makes `writer` use small batches until the returned time.
-fn use_small_batches(writer: &mut Writer) -> Instant {
+fn use_small_batches(writer: &mut DatabaseWriter) -> Instant {
     let later = clock::now() + Duration::from_secs(600);
     *writer.shared.commits.lock() = Some(TokenBucket::new(later));
     writer.background_started = later;
@@ -108,7 +108,7 @@ struct Observer {
 
 impl Observer {
     /// Makes 60 commits, and leaves the next one queued.
-    fn start(writer: &mut Writer, commit_time: Duration) -> Observer {
+    fn start(writer: &mut DatabaseWriter, commit_time: Duration) -> Observer {
         let observer = Observer {
             shared: writer.shared.clone(),
             counts: Arc::default(),
@@ -266,7 +266,7 @@ fn large_messages_of_one_channel_are_saved_in_parts() {
 
 #[test]
 fn retry_after_failure_between_parts_stores_each_message_once() {
-    let execute = |writer: &mut Writer, sql: &'static str| {
+    let execute = |writer: &mut DatabaseWriter, sql: &'static str| {
         let result = writer.transact(Durability::Relaxed, &[], |transaction| {
             transaction.execute(sql, &[]).map(drop)
         });

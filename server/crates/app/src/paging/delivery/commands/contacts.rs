@@ -257,7 +257,7 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     })
 }
 
-/// Notifies `person` of a new contact method, through their inbox and their other contact methods.
+/// Notifies `person` of a new contact method, through their mailbox and their other contact methods.
 fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> SqlResult<()> {
     let account = arguments::account(draft.call, person)?;
     let contact = draft.table.get(id).ok_or_else(no_such_contact)?;

@@ -8,7 +8,7 @@ use crate::paging::delivery::{DeliveryTable, Destination};
 use crate::paging::{alerts, lists};
 use futures::future::join_all;
 use hubbub_broker::Item;
-use hubbub_broker::quota::{QuotaLease, Resource, Tenant};
+use hubbub_broker::quota::{QuotaPermit, Resource, Tenant};
 use hubbub_net::rt;
 use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
 use hubbub_shared::clock;
@@ -103,7 +103,7 @@ pub(crate) async fn test(call: &Arc<OwnedCall>, targets: Vec<Arc<Destination>>) 
 }
 
 /// Admits `count` sends. Each of their threads must hold a clone of the returned tenant.
-fn reserve_threads(call: &OwnedCall, count: usize) -> Result<(Arc<Tenant>, QuotaLease)> {
+fn reserve_threads(call: &OwnedCall, count: usize) -> Result<(Arc<Tenant>, QuotaPermit)> {
     let tenant = Arc::new(call.tenant());
     let quota = call.server.quotas.for_tenant(*tenant, clock::now());
     let mut running = call.server.paging.test_threads.lock();
@@ -116,13 +116,13 @@ fn reserve_threads(call: &OwnedCall, count: usize) -> Result<(Arc<Tenant>, Quota
     let is_busy = running
         .iter()
         .any(|it| it.upgrade().as_ref() == Some(&tenant));
-    let lease = match quota.acquire(Resource::ContactTests, count) {
+    let permit = match quota.acquire(Resource::ContactTests, count) {
         // The stalled tests of others must not hold up a verification code.
-        Err(_) if count == 1 && !is_busy => QuotaLease::default(),
-        lease => lease?,
+        Err(_) if count == 1 && !is_busy => QuotaPermit::default(),
+        permit => permit?,
     };
     running.push(Arc::downgrade(&tenant));
-    Ok((tenant, lease))
+    Ok((tenant, permit))
 }
 
 /// Charges the caller and the hub for the calls and text messages to `targets`. Fails with
@@ -165,8 +165,8 @@ pub(crate) async fn send_now(
     text: &str,
 ) -> Result<Vec<(TestResult, bool)>> {
     let OwnedCall { server, caller, .. } = call;
-    let (tenant, lease) = reserve_threads(call, targets.len())?;
-    let lease = Arc::new(lease);
+    let (tenant, permit) = reserve_threads(call, targets.len())?;
+    let permit = Arc::new(permit);
     charge_paid(call, &targets).await?;
 
     let send = |destination: Arc<Destination>| {
@@ -184,7 +184,7 @@ pub(crate) async fn send_now(
             hops: 1,
         };
         let service = server.delivery.clone();
-        let thread = (tenant.clone(), lease.clone());
+        let thread = (tenant.clone(), permit.clone());
         rt::unblock(move || {
             let _thread = thread;
             let outcome = service.send(&destination, &notification);
@@ -198,7 +198,7 @@ pub(crate) async fn send_now(
         })
     };
     let results = join_all(targets.into_iter().map(send)).await;
-    drop((tenant, lease));
+    drop((tenant, permit));
 
     let stored = results.clone();
     let record = server.store.transact_without_fsync(move |sql| {

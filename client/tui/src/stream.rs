@@ -28,9 +28,9 @@ const MAX_HELD_AMENDMENTS: usize = 64;
 /// The number of recent direct messages whose ids are remembered, to drop their second copies.
 const MAX_DIRECT_IDS: usize = 256;
 
-/// An item yielded by the [`Inbox`].
+/// An item yielded by the [`SessionStream`].
 #[derive(Debug)]
-pub(crate) enum InboxItem {
+pub(crate) enum StreamItem {
     /// A channel message, yielded once even if several subscriptions match it.
     Message(Message),
     /// Messages of a channel were lost.
@@ -40,7 +40,7 @@ pub(crate) enum InboxItem {
     Event(Event),
     /// A change to the conversations that the hub stores for the account.
     Change(ConversationChange),
-    /// The result of the [`Inbox::replay`] with this serial number.
+    /// The result of the [`SessionStream::replay`] with this serial number.
     Replayed(u64, Result<Vec<Message>, String>),
     /// A request to a service that this session provides.
     Request(Request),
@@ -51,14 +51,14 @@ pub(crate) enum InboxItem {
 }
 
 /// A merged stream of everything that a session receives.
-pub(crate) struct Inbox {
+pub(crate) struct SessionStream {
     events: Events,
     subscriptions: Vec<JoinedPattern>,
     /// The index of the subscription being read, and the number of consecutive messages read from
     /// it.
     round_robin: (usize, usize),
     /// The items that were taken from the subscriptions' queues before a replay, oldest first.
-    backlog: VecDeque<InboxItem>,
+    backlog: VecDeque<StreamItem>,
     services: Vec<(String, Requests)>,
     /// The requests that are awaiting `/respond`, oldest first.
     requests: VecDeque<IncomingRequest>,
@@ -79,7 +79,7 @@ pub(crate) struct Inbox {
 
 struct JoinedPattern {
     pattern: Pattern,
-    source: InboxSource,
+    source: StreamSource,
     /// Whether this is one of the account's channels, rather than one that the user has joined.
     is_feed: bool,
     /// Whether the subscription is a member of a consumer group.
@@ -87,7 +87,7 @@ struct JoinedPattern {
 }
 
 /// Where the messages of a joined pattern come from.
-pub(crate) enum InboxSource {
+pub(crate) enum StreamSource {
     Live(Subscription),
     /// A replay in progress, with its serial number.
     Replay(u64, LocalBoxFuture<'static, Replayed>),
@@ -95,7 +95,7 @@ pub(crate) enum InboxSource {
     Ended,
 }
 
-impl InboxSource {
+impl StreamSource {
     /// Unsubscribes and, unless a replay is in progress, waits for the hub to confirm.
     pub(crate) async fn unsubscribe(self) -> Result<(), Error> {
         match self {
@@ -105,9 +105,9 @@ impl InboxSource {
     }
 }
 
-impl Inbox {
+impl SessionStream {
     pub(crate) fn new(client: &Client) -> Self {
-        Inbox {
+        SessionStream {
             events: client.events(),
             subscriptions: Vec::new(),
             round_robin: (0, 0),
@@ -152,7 +152,7 @@ impl Inbox {
         if !self.is_joined(pattern.as_str()) {
             self.subscriptions.push(JoinedPattern {
                 pattern,
-                source: InboxSource::Live(subscription),
+                source: StreamSource::Live(subscription),
                 is_feed: false,
                 is_group,
             });
@@ -160,7 +160,7 @@ impl Inbox {
     }
 
     /// Starts fetching the messages of a joined `pattern` after `since`, replacing any replay of it
-    /// in progress. The result is yielded as [`InboxItem::Replayed`] with `serial`.
+    /// in progress. The result is yielded as [`StreamItem::Replayed`] with `serial`.
     ///
     /// # Errors
     /// Returns the reason if `pattern` is not joined, or was joined with a consumer group.
@@ -187,7 +187,7 @@ impl Inbox {
         // last, because it misses the messages that arrive before it is live.
         let mut joined = self.subscriptions.remove(index);
         let replayed = replay(client.clone(), pattern, since);
-        joined.source = InboxSource::Replay(serial, replayed.boxed_local());
+        joined.source = StreamSource::Replay(serial, replayed.boxed_local());
         self.subscriptions.push(joined);
         Ok(())
     }
@@ -199,7 +199,7 @@ impl Inbox {
             .into_iter()
             .map(|(pattern, subscription)| JoinedPattern {
                 pattern,
-                source: InboxSource::Live(subscription),
+                source: StreamSource::Live(subscription),
                 is_feed: true,
                 is_group: false,
             });
@@ -212,7 +212,7 @@ impl Inbox {
     }
 
     /// Removes a subscription.
-    pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<InboxSource> {
+    pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<StreamSource> {
         let index = self.position(pattern)?;
         Some(self.subscriptions.remove(index).source)
     }
@@ -243,13 +243,13 @@ impl Inbox {
         self.requests.remove(index)
     }
 
-    /// Waits for the next item. Stays pending forever after yielding [`InboxItem::Closed`].
-    pub(crate) async fn next(&mut self) -> InboxItem {
+    /// Waits for the next item. Stays pending forever after yielding [`StreamItem::Closed`].
+    pub(crate) async fn next(&mut self) -> StreamItem {
         poll_fn(|cx| self.poll(cx)).await
     }
 
     /// Polls for the next item.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<InboxItem> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<StreamItem> {
         if self.closed {
             return Poll::Pending;
         }
@@ -277,27 +277,27 @@ impl Inbox {
                 if let Event::Notice(notice) = &event {
                     self.remove_revoked(notice);
                 }
-                return Poll::Ready(InboxItem::Event(event));
+                return Poll::Ready(StreamItem::Event(event));
             }
             Poll::Ready(None) | Poll::Pending => {}
         }
 
         if let Poll::Ready(request) = self.poll_services(cx) {
-            return Poll::Ready(InboxItem::Request(request));
+            return Poll::Ready(StreamItem::Request(request));
         }
         if let Poll::Ready(incoming) = self.poll_subscriptions(cx, closed) {
             return Poll::Ready(incoming);
         }
         if let Some(event) = self.amendments.pop_front() {
-            return Poll::Ready(InboxItem::Event(event));
+            return Poll::Ready(StreamItem::Event(event));
         }
         if let Some((event, _)) = self.pending_reconnect.take() {
-            return Poll::Ready(InboxItem::Event(event));
+            return Poll::Ready(StreamItem::Event(event));
         }
 
         self.closed = closed;
         if closed {
-            Poll::Ready(InboxItem::Closed)
+            Poll::Ready(StreamItem::Closed)
         } else {
             Poll::Pending
         }
@@ -373,29 +373,29 @@ impl Inbox {
     /// Polls the subscriptions round-robin, reading up to [`MAX_BURST`] messages from each.
     /// `closed` is `true` if the connection has closed, in which case all subscriptions are
     /// expected to end.
-    fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<InboxItem> {
+    fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<StreamItem> {
         let mut empty_polls = 0;
         while empty_polls < self.subscriptions.len() {
             let index = self.round_robin.0 % self.subscriptions.len();
             let burst = self.round_robin.1;
             let source = &mut self.subscriptions[index].source;
             let polled = match source {
-                InboxSource::Live(subscription) => subscription.poll_next_unpin(cx),
-                InboxSource::Replay(serial, replay) => match replay.poll_unpin(cx) {
+                StreamSource::Live(subscription) => subscription.poll_next_unpin(cx),
+                StreamSource::Replay(serial, replay) => match replay.poll_unpin(cx) {
                     Poll::Ready(Replayed {
                         messages,
                         subscription,
                     }) => {
-                        let item = InboxItem::Replayed(
+                        let item = StreamItem::Replayed(
                             *serial,
                             messages.map_err(|error| error.to_string()),
                         );
-                        *source = subscription.map_or(InboxSource::Ended, InboxSource::Live);
+                        *source = subscription.map_or(StreamSource::Ended, StreamSource::Live);
                         return Poll::Ready(item);
                     }
                     Poll::Pending => Poll::Pending,
                 },
-                InboxSource::Ended => Poll::Ready(None),
+                StreamSource::Ended => Poll::Ready(None),
             };
             match polled {
                 Poll::Ready(Some(delivery)) => {
@@ -412,7 +412,7 @@ impl Inbox {
                 Poll::Ready(None) if !closed => {
                     let ended = self.subscriptions.remove(index);
                     if !ended.is_feed {
-                        return Poll::Ready(InboxItem::Unsubscribed(ended.pattern));
+                        return Poll::Ready(StreamItem::Unsubscribed(ended.pattern));
                     }
                     empty_polls = 0;
                 }
@@ -431,19 +431,19 @@ impl Inbox {
         self.subscriptions
             .iter()
             .position(|joined| {
-                matches!(joined.source, InboxSource::Live(_)) && joined.pattern.matches(channel)
+                matches!(joined.source, StreamSource::Live(_)) && joined.pattern.matches(channel)
             })
             .is_none_or(|first| first == index)
     }
 
     /// Converts a delivery from the subscription at `index`. Returns `None` if it should not be
     /// yielded.
-    fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<InboxItem> {
+    fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<StreamItem> {
         let is_feed = self.subscriptions[index].is_feed;
         match delivery {
             Delivery::Message(message) if is_feed && is_direct_channel(&message.channel) => self
                 .is_first_copy(message.id)
-                .then_some(InboxItem::Message(message)),
+                .then_some(StreamItem::Message(message)),
             // A change of a kind that this version does not know is ignored.
             Delivery::Message(message) if is_feed => {
                 let change = serde_json::from_str(message.data.get()).ok()?;
@@ -451,17 +451,17 @@ impl Inbox {
                     self.paged.insert(page.alert_id);
                     self.paged.extend(&page.more_ids);
                 }
-                Some(InboxItem::Change(change))
+                Some(StreamItem::Change(change))
             }
             // The library delivers a message or gap to every matching subscription, so keep only
             // the first subscription's copy. A gap that summarizes several channels matches no
             // subscription and is always kept.
             Delivery::Message(message) => self
                 .is_first_match(index, &message.channel)
-                .then_some(InboxItem::Message(message)),
+                .then_some(StreamItem::Message(message)),
             Delivery::Gap(gap) => self
                 .is_first_match(index, &gap.channel)
-                .then_some(InboxItem::Gap(gap)),
+                .then_some(StreamItem::Gap(gap)),
             // Already reported by the event stream.
             Delivery::Disconnected => None,
             Delivery::Reconnected => {
@@ -470,7 +470,7 @@ impl Inbox {
                     self.pending_reconnect = Some((event, remaining - 1));
                     return None;
                 }
-                Some(InboxItem::Event(event))
+                Some(StreamItem::Event(event))
             }
         }
     }
