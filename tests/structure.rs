@@ -363,7 +363,7 @@ fn protocols_do_not_depend_on_each_other() {
 #[test]
 fn publishing_has_single_entry_point() {
     let mut callers =
-        files_where(|text| text.contains("hub.publish(") || text.contains("channels.publish("));
+        files_where(|text| text.contains("broker.publish(") || text.contains("channels.publish("));
     callers.retain(|path| path.starts_with("server") && !path.starts_with("server/crates/broker"));
     assert_eq!(callers, [Path::new("server/crates/app/src/publish/mod.rs")]);
 }

@@ -103,9 +103,11 @@ impl Protocol for ToyProtocol {
                 .ok()
                 .and_then(|length_prefix| length_prefix.parse().ok());
             let Some(length) = length_prefix.filter(|length: &usize| *length < 1000) else {
-                self.server
-                    .hub
-                    .close(&self.client, CloseReason::Silent("invalid netstring"), turn);
+                self.server.broker.close(
+                    &self.client,
+                    CloseReason::Silent("invalid netstring"),
+                    turn,
+                );
                 return unread.len();
             };
             let start = consumed + colon + 1;
@@ -114,7 +116,9 @@ impl Protocol for ToyProtocol {
             }
             let body = &unread[start..start + length];
             if let Err(error) = self.execute(&String::from_utf8_lossy(body), turn) {
-                self.server.hub.send_error(&self.client, None, &error, turn);
+                self.server
+                    .broker
+                    .send_error(&self.client, None, &error, turn);
             }
             consumed = start + length + 1;
         }

@@ -314,13 +314,13 @@ fn in_flight_publishes_are_resent_in_order() {
             for threshold in (100..3_000).step_by(290) {
                 wait_until(|| {
                     hub.server
-                        .hub
+                        .broker
                         .channels
                         .find("ops")
                         .is_some_and(|ops| ops.message_count() >= threshold)
                 })
                 .await;
-                wait_until(|| !hub.server.hub.clients.find("alice").is_empty()).await;
+                wait_until(|| !hub.server.broker.clients.find("alice").is_empty()).await;
                 hub.drop_connection("alice");
             }
         };
@@ -530,7 +530,7 @@ fn close_ends_streams_and_dropping_last_handle_disconnects() {
         hub.publish("ops", "1");
         assert_eq!(next_deliveries(&mut sub, 1).await, ["ops: 1"]);
         drop(sub);
-        wait_until(|| hub.server.hub.clients.count() == 0).await;
+        wait_until(|| hub.server.broker.clients.count() == 0).await;
     });
 }
 

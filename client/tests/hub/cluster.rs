@@ -388,7 +388,7 @@ fn drain_migrates_session_and_reports_gaps() {
             ("alice", true)
         );
         beta.inject_from_peer("gamma-1", 8, "ops", "3");
-        beta.inject_from_peer(&alpha.server.hub.origin, 4, "ops", "4");
+        beta.inject_from_peer(&alpha.server.broker.origin, 4, "ops", "4");
         for sub in [&mut ops, &mut all] {
             assert_eq!(
                 next_deliveries(sub, 5).await,

@@ -210,12 +210,12 @@ fn idle_connection_sends_pings_until_dropped() {
                 .connect()
                 .await
                 .unwrap();
-            let bytes_in = &hub.server.hub.counters.bytes_in;
+            let bytes_in = &hub.server.broker.counters.bytes_in;
             let initial = bytes_in.get();
             wait_until(|| bytes_in.get() > initial + 200).await;
             connection.ping().await.unwrap();
             drop(connection);
-            wait_until(|| hub.server.hub.clients.count() == 0).await;
+            wait_until(|| hub.server.broker.clients.count() == 0).await;
         }
     });
 }

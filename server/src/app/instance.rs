@@ -159,7 +159,7 @@ impl Instance {
 async fn drain_clients(server: &Server, deadline: Instant) {
     let writer = &server.writer;
     let timeout = deadline.saturating_duration_since(clock::now());
-    let clients = &server.hub.clients;
+    let clients = &server.broker.clients;
     let sockets = &writer.sockets;
     log::info!(clients = clients.count(), within_ms = timeout.as_millis() as u64; "draining");
     let force_close_at = deadline

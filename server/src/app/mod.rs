@@ -137,9 +137,9 @@ async fn serve(
         if let (Some(acme), Some(tls)) = (config.acme(), &server.cluster.tls) {
             let store = server.store.clone();
             // Before the first certificate, the link would lead to a browser's warning.
-            let hub = server.clone();
+            let announcer = server.clone();
             let url = web_url(&config, info);
-            let announce = move || announce_link(&hub, &url, shows_summary);
+            let announce = move || announce_link(&announcer, &url, shows_summary);
             hubbub_acme::start(acme.clone(), store, tls.clone(), &bound.data_dir, announce).await;
         }
         if let Some(path) = &config.ready_file {
@@ -153,7 +153,7 @@ async fn serve(
             announce_link(&server, &web_url(&config, info), shows_summary);
         }
         systemd::notify(&[NotifyState::Ready]);
-        rt::spawn(systemd::report_status(server.hub.clone()));
+        rt::spawn(systemd::report_status(server.broker.clone()));
         accept(&instance, bound.listener, bound.extra_listeners).await;
         Ok(())
     };
@@ -176,9 +176,9 @@ async fn serve(
     served.and(closed)?;
     log::info!(
         seconds = server.cluster.uptime_s(Now::read()),
-        clients_total = server.hub.counters.clients_total.get(),
-        messages_in = server.hub.counters.messages_in.get(),
-        messages_out = server.hub.counters.messages_out.get();
+        clients_total = server.broker.counters.clients_total.get(),
+        messages_in = server.broker.counters.messages_in.get(),
+        messages_out = server.broker.counters.messages_out.get();
         "hubbubd stopped"
     );
     Ok(())

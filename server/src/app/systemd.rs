@@ -1,7 +1,7 @@
 //! systemd integration: socket activation, readiness notification and the watchdog. Does nothing
 //! when not running under systemd.
 
-use hubbub_broker::Hub;
+use hubbub_broker::Broker;
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use listenfd::ListenFd;
@@ -31,24 +31,28 @@ pub fn notify(states: &[NotifyState<'_>]) {
 }
 
 /// Periodically sends a status line and a watchdog keep-alive to systemd.
-pub async fn report_status(hub: Arc<Hub>) {
+pub async fn report_status(broker: Arc<Broker>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
     let interval = sd_notify::watchdog_enabled()
         .map_or(STATUS_INTERVAL, |limit| STATUS_INTERVAL.min(limit / 3));
-    let mut last_messages = hub.counters.messages_in.get();
+    let mut last_messages = broker.counters.messages_in.get();
     let mut last_report = clock::local().to_utc();
     loop {
-        let messages = hub.counters.messages_in.get();
+        let messages = broker.counters.messages_in.get();
         let now = clock::local().to_utc();
         let seconds = (now - last_report).num_milliseconds().max(1) as f64 / 1000.0;
         let rate = (messages - last_messages) as f64 / seconds;
         (last_messages, last_report) = (messages, now);
-        let prefix = if hub.is_draining() { "stopping: " } else { "" };
+        let prefix = if broker.is_draining() {
+            "stopping: "
+        } else {
+            ""
+        };
         let status = format!(
             "{prefix}{} clients, {rate:.0} messages/s",
-            hub.clients.count()
+            broker.clients.count()
         );
         notify(&[NotifyState::Status(&status), NotifyState::Watchdog]);
         rt::sleep(interval).await;

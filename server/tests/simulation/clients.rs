@@ -60,7 +60,7 @@ impl World {
         let addr = SocketAddr::from(([192, 0, 2, host as u8], 10_000 + (index % 50_000) as u16));
         let mut turn = self.begin_turn(host);
         let client = server
-            .hub
+            .broker
             .open(addr, None, &format::BEFORE_HANDSHAKE, &mut turn);
         let process = self.process_mut(host).expect("the server is running");
         process.clients.insert(client.key, index);
@@ -85,7 +85,7 @@ impl World {
         self.checks.clients_by_id.insert(client.id, index);
         trace!(
             self,
-            "client {index} connects to {} as {:?}", server.hub.name, role
+            "client {index} connects to {} as {:?}", server.broker.name, role
         );
         self.finish_turn(host, turn);
         index
@@ -162,7 +162,7 @@ impl World {
         };
         trace!(self, "client {client_idx} disconnects");
         let mut turn = self.begin_turn(host);
-        server.hub.close(
+        server.broker.close(
             &self.clients[client_idx].client,
             CloseReason::Silent("closed by client"),
             &mut turn,

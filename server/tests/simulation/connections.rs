@@ -458,7 +458,7 @@ impl World {
                         server
                             .cluster
                             .peers
-                            .handle_frame(&server.hub, &peer, frame, &mut turn);
+                            .handle_frame(&server.broker, &peer, frame, &mut turn);
                     }
                 }
             }

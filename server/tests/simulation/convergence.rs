@@ -18,7 +18,10 @@ use uuid::Uuid;
 const CONVERGENCE_TIMEOUT: u64 = 10 * SEC;
 
 fn channels(server: &Server) -> Vec<Arc<Channel>> {
-    server.hub.channels.list_from(Bound::Unbounded, usize::MAX)
+    server
+        .broker
+        .channels
+        .list_from(Bound::Unbounded, usize::MAX)
 }
 
 /// Returns the channels and patterns for which the server advertises its subscribers to peers.
@@ -26,7 +29,7 @@ fn patterns(server: &Server) -> Vec<Pattern> {
     let literals = channels(server)
         .into_iter()
         .map(|channel| Pattern::parse(&channel.name).expect("a channel"));
-    let all = literals.chain(server.hub.channels.matcher.patterns());
+    let all = literals.chain(server.broker.channels.matcher.patterns());
     all.filter(|pattern| !is_server_local(pattern.as_str()))
         .collect()
 }
@@ -137,7 +140,7 @@ impl World {
             .map(|pattern| {
                 (
                     pattern.to_string(),
-                    other.server.hub.channels.interest(pattern),
+                    other.server.broker.channels.interest(pattern),
                 )
             })
             .filter(|(_, interest)| !interest.is_empty())
@@ -165,7 +168,7 @@ impl World {
         }
 
         let mut clients: ReplicatedTable<ClientRow> = ReplicatedTable::default();
-        for client in other.server.hub.clients.all() {
+        for client in other.server.broker.clients.all() {
             clients.set(&client.id.to_string(), Some(peers::client_row(&client)));
         }
         if process.server.cluster.peers.directory().digest(other.id()) != clients.digest() {
@@ -210,7 +213,7 @@ impl World {
         let open: BTreeSet<Uuid> = active
             .iter()
             .filter_map(|host| self.server(*host))
-            .flat_map(|server| server.hub.clients.all())
+            .flat_map(|server| server.broker.clients.all())
             .map(|c| c.id)
             .collect();
         let index_of = |id: &Uuid| self.checks.clients_by_id.get(id).copied();
@@ -362,7 +365,7 @@ impl World {
             ids.sort();
             let mut all: Vec<String> = servers
                 .iter()
-                .flat_map(|server| server.hub.clients.all())
+                .flat_map(|server| server.broker.clients.all())
                 .map(|c| format!("\"{}\"", c.id))
                 .collect();
             all.sort();
@@ -434,7 +437,7 @@ impl World {
                 server.services.counts().1,
                 0,
                 "requests are still pending on {}",
-                server.hub.name
+                server.broker.name
             );
         }
         for (index, sim_client) in self

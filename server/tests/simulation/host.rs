@@ -204,7 +204,7 @@ impl World {
         }
         if are_tasks_due || is_due(server.services.next_deadline()) {
             let mut turn = self.begin_turn(host);
-            server.services.expire(&server.hub, &mut turn);
+            server.services.expire(&server.broker, &mut turn);
             self.finish_turn(host, turn);
         }
         self.update_deadline(host);
@@ -262,7 +262,7 @@ impl World {
         };
         let server = process.server.clone();
         let peers = &server.cluster.peers;
-        let name = &server.hub.name;
+        let name = &server.broker.name;
         let link_of = |link: u64| {
             process
                 .links
@@ -292,7 +292,7 @@ impl World {
                     "{name} uses two links to {}",
                     peer.name
                 );
-                peers.activate(&server.hub, &peer, turn);
+                peers.activate(&server.broker, &peer, turn);
             }
             NodeEffect::Close { link, reason } => {
                 let Some((peer, conn, side)) = link_of(link) else {
@@ -309,7 +309,7 @@ impl World {
                     return;
                 };
                 trace!(self, "{name} has lost its link to {}", peer.name);
-                peers.deactivate(&server.hub, &peer, turn);
+                peers.deactivate(&server.broker, &peer, turn);
             }
             NodeEffect::MemberUp(member) => {
                 trace!(
@@ -318,7 +318,7 @@ impl World {
                 );
                 let name = member.name.as_str();
                 let origin = member.origin();
-                server.hub.publish_sys_event_for(
+                server.broker.publish_sys_event_for(
                     name,
                     &SysEvent::ServerJoined {
                         name,
@@ -353,8 +353,8 @@ impl World {
                         "server-lost",
                     )
                 };
-                peers.remove_server(&server.hub, member.id, name, reason, turn);
-                server.hub.publish_sys_event_for(name, &event, turn);
+                peers.remove_server(&server.broker, member.id, name, reason, turn);
+                server.broker.publish_sys_event_for(name, &event, turn);
             }
             NodeEffect::Rejoined => trace!(self, "{name} rejoins after being declared dead"),
             NodeEffect::Conflict { message, .. } => panic!("{name} is in conflict: {message}"),
@@ -366,7 +366,7 @@ impl World {
         let Some(server) = self.server(host) else {
             return;
         };
-        server.hub.finish_turn(&mut turn);
+        server.broker.finish_turn(&mut turn);
         let dirty = turn.into_dirty();
         for peer in dirty.peers.iter() {
             self.flush_peer(host, peer);
@@ -431,20 +431,21 @@ impl World {
                 );
             }
         }
-        let draining = server.hub.is_draining() || process.leaving;
+        let draining = server.broker.is_draining() || process.leaving;
         for (conn, side) in timed_out {
-            trace!(self, "{}: connection {conn} timed out", server.hub.name);
+            trace!(self, "{}: connection {conn} timed out", server.broker.name);
             self.close_endpoint(conn, side);
         }
 
         let mut turn = self.begin_turn(host);
-        server
-            .cluster
-            .peers
-            .send_heartbeat(&server.hub, server.cluster.clock_us(now), &mut turn);
+        server.cluster.peers.send_heartbeat(
+            &server.broker,
+            server.cluster.clock_us(now),
+            &mut turn,
+        );
         self.finish_turn(host, turn);
         let load = Load {
-            clients: server.hub.clients.count() as u32,
+            clients: server.broker.clients.count() as u32,
             max_clients: 1000,
             draining,
             ..Load::default()
@@ -516,7 +517,7 @@ impl World {
         };
         process.leaving = true;
         let server = process.server.clone();
-        trace!(self, "{} drains", server.hub.name);
+        trace!(self, "{} drains", server.broker.name);
         self.with_node(host, |node, now| {
             node.set_load(
                 now,

@@ -133,6 +133,7 @@ fn server_without_peers_queues_no_changes_for_replication() {
     let server = world.server(0).expect("the server is running");
     assert!(!server.cluster.peers.has_links());
     assert!(
-        server.hub.channels.interest.take().is_empty() && server.services.take_changes().is_empty()
+        server.broker.channels.interest.take().is_empty()
+            && server.services.take_changes().is_empty()
     );
 }

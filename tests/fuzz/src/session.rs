@@ -22,12 +22,12 @@ static SERVER: LazyLock<(Arc<Server>, Protocols)> = LazyLock::new(|| {
 /// Each client sees the sessions and retained messages left by earlier ones.
 pub fn fuzz_session(protocol: &str, data: &[u8]) {
     let (server, protocols) = &*SERVER;
-    let hub = &server.hub;
+    let broker = &server.broker;
     let port = protocols.port(protocol).expect("unknown protocol");
 
     for chunk_size in [usize::MAX, 7] {
         let turn = &mut TurnContext::new(Now::read());
-        let client = hub.open(([127, 0, 0, 1], 9).into(), None, port.format, turn);
+        let client = broker.open(([127, 0, 0, 1], 9).into(), None, port.format, turn);
         let mut protocol = (port.default_protocol)(&client, turn);
         let mut buffer = Vec::new();
         for chunk in data.chunks(chunk_size).chain([&[][..]; 3]) {
@@ -42,6 +42,6 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
             }
         }
         protocol.on_disconnect("end of input", turn);
-        hub.close(&client, CloseReason::Silent("end of input"), turn);
+        broker.close(&client, CloseReason::Silent("end of input"), turn);
     }
 }

@@ -51,7 +51,7 @@ impl Mesh {
                 other
                     .turn(|turn| {
                         other.view.peers.remove_server(
-                            &other.writer.hub,
+                            &other.writer.broker,
                             id,
                             &name,
                             "server-lost",
@@ -138,16 +138,16 @@ impl Host {
             rt::sleep(SECOND).await;
             self.turn(|turn| {
                 view.peers
-                    .send_heartbeat(&self.writer.hub, view.clock_us(turn.now), turn)
+                    .send_heartbeat(&self.writer.broker, view.clock_us(turn.now), turn)
             })
             .await;
         }
     }
 
     async fn run_link(self: Rc<Self>, peer: Arc<Peer>, pipe: Pipe) {
-        let hub = &self.writer.hub;
+        let broker = &self.writer.broker;
         let peers = &self.view.peers;
-        self.turn(|turn| peers.activate(hub, &peer, turn)).await;
+        self.turn(|turn| peers.activate(broker, &peer, turn)).await;
 
         let mut input = Vec::new();
         while pipe.receive(&mut input).await.is_some() {
@@ -156,13 +156,13 @@ impl Host {
             while let Some((frame, length)) =
                 frame::decode(&input[consumed..]).expect("invalid frame")
             {
-                self.turn(|turn| peers.handle_frame(hub, &peer, frame, turn))
+                self.turn(|turn| peers.handle_frame(broker, &peer, frame, turn))
                     .await;
                 consumed += length;
             }
             input.drain(..consumed);
             while self
-                .turn(|turn| peers.send_snapshot(hub, &peer, turn))
+                .turn(|turn| peers.send_snapshot(broker, &peer, turn))
                 .await
             {
                 rt::yield_now().await;
@@ -170,6 +170,7 @@ impl Host {
         }
 
         peer.close();
-        self.turn(|turn| peers.deactivate(hub, &peer, turn)).await;
+        self.turn(|turn| peers.deactivate(broker, &peer, turn))
+            .await;
     }
 }

@@ -136,7 +136,7 @@ fn subscriber_reports_failover_and_gaps() {
             "{line}"
         );
         // Deliver alpha's fourth message through beta, skipping the second and third.
-        beta.inject_from_peer(&alpha.server.hub.origin, 4, "ops", "4");
+        beta.inject_from_peer(&alpha.server.broker.origin, 4, "ops", "4");
         assert!(
             stderr
                 .next()

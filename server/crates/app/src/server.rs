@@ -46,7 +46,7 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
-    let servers = call.server.cluster.list(&call.server.hub, call.turn.now);
+    let servers = call.server.cluster.list(&call.server.broker, call.turn.now);
     let store = call.server.store.health();
     let reply = ServersReply { servers, store };
     Ok(Outcome::Reply(Reply::Servers(reply)))
@@ -63,22 +63,24 @@ pub(super) async fn ping(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
-    let Server { hub, cluster, .. } = &**call.server;
-    let counters = &hub.counters;
+    let Server {
+        broker, cluster, ..
+    } = &**call.server;
+    let counters = &broker.counters;
     let (gossip_bytes_in, gossip_bytes_out) = cluster.gossip_bytes();
     let (services, requests_open, requests_total) = call.server.services.counts();
     let is_operator = *call.caller.principal() == Principal::Operator;
     Ok(Outcome::Reply(Reply::Stats(Box::new(StatsReply {
-        server: hub.name.clone(),
+        server: broker.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         pid: std::process::id(),
         uptime_s: cluster.uptime_s(call.turn.now),
-        clients: hub.clients.count() as u64,
+        clients: broker.clients.count() as u64,
         clients_total: counters.clients_total.get(),
         clients_refused: counters.clients_rejected.get(),
-        channels: hub.channels.count() as u64,
-        subscriptions: hub.channels.subscription_count(),
-        patterns: hub.channels.matcher.len(),
+        channels: broker.channels.count() as u64,
+        subscriptions: broker.channels.subscription_count(),
+        patterns: broker.channels.matcher.len(),
         messages_in: counters.messages_in.get(),
         messages_out: counters.messages_out.get(),
         bytes_in: counters.bytes_in.get(),
@@ -88,7 +90,7 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
         services,
         requests_open,
         requests_total,
-        history_bytes: hub.channels.history.memory(),
+        history_bytes: broker.channels.history.memory(),
         memory_bytes: memory::used() as u64,
         peers: cluster.peers.all().len() as u64,
         gossip_bytes_in,

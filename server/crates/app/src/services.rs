@@ -98,7 +98,7 @@ impl Server {
         self.require_admitted(caller.client.as_ref())?;
         caller.charge_rate_limit(1, || request.payload.len(), turn.now)?;
         self.services
-            .request(&self.hub, caller.client()?, request, turn)
+            .request(&self.broker, caller.client()?, request, turn)
     }
 }
 
@@ -124,7 +124,9 @@ pub(super) fn unserve(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn respond(call: Call<'_>) -> Result<Outcome> {
-    let Server { hub, services, .. } = &**call.server;
+    let Server {
+        broker, services, ..
+    } = &**call.server;
     let command = call.command;
     let request_id = command.required("request_id")?;
     let error = command.text("error")?;
@@ -139,7 +141,13 @@ pub(super) fn respond(call: Call<'_>) -> Result<Outcome> {
             ));
         }
     };
-    services.respond(call.caller.client()?, &request_id, response, hub, call.turn)?;
+    services.respond(
+        call.caller.client()?,
+        &request_id,
+        response,
+        broker,
+        call.turn,
+    )?;
     reply_done(format!("responded to {request_id}"))
 }
 
@@ -177,7 +185,7 @@ async fn list_local(server: &Server, visibility: &Visibility) -> ServicesReply {
             turn.consume_budget(SERVICE_COST);
             if visibility.includes(SubjectKind::Service, &service.name) {
                 let bytes = service_bytes(&service);
-                services.push(service, bytes, &server.hub.limits, &mut turn);
+                services.push(service, bytes, &server.broker.limits, &mut turn);
             }
         }
     }
@@ -226,7 +234,7 @@ async fn deliver_results(server: Arc<Server>) {
         let mut turn = server.writer.turn();
         server
             .services
-            .on_pool_outcome(&outcome, &server.hub, &mut turn);
+            .on_pool_outcome(&outcome, &server.broker, &mut turn);
         turn.finish().await;
     }
 }
@@ -241,7 +249,7 @@ async fn expire_replies(server: Arc<Server>) {
             Some(deadline) => {
                 if rt::timeout_at(deadline, deadline_changed).await.is_none() {
                     let mut turn = server.writer.turn();
-                    services.expire(&server.hub, &mut turn);
+                    services.expire(&server.broker, &mut turn);
                     turn.finish().await;
                     rt::acquire_time_slice().await;
                 }

@@ -25,14 +25,14 @@ impl Tasks {
     /// Call this before the first peer or client connects.
     /// Fails with `storage` if the database cannot be read.
     pub async fn start(server: &Arc<Server>) -> Result<Tasks> {
-        let Server { hub, writer, .. } = &**server;
+        let Server { broker, writer, .. } = &**server;
         server.channel_sync.start().await?;
         let mut turn = writer.turn();
         let joined = SysEvent::ServerJoined {
-            name: &hub.name,
-            origin: &hub.origin,
+            name: &broker.name,
+            origin: &broker.origin,
         };
-        hub.publish_sys_event(&joined, &mut turn);
+        broker.publish_sys_event(&joined, &mut turn);
         turn.finish().await;
 
         rt::spawn(forward_hints(server.clone()));

@@ -37,7 +37,7 @@ impl Protocol for FaultyProtocol {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let line = input.unread();
         self.fault = String::from_utf8_lossy(line).trim().to_owned();
-        for client in self.server.hub.clients.all() {
+        for client in self.server.broker.clients.all() {
             turn.write(&client, 0, |out| out.extend(line));
         }
         match &*self.fault {
@@ -146,7 +146,7 @@ fn handler_panic_closes_only_its_own_connection() {
         }
         assert_eq!(
             (
-                writer.hub.clients.count(),
+                writer.broker.clients.count(),
                 DISCONNECTS.load(Ordering::SeqCst)
             ),
             (1, n + 1),

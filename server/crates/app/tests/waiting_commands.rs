@@ -62,7 +62,10 @@ impl Fixture {
         let database = Box::new(Sqlite::in_memory(1 << 24).unwrap());
         let server = Server::new(config, database).unwrap();
         let addr = ([127, 0, 0, 1], 9).into();
-        let client = server.hub.clients.open(addr, None, &RECORDER, Now::read());
+        let client = server
+            .broker
+            .clients
+            .open(addr, None, &RECORDER, Now::read());
         Fixture { server, client }
     }
 
@@ -138,7 +141,7 @@ impl Fixture {
     /// blocking tasks are pending.
     fn close(&self, remaining: u32) {
         let reason = CloseReason::Silent("test");
-        self.server.hub.close(&self.client, reason, &mut turn());
+        self.server.broker.close(&self.client, reason, &mut turn());
         let client = &self.client;
         self.wait_for(|| {
             (!client.has_exclusive_command() && client.pending_commands() <= remaining)
@@ -267,7 +270,7 @@ fn refusal_rolls_back_only_its_own_part_of_a_group_commit() {
     assert_eq!(Some(block_on(before).unwrap()), find("before"));
     assert_eq!(Some(block_on(after).unwrap()), find("after"));
     assert_eq!(find("undone"), None);
-    assert_eq!(fixture.server.hub.counters.failed_commits.get(), 0);
+    assert_eq!(fixture.server.broker.counters.failed_commits.get(), 0);
 }
 
 #[test]
@@ -275,10 +278,13 @@ fn direct_message_to_a_slow_recipient_slows_its_sender() {
     let server = hubbub_test_app::inert_server(hubbub_test_app::config("alpha"));
     let addr = ([127, 0, 0, 1], 9).into();
     let recipient = server
-        .hub
+        .broker
         .clients
         .open(addr, None, &format::TEXT, Now::read());
-    let client = server.hub.clients.open(addr, None, &RECORDER, Now::read());
+    let client = server
+        .broker
+        .clients
+        .open(addr, None, &RECORDER, Now::read());
     let fixture = Fixture { server, client };
 
     let name = recipient.name();
@@ -307,7 +313,7 @@ fn call_peer(result: Result<Payload<'_>>) -> Responses<()> {
     };
     let peer = Arc::new(Peer::new(7, member, None));
     let peers = &server.cluster.peers;
-    peers.activate(&server.hub, &peer, &mut turn());
+    peers.activate(&server.broker, &peer, &mut turn());
 
     let procedure = Procedure::<(), ()>::new("test");
     let targets = server.cluster.all_targets();
@@ -315,7 +321,7 @@ fn call_peer(result: Result<Payload<'_>>) -> Responses<()> {
         .rpc
         .gather(&procedure, &(), targets, Duration::from_secs(1));
     peers.handle_frame(
-        &server.hub,
+        &server.broker,
         &peer,
         Frame::Return { id: 0, result },
         &mut turn(),

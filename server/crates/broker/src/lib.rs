@@ -1,4 +1,4 @@
-//! The core of the server: connected clients, their subscriptions, and message delivery.
+//! Routes messages within one server: connected clients, their subscriptions, and fan-out.
 //!
 //! This crate is synchronous and performs no I/O. Work happens in *turns*: a turn is one scheduling
 //! slice of a connection. Callers pass in a [`TurnContext`], which supplies the current time and
@@ -92,14 +92,14 @@ pub enum CloseReason {
     Reconnect(ProtocolError, u64, Vec<String>),
 }
 
-/// Receives hub events synchronously, during the turn in which they occur.
+/// Receives the broker's events synchronously, during the turn in which they occur.
 pub trait Observer: Send + Sync {
     /// Called when a client connects or its identity changes.
-    fn client_updated(&self, _hub: &Hub, _client: &Arc<Client>, _turn: &mut TurnContext) {}
+    fn client_updated(&self, _hub: &Broker, _client: &Arc<Client>, _turn: &mut TurnContext) {}
     /// Called after a client is closed. Its outbox no longer accepts data.
     fn client_closed(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         client: &Arc<Client>,
         info: &ClientInfo,
         turn: &mut TurnContext,
@@ -107,7 +107,7 @@ pub trait Observer: Send + Sync {
     /// Called after this server commits a batch of messages to a durable channel.
     fn batch_committed(&self, _batch: &MessageBatch<'_>, _turn: &mut TurnContext) {}
     /// Called at the end of each turn, before outboxes are flushed.
-    fn turn_ended(&self, _hub: &Hub, _turn: &mut TurnContext) {}
+    fn turn_ended(&self, _hub: &Broker, _turn: &mut TurnContext) {}
 }
 
 /// A hook that stores messages for offline subscribers. It runs after delivery to the connected
@@ -126,8 +126,8 @@ pub trait PublishHook: Send + Sync {
     );
 }
 
-/// The state shared by all connections of one server.
-pub struct Hub {
+/// The clients and channels of one server, and the routing between them.
+pub struct Broker {
     /// This server's name.
     pub name: String,
     /// A unique ID, generated each time this server starts. Messages carry it in their `origin`
@@ -143,18 +143,18 @@ pub struct Hub {
     pub dedup: Mutex<DedupCache>,
     /// Consumer groups: work queues whose members acknowledge each message.
     pub groups: Groups,
-    /// Set after construction, because the hook itself uses the hub.
+    /// Set after construction, because the hook itself uses the broker.
     pub publish_hook: OnceLock<Arc<dyn PublishHook>>,
     pub counters: Counters,
     pub limits: Limits,
     observers: Vec<Arc<dyn Observer>>,
     draining: AtomicBool,
     close_log_limit: Mutex<LogLimit>,
-    /// Rate-limits [`Hub::log_failure`] for each protocol, so that one cannot drown out another.
+    /// Rate-limits [`Broker::log_failure`] for each protocol, so that one cannot drown out another.
     failure_log_limits: Mutex<BTreeMap<&'static str, LogLimit>>,
 }
 
-impl Hub {
+impl Broker {
     pub fn new(
         name: &str,
         origin: &str,
@@ -162,7 +162,7 @@ impl Hub {
         policy: ChannelPolicy,
         observers: Vec<Arc<dyn Observer>>,
     ) -> Self {
-        Hub {
+        Broker {
             name: name.to_owned(),
             origin: origin.to_owned(),
             clients: ClientManager::new(limits.max_queue),
@@ -615,7 +615,7 @@ impl Hub {
     /// Starts draining, after which the server accepts no new clients or commands.
     pub fn begin_drain(&self, turn: &mut TurnContext) {
         if !self.draining.swap(true, Ordering::Relaxed) {
-            let Hub { name, origin, .. } = self;
+            let Broker { name, origin, .. } = self;
             self.publish_sys_event(&SysEvent::ServerLeft { name, origin }, turn);
         }
     }
@@ -638,12 +638,13 @@ mod tests {
     #[test]
     fn direct_message_fails_only_if_no_connection_accepts_it() {
         static REPLIES_ONLY: Format = Format::replies_only("old", |_, _| {});
-        let hub = Hub::new("alpha", "a", Limits::default(), Default::default(), vec![]);
+        let broker = Broker::new("alpha", "a", Limits::default(), Default::default(), vec![]);
         let mut turn = TurnContext::new(Now::read());
         let turn = &mut turn;
         let [legacy, native] = [&REPLIES_ONLY, &outbox::format::TEXT].map(|format| {
-            let client = hub.open(SocketAddr::from(([127, 0, 0, 1], 9)), None, format, turn);
-            hub.clients
+            let client = broker.open(SocketAddr::from(([127, 0, 0, 1], 9)), None, format, turn);
+            broker
+                .clients
                 .rename(
                     &client,
                     ClientName::parse("bob").expect("valid name"),
@@ -659,13 +660,13 @@ mod tests {
             at: "now",
             payload: Payload::Text("hi"),
         };
-        let error = hub
+        let error = broker
             .send_direct_to_all(std::slice::from_ref(&legacy), direct, Some("a1"), turn)
             .expect_err("protocol has no direct messages");
         assert_eq!(error.code, Code::NotAllowed);
         for _ in 0..2 {
-            let recipient_ids = hub
-                .send_direct_to_all(&hub.clients.find("bob"), direct, Some("a1"), turn)
+            let recipient_ids = broker
+                .send_direct_to_all(&broker.clients.find("bob"), direct, Some("a1"), turn)
                 .expect("one connection accepts it");
             assert_eq!(recipient_ids, [native.id.to_string()]);
         }

@@ -9,7 +9,7 @@ use super::peers::Peers;
 use super::peers::peer::Peer;
 use super::rpc::Targets;
 use hubbub_auth::AccessControl;
-use hubbub_broker::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};
+use hubbub_broker::{Broker, Client, Now, Observer, Owner, TurnContext, seconds};
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_services::Services;
 use hubbub_shared::fingerprint::Fingerprint;
@@ -364,8 +364,8 @@ impl ClusterView {
     }
 
     /// Returns the rows of the `servers` command, with this server first.
-    pub fn list(&self, hub: &Hub, now: Now) -> Vec<ServerInfo> {
-        let clients = hub.clients.count() as u64;
+    pub fn list(&self, broker: &Broker, now: Now) -> Vec<ServerInfo> {
+        let clients = broker.clients.count() as u64;
         let addrs = *self.addrs.lock();
         let me = ServerInfo {
             id: self.id.to_string(),
@@ -373,7 +373,7 @@ impl ClusterView {
             pid: std::process::id(),
             client_addr: addrs.client.to_string(),
             peer_addr: addrs.peer.map(|a| a.to_string()),
-            state: if hub.is_draining() {
+            state: if broker.is_draining() {
                 MemberState::Left
             } else {
                 MemberState::Alive
@@ -381,8 +381,8 @@ impl ClusterView {
             .as_str()
             .to_owned(),
             clients,
-            channels: Some(hub.channels.count() as u64),
-            load: load_ratio(clients, hub.limits.max_clients as u64),
+            channels: Some(broker.channels.count() as u64),
+            load: load_ratio(clients, broker.limits.max_clients as u64),
             uptime_s: self.uptime_s(now),
             is_self: true,
         };
@@ -409,11 +409,17 @@ impl ClusterView {
 }
 
 impl Observer for ClusterView {
-    fn client_updated(&self, _: &Hub, client: &Arc<Client>, turn: &mut TurnContext) {
+    fn client_updated(&self, _: &Broker, client: &Arc<Client>, turn: &mut TurnContext) {
         self.peers.replicate_client(client, turn);
     }
 
-    fn client_closed(&self, _: &Hub, _: &Arc<Client>, info: &ClientInfo, turn: &mut TurnContext) {
+    fn client_closed(
+        &self,
+        _: &Broker,
+        _: &Arc<Client>,
+        info: &ClientInfo,
+        turn: &mut TurnContext,
+    ) {
         self.peers
             .replicate_client_close(info, info.reason.as_deref().unwrap_or_default(), turn);
     }
@@ -422,9 +428,9 @@ impl Observer for ClusterView {
         self.peers.send_committed(batch, turn);
     }
 
-    fn turn_ended(&self, hub: &Hub, turn: &mut TurnContext) {
+    fn turn_ended(&self, broker: &Broker, turn: &mut TurnContext) {
         if self.peers.has_links() {
-            self.peers.replicate_changes(hub, turn);
+            self.peers.replicate_changes(broker, turn);
         }
     }
 }

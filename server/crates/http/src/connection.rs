@@ -77,7 +77,7 @@ impl Protocol for HttpConnection {
     ) -> Option<BoxFuture<'static, TakeoverOutcome>> {
         self.is_finished = true;
         let unread = std::mem::take(unread);
-        let transport = Transport::new(writer.hub.clone(), self.client.clone(), unread);
+        let transport = Transport::new(writer.broker.clone(), self.client.clone(), unread);
         let socket = transport.socket.clone();
         let successor = Arc::default();
         let session = HttpSession::new(&self.shared, &socket, &successor);
@@ -269,8 +269,8 @@ impl HttpDriver {
             (_, Some(failure)) => Err(failure),
             // After a parse error, hyper has already sent an error response.
             (Err(error), _) if error.is_parse() || error.is_incomplete_message() => {
-                let hub = &self.writer.hub;
-                hub.log_failure(&self.client, &error.to_string());
+                let broker = &self.writer.broker;
+                broker.log_failure(&self.client, &error.to_string());
                 Ok(())
             }
             (result, _) => result.map_err(|_| "connection reset"),
@@ -296,7 +296,7 @@ impl HttpDriver {
         context: &mut Context<'_>,
         enforce_idle_timeout: bool,
     ) -> Poll<Result<(), &'static str>> {
-        let limits = &self.writer.hub.limits;
+        let limits = &self.writer.broker.limits;
         loop {
             let HttpActivity {
                 mut last_progress,

@@ -53,7 +53,7 @@ impl Protocol for RejectedRequest {
         ));
         let error = ProtocolError::new(Code::BadCommand, "HTTP request on a legacy protocol port");
         self.server
-            .hub
+            .broker
             .close(&self.client, CloseReason::Error(error), turn);
         input.unread().len()
     }

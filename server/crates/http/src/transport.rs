@@ -1,7 +1,7 @@
 //! Adapts a client's socket to hyper's I/O traits.
 
 use bytes::{Buf, Bytes};
-use hubbub_broker::{Client, Hub, Pipe, Stream};
+use hubbub_broker::{Broker, Client, Pipe, Stream};
 use hubbub_net::connection_handler::{classify_read_error, return_read_buffer, take_read_buffer};
 use hubbub_net::writer::WriteTarget;
 use hubbub_shared::clock;
@@ -79,7 +79,7 @@ pub(super) struct Transport {
 /// hyper's own `pipeline_flush` option is unsuitable. It buffers streamed bodies without limit, and
 /// it delays responses while the next request is incomplete.
 pub(super) struct SharedSocket {
-    hub: Arc<Hub>,
+    broker: Arc<Broker>,
     pub client: Arc<Client>,
     /// The in-memory pipe through which the client's message stream reaches hyper.
     pub pipe: Arc<Pipe>,
@@ -96,7 +96,7 @@ struct Coalesced {
 
 impl Transport {
     /// Wraps a client's socket. `unread` holds the bytes already read during protocol detection.
-    pub(super) fn new(hub: Arc<Hub>, client: Arc<Client>, unread: Vec<u8>) -> Transport {
+    pub(super) fn new(broker: Arc<Broker>, client: Arc<Client>, unread: Vec<u8>) -> Transport {
         let activity = HttpActivity {
             last_progress: clock::now(),
             is_write_blocked: false,
@@ -109,7 +109,7 @@ impl Transport {
         let unread = escape_target(&unread).unwrap_or(unread).into();
         Transport {
             socket: Arc::new(SharedSocket {
-                hub,
+                broker,
                 pipe: client.redirect(),
                 client,
                 activity: Mutex::new(activity),
@@ -123,7 +123,11 @@ impl Transport {
     fn try_read(&mut self, buffer: &mut ReadBufCursor<'_>) -> io::Result<()> {
         let mut received = take_read_buffer();
         let result = self.socket.stream()?.try_read(&mut received);
-        self.socket.hub.counters.bytes_in.add(received.len() as u64);
+        self.socket
+            .broker
+            .counters
+            .bytes_in
+            .add(received.len() as u64);
 
         let mut activity = self.socket.activity.lock();
         activity.requests_since_read = 0;
@@ -191,7 +195,7 @@ impl SharedSocket {
     ) -> Poll<io::Result<usize>> {
         let written = ready!(self.poll_write_op(context, |stream| stream.try_write(slices)))?;
         self.activity.lock().last_progress = clock::now();
-        self.hub.counters.bytes_out.add(written as u64);
+        self.broker.counters.bytes_out.add(written as u64);
         self.pipe.record_forwarded(written);
         Poll::Ready(Ok(written))
     }
@@ -265,7 +269,7 @@ impl Read for Transport {
                 return Poll::Ready(Ok(()));
             };
             if let Some(failure) =
-                classify_read_error(&error, &self.socket.client, &self.socket.hub)
+                classify_read_error(&error, &self.socket.client, &self.socket.broker)
             {
                 self.socket.activity.lock().failure = Some(failure);
                 return Poll::Ready(Err(error));

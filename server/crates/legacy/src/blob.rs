@@ -124,7 +124,7 @@ impl BlobConnection {
         self.state = BlobState::AwaitingReply;
         // The reply is the last message, so no close frame follows it.
         self.client.set_close_frame(Box::default());
-        server.hub.flush_counters(turn);
+        server.broker.flush_counters(turn);
 
         let result = parse_request(body).and_then(|(service, payload)| {
             // Every request arrives on a new connection, so share the workers fairly among tenants
@@ -141,7 +141,7 @@ impl BlobConnection {
             server.request(&self.client, &request, turn)
         });
         if let Err(error) = result {
-            server.hub.send_error(&self.client, None, &error, turn);
+            server.broker.send_error(&self.client, None, &error, turn);
         }
         self.close_if_replied(turn);
     }
@@ -157,14 +157,16 @@ impl BlobConnection {
     }
 
     fn reject(&mut self, error: &ProtocolError, reason: &'static str, turn: &mut TurnContext) {
-        self.server.hub.send_error(&self.client, None, error, turn);
+        self.server
+            .broker
+            .send_error(&self.client, None, error, turn);
         self.close(reason, turn);
     }
 
     fn close(&mut self, reason: &'static str, turn: &mut TurnContext) {
         self.state = BlobState::Closed;
         self.server
-            .hub
+            .broker
             .close(&self.client, CloseReason::Silent(reason), turn);
     }
 }
@@ -235,7 +237,7 @@ impl Protocol for BlobConnection {
             // Ignore anything after the request.
             return unread.len();
         }
-        match self.decode_request(unread, self.server.hub.limits.max_frame) {
+        match self.decode_request(unread, self.server.broker.limits.max_frame) {
             None => 0,
             Some(Ok((body, used))) => {
                 self.submit_request(body, turn);
@@ -269,7 +271,7 @@ impl Protocol for BlobConnection {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let timeout = Duration::from_secs(self.server.hub.limits.idle_timeout_s);
+        let timeout = Duration::from_secs(self.server.broker.limits.idle_timeout_s);
         self.awaits_request()
             .then(|| self.client.connected.instant + timeout)
     }

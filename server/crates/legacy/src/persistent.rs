@@ -66,7 +66,7 @@ enum PersistentPhase {
 /// Checks whether a connection starts with a frame of this protocol.
 pub fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
     let mut decoder = Decoder::default();
-    let decoded = decoder.decode(bytes, &server.hub.limits);
+    let decoded = decoder.decode(bytes, &server.broker.limits);
     if decoder.encoding() != Some(Encoding::Frame) {
         return Detection::No;
     }
@@ -96,7 +96,7 @@ pub fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detec
 
 impl PersistentConnection {
     fn handle_frame(&mut self, frame: &[u8], turn: &mut TurnContext) {
-        self.server.hub.flush_counters(turn);
+        self.server.broker.flush_counters(turn);
         let parsed = match simdutf8::basic::from_utf8(frame) {
             Ok(text) => LegacyMessage::parse(text, self.dialect),
             Err(_) => Err(ProtocolError::new(
@@ -165,7 +165,7 @@ impl PersistentConnection {
         response_type: &str,
         turn: &mut TurnContext,
     ) {
-        if self.server.hub.is_draining() || self.server.drain_timeout().is_some() {
+        if self.server.broker.is_draining() || self.server.drain_timeout().is_some() {
             let description = "Shutting down, not accepting connections.";
             return self.refuse_open(description, "open request during shutdown", turn);
         }
@@ -240,12 +240,14 @@ impl PersistentConnection {
 
     fn reject(&self, error: &ProtocolError, turn: &mut TurnContext) {
         turn.consume_budget(ERROR_COST);
-        self.server.hub.send_error(&self.client, None, error, turn);
+        self.server
+            .broker
+            .send_error(&self.client, None, error, turn);
     }
 
     /// Sends error 400 with a `description` that the protocol defines, and closes the connection.
     fn refuse_open(&mut self, description: &str, reason: &'static str, turn: &mut TurnContext) {
-        self.server.hub.counters.errors.add(1);
+        self.server.broker.counters.errors.add(1);
         turn.consume_budget(ERROR_COST);
         turn.write(&self.client, 0, |out| {
             push_error(
@@ -259,7 +261,7 @@ impl PersistentConnection {
     }
 
     fn timeout(&self) -> Duration {
-        Duration::from_secs(self.server.hub.limits.persistent_timeout_s)
+        Duration::from_secs(self.server.broker.limits.persistent_timeout_s)
     }
 
     fn has_reply(&self) -> bool {
@@ -268,7 +270,7 @@ impl PersistentConnection {
 
     fn close(&mut self, reason: CloseReason, turn: &mut TurnContext) {
         self.state = PersistentPhase::Closed;
-        self.server.hub.close(&self.client, reason, turn);
+        self.server.broker.close(&self.client, reason, turn);
     }
 }
 
@@ -291,7 +293,7 @@ impl Protocol for PersistentConnection {
             }
             match self
                 .decoder
-                .decode(&unread[used..], &self.server.hub.limits)
+                .decode(&unread[used..], &self.server.broker.limits)
             {
                 Decoded::Incomplete => break,
                 Decoded::Complete(frame, length) => {

@@ -17,7 +17,7 @@ struct PointsConnection;
 
 /// Sends the response and closes the connection.
 pub fn serve(server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> Box<dyn Protocol> {
-    server.hub.flush_counters(turn);
+    server.broker.flush_counters(turn);
     let request = NewRequest {
         service: "points",
         payload: Payload::Json("null"),
@@ -33,7 +33,9 @@ pub fn serve(server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> B
             "points request failed"
         }
     };
-    server.hub.close(client, CloseReason::Silent(reason), turn);
+    server
+        .broker
+        .close(client, CloseReason::Silent(reason), turn);
     Box::new(PointsConnection)
 }
 

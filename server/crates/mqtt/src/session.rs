@@ -209,7 +209,7 @@ impl LiveSession {
         check_quota: impl FnOnce() -> Result<(), ProtocolError>,
         turn: &mut TurnContext,
     ) -> Result<TopicFilter, ProtocolError> {
-        let max = self.server.hub.limits.max_subscriptions;
+        let max = self.server.broker.limits.max_subscriptions;
         let peers_share_retained =
             self.server.has_shared_database() && self.server.cluster.peers.has_links();
         let mut state = self.state.lock();
@@ -314,7 +314,7 @@ impl LiveSession {
         let at = state.filters.iter().position(|it| *it.text == *text)?;
         let number = state.filters.remove(at).number;
         drop(state);
-        let channels = &self.server.hub.channels;
+        let channels = &self.server.broker.channels;
         channels.unsubscribe_number(&self.client, number);
         Some(number)
     }
@@ -392,7 +392,7 @@ impl LiveSession {
         let Some(Outbound { queue, .. }) = &self.state.lock().outbound else {
             return false;
         };
-        queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4
+        queue.has_unsent() || queue.bytes() > self.server.broker.limits.max_queue / 4
     }
 
     /// Returns `true` if a payload of `bytes` is large and would leave less than a quarter of the
@@ -402,7 +402,7 @@ impl LiveSession {
             return false;
         }
         let queued = self.client.outbox.queued();
-        queued > 0 && queued + bytes > self.server.hub.limits.max_queue / 4 * 3
+        queued > 0 && queued + bytes > self.server.broker.limits.max_queue / 4 * 3
     }
 
     /// Sends, queues or defers a live message.
@@ -511,7 +511,7 @@ impl LiveSession {
         // Allow twice `max_queue`, because a resumed session may start with a full backlog and
         // still needs space for new messages.
         let bytes = outbound.queue.bytes() + outbound.queue.deferred_bytes();
-        let max = self.server.hub.limits.max_queue;
+        let max = self.server.broker.limits.max_queue;
         if bytes > 2 * max || !memory::may_hold(bytes) {
             // If this session's own limit was exceeded, rather than the server's memory, let the
             // publish succeed anyway. Otherwise, any slow subscriber could make publishes fail.

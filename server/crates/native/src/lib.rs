@@ -156,11 +156,11 @@ impl NativeSession {
     fn greet(&mut self, turn: &mut TurnContext) {
         if self.needs_greeting() {
             self.is_greeted = true;
-            let hub = &self.server.hub.name;
+            let broker = &self.server.broker.name;
             let version = env!("CARGO_PKG_VERSION");
             let name = &self.caller.name;
             let line = format!(
-                "welcome to {hub}, a Hubbub hub ({version}); you are {name}; help lists the \
+                "welcome to {broker}, a Hubbub hub ({version}); you are {name}; help lists the \
                  commands"
             );
             self.send_welcome(&line, turn);
@@ -175,7 +175,7 @@ impl NativeSession {
     }
 
     fn send(&self, output: &Outgoing<'_>, turn: &mut TurnContext) {
-        self.server.hub.send(&self.client, output, 0, turn);
+        self.server.broker.send(&self.client, output, 0, turn);
     }
 
     /// Defers closing to the end of the turn, because removing a client with many subscriptions is
@@ -190,7 +190,7 @@ impl NativeSession {
 
     fn handle_command(&mut self, command: &Command<'_>, turn: &mut TurnContext) {
         self.received_command = true;
-        self.server.hub.flush_counters(turn);
+        self.server.broker.flush_counters(turn);
         let result = match command.spec.op {
             Op::Hello => self.handle_hello(command, turn),
             Op::Quiet => self.set_quiet(command),
@@ -270,16 +270,16 @@ impl NativeSession {
         };
 
         let is_first = !std::mem::replace(&mut self.received_hello, true);
-        let hub = &self.server.hub;
+        let broker = &self.server.broker;
         if follows_redirects
             && is_first
             && !self.client.is_proxied()
-            && let Some(targets) = self.server.cluster.redirect_targets(hub.clients.count())
+            && let Some(targets) = self.server.cluster.redirect_targets(broker.clients.count())
         {
-            let hub = &hub.name;
+            let broker = &broker.name;
             let alternatives = targets.join(" or ");
             let message = format!(
-                "{hub} has more than its share of the clients; reconnect to {alternatives}"
+                "{broker} has more than its share of the clients; reconnect to {alternatives}"
             );
             let error = ProtocolError::new(Code::TooMany, message);
             self.close_after_turn(CloseReason::Reconnect(error.clone(), 0, targets));
@@ -368,7 +368,7 @@ impl NativeSession {
             Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw).map(|_| Some(raw))?,
         };
         // Checked early, so that an oversized message does not fail the rest of its batch.
-        check_size(payload, headers, &self.server.hub.limits)?;
+        check_size(payload, headers, &self.server.broker.limits)?;
         let reply = if command.values[REPLY].is_some() {
             command.text("reply")?
         } else {
@@ -473,7 +473,7 @@ impl NativeSession {
             (payload, grant)
         };
 
-        if check_size(payload, None, &self.server.hub.limits).is_err() {
+        if check_size(payload, None, &self.server.broker.limits).is_err() {
             return false;
         }
         if let Some(grant) = grant {
@@ -557,7 +557,10 @@ impl NativeSession {
         if acks.count(&range) == 0 {
             return;
         }
-        let origin = receipt.origin.as_deref().unwrap_or(&self.server.hub.origin);
+        let origin = receipt
+            .origin
+            .as_deref()
+            .unwrap_or(&self.server.broker.origin);
         let encode = self.client.format().encode_output;
         turn.write(&self.client, 0, |out| {
             acks.for_each(range, |index, id| {
@@ -627,7 +630,7 @@ impl NativeSession {
     }
 
     fn idle_timeout(&self) -> Duration {
-        Duration::from_secs(self.server.hub.limits.idle_timeout_s)
+        Duration::from_secs(self.server.broker.limits.idle_timeout_s)
     }
 }
 
@@ -708,7 +711,7 @@ impl Protocol for NativeSession {
 
     fn on_disconnect(&mut self, _: &'static str, turn: &mut TurnContext) {
         if let Some(reason) = self.close_reason.take() {
-            self.server.hub.close(&self.client, *reason, turn);
+            self.server.broker.close(&self.client, *reason, turn);
         }
     }
 

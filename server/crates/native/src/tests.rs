@@ -22,20 +22,20 @@ impl Fixture {
         config.local.id = uuid::Uuid::nil();
         let server = hubbub_test_app::inert_server(config);
         let addr = SocketAddr::from(([127, 0, 0, 1], 9));
-        let open = |format| server.hub.clients.open(addr, None, format, now);
+        let open = |format| server.broker.clients.open(addr, None, format, now);
         let subscriber = open(&format::TEXT);
         let client = open(&format::BEFORE_HANDSHAKE);
         for pattern in [">", "$inbox.>"] {
             let subscription =
                 ClientSubscription::new(Pattern::parse(pattern).expect("valid pattern"));
             server
-                .hub
+                .broker
                 .channels
                 .subscribe(&subscriber, subscription, 10, now)
                 .expect("within the subscription limit");
         }
         server
-            .hub
+            .broker
             .clients
             .rename(
                 &client,
@@ -55,7 +55,7 @@ impl Fixture {
         let mut turn = TurnContext::new(self.now);
         let consumed = self.session.on_data(&mut turn, Input::Borrowed(bytes));
         assert_eq!(consumed, bytes.len());
-        self.server.hub.finish_turn(&mut turn);
+        self.server.broker.finish_turn(&mut turn);
     }
 
     /// Drains the subscriber's outbox and returns its lines.

@@ -144,7 +144,7 @@ impl Nats {
 
     pub(super) fn send_info(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let Server {
-            hub,
+            broker,
             cluster,
             access,
             ..
@@ -171,8 +171,8 @@ impl Nats {
         };
 
         let info = Info {
-            server_id: &hub.origin,
-            server_name: &hub.name,
+            server_id: &broker.origin,
+            server_name: &broker.name,
             version: VERSION,
             hubbub: env!("CARGO_PKG_VERSION"),
             go: "",
@@ -180,7 +180,7 @@ impl Nats {
             host: addrs.first().map(SocketAddr::ip),
             port: addrs.first().map(SocketAddr::port),
             headers: true,
-            max_payload: hub.limits.max_frame,
+            max_payload: broker.limits.max_frame,
             client_id: client.key,
             client_ip,
             // Some libraries send credentials only if this is set.

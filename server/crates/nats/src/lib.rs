@@ -51,9 +51,11 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
         if is_websocket {
             client.begin_stream(&WEBSOCKET_FORMAT);
         }
-        let Server { hub, cluster, .. } = &*nats.server;
+        let Server {
+            broker, cluster, ..
+        } = &*nats.server;
         if nats.is_lame_duck() {
-            hub.close(client, CloseReason::Error(hub.draining_error()), turn);
+            broker.close(client, CloseReason::Error(broker.draining_error()), turn);
         }
         let tls = cluster.tls.as_ref();
         let awaits_tls = !is_websocket && tls.is_some_and(|tls| tls.nats_handshake_first);
@@ -131,14 +133,14 @@ impl NatsSession {
     }
 
     fn send_error(&self, error: &str, turn: &mut TurnContext) {
-        self.server.hub.counters.errors.add(1);
-        self.server.hub.log_failure(&self.client, error);
+        self.server.broker.counters.errors.add(1);
+        self.server.broker.log_failure(&self.client, error);
         send(&self.client, 0, turn, |out| push_error(error, out));
     }
 
     fn close(&self, error: ProtocolError, turn: &mut TurnContext) {
         let reason = CloseReason::Error(error);
-        self.server.hub.close(&self.client, reason, turn);
+        self.server.broker.close(&self.client, reason, turn);
     }
 
     /// Executes one operation. An error closes the connection.
@@ -249,7 +251,7 @@ impl NatsSession {
             return Ok(());
         }
         let pattern = SUBJECTS.pattern(subject)?;
-        let max = self.server.hub.limits.max_subscriptions;
+        let max = self.server.broker.limits.max_subscriptions;
         if self.subscriptions.len() >= max || sid.len() > MAX_ID_BYTES {
             let message = format!(
                 "a client may have at most {max} subscriptions, with IDs of up to {MAX_ID_BYTES} \
@@ -323,8 +325,10 @@ impl NatsSession {
     fn remove(&mut self, sub: &NatsSubscription, turn: &mut TurnContext) {
         turn.consume_budget(SUBSCRIPTION_SCAN_COST * self.subscriptions.len());
         self.subscriptions.remove(&sub.sid);
-        let Server { hub, services, .. } = &*self.server;
-        hub.channels.unsubscribe_number(&self.client, sub.number);
+        let Server {
+            broker, services, ..
+        } = &*self.server;
+        broker.channels.unsubscribe_number(&self.client, sub.number);
 
         let name = sub.pattern.as_str();
         if self.is_service && services.withdraw(&self.client, name).is_ok() {
@@ -365,8 +369,8 @@ impl Protocol for NatsSession {
                 if !unread.is_empty() {
                     let text = "expected a TLS handshake first";
                     let reason = CloseReason::Silent(text);
-                    self.server.hub.log_failure(&self.client, text);
-                    self.server.hub.close(&self.client, reason, turn);
+                    self.server.broker.log_failure(&self.client, text);
+                    self.server.broker.close(&self.client, reason, turn);
                 }
                 return unread.len();
             }
@@ -387,7 +391,7 @@ impl Protocol for NatsSession {
             && self.command_slot.is_empty()
         {
             let limits = if self.is_connected {
-                &self.server.hub.limits
+                &self.server.broker.limits
             } else {
                 self.server.limits_for(&self.caller)
             };
@@ -440,7 +444,7 @@ impl Protocol for NatsSession {
         let timeout = if self.is_connected {
             PING_INTERVAL
         } else {
-            Duration::from_secs(self.server.hub.limits.idle_timeout_s)
+            Duration::from_secs(self.server.broker.limits.idle_timeout_s)
         };
         Some(self.last_activity + timeout)
     }

@@ -76,7 +76,7 @@ impl NatsSession {
         check_size(
             message.payload.get(),
             message.headers.as_json(),
-            &self.server.hub.limits,
+            &self.server.broker.limits,
         )?;
 
         let is_same_kind = |first: &ItemBuf<'_>| first.reply.is_some() == message.reply.is_some();
@@ -85,7 +85,7 @@ impl NatsSession {
             if has_empty_token(subject) {
                 // No subscription matches such a subject.
                 let reason = "dropped a message, because its subject has an empty token";
-                self.server.hub.log_failure(&self.client, reason);
+                self.server.broker.log_failure(&self.client, reason);
                 if self.options.no_responders
                     && let Some(reply) = message.reply.as_deref()
                     && let Some(target) = self.reply_target(subject, reply, true, turn)
@@ -141,7 +141,7 @@ impl NatsSession {
                 &self.client,
                 id,
                 error.as_deref().map_or(text, Err),
-                &self.server.hub,
+                &self.server.broker,
                 turn,
             );
             return true;

@@ -11,7 +11,7 @@ use crate::{rt, supervisor};
 use futures::future::BoxFuture;
 use hubbub_broker::outbox::buffers::{MAX_PINNED_RATIO, ReceiveBuffer};
 use hubbub_broker::quota::{QuotaPermit, memory};
-use hubbub_broker::{Client, CloseReason, Hub, Now, Stream, TurnContext};
+use hubbub_broker::{Broker, Client, CloseReason, Now, Stream, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::cell::RefCell;
@@ -222,7 +222,8 @@ impl Drop for ConnectionHandler {
         }
 
         let mut turn = TurnContext::new(Now::read());
-        self.hub().close(&self.client, internal_error(), &mut turn);
+        self.broker()
+            .close(&self.client, internal_error(), &mut turn);
         if !self.is_disconnected {
             supervisor::isolate(|| self.protocol.on_disconnect("internal error", &mut turn));
         }
@@ -243,9 +244,11 @@ pub fn start(
     addr: SocketAddr,
 ) {
     let mut turn = TurnContext::new(Now::read());
-    let client = writer.hub.open(addr, Some(stream), port.format, &mut turn);
+    let client = writer
+        .broker
+        .open(addr, Some(stream), port.format, &mut turn);
     let Some(protocol) = supervisor::isolate(|| (port.default_protocol)(&client, &mut turn)) else {
-        writer.hub.close(&client, internal_error(), &mut turn);
+        writer.broker.close(&client, internal_error(), &mut turn);
         let _ = writer.submit(turn);
         return;
     };
@@ -279,7 +282,7 @@ impl ConnectionHandler {
         async move {
             flush.wait(&self.writer).await;
             let reached_eof = self.run().await;
-            let linger_timeout = if self.hub().is_draining() {
+            let linger_timeout = if self.broker().is_draining() {
                 DRAIN_LINGER
             } else {
                 LINGER
@@ -293,8 +296,8 @@ impl ConnectionHandler {
         }
     }
 
-    fn hub(&self) -> &Hub {
-        &self.writer.hub
+    fn broker(&self) -> &Broker {
+        &self.writer.broker
     }
 
     /// Runs the read loop. Returns `true` if the input reached EOF.
@@ -441,7 +444,7 @@ impl ConnectionHandler {
     /// Discards the buffered input, and closes the connection with `error`.
     fn reject_input(&mut self, error: ProtocolError, turn: &mut TurnContext) {
         self.unread = Vec::new();
-        self.hub()
+        self.broker()
             .close(&self.client, CloseReason::Error(error), turn);
     }
 
@@ -494,7 +497,7 @@ impl ConnectionHandler {
         let closed = match &result {
             Ok(0) => Some(CLOSED_BY_CLIENT),
             Ok(_) => None,
-            Err(error) => classify_read_error(error, &self.client, self.hub()),
+            Err(error) => classify_read_error(error, &self.client, self.broker()),
         };
         let bytes = result.unwrap_or(0);
         ReadOutcome { bytes, closed }
@@ -515,7 +518,7 @@ impl ConnectionHandler {
         if bytes_read == 0 {
             return 0;
         }
-        self.hub().counters.bytes_in.add(bytes_read as u64);
+        self.broker().counters.bytes_in.add(bytes_read as u64);
         self.client.has_input.store(true, Ordering::Relaxed);
 
         if turn.is_limited() && input.unread().len() > MAX_CARRY_OVER {
@@ -558,7 +561,7 @@ impl ConnectionHandler {
         if let [0x16, 3, 0..=4, _, _, 1, ..] = input {
             let reason = "unexpected TLS handshake; TLS needs the server option --tls, and \
                           mail needs STARTTLS instead of SSL";
-            self.hub().log_failure(&self.client, reason);
+            self.broker().log_failure(&self.client, reason);
         }
         port.detectors
             .iter()
@@ -581,7 +584,7 @@ impl ConnectionHandler {
     async fn handle_read_closed(&mut self, reason: &'static str) {
         if !self.unread.trim_ascii().is_empty() {
             let failure = format!("the input ended in the middle of a command: {reason}");
-            self.hub().log_failure(&self.client, &failure);
+            self.broker().log_failure(&self.client, &failure);
         }
         if reason == CLOSED_BY_CLIENT {
             self.write_with(|this, turn| this.protocol.on_eof(&this.unread, turn))
@@ -614,11 +617,11 @@ impl ConnectionHandler {
         self.write_with(|this, turn| {
             // If the outbox overflowed since the last check, report that as the close reason.
             if this.client.outbox.is_overflowed() {
-                this.hub().close_overflowed(&this.client, turn);
+                this.broker().close_overflowed(&this.client, turn);
             }
             this.is_disconnected = true;
             this.protocol.on_disconnect(reason, turn);
-            this.hub()
+            this.broker()
                 .close(&this.client, CloseReason::Silent(reason), turn);
         })
         .await;
@@ -644,7 +647,11 @@ pub fn reserve_buffer(client: &Client, bytes: usize) -> Result<QuotaPermit, Prot
 
 /// Maps a read error to a close reason, or to `None` if the read can be retried. Logs failures of
 /// TLS, and records a rejected client certificate in the audit log.
-pub fn classify_read_error(error: &io::Error, client: &Client, hub: &Hub) -> Option<&'static str> {
+pub fn classify_read_error(
+    error: &io::Error,
+    client: &Client,
+    broker: &Broker,
+) -> Option<&'static str> {
     let reason = match error.kind() {
         ErrorKind::WouldBlock | ErrorKind::Interrupted => return None,
         ErrorKind::TimedOut => return Some("connection timed out"),
@@ -658,7 +665,7 @@ pub fn classify_read_error(error: &io::Error, client: &Client, hub: &Hub) -> Opt
         ErrorKind::PermissionDenied => "not encrypted",
         _ => return Some("connection reset"),
     };
-    hub.log_failure(client, &format!("{reason}: {error}"));
+    broker.log_failure(client, &format!("{reason}: {error}"));
     Some(reason)
 }
 

@@ -32,7 +32,11 @@ impl SocketWriter {
         let bytes = bytes + admission.http_bytes;
         let may_stay = admission
             .provisional
-            .get_or_insert_with(|| self.hub.provisional.register(client, network, clock::now()))
+            .get_or_insert_with(|| {
+                self.broker
+                    .provisional
+                    .register(client, network, clock::now())
+            })
             .resize(bytes, memory::provisional_share());
         drop(admission);
         // A connection without buffers is not evicted at once, so that it can log in.
@@ -44,7 +48,7 @@ impl SocketWriter {
 
     /// Evicts provisional connections until they fit their share of the memory.
     pub fn trim_provisional(self: &Arc<Self>) {
-        let provisional = &self.hub.provisional;
+        let provisional = &self.broker.provisional;
         while provisional.bytes() > memory::provisional_share()
             && let Some(victim) = provisional.pop_victim()
         {
@@ -57,7 +61,7 @@ impl SocketWriter {
         let message = "this server is full; log in right after connecting";
         let reason = CloseReason::Error(ProtocolError::new(Code::TooMany, message));
         let mut turn = self.turn();
-        self.hub.close(client, reason, &mut turn);
+        self.broker.close(client, reason, &mut turn);
         if turn.take_dirty(client) {
             self.flush(client);
         }

@@ -9,7 +9,7 @@ use super::tls::TlsAcceptor;
 use super::writer::SocketWriter;
 use crate::rt::{self, Acceptor, Socket};
 use hubbub_broker::quota::memory;
-use hubbub_broker::{Client, Format, Hub, LogLimit, TurnContext};
+use hubbub_broker::{Broker, Client, Format, LogLimit, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -129,7 +129,7 @@ impl Listener {
                     evict_if_full(&writer).await;
                     self.start_or_reject(socket, addr, &port, &writer);
                 }
-                Err(e) => self.handle_accept_error(&e, &port, &writer.hub).await,
+                Err(e) => self.handle_accept_error(&e, &port, &writer.broker).await,
             }
         }
     }
@@ -143,11 +143,11 @@ impl Listener {
         port: &Arc<Port>,
         writer: &Arc<SocketWriter>,
     ) {
-        let max_clients = writer.hub.limits.max_clients;
+        let max_clients = writer.broker.limits.max_clients;
         let is_low_on_memory = memory::is_exhausted();
         if writer.sockets.count() < max_clients as u64 && !is_low_on_memory {
             #[cfg(target_os = "linux")]
-            extend_user_timeout(socket.get_ref(), writer.hub.limits.stall_timeout_s);
+            extend_user_timeout(socket.get_ref(), writer.broker.limits.stall_timeout_s);
             if self.proxy_protocol.applies_to(addr.ip()) {
                 return self.start_proxied(socket, addr, port.clone(), writer.clone());
             }
@@ -155,7 +155,7 @@ impl Listener {
             return start(tcp, addr, self.tls.as_ref(), port, writer);
         }
 
-        writer.hub.counters.clients_rejected.add(1);
+        writer.broker.counters.clients_rejected.add(1);
         if let Some(suppressed) = self.log_limit.try_acquire(clock::now()) {
             let reason = if is_low_on_memory {
                 "low on memory"
@@ -211,7 +211,7 @@ impl Listener {
         rt::spawn(async move {
             // A drain that began during the wait may have disconnected its last client already.
             if let Some(addr) = proxy_protocol.accept(&socket, proxy).await
-                && !writer.hub.is_draining()
+                && !writer.broker.is_draining()
             {
                 let tcp = Tcp::new(socket, Some(guard)).proxied();
                 start(tcp, addr, tls.as_ref(), &port, &writer);
@@ -219,7 +219,7 @@ impl Listener {
         });
     }
 
-    async fn handle_accept_error(&mut self, error: &io::Error, port: &Port, hub: &Hub) {
+    async fn handle_accept_error(&mut self, error: &io::Error, port: &Port, broker: &Broker) {
         // The client disconnected before it was accepted.
         if matches!(
             error.kind(),
@@ -228,7 +228,7 @@ impl Listener {
             return;
         }
 
-        hub.counters.clients_rejected.add(1);
+        broker.counters.clients_rejected.add(1);
         log::warn!(error:% = error; "cannot accept connection");
         if self.spare_fd.take().is_some() {
             if let Ok((socket, _)) = self.acceptor.get_ref().accept() {
@@ -263,8 +263,8 @@ fn start(
 /// Evicts provisional connections (usually those not yet logged in) until the server is below its
 /// client limit or there are no more to evict.
 async fn evict_if_full(writer: &Arc<SocketWriter>) {
-    while writer.sockets.count() >= writer.hub.limits.max_clients as u64 {
-        let Some(victim) = writer.hub.provisional.pop_victim() else {
+    while writer.sockets.count() >= writer.broker.limits.max_clients as u64 {
+        let Some(victim) = writer.broker.provisional.pop_victim() else {
             return;
         };
         let closed = writer.sockets.closed.listen();

@@ -15,7 +15,7 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::task::AtomicWaker;
 use hubbub_broker::outbox::{Chunk, NextWrite, Outbox};
 use hubbub_broker::{
-    Client, CloseReason, DirtyOutboxes, Hub, MAX_WORK, Now, Remote, Stream, TurnContext,
+    Broker, Client, CloseReason, DirtyOutboxes, MAX_WORK, Now, Remote, Stream, TurnContext,
 };
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -57,7 +57,7 @@ const LARGE_CHUNK_BYTES: usize = 128 << 10;
 
 /// Flushes the outboxes of a hub's clients and peers.
 pub struct SocketWriter {
-    pub hub: Arc<Hub>,
+    pub broker: Arc<Broker>,
     /// The number of open client sockets.
     pub sockets: Arc<SocketCounter>,
     /// Must be open before a task processes what a client, a peer or the database has sent.
@@ -159,9 +159,9 @@ impl Drop for Turn<'_> {
 
 impl SocketWriter {
     /// Starts the writer's tasks.
-    pub fn start(hub: Arc<Hub>) -> Arc<SocketWriter> {
+    pub fn start(broker: Arc<Broker>) -> Arc<SocketWriter> {
         let writer = Arc::new(SocketWriter {
-            hub,
+            broker,
             sockets: Arc::default(),
             input_gate: InputGate::new(),
             queues: Default::default(),
@@ -236,7 +236,7 @@ impl SocketWriter {
 
     /// Ends a turn and schedules its output for the next flush cycle.
     pub fn submit(&self, mut turn: TurnContext) -> PendingFlush {
-        self.hub.finish_turn(&mut turn);
+        self.broker.finish_turn(&mut turn);
         // Commands can far exceed their estimated cost. Charge the actual time so that overload is
         // detected promptly.
         if turn.should_yield() {
@@ -305,7 +305,7 @@ impl SocketWriter {
 
             queue.complete_cycle();
             if let Some(started) = started {
-                self.hub
+                self.broker
                     .counters
                     .delivery_latency
                     .observe(clock::since(started));
@@ -431,7 +431,9 @@ impl WriteTarget for Arc<Client> {
     fn on_stalled(&self, writer: &Arc<SocketWriter>, timeout: Duration) {
         let error = ProtocolError::new(Code::SlowConsumer, stall_message(timeout));
         let mut turn = TurnContext::new(Now::read());
-        writer.hub.close(self, CloseReason::Error(error), &mut turn);
+        writer
+            .broker
+            .close(self, CloseReason::Error(error), &mut turn);
         let _ = writer.submit(turn);
     }
 }
@@ -501,7 +503,7 @@ impl SocketWriter {
     /// Writes whenever the stream is writable, until the outbox is empty, the recipient stalls or
     /// the connection fails.
     async fn drain<R: WriteTarget>(self: Arc<Self>, recipient: R, mut chunk: Chunk) {
-        let stall_timeout = Duration::from_secs(self.hub.limits.stall_timeout_s);
+        let stall_timeout = Duration::from_secs(self.broker.limits.stall_timeout_s);
         let mut close_deadline: Option<Instant> = None;
         loop {
             let Some(stream) = recipient.output() else {
@@ -559,7 +561,7 @@ impl SocketWriter {
                 Ok(n) => {
                     chunk.advance(n);
                     if stream.is_socket() {
-                        self.hub.counters.bytes_out.add(n as u64);
+                        self.broker.counters.bytes_out.add(n as u64);
                     }
                     written += n;
                     // A short write means that the stream is full. Also stop after

@@ -7,7 +7,7 @@ use super::service::Service;
 use super::{Authorizer, MAX_DEPARTED, POOL_KEY};
 use crate::builtin::{BUILTINS, Builtin, CancellationFlag, Cost, Task};
 use hubbub_broker::fair_queue::Flow;
-use hubbub_broker::{Client, Hub, Remote, TurnContext};
+use hubbub_broker::{Broker, Client, Remote, TurnContext};
 use hubbub_shared::encoding::{Outgoing, Payload, json};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -65,13 +65,18 @@ impl ServiceDispatcher {
 
     /// Routes an unanswered request to another provider, or fails it if the caller is no longer
     /// authorized.
-    pub(super) fn redeliver(&mut self, pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
+    pub(super) fn redeliver(
+        &mut self,
+        pending: Box<Pending>,
+        broker: &Broker,
+        turn: &mut TurnContext,
+    ) {
         if let ReplyTo::Client(caller, _) = &pending.reply_to
             && let Err(error) = self.reauthorize(caller, Permission::Write, &pending, turn)
         {
-            return self.fail(pending, &error, hub, turn);
+            return self.fail(pending, &error, broker, turn);
         }
-        self.route(pending, hub, turn);
+        self.route(pending, broker, turn);
     }
 
     /// Returns the error for a request to a service that does not exist.
@@ -120,7 +125,12 @@ impl ServiceDispatcher {
 
     /// Sends a request to a provider that has not received it yet, preferring local clients to peers.
     /// If none remains, a built-in service falls back to the worker pool and any other request fails.
-    pub(super) fn route(&mut self, mut pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
+    pub(super) fn route(
+        &mut self,
+        mut pending: Box<Pending>,
+        broker: &Broker,
+        turn: &mut TurnContext,
+    ) {
         let builtin = find_builtin(&pending.service);
         // A peer's request is never forwarded again, which prevents routing loops. Nor does it fall
         // back to the pool: it fails instead, and the peer then runs it in its own pool.
@@ -136,7 +146,7 @@ impl ServiceDispatcher {
                 let name = provider.alias.as_ref().unwrap_or(&pending.service);
                 let request =
                     Outgoing::Request(&id, name, pending.from.as_str(), pending.payload.get());
-                hub.send(&provider.client, &request, 1, turn);
+                broker.send(&provider.client, &request, 1, turn);
                 return;
             }
             if is_local && let Some(server) = service.nearest_peer(&pending.tried) {
@@ -147,12 +157,12 @@ impl ServiceDispatcher {
         }
 
         if is_local && let Some(builtin) = builtin {
-            return self.submit_to_pool(builtin, pending, hub, turn);
+            return self.submit_to_pool(builtin, pending, broker, turn);
         }
         let name = &pending.service;
         let message = format!("all providers of {name} disconnected without responding");
         let error = ProtocolError::new(Code::NoResponders, message);
-        self.fail(pending, &error, hub, turn);
+        self.fail(pending, &error, broker, turn);
     }
 
     /// Submits a request for a built-in service to the worker pool.
@@ -160,12 +170,12 @@ impl ServiceDispatcher {
         &mut self,
         builtin: &'static Builtin,
         mut pending: Box<Pending>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
         pending.tried.push(POOL_KEY);
         let payload = pending.payload.clone();
-        let limits = hub.limits.clone();
+        let limits = broker.limits.clone();
         let work = move |cancelled: &CancellationFlag| {
             (builtin.handler)(&Task {
                 payload: payload.get(),
@@ -173,7 +183,7 @@ impl ServiceDispatcher {
                 cancellation: cancelled,
             })
         };
-        let task = Task::new(pending.payload.get(), &hub.limits);
+        let task = Task::new(pending.payload.get(), &broker.limits);
         let flow = Flow {
             caller: pending.fairness_key,
             is_long: (builtin.cost)(&task) == Cost::Long,
@@ -183,7 +193,7 @@ impl ServiceDispatcher {
             Ok(ticket) => pending.ticket = Some(ticket),
             Err(error) => {
                 if let Some(pending) = self.pending.take(id, POOL_KEY) {
-                    self.fail(pending, &error, hub, turn);
+                    self.fail(pending, &error, broker, turn);
                 }
             }
         }
@@ -201,11 +211,11 @@ impl ServiceDispatcher {
         &mut self,
         pending: Box<Pending>,
         error: &ProtocolError,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
         self.record_completion(&pending, /* is_ok */ false, turn);
-        reply(pending, Err(error), hub, turn);
+        reply(pending, Err(error), broker, turn);
     }
 }
 
@@ -214,7 +224,7 @@ impl ServiceDispatcher {
 pub(super) fn reply(
     pending: Box<Pending>,
     result: Result<Payload<'_>, &ProtocolError>,
-    hub: &Hub,
+    broker: &Broker,
     turn: &mut TurnContext,
 ) {
     let (client, command_id) = match &pending.reply_to {
@@ -230,7 +240,8 @@ pub(super) fn reply(
         let response = result.map(|payload| json::push_payload(payload, &mut text));
         let response = response.map(|()| String::from_utf8_lossy(&text));
         let response = response.as_deref().map_err(|error| *error);
-        hub.dedup
+        broker
+            .dedup
             .lock()
             .record_response(key, response, turn.now.instant);
     }
@@ -239,11 +250,11 @@ pub(super) fn reply(
         Ok(payload) => Outgoing::Response(command_id, &pending.service, payload),
         Err(error) => Outgoing::Error(command_id, error),
     };
-    hub.send(client, &outgoing, 0, turn);
+    broker.send(client, &outgoing, 0, turn);
     client
         .pending_bytes
         .fetch_sub(pending.charged_bytes, Ordering::Release);
-    hub.counters.deferred_replies.add(1);
+    broker.counters.deferred_replies.add(1);
     client.waker.wake();
 }
 

@@ -17,7 +17,7 @@ use builtin::{Builtin, Cost, Task};
 use dispatch::{ServiceDispatcher, builtins, find_builtin, reply};
 use event_listener::Event;
 use hubbub_broker::quota::memory;
-use hubbub_broker::{Client, Hub, NANOS_PER_WORK_UNIT, Observer, TurnContext, check_size};
+use hubbub_broker::{Broker, Client, NANOS_PER_WORK_UNIT, Observer, TurnContext, check_size};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::names::{is_system_channel, validate_channel_name};
@@ -235,17 +235,17 @@ impl Services {
     }
 
     /// Fails all pending requests of local clients with `error`.
-    pub fn fail_all(&self, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
+    pub fn fail_all(&self, error: &ProtocolError, broker: &Broker, turn: &mut TurnContext) {
         let mut dispatcher = self.dispatcher.lock();
         for pending in dispatcher.pending.take_local() {
-            dispatcher.fail(pending, error, hub, turn);
+            dispatcher.fail(pending, error, broker, turn);
         }
     }
 
     /// Sends a request to a service. The reply goes to the caller's connection.
     pub fn request(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         caller: &Arc<Client>,
         request: &NewRequest<'_>,
         turn: &mut TurnContext,
@@ -253,7 +253,7 @@ impl Services {
         let payload = request.payload;
         let command_id = request.command_id;
         let deadline = turn.now.instant + request.timeout;
-        check_size(payload, None, &hub.limits)?;
+        check_size(payload, None, &broker.limits)?;
         let name = validate_name(request.service)?;
 
         if let Some(key) = request.idempotency_key {
@@ -264,25 +264,25 @@ impl Services {
                 return Ok(());
             }
             drop(dispatcher);
-            if let Some(response) = hub.dedup.lock().response(key, turn.now.instant) {
+            if let Some(response) = broker.dedup.lock().response(key, turn.now.instant) {
                 let response = response?;
                 let output = Outgoing::Response(command_id, name, Payload::Json(&response));
-                hub.send(caller, &output, 0, turn);
+                broker.send(caller, &output, 0, turn);
                 return Ok(());
             }
         }
 
-        if hub.is_draining() {
-            return Err(hub.draining_error());
+        if broker.is_draining() {
+            return Err(broker.draining_error());
         }
         if let Some(builtin) = find_builtin(name)
             && (!builtin.replaceable || !self.is_offered(name))
         {
-            let task = Task::new(payload, &hub.limits);
+            let task = Task::new(payload, &broker.limits);
             if (builtin.cost)(&task) == Cost::Inline {
                 let response = self.run_inline(builtin, &task, turn)?;
                 let output = Outgoing::Response(command_id, name, Payload::Json(&response));
-                hub.send(caller, &output, 0, turn);
+                broker.send(caller, &output, 0, turn);
                 return Ok(());
             }
         }
@@ -293,7 +293,7 @@ impl Services {
         if !memory::may_hold(pending_bytes as usize) {
             return Err(memory::exhausted_error());
         }
-        if pending_bytes > hub.limits.max_queue as u64 {
+        if pending_bytes > broker.limits.max_queue as u64 {
             let message = "too many pending requests; wait for some replies";
             return Err(ProtocolError::new(Code::TooMany, message));
         }
@@ -330,7 +330,7 @@ impl Services {
         caller
             .pending_bytes
             .fetch_add(charged_bytes, Ordering::Relaxed);
-        self.start_request(&mut dispatcher, pending, hub, turn);
+        self.start_request(&mut dispatcher, pending, broker, turn);
         Ok(())
     }
 
@@ -364,11 +364,16 @@ impl Services {
     }
 
     /// Completes a request with a result from the worker pool, unless it is no longer pending.
-    pub fn on_pool_outcome(&self, outcome: &ServiceResult, hub: &Hub, turn: &mut TurnContext) {
+    pub fn on_pool_outcome(
+        &self,
+        outcome: &ServiceResult,
+        broker: &Broker,
+        turn: &mut TurnContext,
+    ) {
         let result = outcome.response.as_deref().map(Payload::Json);
         let mut dispatcher = self.dispatcher.lock();
         if let Some(pending) = dispatcher.pending.take(outcome.request_id, POOL_KEY) {
-            Self::complete(dispatcher, pending, result, hub, turn);
+            Self::complete(dispatcher, pending, result, broker, turn);
         }
     }
 
@@ -381,12 +386,12 @@ impl Services {
         mut dispatcher: MutexGuard<'_, ServiceDispatcher>,
         pending: Box<Pending>,
         result: Result<Payload<'_>, &ProtocolError>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
         dispatcher.record_completion(&pending, result.is_ok(), turn);
         let _guard = pending.idempotency_key.is_some().then_some(dispatcher);
-        reply(pending, result, hub, turn);
+        reply(pending, result, broker, turn);
     }
 
     /// Counts a new request and routes it to a provider.
@@ -394,7 +399,7 @@ impl Services {
         &self,
         dispatcher: &mut ServiceDispatcher,
         pending: Box<Pending>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
         dispatcher.requests += 1;
@@ -402,7 +407,7 @@ impl Services {
             service.requests += 1;
         }
         self.notify_if_earliest(pending.deadline, dispatcher);
-        dispatcher.route(pending, hub, turn);
+        dispatcher.route(pending, broker, turn);
     }
 
     /// Wakes the expiry task if `deadline` is earlier than all pending deadlines.
@@ -419,10 +424,10 @@ impl Services {
         provider: &Client,
         request_id: &str,
         response: Result<Payload<'_>, &str>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
-        check_size(response.unwrap_or_else(Payload::Text), None, &hub.limits)?;
+        check_size(response.unwrap_or_else(Payload::Text), None, &broker.limits)?;
         let id = u64::from_str_radix(request_id, 16).ok();
         let mut dispatcher = self.dispatcher.lock();
         let Some(pending) = id.and_then(|id| dispatcher.pending.take(id, provider.key)) else {
@@ -430,14 +435,14 @@ impl Services {
             return Err(ProtocolError::bad_argument(message));
         };
         if let Err(error) = dispatcher.reauthorize(provider, Permission::Read, &pending, turn) {
-            dispatcher.redeliver(pending, hub, turn);
+            dispatcher.redeliver(pending, broker, turn);
             return Err(error);
         }
 
         let service = &pending.service;
         let result = response
             .map_err(|text| ProtocolError::new(Code::Internal, format!("{service}: {text}")));
-        Self::complete(dispatcher, pending, result.as_ref().copied(), hub, turn);
+        Self::complete(dispatcher, pending, result.as_ref().copied(), broker, turn);
         Ok(())
     }
 
@@ -454,7 +459,7 @@ impl Services {
     /// Times out overdue replies and reassigns the requests of disconnected providers, until the
     /// turn's budget is exhausted. If work remains, [`Services::next_deadline`] returns a time in
     /// the past.
-    pub fn expire(&self, hub: &Hub, turn: &mut TurnContext) {
+    pub fn expire(&self, broker: &Broker, turn: &mut TurnContext) {
         // Remove the expired requests before replying to any of them. A reply cancels the request's
         // job, and the freed worker could otherwise start a job that has also expired.
         let mut expired = Vec::new();
@@ -469,14 +474,14 @@ impl Services {
         }
 
         for (error, pending) in expired {
-            reply(pending, Err(&error), hub, turn);
+            reply(pending, Err(&error), broker, turn);
         }
-        self.reassign_orphans(hub, turn);
+        self.reassign_orphans(broker, turn);
     }
 
     /// Reassigns the requests that disconnected clients and peers were handling, until the turn's
     /// budget is exhausted.
-    fn reassign_orphans(&self, hub: &Hub, turn: &mut TurnContext) {
+    fn reassign_orphans(&self, broker: &Broker, turn: &mut TurnContext) {
         while !turn.should_yield() {
             let mut dispatcher = self.dispatcher.lock();
             let Some((key, _)) = dispatcher.lost_responders.last().copied() else {
@@ -488,19 +493,19 @@ impl Services {
             };
             turn.consume_budget(PENDING_REPLY_COST);
             if let Some(pending) = dispatcher.pending.take(id, key) {
-                dispatcher.redeliver(pending, hub, turn);
+                dispatcher.redeliver(pending, broker, turn);
             }
         }
         self.deadline_changed.notify(1);
     }
 
     /// Handles the disconnection of a client or peer that still has requests assigned.
-    fn on_responder_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
+    fn on_responder_lost(&self, key: u64, broker: &Broker, turn: &mut TurnContext) {
         self.dispatcher
             .lock()
             .lost_responders
             .push((key, turn.now.instant));
-        self.reassign_orphans(hub, turn);
+        self.reassign_orphans(broker, turn);
     }
 
     /// Returns up to `limit` services whose names sort after `name`, in alphabetical order. The
@@ -530,7 +535,7 @@ impl Observer for Services {
     /// client's own requests are dropped, except those with an idempotency key, which it may retry.
     fn client_closed(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         client: &Arc<Client>,
         _: &ClientInfo,
         turn: &mut TurnContext,
@@ -548,14 +553,14 @@ impl Observer for Services {
         let has_assigned = dispatcher.pending.has_assigned(client.key);
         drop(dispatcher);
         if has_assigned {
-            self.on_responder_lost(client.key, hub, turn);
+            self.on_responder_lost(client.key, broker, turn);
         }
     }
 
     /// Wakes a draining server that is waiting for pending replies.
-    fn turn_ended(&self, hub: &Hub, _: &mut TurnContext) {
-        if hub.is_draining() {
-            let replies = hub.counters.deferred_replies.get();
+    fn turn_ended(&self, broker: &Broker, _: &mut TurnContext) {
+        if broker.is_draining() {
+            let replies = broker.counters.deferred_replies.get();
             if self.last_reply_count.swap(replies, Ordering::Relaxed) != replies {
                 self.reply_sent.notify(usize::MAX);
             }

@@ -4,7 +4,7 @@ use super::Services;
 use super::dispatch::push_reply;
 use super::pending::{Pending, ReplyTo};
 use super::service::Service;
-use hubbub_broker::{Hub, Remote, TurnContext};
+use hubbub_broker::{Broker, Remote, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -103,15 +103,15 @@ impl Services {
 
     /// Handles a lost connection to a peer. Reassigns the requests that were forwarded to the peer,
     /// and drops the requests that were received from it.
-    pub fn on_peer_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
+    pub fn on_peer_lost(&self, key: u64, broker: &Broker, turn: &mut TurnContext) {
         self.dispatcher.lock().pending.remove_by_caller(key);
-        self.on_responder_lost(key, hub, turn);
+        self.on_responder_lost(key, broker, turn);
     }
 
     /// Handles a request forwarded by a peer.
     pub fn on_peer_request(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         server: &Arc<dyn RemoteServer>,
         request: &RemoteRequest<'_>,
         turn: &mut TurnContext,
@@ -121,8 +121,8 @@ impl Services {
             let error = ProtocolError::new(Code::BadName, "invalid caller name");
             return push_reply(server, id, Err(&error), turn);
         };
-        if hub.is_draining() {
-            let error = ProtocolError::new(Code::NoResponders, hub.draining_error().message);
+        if broker.is_draining() {
+            let error = ProtocolError::new(Code::NoResponders, broker.draining_error().message);
             return push_reply(server, id, Err(&error), turn);
         }
 
@@ -140,13 +140,13 @@ impl Services {
             idempotency_key: None,
             ticket: None,
         });
-        self.start_request(&mut self.dispatcher.lock(), pending, hub, turn);
+        self.start_request(&mut self.dispatcher.lock(), pending, broker, turn);
     }
 
     /// Handles a peer's reply to a forwarded request.
     pub fn on_peer_reply(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         server: u64,
         id: u64,
         result: Result<Payload<'_>, ProtocolError>,
@@ -159,9 +159,9 @@ impl Services {
         match result.as_ref().copied() {
             // The peer lost its last provider, but other servers may still have one.
             Err(error) if error.code == Code::NoResponders => {
-                dispatcher.redeliver(pending, hub, turn)
+                dispatcher.redeliver(pending, broker, turn)
             }
-            result => Self::complete(dispatcher, pending, result, hub, turn),
+            result => Self::complete(dispatcher, pending, result, broker, turn),
         }
     }
 }

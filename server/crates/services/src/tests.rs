@@ -41,7 +41,7 @@ pub(super) const BUILTINS: &[Builtin] = &[
 
 struct Fixture {
     services: Arc<Services>,
-    hub: Hub,
+    broker: Broker,
     now: Now,
 }
 
@@ -49,18 +49,22 @@ impl Fixture {
     fn new() -> Fixture {
         let now = Now::read();
         let services = Arc::new(Services::new(1, Box::new(|_, _, _, _| Ok(()))));
-        let hub = Hub::new(
+        let broker = Broker::new(
             "alpha",
             "alpha-1",
             Limits::default(),
             Default::default(),
             vec![services.clone()],
         );
-        Fixture { services, hub, now }
+        Fixture {
+            services,
+            broker,
+            now,
+        }
     }
 
     fn client(&self) -> Arc<Client> {
-        self.hub.clients.open(
+        self.broker.clients.open(
             SocketAddr::from(([127, 0, 0, 1], 9)),
             None,
             &format::TEXT,
@@ -96,8 +100,8 @@ impl Fixture {
         let mut turn = TurnContext::new(self.now);
         let result = self
             .services
-            .request(&self.hub, client, &request, &mut turn);
-        self.hub.finish_turn(&mut turn);
+            .request(&self.broker, client, &request, &mut turn);
+        self.broker.finish_turn(&mut turn);
         result
     }
 
@@ -107,8 +111,8 @@ impl Fixture {
             .expect("the job completes");
         let mut turn = TurnContext::new(self.now);
         self.services
-            .on_pool_outcome(&outcome, &self.hub, &mut turn);
-        self.hub.finish_turn(&mut turn);
+            .on_pool_outcome(&outcome, &self.broker, &mut turn);
+        self.broker.finish_turn(&mut turn);
     }
 
     fn expire(&self, after: Duration) {
@@ -117,15 +121,15 @@ impl Fixture {
             instant,
             ..self.now
         });
-        self.services.expire(&self.hub, &mut turn);
-        self.hub.finish_turn(&mut turn);
+        self.services.expire(&self.broker, &mut turn);
+        self.broker.finish_turn(&mut turn);
     }
 
     fn close(&self, client: &Arc<Client>) {
         let mut turn = TurnContext::new(self.now);
-        self.hub
+        self.broker
             .close(client, CloseReason::Silent("left"), &mut turn);
-        self.hub.finish_turn(&mut turn);
+        self.broker.finish_turn(&mut turn);
     }
 
     fn service_info(&self, name: &str) -> ServiceInfo {
@@ -414,7 +418,7 @@ fn client_provider_replaces_builtin_while_connected() {
     let response = Ok(Payload::Text("from the provider"));
     fixture
         .services
-        .respond(&provider, id, response, &fixture.hub, &mut turn)
+        .respond(&provider, id, response, &fixture.broker, &mut turn)
         .expect("request is assigned to the provider");
     assert_eq!(
         received_lines(&client),

@@ -197,7 +197,7 @@ impl Smtp {
                 )
                 .map_err(|denial| {
                     // The sender must not learn the cause, but the operator needs it.
-                    server.hub.log_failure(client, &denial.message);
+                    server.broker.log_failure(client, &denial.message);
                     unknown_recipient()
                 })?;
             if let Some(signal) = address.signal {
@@ -230,7 +230,7 @@ impl Smtp {
         is_private
             || literal == public_host.trim_matches(['[', ']'])
             || self.other_hosts.iter().any(|it| it == domain)
-            || domain.eq_ignore_ascii_case(&self.server.hub.name)
+            || domain.eq_ignore_ascii_case(&self.server.broker.name)
     }
 }
 

@@ -112,7 +112,8 @@ impl Smtp {
     }
 
     async fn parse(&self, client: &Arc<Client>, raw: Vec<u8>) -> Result<InboundMail> {
-        let max_text_bytes = MAX_MAIL_TEXT_BYTES.min(self.server.hub.limits.max_unescaped_text());
+        let max_text_bytes =
+            MAX_MAIL_TEXT_BYTES.min(self.server.broker.limits.max_unescaped_text());
         let parse = move || InboundMail::parse(&raw, max_text_bytes);
         let parsed = BlockingTask::start(&self.parser_pool, client, parse)?.join();
         parsed.await.ok_or_else(|| canceled(oneshot::Canceled))?
@@ -136,7 +137,7 @@ impl Smtp {
         for file in &mail.files {
             output += &format!("\n{}: not stored, because a ping has no files", file.name);
         }
-        let max_bytes = MAX_PING_BYTES.min(self.server.hub.limits.max_unescaped_text());
+        let max_bytes = MAX_PING_BYTES.min(self.server.broker.limits.max_unescaped_text());
         let text = signal.text(&shorten(output.trim(), max_bytes));
         let message = message(caller, &text, signal.headers());
 

@@ -102,13 +102,13 @@ impl SmtpSession {
 
     fn host(&self) -> &str {
         let public_host = self.smtp.public_host.as_deref();
-        public_host.unwrap_or(&self.smtp.server.hub.name)
+        public_host.unwrap_or(&self.smtp.server.broker.name)
     }
 
     fn reply(&self, reply: &str, turn: &mut TurnContext) {
         if reply.starts_with(['4', '5']) {
-            self.smtp.server.hub.counters.errors.add(1);
-            self.smtp.server.hub.log_failure(&self.client, reply);
+            self.smtp.server.broker.counters.errors.add(1);
+            self.smtp.server.broker.log_failure(&self.client, reply);
         }
         turn.write(&self.client, 0, |out| {
             out.extend_from_slice(reply.as_bytes());
@@ -118,13 +118,13 @@ impl SmtpSession {
 
     fn close(&self, code: Code, message: impl Into<Cow<'static, str>>, turn: &mut TurnContext) {
         let reason = CloseReason::Error(ProtocolError::new(code, message));
-        self.smtp.server.hub.close(&self.client, reason, turn);
+        self.smtp.server.broker.close(&self.client, reason, turn);
     }
 
     fn quit(&self, turn: &mut TurnContext) {
         self.reply("221 2.0.0 bye", turn);
         let reason = CloseReason::Silent(CLOSED_BY_CLIENT);
-        self.smtp.server.hub.close(&self.client, reason, turn);
+        self.smtp.server.broker.close(&self.client, reason, turn);
     }
 
     fn set_detects_tls(&self, is_enabled: bool) {
@@ -182,7 +182,7 @@ impl SmtpSession {
                 continuation(self, turn);
                 self.state = State::Command;
                 // A draining server watches this counter to detect that a reply has been sent.
-                self.smtp.server.hub.counters.deferred_replies.add(1);
+                self.smtp.server.broker.counters.deferred_replies.add(1);
             }
         }
         Some(())
@@ -480,7 +480,7 @@ impl Protocol for SmtpSession {
         if matches!(&self.state, State::Data(reader) if reader.loose_end.is_some()) {
             return Some(self.last_input + LOOSE_END_DELAY);
         }
-        let idle_timeout = Duration::from_secs(self.smtp.server.hub.limits.idle_timeout_s);
+        let idle_timeout = Duration::from_secs(self.smtp.server.broker.limits.idle_timeout_s);
         Some(self.mail_deadline.min(self.last_input + idle_timeout))
     }
 
@@ -516,10 +516,10 @@ impl Protocol for SmtpSession {
     fn on_disconnect(&mut self, _reason: &'static str, _turn: &mut TurnContext) {
         if matches!(self.state, State::Data(_)) && !self.client.is_closed() {
             let reason = "the mail is lost, because the connection ended before its final dot";
-            self.smtp.server.hub.log_failure(&self.client, reason);
+            self.smtp.server.broker.log_failure(&self.client, reason);
         } else if self.is_greeted && !self.has_begun && self.smtp.server.cluster.tls.is_none() {
             let reason = "it has left after the greeting; if it requires STARTTLS, set --tls";
-            self.smtp.server.hub.log_failure(&self.client, reason);
+            self.smtp.server.broker.log_failure(&self.client, reason);
         }
     }
 }

@@ -87,39 +87,40 @@ impl Hub {
 
     /// Runs `f` with a new [`TurnContext`], the state of one scheduling slice. Then flushes the
     /// client output that `f` queued.
-    fn with_turn<T>(&self, f: impl FnOnce(&hubbub_broker::Hub, &mut TurnContext) -> T) -> T {
+    fn with_turn<T>(&self, f: impl FnOnce(&hubbub_broker::Broker, &mut TurnContext) -> T) -> T {
         let mut turn = self.server.writer.turn();
-        let result = f(&self.server.hub, &mut turn);
+        let result = f(&self.server.broker, &mut turn);
         drop(turn);
         result
     }
 
     /// Publishes a message as the server itself and returns its sequence number.
     pub fn publish(&self, channel: &str, json: &str) -> u64 {
-        self.with_turn(|hub, turn| {
-            let channel = hub.channels.open(channel, turn.now).unwrap();
+        self.with_turn(|broker, turn| {
+            let channel = broker.channels.open(channel, turn.now).unwrap();
             let items = [Item::new(Payload::Json(json))];
-            hub.publish(
-                &channel,
-                &Publisher::named("hub", DeliveryScope::Server),
-                &items,
-                turn,
-            )
-            .unwrap()
-            .first_seq
-            .get()
+            broker
+                .publish(
+                    &channel,
+                    &Publisher::named("hub", DeliveryScope::Server),
+                    &items,
+                    turn,
+                )
+                .unwrap()
+                .first_seq
+                .get()
         })
     }
 
     /// Delivers a message as if it came from the peer identified by `origin`. Skipping sequence
     /// numbers simulates loss.
     pub fn inject_from_peer(&self, origin: &str, first_seq: u64, channel: &str, json: &str) {
-        self.with_turn(|hub, turn| {
+        self.with_turn(|broker, turn| {
             let at = turn.timestamp;
             let items = [Item::new(Payload::Json(json))];
             let first_id = MessageId {
                 server: 7,
-                ..hub.channels.history.next_id(turn.now.unix_ms, 1)
+                ..broker.channels.history.next_id(turn.now.unix_ms, 1)
             };
             let messages = MessageBatch {
                 channel,
@@ -132,7 +133,8 @@ impl Hub {
                 idempotency_keys: &[],
                 previous_position: Position::ZERO,
             };
-            hub.channels
+            broker
+                .channels
                 .deliver_from_peer(
                     &messages,
                     Audience {
@@ -179,8 +181,9 @@ impl Hub {
         let mut changes = AclChanges::default();
         change(&mut changes);
         self.server.access.apply(0, changes);
-        self.with_turn(|hub, turn| {
-            hub.clients
+        self.with_turn(|broker, turn| {
+            broker
+                .clients
                 .all()
                 .iter()
                 .for_each(|client| self.server.enforce_acl(client, turn));
@@ -243,9 +246,9 @@ impl Hub {
 
     /// Closes a client's connection without a closing event.
     pub fn drop_connection(&self, name: &str) {
-        self.with_turn(|hub, turn| {
-            hub.close(
-                &hub.clients.find(name)[0],
+        self.with_turn(|broker, turn| {
+            broker.close(
+                &broker.clients.find(name)[0],
                 CloseReason::Silent("dropped by the test"),
                 turn,
             )
@@ -257,7 +260,7 @@ impl Hub {
         let id = client.client_id();
         let client = self
             .server
-            .hub
+            .broker
             .clients
             .all()
             .into_iter()
@@ -275,9 +278,9 @@ impl Hub {
 
     /// Closes all connections without a closing event.
     pub fn drop_connections(&self) {
-        self.with_turn(|hub, turn| {
-            hub.clients.all().iter().for_each(|client| {
-                hub.close(client, CloseReason::Silent("dropped by the test"), turn)
+        self.with_turn(|broker, turn| {
+            broker.clients.all().iter().for_each(|client| {
+                broker.close(client, CloseReason::Silent("dropped by the test"), turn)
             });
         });
     }
@@ -292,12 +295,12 @@ impl Hub {
 
     /// Returns the total number of connections accepted so far.
     pub fn total_connections(&self) -> u64 {
-        self.server.hub.counters.clients_total.get()
+        self.server.broker.counters.clients_total.get()
     }
 
     /// Returns the patterns that the client named `name` is subscribed to.
     pub fn subscriptions(&self, name: &str) -> Vec<String> {
-        let clients = self.server.hub.clients.find(name);
+        let clients = self.server.broker.clients.find(name);
         let subscriptions = clients.iter().flat_map(|client| client.subscriptions());
         subscriptions
             .map(|subscription| subscription.pattern.to_string())

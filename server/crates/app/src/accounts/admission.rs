@@ -28,7 +28,7 @@ impl Server {
         client.set_direct_allowed(self.access.has_any_permission(None, None));
         self.reassign_tenant(client, turn.now.instant);
         if let Err(error) = self.access.check_address(client.ip(), turn.now.unix_ms) {
-            self.hub.close(client, CloseReason::Error(error), turn);
+            self.broker.close(client, CloseReason::Error(error), turn);
         }
     }
 
@@ -78,7 +78,8 @@ impl Server {
             client.has_request.store(true, Ordering::Relaxed);
         }
         if admission.socket.is_none() && !was_waiting {
-            admission.provisional = Some(self.hub.provisional.register(client, network(addr), now));
+            admission.provisional =
+                Some(self.broker.provisional.register(client, network(addr), now));
         }
         (admission.quota, admission.is_parked) = (Some(quota), false);
         permits.map(drop)
@@ -129,7 +130,7 @@ impl Server {
         let mut admission = client.admission.lock();
         *admission = Admission {
             quota: admission.quota.take(),
-            provisional: Some(self.hub.provisional.register(client, network, now)),
+            provisional: Some(self.broker.provisional.register(client, network, now)),
             is_parked: true,
             ..Admission::default()
         };
@@ -138,7 +139,7 @@ impl Server {
     /// Closes a provisional connection if its login timeout has elapsed.
     pub(crate) fn expire_provisional(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let now = turn.now.instant;
-        let timeout_s = self.hub.limits.idle_timeout_s;
+        let timeout_s = self.broker.limits.idle_timeout_s;
         let is_over_quota = || client.is_over_quota.load(Ordering::Relaxed);
         let is_expired = || {
             let timeout = if is_over_quota() {
@@ -173,7 +174,7 @@ impl Server {
                 format!("log in within {timeout_s} s of connecting"),
             ))
         };
-        self.hub.close(client, reason, turn);
+        self.broker.close(client, reason, turn);
     }
 
     /// Returns the tenant that a caller's usage is charged to, even if the caller has no

@@ -18,15 +18,15 @@ impl Server {
         pattern: &Pattern,
         turn: &mut TurnContext,
     ) {
-        self.hub.channels.unsubscribe(client, pattern);
+        self.broker.channels.unsubscribe(client, pattern);
         let event = Outgoing::Revoked(Revocation::Subscription(pattern.as_str()));
-        self.hub.send(client, &event, 0, turn);
+        self.broker.send(client, &event, 0, turn);
     }
 
     /// Applies an ACL change to a client. Closes it if it is banned or its login is no longer
     /// valid, and re-authorizes it otherwise.
     pub fn enforce_acl(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        let Server { hub, access, .. } = self;
+        let Server { broker, access, .. } = self;
         let login = client.login();
         let now_ms = turn.now.unix_ms;
         turn.consume_budget(AUTHORIZATION_COST);
@@ -35,7 +35,7 @@ impl Server {
             None => access.check_address(client.ip(), now_ms),
         };
         if let Err(error) = validity {
-            return hub.close(client, CloseReason::Error(error), turn);
+            return broker.close(client, CloseReason::Error(error), turn);
         }
 
         self.reassign_tenant(client, turn.now.instant);
@@ -45,7 +45,7 @@ impl Server {
     /// Revokes the subscriptions, jobs, services and display name that a client's current principal
     /// is not entitled to.
     pub fn reauthorize(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        let Server { hub, access, .. } = self;
+        let Server { broker, access, .. } = self;
         let login = client.login();
         let login = login.as_deref();
         let has_access = client.account().is_some() || access.has_any_permission(login, None);
@@ -62,13 +62,13 @@ impl Server {
             !access.may(login, Permission::Read, key.0.as_str())
                 || self.authorize_join(login, key).is_err()
         };
-        hub.groups.deliveries.requeue(client, is_denied, turn);
+        broker.groups.deliveries.requeue(client, is_denied, turn);
 
         for name in self.services.offered_by(client) {
             let may_offer = access.allows(login, Permission::Read, SubjectKind::Service, &name);
             if !may_offer && self.services.withdraw(client, &name).is_ok() {
                 let notice = Outgoing::Revoked(Revocation::Service(&name));
-                hub.send(client, &notice, 0, turn);
+                broker.send(client, &notice, 0, turn);
             }
         }
 

@@ -184,10 +184,10 @@ impl Server {
             restricted: !self.access.is_open() && *caller.principal() == Principal::Anonymous,
             // With single sign-on, the first admin may need the login page instead.
             needs_setup: self.needs_setup() && self.sso_issuer().is_none(),
-            server: self.hub.name.clone(),
-            origin: self.hub.origin.clone(),
+            server: self.broker.name.clone(),
+            origin: self.broker.origin.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            limits: self.hub.limits.clone(),
+            limits: self.broker.limits.clone(),
             servers: if client.is_proxied() {
                 Vec::new()
             } else {
@@ -264,7 +264,7 @@ impl Server {
         let principal = login.principal.clone();
         self.assign_tenant(client, Some(&login), turn.now.instant)?;
         client.set_login(Arc::new(login));
-        self.hub.notify_client_updated(client, turn);
+        self.broker.notify_client_updated(client, turn);
 
         if previous != Principal::Anonymous && previous.account() != principal.account() {
             self.clear_identity(client, default_name(&principal), turn);

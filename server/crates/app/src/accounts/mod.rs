@@ -517,7 +517,7 @@ async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>) -> Result<Reply>
         let acl = &call.server.access;
         let level = access?;
         if is_first_push_rule {
-            return rule_warning::captured_channels(&call.server.hub.channels);
+            return rule_warning::captured_channels(&call.server.broker.channels);
         }
         rule_warning::check(acl, call.login(), &grantee, &subject, level)
     });

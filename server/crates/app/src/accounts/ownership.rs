@@ -86,9 +86,9 @@ impl ChannelPrivileges {
 /// Peers are queried because they may have messages that are not in the database yet. If a peer
 /// does not respond, the channel counts as used.
 pub(crate) async fn is_unused(call: &OwnedCall, channel: &str) -> Result<bool> {
-    let hub = &call.server.hub;
+    let broker = &call.server.broker;
     if call.server.access.is_open() || call.is_admin() {
-        return Ok(hub.channels.find(channel).is_none());
+        return Ok(broker.channels.find(channel).is_none());
     }
 
     let request = LatestQuery {
@@ -97,7 +97,7 @@ pub(crate) async fn is_unused(call: &OwnedCall, channel: &str) -> Result<bool> {
         since: ReadStart::Start,
     };
     let remote = call.wait_for_peers(&LATEST, &request, READ_TIMEOUT).await?;
-    let (local, _) = call.turn(|turn| latest_cached(hub, channel, 1, ReadStart::Start, turn));
+    let (local, _) = call.turn(|turn| latest_cached(broker, channel, 1, ReadStart::Start, turn));
     let mut pages = remote.results.iter().chain([&local]);
     Ok(remote.missing.is_empty() && pages.all(|page| page.messages.is_empty()))
 }
@@ -217,7 +217,7 @@ impl Server {
 
     /// Returns the owner of a group, unless it has none or the account was deleted.
     pub(crate) fn group_owner(&self, key: &GroupKey) -> Option<Principal> {
-        let owner = self.hub.groups.find(key)?.owner();
+        let owner = self.broker.groups.find(key)?.owner();
         owner.filter(|owner| self.access.cache().check_credential_exists(owner).is_ok())
     }
 
@@ -271,8 +271,8 @@ impl Server {
             return;
         }
 
-        let channels = &self.hub.channels;
-        let max = self.hub.limits.max_subscriptions;
+        let channels = &self.broker.channels;
+        let max = self.broker.limits.max_subscriptions;
         let moved = ClientSubscription {
             group: Some(group),
             ..subscription.clone()

@@ -24,8 +24,8 @@ async fn expire_provisional(server: Arc<Server>) {
     loop {
         // The memory for provisional connections shrinks as other connections use more.
         server.writer.trim_provisional();
-        let added = server.hub.provisional.added.listen();
-        let clients = server.hub.provisional.connections();
+        let added = server.broker.provisional.added.listen();
+        let clients = server.broker.provisional.connections();
         if clients.is_empty() {
             added.await;
         }
@@ -55,7 +55,7 @@ async fn enforce_acls(server: Arc<Server>) {
         if has_expired || acl_version != Some(server.access.acl_version(None)) {
             acl_version = Some(server.access.acl_version(None));
             rt::spawn(scheduler::delete_revoked(server.clone(), waiters.clone()));
-            for client in server.hub.clients.all() {
+            for client in server.broker.clients.all() {
                 server.enforce_acl(&client, &mut turn);
                 turn.yield_if_needed().await;
             }

@@ -1,7 +1,7 @@
 //! Makes a channel durable when it gets its first alert or monitor.
 
 use crate::context::usage::{self, StoredResource};
-use hubbub_broker::Hub;
+use hubbub_broker::Broker;
 use hubbub_broker::quota::{Tenant, exceeded};
 use hubbub_shared::Retention;
 use hubbub_shared::protocol::limits::{
@@ -22,7 +22,7 @@ use hubbub_store::{Error, Transaction};
 /// `too-many`, without a write, if another permanent channel would exceed the quota of `tenant`.
 pub(crate) fn make_durable(
     sql: &mut dyn Transaction,
-    hub: &Hub,
+    broker: &Broker,
     channel: &str,
     tenant: Tenant,
     is_team: bool,
@@ -37,9 +37,9 @@ pub(crate) fn make_durable(
     // A permanent channel was configured by hand, so it does not get the team's retention.
     let is_team = is_team && !metadata.is_permanent;
     let tenant = if is_team { Tenant::default() } else { tenant };
-    let rule = hub.channels.rule_retention(channel);
+    let rule = broker.channels.rule_retention(channel);
     if rule.is_none() && !metadata.is_permanent {
-        let total = hub.channels.metadata.permanent_count();
+        let total = broker.channels.metadata.permanent_count();
         let charged = tenant.is_limited().then_some(tenant);
         let own = match charged {
             Some(tenant) => usage::get(sql, StoredResource::Channels(tenant))?.own,
@@ -51,7 +51,7 @@ pub(crate) fn make_durable(
         (metadata.is_permanent, metadata.tenant) = (true, charged);
     }
 
-    let limits = &hub.limits;
+    let limits = &broker.limits;
     let retention = if let Some(rule) = rule {
         rule
     } else if is_team {

@@ -34,13 +34,13 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
         ))
     })?;
 
-    let max_hlc = Hlc::at(server.hub.channels.history.clock_ms(clock::unix_ms()) + 1);
+    let max_hlc = Hlc::at(server.broker.channels.history.clock_ms(clock::unix_ms()) + 1);
     for message in &messages {
         validate_imported(message, max_hlc)?;
     }
     for message in &messages {
         let payload = message.to_ref().payload;
-        check_size(payload, message.headers.as_json(), &server.hub.limits)?;
+        check_size(payload, message.headers.as_json(), &server.broker.limits)?;
     }
 
     // Make the channels permanent first. Otherwise they could be evicted together with the imported
@@ -54,7 +54,7 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let names: Vec<_> = channels.iter().cloned().collect();
     let import = call.transact_channels(names.clone(), move |sql, call| {
-        hubbub_store::messages::convert::import(sql, &channels, &messages, &call.server.hub)
+        hubbub_store::messages::convert::import(sql, &channels, &messages, &call.server.broker)
     });
     let added = import.await?;
     if added > 0 {

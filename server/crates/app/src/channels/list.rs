@@ -7,7 +7,7 @@ use crate::context::{OwnedCall, Result, Server, format_time, optional_pattern};
 use crate::history::reader::DATABASE_SOURCE;
 use futures::future::try_join;
 use hubbub_auth::Visibility;
-use hubbub_broker::{Channel, ENTRY_COST, Hub, SubscriberSet, TurnContext, retention};
+use hubbub_broker::{Broker, Channel, ENTRY_COST, SubscriberSet, TurnContext, retention};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
 use hubbub_shared::names::Pattern;
@@ -111,18 +111,20 @@ impl ChannelQuery {
         ChannelQuery {
             pattern,
             visibility,
-            default_retention: retention::format_default(&server.hub.limits),
-            max_bytes: server.hub.limits.max_queue / 4,
+            default_retention: retention::format_default(&server.broker.limits),
+            max_bytes: server.broker.limits.max_queue / 4,
         }
     }
 
     /// Lists the channels in this server's memory, in alphabetical order.
     async fn read_memory(&self, server: &Server) -> ChannelsReply {
-        let hub = &server.hub;
+        let broker = &server.broker;
         let mut turn = server.writer.command_turn();
         let mut channels = BoundedRows::new(MAX_LIST_ROWS);
         let first = self.prefix().max(self.scan_start());
-        let mut chunk = hub.channels.list_from(Bound::Included(first), SCAN_CHUNK);
+        let mut chunk = broker
+            .channels
+            .list_from(Bound::Included(first), SCAN_CHUNK);
         'scan: while let Some(last) = chunk.last().map(|channel| channel.name.clone()) {
             for channel in chunk {
                 turn.yield_if_needed().await;
@@ -131,12 +133,14 @@ impl ChannelQuery {
                     break 'scan;
                 }
                 if self.accepts(&channel.name) {
-                    let row = self.live_row(hub, &channel, &mut turn);
+                    let row = self.live_row(broker, &channel, &mut turn);
                     let bytes = channel_bytes(&row);
-                    channels.push(row, bytes, &hub.limits, &mut turn);
+                    channels.push(row, bytes, &broker.limits, &mut turn);
                 }
             }
-            chunk = hub.channels.list_from(Bound::Excluded(&*last), SCAN_CHUNK);
+            chunk = broker
+                .channels
+                .list_from(Bound::Excluded(&*last), SCAN_CHUNK);
         }
         ChannelsReply {
             channels: channels.rows,
@@ -189,17 +193,17 @@ impl ChannelQuery {
         if self.prefix().is_empty() { "%" } else { "" }
     }
 
-    fn live_row(&self, hub: &Hub, channel: &Channel, turn: &mut TurnContext) -> ChannelInfo {
+    fn live_row(&self, broker: &Broker, channel: &Channel, turn: &mut TurnContext) -> ChannelInfo {
         let name = &channel.name;
         let retention = if channel.is_durable() {
-            hub.channels.retention(name)
+            broker.channels.retention(name)
         } else {
             None
         };
-        let topic = hub.channels.metadata.topic(name);
+        let topic = broker.channels.metadata.topic(name);
         ChannelInfo {
             topic: topic.map(|topic| topic.text).unwrap_or_default(),
-            subscribers: subscriber_count(hub, name, turn),
+            subscribers: subscriber_count(broker, name, turn),
             messages: channel.message_count(),
             ..self.new_row(name, channel.created_ms, retention)
         }
@@ -228,8 +232,8 @@ impl ChannelQuery {
 
 /// Counts the local clients that receive a channel's messages. If the channel has more than
 /// [`MAX_DEDUPLICATED`] subscriptions, returns the number of subscriptions instead.
-fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
-    let mut subscriber_sets = hub.channels.subscriber_sets(channel).unwrap_or_default();
+fn subscriber_count(broker: &Broker, channel: &str, turn: &mut TurnContext) -> u64 {
+    let mut subscriber_sets = broker.channels.subscriber_sets(channel).unwrap_or_default();
     turn.consume_budget(ENTRY_COST * subscriber_sets.len());
     turn.record_command();
     subscriber_sets.retain(|set| !set.is_empty());

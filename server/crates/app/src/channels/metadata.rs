@@ -75,10 +75,10 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         must_exist: false,
         cause: server.update_cause(caller),
     };
-    let is_in_memory = server.hub.channels.find(&name).is_some();
+    let is_in_memory = server.broker.channels.find(&name).is_some();
     let is_admin = call.is_admin();
     let requested = retention.flatten();
-    let is_change = requested != server.hub.channels.retention(&name);
+    let is_change = requested != server.broker.channels.retention(&name);
     let commit = server.update_channel(Some(caller), &name, update, Now::read())?;
     let previous = commit.await?;
 
@@ -115,7 +115,7 @@ pub(crate) async fn topic(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let cause = server.update_cause(&call.caller);
     let may_start =
-        cause == UpdateCause::Person && !server.hub.channels.metadata.is_permanent(&name);
+        cause == UpdateCause::Person && !server.broker.channels.metadata.is_permanent(&name);
     let update = ChannelUpdate {
         topic,
         is_unused: may_start && is_unused(&call, &name).await?,
@@ -129,7 +129,7 @@ pub(crate) async fn topic(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// Fails with `no-such-channel` unless the channel is in this server's memory or in the database.
 async fn read_topic(call: &Arc<OwnedCall>, channel: String) -> Result<Reply> {
-    let cache = &call.server.hub.channels;
+    let cache = &call.server.broker.channels;
     let topic = if cache.find(&channel).is_some() || cache.metadata.is_permanent(&channel) {
         cache.metadata.topic(&channel)
     } else {
@@ -153,7 +153,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     reject_system_channel(&name, "delete")?;
     let OwnedCall { server, caller, .. } = &*call;
     let privileges = ChannelPrivileges::of(server, caller, &name);
-    let is_in_memory = server.hub.channels.find(&name).is_some();
+    let is_in_memory = server.broker.channels.find(&name).is_some();
     let tenant = call.tenant();
 
     let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
@@ -246,7 +246,7 @@ impl Server {
         now: Now,
     ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + use<>> {
         self.require_shared_database()?;
-        let channels = &self.hub.channels;
+        let channels = &self.broker.channels;
         let tenant = caller.map_or(Tenant::default(), |caller| self.tenant_of(caller));
         if !update.must_exist {
             // Fail early if this server has no capacity for the channel.
@@ -295,7 +295,7 @@ impl Server {
             is_default,
             has_accounts: self.access.has_accounts(),
             rule_retention,
-            min_bytes: self.hub.limits.history_bytes as u64,
+            min_bytes: self.broker.limits.history_bytes as u64,
         };
         let access = self.access.clone();
         let login = caller.and_then(|caller| caller.login.clone());
@@ -315,7 +315,7 @@ impl Server {
     /// Reserves memory and quota for one more permanent channel. Dropping the returned guard
     /// releases the quota.
     fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<QuotaPermit> {
-        if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
+        if self.broker.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
             let message = format!(
                 "the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels"
             );

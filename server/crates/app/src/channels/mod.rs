@@ -91,8 +91,8 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<()> {
         self.authorize_subscribe(client, subscriptions)?;
-        let channels = &self.hub.channels;
-        let max = self.hub.limits.max_subscriptions;
+        let channels = &self.broker.channels;
+        let max = self.broker.limits.max_subscriptions;
         // A single subscription never needs a rollback.
         let undoable = if subscriptions.len() > 1 {
             subscriptions
@@ -130,11 +130,12 @@ impl Server {
         previous: &[ClientSubscription],
         turn: &mut TurnContext,
     ) {
-        let hub = &self.hub;
+        let broker = &self.broker;
         // Remove first, so that the restored subscriptions are within the client's limits.
         for new in added {
             if !previous.iter().any(|old| old.replaces(new)) {
-                hub.channels
+                broker
+                    .channels
                     .unsubscribe_first(client, |existing| existing.replaces(new));
             }
         }
@@ -145,7 +146,7 @@ impl Server {
             // A queue group's internal name depends on the client's current permissions.
             old.group = old.group_name.take().or(old.group);
             let is_group_deleted =
-                consumer_group(&old).is_some_and(|key| hub.groups.find(&key).is_none());
+                consumer_group(&old).is_some_and(|key| broker.groups.find(&key).is_none());
             if is_group_deleted || self.subscribe(client, &[old], turn).is_err() {
                 self.revoke_subscription(client, &pattern, turn);
             }
@@ -161,7 +162,7 @@ fn consumer_group(subscription: &ClientSubscription) -> Option<GroupKey> {
 
 pub(super) async fn subscribe(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
-    let patterns = parse_patterns(command, call.server.hub.limits.max_subscriptions)?;
+    let patterns = parse_patterns(command, call.server.broker.limits.max_subscriptions)?;
     let group = command.text("group")?;
     let group = group.as_deref().map(parse_group_name).transpose()?;
     let consumer_config = parse_consumer_config(command, group.is_some())?;
@@ -228,14 +229,14 @@ pub(crate) fn sync_peers(
     server: &Server,
     client: &Arc<Client>,
 ) -> impl Future<Output = ()> + use<> {
-    let Server { hub, rpc, .. } = server;
+    let Server { broker, rpc, .. } = server;
     let cluster = server.cluster.clone();
     let client = client.clone();
     let peers = cluster.peers.all();
     if !peers.is_empty() {
         cluster
             .peers
-            .replicate_changes(hub, &mut server.writer.turn());
+            .replicate_changes(broker, &mut server.writer.turn());
     }
     let responses = rpc.gather(&SYNC, &(), peers.into(), cluster.peer_timeout / 4);
     async move {
@@ -275,8 +276,8 @@ pub(super) fn subscribe_reply(call: &OwnedCall, subscriptions: &[ClientSubscript
     let mut id = None;
     let mut position = None;
     if client.format().has_ids {
-        let tail = server.hub.channels.tail.lock();
-        id = Some(server.hub.channels.history.next_id(clock::unix_ms(), 1));
+        let tail = server.broker.channels.tail.lock();
+        id = Some(server.broker.channels.history.next_id(clock::unix_ms(), 1));
         position = Some(MessageId::durable(tail.position_of(client)));
     }
     Reply::Subscribed(SubscribedReply {
@@ -300,9 +301,9 @@ fn parse_group_name(text: &str) -> Result<Arc<str>> {
 }
 
 pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
-    let hub = &call.server.hub;
+    let broker = &call.server.broker;
     let client = call.caller.client()?;
-    let patterns = parse_patterns(call.command, hub.limits.max_subscriptions)?;
+    let patterns = parse_patterns(call.command, broker.limits.max_subscriptions)?;
     let previous = client.subscriptions();
     call.turn
         .consume_budget(patterns.len() * (ENTRY_COST + previous.len()));
@@ -315,7 +316,7 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
     }
 
     for pattern in &patterns {
-        hub.channels.unsubscribe(client, pattern);
+        broker.channels.unsubscribe(client, pattern);
     }
     let channels = patterns.iter().map(Pattern::to_string).collect();
     Ok(Outcome::Reply(Reply::Subscribed(SubscribedReply {

@@ -2,7 +2,7 @@
 
 use crate::chat::sync::Conversations;
 use hubbub_broker::quota::{Quotas, Resource, Tenant};
-use hubbub_broker::{Hub, Now};
+use hubbub_broker::{Broker, Now};
 use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::Follower;
 use hubbub_net::rt;
@@ -28,7 +28,7 @@ pub enum ChannelChange {
 
 /// Synchronizes a server's channel metadata with the database.
 pub struct ChannelSync {
-    hub: Arc<Hub>,
+    broker: Arc<Broker>,
     store: Arc<Store>,
     conversations: Arc<Conversations>,
     quotas: Arc<Quotas>,
@@ -57,7 +57,7 @@ impl ChannelSync {
         quotas: Arc<Quotas>,
     ) -> ChannelSync {
         ChannelSync {
-            hub: writer.hub.clone(),
+            broker: writer.broker.clone(),
             store,
             conversations,
             quotas,
@@ -69,7 +69,7 @@ impl ChannelSync {
 
     /// Returns `true` if new messages of a channel are committed to the shared database.
     pub fn is_durable(&self, name: &str) -> bool {
-        let channels = &self.hub.channels;
+        let channels = &self.broker.channels;
         channels.tail.origin().is_some() && channels.retention(name).is_some()
     }
 
@@ -201,7 +201,7 @@ impl ChannelSync {
     }
 
     fn update(self: &Arc<Self>, sql: &mut dyn Reader) -> Result<(), Error> {
-        let cache = &self.hub.channels;
+        let cache = &self.broker.channels;
         let mut cached_cursor = self.cursor.lock();
         // Read the cursor before the rows. Any newer rows are simply applied again on the next
         // update.
@@ -252,7 +252,7 @@ impl ChannelSync {
             metadata.retention.is_some() && !is_first_load && !self.is_durable(&name);
         // Holding the lock keeps the flush task from starting on a channel that is not durable yet.
         let unflushed = becomes_durable.then(|| self.unflushed.lock());
-        self.hub
+        self.broker
             .channels
             .set_metadata(&name, metadata, channel.deleted_version, Now::read());
         if let Some(mut unflushed) = unflushed {

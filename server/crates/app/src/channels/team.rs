@@ -69,7 +69,7 @@ impl Server {
             || self.update_cause(caller) != UpdateCause::Person
             || is_inbox(name)
             || is_system_channel(name)
-            || self.hub.channels.metadata.is_permanent(name)
+            || self.broker.channels.metadata.is_permanent(name)
         {
             return;
         }

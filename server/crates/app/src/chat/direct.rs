@@ -102,7 +102,7 @@ pub(crate) async fn msg(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let payload = payload(command, "data").ok_or_else(|| command.missing_argument("data"))?;
     let headers = parse_headers(caller, command)?;
-    check_size(payload, headers.as_json(), &server.hub.limits)?;
+    check_size(payload, headers.as_json(), &server.broker.limits)?;
 
     let mut direct = OutgoingDirect {
         to: command.required("to")?.into_owned(),
@@ -262,20 +262,20 @@ async fn enqueue_routed(server: &Server, routed: DirectMessage) {
 /// Returns the copy of a message for the recipient's routes, such as their devices. Returns `None`
 /// if there are none, if the message is a duplicate, or if storing it has queued that copy.
 fn routed_copy(call: &OwnedCall, direct: &OutgoingDirect) -> Option<DirectMessage> {
-    let hub = &call.server.hub;
+    let broker = &call.server.broker;
     let to = fold_case(direct.account());
     let now = Now::read();
     let key = direct.idempotency_key.as_deref();
     if direct.stored.is_some()
         || call.server.delivery.table().contacts_of(&to).is_empty()
-        || key.is_some_and(|key| hub.has_direct_key(key, now.instant))
+        || key.is_some_and(|key| broker.has_direct_key(key, now.instant))
     {
         return None;
     }
 
     let id = match key {
         Some(key) => digest(&[key]),
-        None => hub.channels.history.next_id(now.unix_ms, 1).to_string(),
+        None => broker.channels.history.next_id(now.unix_ms, 1).to_string(),
     };
     Some(DirectMessage {
         to,
@@ -296,16 +296,19 @@ async fn send_to_connections(
     direct: &OutgoingDirect,
 ) -> Result<Reply> {
     let OwnedCall { server, client, .. } = call;
-    let hub = &server.hub;
+    let broker = &server.broker;
     // A stored message was counted when it was published.
-    hub.counters.messages_in.add(direct.stored.is_none().into());
+    broker
+        .counters
+        .messages_in
+        .add(direct.stored.is_none().into());
     client.messages_in.fetch_add(1, Ordering::Relaxed);
 
     let message = Forwarded {
         direct: direct.clone(),
         from: call.caller.name.to_string(),
         from_id: client.id.to_string(),
-        origin: hub.origin.clone(),
+        origin: broker.origin.clone(),
         at_ms: clock::unix_ms(),
     };
     let mut local = None;
@@ -347,9 +350,9 @@ pub(crate) async fn deliver_forwarded(
     message: Forwarded,
 ) -> Result<Delivered> {
     let to = message.direct.account();
-    let clients = server.hub.clients.find(to);
+    let clients = server.broker.clients.find(to);
     if clients.is_empty() {
-        return Err(not_connected_here(&server.hub, to));
+        return Err(not_connected_here(&server.broker, to));
     }
     let payload = message.direct.payload.get();
     if validate_client_name(&message.from).is_err()
@@ -383,7 +386,7 @@ fn deliver(
     let to = &to[..to.len().min(MAX_RECIPIENTS)];
     let key = direct.idempotency_key.as_deref();
     let client_ids = server
-        .hub
+        .broker
         .send_direct_to_all(to, event, key, &mut server.writer.turn())?;
     let welcome = to.iter().find_map(|client| match client.welcome() {
         Some(welcome) if is_first_contact(client) => Some(welcome),

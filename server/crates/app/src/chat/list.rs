@@ -32,7 +32,7 @@ pub(crate) async fn conversations(call: Arc<OwnedCall>) -> Result<Reply> {
     let markers = match call.command().value("markers") {
         None | Some(Value::Json("null")) => Vec::new(),
         Some(Value::Text(raw) | Value::Json(raw)) => {
-            let history = &call.server.hub.channels.history;
+            let history = &call.server.broker.channels.history;
             parse_markers(raw, history.next_id(clock::unix_ms(), 1))?
         }
     };
@@ -218,7 +218,7 @@ impl UnreadCounter {
         let Ok(pattern) = Pattern::parse(channel) else {
             return Ok(Default::default());
         };
-        let matcher = &self.call.server.hub.channels.matcher;
+        let matcher = &self.call.server.broker.channels.matcher;
         let accept = |name: &str| pattern.matches(name) && !matcher.is_private(name);
         let prefix = pattern.literal_prefix();
         let names = unread::changed_channels(sql, prefix, *read, MAX_COUNTED_CHANNELS, accept)?;

@@ -9,7 +9,7 @@
 use super::db::mailboxes::{self, OfflineEnvelope};
 use event_listener::Event;
 use futures::future::{Either, select};
-use hubbub_broker::{AccountId, Client, Hub, Timestamp, TurnContext};
+use hubbub_broker::{AccountId, Broker, Client, Timestamp, TurnContext};
 use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
@@ -106,7 +106,7 @@ impl Mailboxes {
                     let Hint::Mailbox(name) = hint else {
                         continue;
                     };
-                    let clients = writer.hub.clients.find(&name);
+                    let clients = writer.broker.clients.find(&name);
                     if let Some(client) = clients.iter().find(|client| client.accepts_direct()) {
                         self.deliver_to(client);
                     }
@@ -198,7 +198,7 @@ async fn send(
     let mut turn = writer.turn();
     let mut is_queued = can_receive(&client, account);
     for job in &jobs {
-        is_queued = is_queued && send_one(&writer.hub, account, &client, job, &mut turn);
+        is_queued = is_queued && send_one(&writer.broker, account, &client, job, &mut turn);
     }
     turn.finish().await;
 
@@ -215,7 +215,7 @@ async fn send(
 /// Queues one message for a client, and returns `false` if that fails. A corrupt message is logged
 /// and counts as sent, so that it is deleted.
 fn send_one(
-    hub: &Hub,
+    broker: &Broker,
     account: &AccountId,
     client: &Arc<Client>,
     job: &Job,
@@ -231,12 +231,12 @@ fn send_one(
     let at = Timestamp::from_unix_ms(envelope.at_ms);
     let direct = DirectRef {
         from: &envelope.from,
-        origin: &hub.origin,
+        origin: &broker.origin,
         at: at.as_str(),
         payload: message.payload.get(),
         stored: envelope.stored.as_ref(),
     };
-    hub.send_direct(client, direct, turn).is_ok()
+    broker.send_direct(client, direct, turn).is_ok()
 }
 
 /// Waits until the client's outbox is empty, renewing the leases meanwhile. Returns `false` if any

@@ -100,7 +100,7 @@ async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Resul
 pub(super) async fn read(call: Arc<OwnedCall>) -> Result<Reply> {
     let account = fold_case(&require_account(&call)?.name);
     let channel = Pattern::parse(&call.command().required("channel")?)?.to_string();
-    let history = &call.server.hub.channels.history;
+    let history = &call.server.broker.channels.history;
     let read =
         parse_marker(&call, "message_id")?.unwrap_or_else(|| history.next_id(clock::unix_ms(), 1));
 
@@ -154,7 +154,12 @@ fn parse_id(command: &Command<'_>, name: &str) -> Result<Option<MessageId>> {
 }
 
 fn parse_marker(call: &OwnedCall, name: &str) -> Result<Option<MessageId>> {
-    let now_ms = call.server.hub.channels.history.clock_ms(clock::unix_ms());
+    let now_ms = call
+        .server
+        .broker
+        .channels
+        .history
+        .clock_ms(clock::unix_ms());
     match parse_id(&call.command(), name)? {
         Some(id) if id.unix_ms() > now_ms + MAX_MARKER_LEAD_MS => Err(ProtocolError::bad_argument(
             format!("{id} lies in the future; pass the id of a message that you have received"),

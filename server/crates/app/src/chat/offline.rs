@@ -45,13 +45,13 @@ pub(crate) async fn store(
     routed: Option<DirectMessage>,
 ) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = call;
-    let hub = &server.hub;
+    let broker = &server.broker;
     let now = Now::read();
     let to = direct.account();
     let reply = direct.undelivered_reply();
     let idempotency_key = direct.idempotency_key.as_deref();
     let is_copy = direct.stored.is_some();
-    if idempotency_key.is_some_and(|key| hub.has_direct_key(key, now.instant)) {
+    if idempotency_key.is_some_and(|key| broker.has_direct_key(key, now.instant)) {
         return Ok(reply);
     }
     if direct.payload.get().len() > MAX_BYTES && !is_copy {
@@ -61,7 +61,7 @@ pub(crate) async fn store(
     let serial = server.access.cache().account(to).map(|it| it.serial);
     let serial = serial.ok_or_else(|| account_deleted(to))?;
     let sender = server.tenant_of(caller);
-    let capacity = hub.limits.max_memory / MEMORY_DIVISOR;
+    let capacity = broker.limits.max_memory / MEMORY_DIVISOR;
     let envelope = OfflineEnvelope {
         from: caller.name.to_string(),
         at_ms: now.unix_ms,
@@ -113,7 +113,7 @@ pub(crate) async fn store(
         Err(error) => return Err(error),
     }
     if let Some(key) = idempotency_key {
-        hub.record_direct_key(key, clock::now());
+        broker.record_direct_key(key, clock::now());
     }
     // The recipient may have logged in to any server meanwhile.
     let hint = Hint::Mailbox(fold_case(to).into());

@@ -140,16 +140,16 @@ impl Conversations {
     async fn apply(&self, message: &Message) {
         let writer = &self.writer;
         writer.input_gate.wait().await;
-        let hub = &writer.hub;
+        let broker = &writer.broker;
         let name = &message.channel;
         // Only the server that accepted a message caches it.
-        if message.origin == hub.origin
-            && let Some(channel) = hub.channels.find(name)
+        if message.origin == broker.origin
+            && let Some(channel) = broker.channels.find(name)
         {
             channel.invalidate_history(message.seq);
         }
 
-        let sets = hub.channels.subscriber_sets(name).unwrap_or_default();
+        let sets = broker.channels.subscriber_sets(name).unwrap_or_default();
         let mut clients: Vec<_> = sets
             .iter()
             .flat_map(|set| set.clients(usize::MAX))
@@ -164,7 +164,7 @@ impl Conversations {
             let login = client.login();
             let login = login.as_deref();
             if access.allows(login, Permission::Read, SubjectKind::Channel, name) {
-                hub.send(&client, &Outgoing::Amended(message), 0, &mut turn);
+                broker.send(&client, &Outgoing::Amended(message), 0, &mut turn);
             }
         }
         turn.finish().await;

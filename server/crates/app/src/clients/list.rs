@@ -129,15 +129,15 @@ async fn local_clients(
     query: &ClientQuery,
     visibility: &Visibility,
 ) -> ClientsReply {
-    let hub = &server.hub;
+    let broker = &server.broker;
     let mut list = ClientList::new(server, visibility, query.limit);
     let mut open = Vec::new();
     if query.includes_open {
-        open = hub.clients.all();
+        open = broker.clients.all();
     }
     let mut closed = Vec::new();
     if query.includes_closed {
-        closed = hub.clients.closed();
+        closed = broker.clients.closed();
     }
     list.turn.consume_budget(ENTRY_COST * open.len());
 
@@ -146,7 +146,7 @@ async fn local_clients(
             break;
         }
         if !client.is_idle_http() && query.matches(client.name().as_str()) {
-            list.push(client.info(&hub.name, list.turn.now));
+            list.push(client.info(&broker.name, list.turn.now));
         }
     }
     for info in closed {
@@ -167,9 +167,9 @@ async fn local_receivers(
     channel: &str,
     visibility: &Visibility,
 ) -> Option<ClientsReply> {
-    let hub = &server.hub;
+    let broker = &server.broker;
     let mut list = ClientList::new(server, visibility, MAX_LIST_ROWS);
-    let subscriber_sets = hub.channels.subscriber_sets(channel)?;
+    let subscriber_sets = broker.channels.subscriber_sets(channel)?;
     list.turn.consume_budget(ENTRY_COST * subscriber_sets.len());
 
     let mut by_key = BTreeMap::new();
@@ -183,7 +183,7 @@ async fn local_receivers(
         if !list.has_room().await {
             break;
         }
-        list.push(client.info(&hub.name, list.turn.now));
+        list.push(client.info(&broker.name, list.turn.now));
     }
     Some(list.finish())
 }
@@ -220,7 +220,7 @@ impl<'a> ClientList<'a> {
         if self.visibility.filter_client(&mut row) {
             let bytes = client_bytes(&row);
             self.clients
-                .push(row, bytes, &self.server.hub.limits, &mut self.turn);
+                .push(row, bytes, &self.server.broker.limits, &mut self.turn);
         }
     }
 

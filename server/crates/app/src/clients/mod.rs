@@ -9,7 +9,7 @@ use super::context::{
 use crate::accounts::set_server_welcome;
 use futures::TryFutureExt;
 use hubbub_auth::{resembles_label, skeleton};
-use hubbub_broker::{Client, CloseReason, ENTRY_COST, Hub, TurnContext, seconds};
+use hubbub_broker::{Broker, Client, CloseReason, ENTRY_COST, TurnContext, seconds};
 use hubbub_cluster::rpc::{Procedure, Responses, Targets};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{ClientName, is_system_channel, quote, validate_client_name};
@@ -39,11 +39,11 @@ const KICK: Procedure<Kick, usize> = Procedure::new("kick");
 pub(crate) fn serve_procedures(server: &Arc<Server>) {
     list::serve_procedures(server);
     server.serve_procedure(&WHOIS, |server, name| async move {
-        let clients = server.hub.clients.find(&name);
-        describe(&server, &clients).ok_or_else(|| not_connected_here(&server.hub, &name))
+        let clients = server.broker.clients.find(&name);
+        describe(&server, &clients).ok_or_else(|| not_connected_here(&server.broker, &name))
     });
     server.serve_procedure(&KICK, |server, kick| async move {
-        Ok(kick.close(&kick.find(&server.hub), &server))
+        Ok(kick.close(&kick.find(&server.broker), &server))
     });
 }
 
@@ -68,7 +68,7 @@ impl Server {
         name: ClientName,
         turn: &mut TurnContext,
     ) -> Result<()> {
-        let hub = &self.hub;
+        let broker = &self.broker;
         let client = caller.client()?.clone();
         if name == caller.name {
             return Ok(());
@@ -78,7 +78,7 @@ impl Server {
         if !is_reserved && self.access.has_accounts() {
             self.check_not_impersonating(&client, name.as_str())?;
         }
-        hub.clients.rename(&client, name.clone(), is_reserved)?;
+        broker.clients.rename(&client, name.clone(), is_reserved)?;
         let old = std::mem::replace(&mut caller.name, name);
 
         let mut recipients: BTreeMap<u64, Arc<Client>> = BTreeMap::new();
@@ -95,7 +95,7 @@ impl Server {
             {
                 continue;
             }
-            for set in hub.channels.subscriber_sets(channel).unwrap_or_default() {
+            for set in broker.channels.subscriber_sets(channel).unwrap_or_default() {
                 let clients = set.clients(scan_budget);
                 scan_budget = scan_budget.saturating_sub(1 + clients.len());
                 recipients.extend(clients.into_iter().map(|client| (client.key, client)));
@@ -109,9 +109,9 @@ impl Server {
         recipients.remove(&client.key);
         let notice = format!("{old} is now {}", caller.name);
         for recipient in recipients.values().take(MAX_NOTIFIED) {
-            hub.send(recipient, &Outgoing::Notice("rename", &notice), 0, turn);
+            broker.send(recipient, &Outgoing::Notice("rename", &notice), 0, turn);
         }
-        hub.publish_rename_event(&client, old.as_str(), turn);
+        broker.publish_rename_event(&client, old.as_str(), turn);
         Ok(())
     }
 
@@ -121,7 +121,7 @@ impl Server {
         let wanted = skeleton(name);
         let peers = self.cluster.peer_names();
         if resembles_label(name)
-            || skeleton(&self.hub.name) == wanted
+            || skeleton(&self.broker.name) == wanted
             || peers.iter().any(|peer| skeleton(peer) == wanted)
         {
             let message = format!(
@@ -147,7 +147,7 @@ impl Server {
 
 pub(super) fn whoami(call: Call<'_>) -> Result<Outcome> {
     let client = call.caller.client()?;
-    let info = client.info(&call.server.hub.name, call.turn.now);
+    let info = client.info(&call.server.broker.name, call.turn.now);
     call.turn.consume_budget(client_bytes(&info));
     Ok(Outcome::Reply(Reply::Whoami(Box::new(info))))
 }
@@ -192,8 +192,8 @@ fn not_connected(name: &str) -> ProtocolError {
     ProtocolError::new(Code::NoSuchClient, message)
 }
 
-pub(crate) fn not_connected_here(hub: &Hub, name: &str) -> ProtocolError {
-    let message = format!("no client named {name} is connected to {}", hub.name);
+pub(crate) fn not_connected_here(broker: &Broker, name: &str) -> ProtocolError {
+    let message = format!("no client named {name} is connected to {}", broker.name);
     ProtocolError::new(Code::NoSuchClient, message)
 }
 
@@ -208,12 +208,14 @@ fn split_server(text: &str) -> Result<(&str, Option<&str>)> {
 /// `bob@alpha` is the user named `bob` on the server `alpha`. A bare `bob` is the user on this
 /// server if there is one, and must otherwise be unique in the cluster.
 pub(crate) fn resolve_name(local_server: &Server, name: &str) -> Result<UserConnections> {
-    let Server { hub, cluster, .. } = local_server;
+    let Server {
+        broker, cluster, ..
+    } = local_server;
     let (bare_name, server) = split_server(name)?;
-    let mut local = hub.clients.find(bare_name);
+    let mut local = broker.clients.find(bare_name);
     let mut remote = cluster.locate_client(bare_name);
     let local_owner = local.first().map(|client| cluster.owner(client));
-    let is_local = server.is_none_or(|server| server.eq_ignore_ascii_case(&hub.name));
+    let is_local = server.is_none_or(|server| server.eq_ignore_ascii_case(&broker.name));
     let owner = match (server, &local_owner) {
         (_, Some(owner)) if is_local => owner.clone(),
         (Some(_), _) if is_local => return Err(not_connected(bare_name)),
@@ -314,7 +316,7 @@ pub(super) async fn whois(call: Arc<OwnedCall>) -> Result<Reply> {
 /// and their number.
 fn describe(server: &Server, clients: &[Arc<Client>]) -> Option<ClientInfo> {
     let mut turn = server.writer.turn();
-    let mut info = clients.first()?.info(&server.hub.name, turn.now);
+    let mut info = clients.first()?.info(&server.broker.name, turn.now);
     info.connections = Some(clients.len() as u64);
     turn.consume_budget(client_bytes(&info));
     Some(info)
@@ -332,12 +334,12 @@ struct Kick {
 
 impl Kick {
     /// Returns the matching connections on this server.
-    fn find(&self, hub: &Hub) -> Vec<Arc<Client>> {
+    fn find(&self, broker: &Broker) -> Vec<Arc<Client>> {
         if !self.is_account {
-            return hub.clients.find(&self.name);
+            return broker.clients.find(&self.name);
         }
         // An account's connections may use other display names.
-        let mut clients = hub.clients.all();
+        let mut clients = broker.clients.all();
         clients.retain(|client| {
             client
                 .account()
@@ -352,7 +354,7 @@ impl Kick {
         for client in clients {
             let error = ProtocolError::new(Code::NotAllowed, self.reason.clone());
             server
-                .hub
+                .broker
                 .close(client, CloseReason::Error(error), &mut turn);
         }
         clients.len()
@@ -377,11 +379,11 @@ pub(super) async fn kick(call: Arc<OwnedCall>) -> Result<Reply> {
         reason,
     };
     let (local, remote) = match server_name {
-        Some(server_name) if server_name.eq_ignore_ascii_case(&server.hub.name) => {
-            (kick.find(&server.hub), Targets::default())
+        Some(server_name) if server_name.eq_ignore_ascii_case(&server.broker.name) => {
+            (kick.find(&server.broker), Targets::default())
         }
         Some(server_name) => (Vec::new(), peer_by_name(server, server_name)?),
-        None if kick.is_account => (kick.find(&server.hub), server.cluster.all_targets()),
+        None if kick.is_account => (kick.find(&server.broker), server.cluster.all_targets()),
         None => {
             let UserConnections { local, remote, .. } = resolve_name(server, name)?;
             let missing = server.cluster.all_targets().missing;

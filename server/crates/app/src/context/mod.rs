@@ -27,7 +27,7 @@ use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
 use hubbub_broker::outbox::format;
 use hubbub_broker::quota::{Quotas, RateLimiter};
 use hubbub_broker::{
-    ChannelPolicy, Client, CloseReason, CommitStatus, Hub, Login, Now, Principal, Timestamp,
+    Broker, ChannelPolicy, Client, CloseReason, CommitStatus, Login, Now, Principal, Timestamp,
     TurnContext, random_name,
 };
 use hubbub_cluster::rpc::{Procedure, Rpc};
@@ -98,7 +98,7 @@ pub struct ServerConfig {
 /// The components of a server that protocols and commands operate on.
 pub struct Server {
     /// Clients, channels and subscriptions.
-    pub hub: Arc<Hub>,
+    pub broker: Arc<Broker>,
     /// Sends the queued output of clients and peers.
     pub writer: Arc<SocketWriter>,
     /// Registered services and pending requests.
@@ -161,7 +161,7 @@ impl Server {
             private: access.private.clone(),
             retention_rules: config.retention.rules.clone(),
         };
-        let hub = Arc::new(Hub::new(
+        let broker = Arc::new(Broker::new(
             &cluster.name,
             &cluster.origin,
             config.limits,
@@ -170,23 +170,23 @@ impl Server {
         ));
         let mut setup_key = None;
         if config.has_shared_database {
-            hubbub_store::restore(&mut *database, &config.retention, &hub)?;
+            hubbub_store::restore(&mut *database, &config.retention, &broker)?;
             crate::accounts::db::acl::restore(&mut *database.reader()?, &access)?;
             setup_key = crate::accounts::setup_key::load(&mut *database);
         }
 
-        let writer = SocketWriter::start(hub.clone());
+        let writer = SocketWriter::start(broker.clone());
         let store = Arc::new(Store::start(
             database,
             config.marker,
-            &hub,
+            &broker,
             cluster.peers.hints.clone(),
             Some(access.clone()),
         )?);
         rt::spawn(run_store_callbacks(store.clone(), writer.clone()));
 
-        let max_frame = hub.limits.max_frame.min(MAX_PRE_LOGIN_BYTES);
-        let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
+        let max_frame = broker.limits.max_frame.min(MAX_PRE_LOGIN_BYTES);
+        let quotas = Quotas::new(broker.limits.clone(), cluster.access.quota);
         let conversations = Conversations::new(cluster.clone(), store.clone(), writer.clone());
         let conversations = Arc::new(conversations);
         let channel_sync = Arc::new(ChannelSync::new(
@@ -201,10 +201,10 @@ impl Server {
         Ok(Arc::new(Server {
             rpc: Rpc::new(&cluster, &writer),
             pre_login_limits: Limits {
-                max_line: hub.limits.max_line.min(MAX_PRE_LOGIN_BYTES),
+                max_line: broker.limits.max_line.min(MAX_PRE_LOGIN_BYTES),
                 max_frame,
                 max_packet: max_frame,
-                ..hub.limits.clone()
+                ..broker.limits.clone()
             },
             effects: Arc::new(EffectContext {
                 cluster: cluster.clone(),
@@ -217,7 +217,7 @@ impl Server {
             delivery,
             channel_sync,
             quotas,
-            read_queue: ReadQueue::new(hub.limits.max_memory).into(),
+            read_queue: ReadQueue::new(broker.limits.max_memory).into(),
             running: RunningCommands::default(),
             is_history_failing: Arc::default(),
             retained_channels: OnceLock::new(),
@@ -232,7 +232,7 @@ impl Server {
             paging: PagingState::default(),
             schedules: Schedules::new(&store),
             writer,
-            hub,
+            broker,
             services,
             access,
             cluster,
@@ -266,7 +266,7 @@ impl Server {
     /// Returns `false` in a cluster with `--store memory`. Each of its servers has a database of its
     /// own, which holds only that server's MQTT sessions and retained messages.
     pub fn has_shared_database(&self) -> bool {
-        self.hub.channels.tail.origin().is_some()
+        self.broker.channels.tail.origin().is_some()
     }
 
     /// Fails with `storage` unless the servers [share a database](Server::has_shared_database).
@@ -304,7 +304,7 @@ impl Server {
     /// buffers.
     pub fn limits_for(&self, caller: &Caller) -> &Limits {
         if caller.is_authenticated() || self.access.has_any_permission(None, None) {
-            &self.hub.limits
+            &self.broker.limits
         } else {
             &self.pre_login_limits
         }
@@ -338,16 +338,18 @@ impl Server {
     /// If `skip_busy` is not set, pending requests and reads fail with `draining`.
     /// Any other command gets no reply, because it may yet commit.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
-        let Server { hub, services, .. } = self;
-        hub.begin_drain(turn);
+        let Server {
+            broker, services, ..
+        } = self;
+        broker.begin_drain(turn);
         if !skip_busy {
-            services.fail_all(&hub.draining_error(), hub, turn);
+            services.fail_all(&broker.draining_error(), broker, turn);
             self.running.cancel_all(turn);
         }
 
-        for client in hub.clients.all() {
+        for client in broker.clients.all() {
             if skip_busy
-                && (services.is_busy(&client) || hub.groups.deliveries.has_in_flight(&client))
+                && (services.is_busy(&client) || broker.groups.deliveries.has_in_flight(&client))
             {
                 continue;
             }
@@ -362,10 +364,10 @@ impl Server {
                 Some(addr) => (format!("reconnect to {addr}"), fastrand::u64(0..200)),
                 None => ("reconnect shortly".to_owned(), fastrand::u64(200..1500)),
             };
-            let notice = format!("{} is shutting down; {advice}", hub.name);
-            hub.send(&client, &Outgoing::Notice("drain", &notice), 0, turn);
-            let reason = CloseReason::Reconnect(hub.draining_error(), retry_ms, alternatives);
-            hub.close(&client, reason, turn);
+            let notice = format!("{} is shutting down; {advice}", broker.name);
+            broker.send(&client, &Outgoing::Notice("drain", &notice), 0, turn);
+            let reason = CloseReason::Reconnect(broker.draining_error(), retry_ms, alternatives);
+            broker.close(&client, reason, turn);
         }
     }
 }
@@ -660,7 +662,7 @@ fn check_required_access(server: &Server, caller: &Caller, command: &Command<'_>
             ArgKind::Words | ArgKind::JsonOnly => command.words(arg.name)?,
             _ => command.text(arg.name)?.into_iter().collect(),
         };
-        check_channel_count(words.len(), server.hub.limits.max_subscriptions)?;
+        check_channel_count(words.len(), server.broker.limits.max_subscriptions)?;
         for word in words {
             // A client name may be qualified with a server, as in `bob@alpha`.
             let name = if kind == SubjectKind::Person {

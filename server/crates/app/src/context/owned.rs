@@ -105,7 +105,7 @@ impl RunningCommands {
         let calls = std::mem::take(&mut *self.calls.lock());
         for call in calls.values().filter_map(Weak::upgrade) {
             if call.is_cancelable.load(Ordering::Relaxed) {
-                call.reply(Err(call.server.hub.draining_error()), turn);
+                call.reply(Err(call.server.broker.draining_error()), turn);
             }
         }
     }
@@ -175,16 +175,16 @@ impl OwnedCall {
         let Some(_pending) = self.pending.lock().take() else {
             return;
         };
-        let hub = &self.server.hub;
+        let broker = &self.server.broker;
         let id = self.id.as_deref();
         match result {
             Ok(mut reply) => {
                 self.visibility().redact(&mut reply);
-                hub.send(&self.client, &Outgoing::Ok(id, &reply), 0, turn);
+                broker.send(&self.client, &Outgoing::Ok(id, &reply), 0, turn);
             }
             Err(error) => self.server.reject(&self.client, id, &error, turn),
         }
-        hub.counters.deferred_replies.add(1);
+        broker.counters.deferred_replies.add(1);
         *self.read_ticket.lock() = None;
     }
 
@@ -355,7 +355,7 @@ impl OwnedCall {
     /// Sends the caller a notice, such as a `gap`.
     pub(crate) fn send_notice(&self, kind: &'static str, text: &str) {
         let notice = Outgoing::Notice(kind, text);
-        self.turn(|turn| self.server.hub.send(&self.client, &notice, 0, turn));
+        self.turn(|turn| self.server.broker.send(&self.client, &notice, 0, turn));
     }
 
     /// Fails with `not-allowed` unless the caller is an admin. The error names the `action`.

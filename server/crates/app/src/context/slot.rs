@@ -27,7 +27,7 @@ impl Server {
         turn: &mut TurnContext,
     ) {
         turn.consume_budget(ERROR_COST);
-        self.hub.send_error(client, id, error, turn);
+        self.broker.send_error(client, id, error, turn);
     }
 }
 
@@ -53,7 +53,9 @@ impl CommandSlot {
     ) {
         match outcome {
             Outcome::Reply(reply) => {
-                server.hub.send(client, &Outgoing::Ok(id, &reply), 0, turn);
+                server
+                    .broker
+                    .send(client, &Outgoing::Ok(id, &reply), 0, turn);
             }
             Outcome::Deferred => {}
             Outcome::Running => self.is_occupied = true,

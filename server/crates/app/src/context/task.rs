@@ -118,7 +118,7 @@ impl Server {
             future.await;
             // A drain checks for idle clients after each turn that has counted a reply.
             let _turn = writer.turn();
-            writer.hub.counters.deferred_replies.add(1);
+            writer.broker.counters.deferred_replies.add(1);
             drop(pending);
         });
     }

@@ -7,7 +7,7 @@
 use super::page::{HistoryPage, message_bytes, to_messages};
 use hubbub_broker::quota::memory;
 use hubbub_broker::{
-    ActivityIndex, Channel, ENTRY_COST, Hub, ReadStart, RecordBuffer, TurnContext,
+    ActivityIndex, Broker, Channel, ENTRY_COST, ReadStart, RecordBuffer, TurnContext,
 };
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::Pattern;
@@ -59,7 +59,7 @@ impl CacheScan {
         patterns: Vec<Pattern>,
         hlc: Hlc,
         max_channels: usize,
-        hub: &Hub,
+        broker: &Broker,
         turn: &TurnContext,
     ) -> CacheScan {
         let affordable = memory::fair_share() / 4 / BACKLOG_ENTRY_BYTES;
@@ -72,7 +72,7 @@ impl CacheScan {
             backlog: ScanBacklog::new(),
             max_backlog: max_channels.min(affordable.max(PAGE_MESSAGES)),
             visited: Vec::new(),
-            complete_until: hub.channels.history.next_id(turn.now.unix_ms, 1).hlc,
+            complete_until: broker.channels.history.next_id(turn.now.unix_ms, 1).hlc,
             is_current: true,
             page: HistoryPage::default(),
             is_page_planned: false,
@@ -92,7 +92,7 @@ impl CacheScan {
     pub(crate) fn next_page(
         &mut self,
         hlc: Hlc,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) -> Option<HistoryPage> {
         while let Some(search) = &mut self.search {
@@ -101,8 +101,8 @@ impl CacheScan {
             }
             turn.consume_budget(ENTRY_COST);
             if let Some(channel) = search.found.pop() {
-                self.add_channel(&channel, hlc, hub, turn);
-            } else if !search.advance(&self.patterns, hub, turn) {
+                self.add_channel(&channel, hlc, broker, turn);
+            } else if !search.advance(&self.patterns, broker, turn) {
                 self.search = None;
             }
         }
@@ -122,20 +122,26 @@ impl CacheScan {
             }
             turn.consume_budget(ENTRY_COST);
             let next = self.backlog.pop_first();
-            if let Some(channel) = next.and_then(|(_, name)| hub.channels.find(&name)) {
-                self.read_channel(&channel, hlc, hub, turn);
+            if let Some(channel) = next.and_then(|(_, name)| broker.channels.find(&name)) {
+                self.read_channel(&channel, hlc, broker, turn);
             }
         }
 
         self.backlog.extend(self.visited.drain(..));
-        Some(self.take_page(hlc, hub))
+        Some(self.take_page(hlc, broker))
     }
 
     /// Adds a channel to the backlog if it has messages after `hlc`. If there are then too many,
     /// forgets the one whose messages come last.
-    fn add_channel(&mut self, channel: &Channel, hlc: Hlc, hub: &Hub, turn: &mut TurnContext) {
+    fn add_channel(
+        &mut self,
+        channel: &Channel,
+        hlc: Hlc,
+        broker: &Broker,
+        turn: &mut TurnContext,
+    ) {
         self.page.is_known = true;
-        let cached = self.read_cache(channel, hlc, hub, turn);
+        let cached = self.read_cache(channel, hlc, broker, turn);
         let first = cached.iter().next().map(|(_, record)| record.hlc);
         if let Some(first) = first.filter(|first| *first <= self.complete_until) {
             self.backlog.insert((first, channel.name.clone()));
@@ -152,10 +158,10 @@ impl CacheScan {
         &mut self,
         channel: &Channel,
         hlc: Hlc,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) -> RecordBuffer {
-        let history = &hub.channels.history;
+        let history = &broker.channels.history;
         let since = ReadStart::AfterId(MessageId { hlc, server: 0 });
         let cached = channel.read_history(since, usize::MAX, history);
         turn.consume_budget(ENTRY_COST / 4 * cached.len());
@@ -167,17 +173,24 @@ impl CacheScan {
     }
 
     /// Adds a channel's messages after `hlc` to the page.
-    fn read_channel(&mut self, channel: &Channel, hlc: Hlc, hub: &Hub, turn: &mut TurnContext) {
+    fn read_channel(
+        &mut self,
+        channel: &Channel,
+        hlc: Hlc,
+        broker: &Broker,
+        turn: &mut TurnContext,
+    ) {
         // A later message could overtake one of a channel that the search has already passed.
         let until = self.until().min(self.complete_until);
-        let history = &hub.channels.history;
-        let cached = self.read_cache(channel, hlc, hub, turn);
+        let history = &broker.channels.history;
+        let cached = self.read_cache(channel, hlc, broker, turn);
         if let Some((_, first)) = cached.iter().next() {
             self.visited.push((first.hlc, channel.name.clone()));
         }
 
         let records = cached.iter().take_while(|(_, record)| record.hlc <= until);
-        let (mut messages, expired) = to_messages(hub, channel, records, PAGE_MESSAGES + 1, turn);
+        let (mut messages, expired) =
+            to_messages(broker, channel, records, PAGE_MESSAGES + 1, turn);
         let page = &mut self.page;
         if let Some(hlc) = expired {
             page.evicted
@@ -197,8 +210,8 @@ impl CacheScan {
         }
     }
 
-    fn take_page(&mut self, hlc: Hlc, hub: &Hub) -> HistoryPage {
-        let history = &hub.channels.history;
+    fn take_page(&mut self, hlc: Hlc, broker: &Broker) -> HistoryPage {
+        let history = &broker.channels.history;
         (self.is_current, self.is_page_planned, self.page_bytes) = (false, false, 0);
         if let Some(until) = &mut self.page.until {
             *until = MessageId::last_with(self.complete_until).min(*until);
@@ -239,13 +252,13 @@ struct ChannelSearch {
 
 impl ChannelSearch {
     /// Examines a few more channels. Returns `false` if all have been found already.
-    fn advance(&mut self, patterns: &[Pattern], hub: &Hub, turn: &mut TurnContext) -> bool {
+    fn advance(&mut self, patterns: &[Pattern], broker: &Broker, turn: &mut TurnContext) -> bool {
         let Some(pattern) = patterns.get(self.pattern) else {
             return false;
         };
 
         if self.listed_by_name > MAX_FOUND_BY_NAME {
-            let activity = &hub.channels.history.activity;
+            let activity = &broker.channels.history.activity;
             let active = activity.list_from(self.activity_key, SCAN_CHUNK.div_ceil(patterns.len()));
             let Some((last_key, _)) = active.last() else {
                 return false;
@@ -260,14 +273,14 @@ impl ChannelSearch {
         }
 
         if !pattern.has_wildcards() {
-            self.found.extend(hub.channels.find(pattern.as_str()));
+            self.found.extend(broker.channels.find(pattern.as_str()));
             self.pattern += 1;
             return true;
         }
 
         let prefix = pattern.literal_prefix();
         let start = Bound::Excluded(self.last_name.as_deref().unwrap_or(prefix));
-        let mut listed = hub.channels.list_from(start, SCAN_CHUNK);
+        let mut listed = broker.channels.list_from(start, SCAN_CHUNK);
         turn.consume_budget(ENTRY_COST * listed.len());
         listed.retain(|channel| channel.name.starts_with(prefix));
         self.listed_by_name += listed.len();

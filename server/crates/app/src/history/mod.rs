@@ -56,7 +56,14 @@ struct AfterQuery {
 pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&LATEST, |server, query| async move {
         let turn = &mut server.writer.turn();
-        Ok(latest_cached(&server.hub, &query.channel, query.limit, query.since, turn).0)
+        Ok(latest_cached(
+            &server.broker,
+            &query.channel,
+            query.limit,
+            query.since,
+            turn,
+        )
+        .0)
     });
     server.serve_procedure(&AFTER, |server, query| async move {
         let patterns = query.patterns.iter().map(|text| Pattern::parse(text));
@@ -105,7 +112,7 @@ async fn latest(
     let server = &call.server;
     let patterns = [Pattern::parse(channel)?];
     let (cached, window) =
-        call.turn(|turn| latest_cached(&server.hub, channel, limit, since, turn));
+        call.turn(|turn| latest_cached(&server.broker, channel, limit, since, turn));
     let query = LatestQuery {
         channel: channel.to_owned(),
         limit,
@@ -162,7 +169,7 @@ async fn page_after(call: &OwnedCall, channel: &str, limit: usize) -> Result<His
     let cached = cached_after(&call.server, patterns.to_vec(), after).await;
     let stored = ForwardRead {
         position: Position::from_hlc(after.hlc),
-        ..ForwardRead::new(patterns[0].clone(), resume_hlc(after, &call.server.hub))
+        ..ForwardRead::new(patterns[0].clone(), resume_hlc(after, &call.server.broker))
     };
     let read = reader::read_after(call, &patterns, after, cached, Some(stored));
     let merged = call.pipelined(read).await?;
@@ -183,12 +190,12 @@ async fn page_after(call: &OwnedCall, channel: &str, limit: usize) -> Result<His
 
 /// Returns the first page of the messages after `id` in this server's cache.
 async fn cached_after(server: &Server, patterns: Vec<Pattern>, id: MessageId) -> HistoryPage {
-    let hub = &server.hub;
-    let hlc = resume_hlc(id, hub);
+    let broker = &server.broker;
+    let hlc = resume_hlc(id, broker);
     let mut turn = server.writer.turn();
-    let mut scan = CacheScan::new(patterns, hlc, PAGE_CHANNELS, hub, &turn);
+    let mut scan = CacheScan::new(patterns, hlc, PAGE_CHANNELS, broker, &turn);
     loop {
-        if let Some(page) = scan.next_page(hlc, hub, &mut turn) {
+        if let Some(page) = scan.next_page(hlc, broker, &mut turn) {
             return page;
         }
         turn.yield_if_needed().await;

@@ -1,7 +1,7 @@
 //! Pages of history, and reads of the messages in this server's cache.
 
 use hubbub_broker::{
-    CachedRecord, Channel, ENTRY_COST, HistoryLimits, Hub, ReadStart, TurnContext,
+    Broker, CachedRecord, Channel, ENTRY_COST, HistoryLimits, ReadStart, TurnContext,
 };
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -118,27 +118,27 @@ impl RetentionWindow {
 /// Returns the latest messages that were published to a channel through this server and are still
 /// cached. Unless the channel is durable, also returns the window for its stored messages.
 pub(crate) fn latest_cached(
-    hub: &Hub,
+    broker: &Broker,
     name: &str,
     limit: usize,
     since: ReadStart,
     turn: &mut TurnContext,
 ) -> (HistoryPage, Option<RetentionWindow>) {
-    let history = &hub.channels.history;
+    let history = &broker.channels.history;
     let mut page = HistoryPage::default();
     let mut window = RetentionWindow {
         limits: history.limits,
         in_memory: Vec::new(),
         evicted_hlc: Hlc::ZERO,
     };
-    let Some(channel) = hub.channels.find(name) else {
-        let is_durable = hub.channels.retention(name).is_some();
+    let Some(channel) = broker.channels.find(name) else {
+        let is_durable = broker.channels.retention(name).is_some();
         return (page, (!is_durable).then_some(window));
     };
 
     let cached = channel.read_history(since, limit, history);
     page.is_known = true;
-    page.messages = to_messages(hub, &channel, cached.iter(), usize::MAX, turn).0;
+    page.messages = to_messages(broker, &channel, cached.iter(), usize::MAX, turn).0;
     let size =
         |(_, record): (Seq, CachedRecord<'_>)| (history.id(record.hlc), record.content_len());
     window.in_memory = cached.iter().map(size).collect();
@@ -148,16 +148,16 @@ pub(crate) fn latest_cached(
 
 /// Converts `id` to an HLC timestamp for this server. A local message sorts after `id` if and only
 /// if its timestamp is greater than the result.
-pub(crate) fn resume_hlc(id: MessageId, hub: &Hub) -> Hlc {
+pub(crate) fn resume_hlc(id: MessageId, broker: &Broker) -> Hlc {
     // IDs with equal timestamps are ordered by server number.
     id.hlc
-        .saturating_sub(u64::from(hub.channels.history.server() > id.server))
+        .saturating_sub(u64::from(broker.channels.history.server() > id.server))
 }
 
 /// Converts up to `limit` unexpired records to messages. Also returns the hybrid logical clock
 /// (HLC) timestamp of the last expired record that was skipped.
 pub(crate) fn to_messages<'a>(
-    hub: &Hub,
+    broker: &Broker,
     channel: &Channel,
     records: impl Iterator<Item = (Seq, CachedRecord<'a>)>,
     limit: usize,
@@ -167,7 +167,7 @@ pub(crate) fn to_messages<'a>(
     if records.peek().is_none() {
         return (Vec::new(), None);
     }
-    let expired_before = hub.expired_before(&channel.name, turn.now);
+    let expired_before = broker.expired_before(&channel.name, turn.now);
     let mut expired = None;
     let mut bytes = 0;
     let message = |(seq, record): (Seq, CachedRecord<'_>)| {
@@ -176,8 +176,8 @@ pub(crate) fn to_messages<'a>(
             return None;
         }
         bytes += record.item.payload.len() + record.item.headers.map_or(0, str::len);
-        let mut record = to_stored_record(seq, &hub.origin, &record);
-        record.server = Some(hub.channels.history.server());
+        let mut record = to_stored_record(seq, &broker.origin, &record);
+        record.server = Some(broker.channels.history.server());
         to_message(&channel.name, &record)
     };
     let messages: Vec<_> = records.filter_map(message).take(limit).collect();

@@ -40,7 +40,7 @@ pub(crate) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
         .await;
 
     // The reply must fit into the client's outbox.
-    let max_bytes = server.hub.limits.max_queue / 4;
+    let max_bytes = server.broker.limits.max_queue / 4;
     let mut messages = Vec::new();
     let next = loop {
         // One more match shows whether there is a next page.

@@ -6,7 +6,7 @@
 //! [`hubbub_broker::channel::tail`].
 
 use hubbub_broker::quota::Tenant;
-use hubbub_broker::{CloseReason, Hub, MessageBatch, Timestamp, TurnContext};
+use hubbub_broker::{Broker, CloseReason, MessageBatch, Timestamp, TurnContext};
 use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
@@ -32,7 +32,7 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 /// Reads and delivers committed messages whenever this server is behind, and periodically in case
 /// it missed the latest commit.
 pub async fn follow_commits(store: Arc<Store>, writer: Arc<SocketWriter>) {
-    let tail = &writer.hub.channels.tail;
+    let tail = &writer.broker.channels.tail;
     loop {
         let behind = poll_fn(|context| tail.poll_behind(context));
         rt::timeout_at(clock::now() + POLL_INTERVAL, behind).await;
@@ -67,8 +67,8 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<SocketWriter>) {
 ///
 /// Returns immediately if the first read fails. Later failures are retried indefinitely, so callers
 /// need a timeout.
-pub async fn await_commits(store: &Store, hub: &Hub) {
-    let tail = &hub.channels.tail;
+pub async fn await_commits(store: &Store, broker: &Broker) {
+    let tail = &broker.channels.tail;
     // The origin identifies the shared database. Without one, there are no durable messages.
     if tail.origin().is_none() {
         return;
@@ -97,13 +97,13 @@ async fn deliver_page(
     page: &Page,
 ) {
     writer.input_gate.wait().await;
-    let hub = &writer.hub;
+    let broker = &writer.broker;
     let mut turn = writer.turn();
-    let tail = &hub.channels.tail;
+    let tail = &broker.channels.tail;
     let Some(origin) = tail.origin() else {
         return;
     };
-    close_clients_with_gaps(hub, &mut turn);
+    close_clients_with_gaps(broker, &mut turn);
 
     // Messages imported from other hubs are not delivered live.
     let messages: Vec<_> = page
@@ -139,7 +139,10 @@ async fn deliver_page(
                 idempotency_keys: &[],
                 previous_position: previous,
             };
-            let receivers = hub.channels.deliver_durable(&batch, &mut turn).unwrap_or(0);
+            let receivers = broker
+                .channels
+                .deliver_durable(&batch, &mut turn)
+                .unwrap_or(0);
             turn.messages_out += receivers * length as u64;
             previous = Position::from_hlc(remaining[length - 1].1.hlc);
             remaining = &remaining[length..];
@@ -149,7 +152,7 @@ async fn deliver_page(
     let end = page
         .resume_after()
         .map_or(last_position, Position::from_hlc);
-    hub.channels.history.observe(end.hlc());
+    broker.channels.history.observe(end.hlc());
     if !tail.lock().try_advance_to(previous, end) || page.has_more() {
         tail.request_catch_up();
     }
@@ -158,14 +161,14 @@ async fn deliver_page(
 
 /// Disconnects the clients that missed messages during a database outage. When they reconnect, they
 /// replay those messages.
-fn close_clients_with_gaps(hub: &Hub, turn: &mut TurnContext) {
-    let lagging = hub.channels.tail.lock().lagging();
+fn close_clients_with_gaps(broker: &Broker, turn: &mut TurnContext) {
+    let lagging = broker.channels.tail.lock().lagging();
     for (key, client) in lagging {
         if let Some(client) = client {
             let message = "the database is available again; reconnect to catch up";
             let error = ProtocolError::new(Code::Storage, message);
-            hub.close(&client, CloseReason::Error(error), turn);
+            broker.close(&client, CloseReason::Error(error), turn);
         }
-        hub.channels.tail.lock().remove_lagging(key);
+        broker.channels.tail.lock().remove_lagging(key);
     }
 }

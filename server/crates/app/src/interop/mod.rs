@@ -218,6 +218,7 @@ impl Server {
                     .description(name)
                     .is_some_and(|description| description != endpoint_description)
         };
-        self.services.contains(name) && (!self.hub.channels.is_subscribed(name) || is_protected())
+        self.services.contains(name)
+            && (!self.broker.channels.is_subscribed(name) || is_protected())
     }
 }

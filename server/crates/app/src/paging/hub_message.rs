@@ -58,7 +58,7 @@ impl Server {
         message: HubMessage,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
-        let channel = self.hub.channels.open(&message.channel, turn.now)?;
+        let channel = self.broker.channels.open(&message.channel, turn.now)?;
         let mut single = SingleMessage::new(channel, &message.from, message.item.item());
         single.author = message.author;
         self.publish_message(single, turn)

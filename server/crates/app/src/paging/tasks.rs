@@ -48,14 +48,14 @@ pub(crate) async fn start(server: &Arc<Server>) -> Result<oneshot::Receiver<()>>
 /// Sends the routes' deliveries until the server drains, and then drops `_guard`.
 async fn dispatch_routes(server: Arc<Server>, _guard: oneshot::Sender<()>) {
     let delivery = server.delivery.clone();
-    let max_backlog_bytes = MAX_ROUTE_BACKLOG_BYTES.min(server.hub.limits.max_job_bytes);
+    let max_backlog_bytes = MAX_ROUTE_BACKLOG_BYTES.min(server.broker.limits.max_job_bytes);
     let stop = async move { server.drain_requested().await };
     dispatcher::run(delivery, max_backlog_bytes, stop).await;
 }
 
 /// Starts the tasks that publish messages. Call this after the server has connected to its peers.
 pub(crate) async fn start_timers(server: &Arc<Server>) {
-    let servers = server.cluster.list(&server.hub, Now::read());
+    let servers = server.cluster.list(&server.broker, Now::read());
     let is_alone = servers
         .iter()
         .all(|peer| peer.is_self || peer.state != "alive");
@@ -92,7 +92,7 @@ fn spawn_consumer<F>(
     let server = server.clone();
     rt::spawn(async move {
         let consumer = server.store.queue(queue).consumer().for_paging();
-        while !server.hub.is_draining() {
+        while !server.broker.is_draining() {
             let timers = consumer.claim(CLAIM).await;
             let messages = handle(server.clone(), timers).await.unwrap_or_default();
 

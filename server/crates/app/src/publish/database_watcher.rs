@@ -42,7 +42,7 @@ struct Watcher {
 impl Watcher {
     fn run(mut self) {
         let mut next_check = clock::now() + REPLICATION_CHECK_INTERVAL;
-        while !self.server.hub.is_draining() {
+        while !self.server.broker.is_draining() {
             let timeout = next_check.saturating_duration_since(clock::now());
             if let Err(error) = self.poll_incoming(timeout) {
                 log::debug!("cannot watch the database: {error}");
@@ -72,7 +72,7 @@ impl Watcher {
             .channels_with_sql_messages(PublishIncoming::MAX_MESSAGES)?;
         // A channel cannot be opened while the server is at capacity. Its messages then stay queued
         // in the database.
-        let open = |name: &String| self.server.hub.channels.open(name, Now::read()).ok();
+        let open = |name: &String| self.server.broker.channels.open(name, Now::read()).ok();
         let channels: Vec<_> = channel_names.iter().filter_map(open).collect();
         if channels.is_empty() {
             return self.watch.wait(timeout);

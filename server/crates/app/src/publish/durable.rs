@@ -13,7 +13,7 @@ use hubbub_broker::channel::tail::LocalPublisher;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::groups::GroupId;
 use hubbub_broker::{
-    AcceptedBatch, CloseReason, CommitInfo, CommitStatus, DeliveryScope, Hub, PendingCommand,
+    AcceptedBatch, Broker, CloseReason, CommitInfo, CommitStatus, DeliveryScope, PendingCommand,
     PublishOutcome, Publisher, TurnContext,
 };
 use hubbub_shared::clock;
@@ -79,7 +79,7 @@ impl DurableBatch {
     /// of the last segment, or `None` if the transaction has skipped the batch.
     fn fan_out(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) -> Result<Option<PublishOutcome>, ProtocolError> {
         if let Some(error) = &self.rejection {
@@ -92,7 +92,7 @@ impl DurableBatch {
             ));
         }
 
-        hub.groups.notify_new_jobs(&self.groups);
+        broker.groups.notify_new_jobs(&self.groups);
         if !self.segments.is_empty() {
             self.effects.finish();
         }
@@ -124,7 +124,7 @@ impl DurableBatch {
             };
             if !segment.is_duplicate {
                 let items = &items[messages.clone()];
-                published = deliver(hub, &batch.channel, &publisher, items, turn)?;
+                published = deliver(broker, &batch.channel, &publisher, items, turn)?;
                 // The `alert` command, which has no connection here, reports routes separately.
                 if batch.client().is_some() {
                     published.receivers += self.effects.route_count();
@@ -133,14 +133,14 @@ impl DurableBatch {
 
             for keys in keys {
                 let receipt = PublishReceipt {
-                    origin: hub.channels.tail.origin().cloned(),
+                    origin: broker.channels.tail.origin().cloned(),
                     published: published.advanced_by(keys.index),
                 };
                 let keys = IdempotencyKeys { index: 0, ..keys };
-                let mut dedup = hub.dedup.lock();
+                let mut dedup = broker.dedup.lock();
                 dedup.record_remote(&batch.channel.name, &keys, &receipt, turn.now.instant);
             }
-            batch.acknowledge(messages, published, origin(hub), hub, turn);
+            batch.acknowledge(messages, published, origin(broker), broker, turn);
             outcome = Some(published);
         }
         Ok(outcome)
@@ -164,12 +164,12 @@ impl WriteOp for DurableBatch {
         vec![self.batch.write_intent()]
     }
 
-    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
+    fn write(&mut self, transaction: &mut dyn Transaction, broker: &Broker) -> Result<(), Error> {
         self.segments.clear();
         self.rejection = None;
         let batch = &mut self.batch;
         let name = &batch.channel.name;
-        match self.effects.admit(transaction, hub, name) {
+        match self.effects.admit(transaction, broker, name) {
             Ok(true) => {}
             Ok(false) => return Ok(()),
             Err(error) => {
@@ -196,14 +196,14 @@ impl WriteOp for DurableBatch {
             // The channel is durable only because of a retention rule on this server. Store that
             // retention in the database. Otherwise a server without the rule would treat the
             // channel as non-durable and trim its history.
-            if let Some(rule) = hub.channels.rule_retention(name) {
+            if let Some(rule) = broker.channels.rule_retention(name) {
                 channels::set_retention(transaction, &[(name, rule)], i64::MAX)?;
             }
         }
 
         // Advance the message id clock past all stored ids. Ids must keep ascending even if the
         // channel has only just become durable.
-        let history = &hub.channels.history;
+        let history = &broker.channels.history;
         let mut previous_position = transaction.last_position()?;
         let last_hlc = transaction.channel_last_hlc(name)?;
         history.observe(previous_position.hlc().max(last_hlc));
@@ -230,7 +230,7 @@ impl WriteOp for DurableBatch {
         }
 
         let mut segments = Vec::new();
-        self.groups = matching_groups(transaction, hub, name)?;
+        self.groups = matching_groups(transaction, broker, name)?;
         let mut jobs = Vec::new();
         let mut forwarded = Vec::new();
         let should_forward = state.is_monitored || self.effects.is_routed();
@@ -250,7 +250,7 @@ impl WriteOp for DurableBatch {
                 let stored = store::Record {
                     hlc: position.hlc(),
                     server: Some(MessageId::DURABLE),
-                    ..to_stored_record(Seq::ZERO, origin(hub), &record)
+                    ..to_stored_record(Seq::ZERO, origin(broker), &record)
                 };
                 let seq = transaction.append(name, min_seq, &stored)?;
                 let stored = store::Record { seq, ..stored };
@@ -286,7 +286,7 @@ impl WriteOp for DurableBatch {
                 client: client.clone(),
                 echo: batch.echo,
             };
-            hub.channels.tail.lock().add_publisher(publisher);
+            broker.channels.tail.lock().add_publisher(publisher);
         }
         self.segments = segments;
         Ok(())
@@ -314,17 +314,17 @@ impl WriteOp for DurableBatch {
     fn finish(
         self: Box<Self>,
         result: Result<(), ProtocolError>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
-        let result = result.and_then(|()| self.fan_out(hub, turn));
+        let result = result.and_then(|()| self.fan_out(broker, turn));
         let (Err(error), Some(client)) = (&result, self.batch.client()) else {
-            return self.batch.finish(result, hub, turn);
+            return self.batch.finish(result, broker, turn);
         };
         let error = error.clone();
         let client = client.clone();
-        hub.channels.tail.lock().remove_publisher(self.first_id);
-        self.batch.finish(result, hub, turn);
+        broker.channels.tail.lock().remove_publisher(self.first_id);
+        self.batch.finish(result, broker, turn);
 
         // Otherwise the sender would retry here, although another server could store its message.
         let cluster = &self.effects.context.cluster;
@@ -334,7 +334,7 @@ impl WriteOp for DurableBatch {
                 alternatives.clear();
             }
             let reason = CloseReason::Reconnect(error, fastrand::u64(0..200), alternatives);
-            hub.close(&client, reason, turn);
+            broker.close(&client, reason, turn);
         }
     }
 }
@@ -355,7 +355,7 @@ impl WriteOp for InDoubtCommit {
         self.0.iter().flat_map(WriteOp::write_intents).collect()
     }
 
-    fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
+    fn write(&mut self, transaction: &mut dyn Transaction, _: &Broker) -> Result<(), Error> {
         for op in &mut self.0 {
             op.segments.retain(|segment| !segment.is_duplicate);
             let Some(first) = op.segments.first() else {
@@ -379,20 +379,21 @@ impl WriteOp for InDoubtCommit {
     fn finish(
         self: Box<Self>,
         result: Result<(), ProtocolError>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
         for batch in self.0 {
-            Box::new(batch).finish(result.clone(), hub, turn);
+            Box::new(batch).finish(result.clone(), broker, turn);
         }
     }
 }
 
 /// Returns the value of the `origin` field of durable messages. It identifies the database, which
 /// assigns their sequence numbers.
-fn origin(hub: &Hub) -> &str {
-    hub.channels
+fn origin(broker: &Broker) -> &str {
+    broker
+        .channels
         .tail
         .origin()
-        .map_or(&hub.origin, |origin| origin)
+        .map_or(&broker.origin, |origin| origin)
 }

@@ -16,7 +16,7 @@ use crate::paging::monitors;
 use crate::queues::job::Envelope;
 use hubbub_auth::AccessControl;
 use hubbub_broker::quota::{Quotas, Tenant};
-use hubbub_broker::{Hub, Item, Principal, RecordBuffer};
+use hubbub_broker::{Broker, Item, Principal, RecordBuffer};
 use hubbub_cluster::ClusterView;
 use hubbub_net::logging::audit::Actor;
 use hubbub_shared::clock;
@@ -194,7 +194,7 @@ impl BatchEffects {
     pub(super) fn admit(
         &mut self,
         transaction: &mut dyn Transaction,
-        hub: &Hub,
+        broker: &Broker,
         channel: &str,
     ) -> Result<bool, Error> {
         (self.wakeups, self.new_settings) = Default::default();
@@ -235,7 +235,8 @@ impl BatchEffects {
 
         let tenant = author.tenant.unwrap_or_default();
         let is_team = self.context.is_team_channel(channel);
-        self.new_settings = make_durable(transaction, hub, channel, tenant, is_team)?.map(Box::new);
+        self.new_settings =
+            make_durable(transaction, broker, channel, tenant, is_team)?.map(Box::new);
         Ok(true)
     }
 

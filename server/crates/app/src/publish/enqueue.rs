@@ -8,7 +8,7 @@ use crate::paging::delivery::{DeliveryService, Wakeups, enqueue_messages};
 use crate::queues;
 use crate::queues::job::{Envelope, GroupJob};
 use hubbub_broker::groups::GroupId;
-use hubbub_broker::{Hub, Item, PublishOutcome, TurnContext};
+use hubbub_broker::{Broker, Item, PublishOutcome, TurnContext};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -64,8 +64,8 @@ impl EnqueueJobs {
     ///
     /// Their jobs get new IDs. The deduplication cache only estimates the IDs of the originals, and
     /// a job whose ID collided with another's would be dropped as a duplicate.
-    pub(super) fn into_retry(self, origin: Option<Arc<str>>, hub: &Hub) -> EnqueueJobs {
-        let history = &hub.channels.history;
+    pub(super) fn into_retry(self, origin: Option<Arc<str>>, broker: &Broker) -> EnqueueJobs {
+        let history = &broker.channels.history;
         EnqueueJobs {
             origin,
             first_job_id: history.next_id(self.batch.at.unix_ms(), self.batch.messages.len()),
@@ -73,8 +73,8 @@ impl EnqueueJobs {
         }
     }
 
-    fn origin<'a>(&'a self, hub: &'a Hub) -> &'a str {
-        self.origin.as_deref().unwrap_or(&hub.origin)
+    fn origin<'a>(&'a self, broker: &'a Broker) -> &'a str {
+        self.origin.as_deref().unwrap_or(&broker.origin)
     }
 
     /// Stores the batch's idempotency keys, and returns the messages whose keys were not stored
@@ -82,7 +82,7 @@ impl EnqueueJobs {
     fn claim_new_messages(
         &self,
         transaction: &mut dyn Transaction,
-        hub: &Hub,
+        broker: &Broker,
     ) -> Result<Vec<(Envelope, Item<'_>)>, Error> {
         let records = Vec::from_iter(self.batch.messages.iter().map(|(_, record)| record));
         let mut messages = Vec::new();
@@ -98,7 +98,7 @@ impl EnqueueJobs {
                 let record = &records[index];
                 let envelope = Envelope {
                     id: self.first_job_id.offset_by(index),
-                    origin: self.origin(hub).to_owned(),
+                    origin: self.origin(broker).to_owned(),
                     seq: self.published.first_seq + index as u64,
                     at_ms: record.at_ms,
                     from: record.from.to_owned(),
@@ -111,12 +111,12 @@ impl EnqueueJobs {
     }
 
     /// Acknowledges the batch to its publisher. Each route with a new job counts as a receiver.
-    fn acknowledge(&self, hub: &Hub, turn: &mut TurnContext) {
+    fn acknowledge(&self, broker: &Broker, turn: &mut TurnContext) {
         let mut published = self.published;
         published.receivers += self.wakeups.destination_count();
         let all = 0..self.batch.messages.len();
         self.batch
-            .acknowledge(&all, published, self.origin(hub), hub, turn);
+            .acknowledge(&all, published, self.origin(broker), broker, turn);
     }
 }
 
@@ -133,13 +133,13 @@ impl WriteOp for EnqueueJobs {
         vec![self.batch.write_intent()]
     }
 
-    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
+    fn write(&mut self, transaction: &mut dyn Transaction, broker: &Broker) -> Result<(), Error> {
         if let Some(lease) = self.batch.job {
             queue::ack(transaction, &[lease])?;
         }
         let channel = &self.batch.channel.name;
-        self.groups = matching_groups(transaction, hub, channel)?;
-        let messages = self.claim_new_messages(transaction, hub)?;
+        self.groups = matching_groups(transaction, broker, channel)?;
+        let messages = self.claim_new_messages(transaction, broker)?;
 
         let mut wakeups = Wakeups::default();
         if let Some(delivery) = &self.delivery {
@@ -153,19 +153,19 @@ impl WriteOp for EnqueueJobs {
     fn finish(
         self: Box<Self>,
         result: Result<(), ProtocolError>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
         if result.is_err() {
-            return self.batch.finish(Err(unconfirmed_error()), hub, turn);
+            return self.batch.finish(Err(unconfirmed_error()), broker, turn);
         }
 
-        hub.groups.notify_new_jobs(&self.groups);
-        self.acknowledge(hub, turn);
+        broker.groups.notify_new_jobs(&self.groups);
+        self.acknowledge(broker, turn);
         if let Some(delivery) = self.delivery {
             delivery.wake(self.wakeups);
         }
-        self.batch.finish(Ok(Some(self.published)), hub, turn);
+        self.batch.finish(Ok(Some(self.published)), broker, turn);
     }
 }
 
@@ -173,11 +173,11 @@ impl WriteOp for EnqueueJobs {
 /// this server's cache is out of date.
 pub(super) fn matching_groups(
     transaction: &mut dyn Transaction,
-    hub: &Hub,
+    broker: &Broker,
     channel: &str,
 ) -> Result<Vec<GroupId>, Error> {
-    let is_private = hub.channels.matcher.is_private(channel);
-    let (cached, version) = hub.groups.matching(channel, is_private);
+    let is_private = broker.channels.matcher.is_private(channel);
+    let (cached, version) = broker.groups.matching(channel, is_private);
     if version == Some(transaction.groups_version()?) {
         return Ok(cached);
     }

@@ -80,7 +80,7 @@ impl KeyedBatch<'_> {
         let acks = messages.acks.to_pending(offset..offset + items.len());
         let batch = Submission::new(channel, &publisher, items, acks, self.turn.timestamp);
         let jobs = EnqueueJobs::new(batch, receipt.published, queue_count, &server.delivery);
-        submit(jobs.into_retry(receipt.origin, &server.hub), server)?;
+        submit(jobs.into_retry(receipt.origin, &server.broker), server)?;
         Ok(None)
     }
 }
@@ -100,7 +100,7 @@ impl Server {
 
         // Held until the messages are published, so that a concurrent publish with the same key
         // waits.
-        let mut dedup = self.hub.dedup.lock();
+        let mut dedup = self.broker.dedup.lock();
         let segments = dedup.partition(grant.name(), &keys, messages.items.len(), turn.now.instant);
         let mut batch = KeyedBatch {
             server: self,
@@ -140,7 +140,7 @@ impl Server {
             return 0;
         }
         let is_private = self.access.is_private(&channel.name);
-        let (groups, _) = self.hub.groups.matching(&channel.name, is_private);
+        let (groups, _) = self.broker.groups.matching(&channel.name, is_private);
         groups.len() + self.delivery.jobs_per_message(channel, items)
     }
 

@@ -12,7 +12,8 @@ use super::submission::Submission;
 use crate::paging::monitors::state::Source;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{
-    AcceptedBatch, Channel, DeliveryScope, Hub, Item, Principal, Publisher, Timestamp, TurnContext,
+    AcceptedBatch, Broker, Channel, DeliveryScope, Item, Principal, Publisher, Timestamp,
+    TurnContext,
 };
 use hubbub_net::logging::audit::Actor;
 use hubbub_shared::clock;
@@ -69,7 +70,7 @@ impl WriteOp for PublishIncoming {
             .collect()
     }
 
-    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
+    fn write(&mut self, transaction: &mut dyn Transaction, broker: &Broker) -> Result<(), Error> {
         let channels = &self.channels;
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
         let at = Timestamp::from_unix_ms(clock::unix_ms());
@@ -99,7 +100,7 @@ impl WriteOp for PublishIncoming {
         transaction.take_incoming(&names, Self::MAX_MESSAGES, MAX_BYTES, &mut add_batch)?;
         self.batches
             .iter_mut()
-            .try_for_each(|batch| batch.write(transaction, hub))
+            .try_for_each(|batch| batch.write(transaction, broker))
     }
 
     fn for_each_batch(&self, visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {
@@ -115,11 +116,11 @@ impl WriteOp for PublishIncoming {
     fn finish(
         self: Box<Self>,
         result: Result<(), ProtocolError>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
         for batch in self.batches {
-            Box::new(batch).finish(result.clone(), hub, turn);
+            Box::new(batch).finish(result.clone(), broker, turn);
         }
         let _ = self.committed_tx.send(result.is_ok());
     }

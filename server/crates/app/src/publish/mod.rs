@@ -28,8 +28,8 @@ use hubbub_auth::records::Account;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
 use hubbub_broker::{
-    Channel, CommitStatus, DeliveryScope, Hub, Item, Now, PublishOutcome, Publisher, TurnContext,
-    check_size,
+    Broker, Channel, CommitStatus, DeliveryScope, Item, Now, PublishOutcome, Publisher,
+    TurnContext, check_size,
 };
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
@@ -181,7 +181,7 @@ impl Server {
         }
 
         self.require_admitted(caller.client.as_ref())?;
-        self.hub.channels.check_memory_for_publish(bare_name)?;
+        self.broker.channels.check_memory_for_publish(bare_name)?;
         Ok(PublishGrant {
             channel: self.open_channel_for(caller, name, 0, now)?,
             acl_version,
@@ -197,7 +197,7 @@ impl Server {
         let acl_version = self.access.acl_version(caller.login.as_ref());
         self.authorize(caller, Permission::Write, name).ok()?;
         Some(PublishGrant {
-            channel: self.hub.channels.find(name)?,
+            channel: self.broker.channels.find(name)?,
             acl_version,
             max_batch_len: caller.max_batch_len(),
         })
@@ -214,12 +214,16 @@ impl Server {
         // A batch is added to an outbox all at once, so limit it to a quarter of the outbox. The
         // size of the input is no guide, because it can expand greatly: an MQTT publish with a
         // topic alias is only eight bytes.
-        let outbox_limit = self.hub.limits.max_queue.div_ceil(4 * MAX_ENVELOPE_BYTES);
+        let outbox_limit = self
+            .broker
+            .limits
+            .max_queue
+            .div_ceil(4 * MAX_ENVELOPE_BYTES);
         let route_limit = match self.delivery.target_count(&grant.channel) {
             0 => usize::MAX,
             targets => MAX_ROUTE_JOBS.div_ceil(targets),
         };
-        self.hub
+        self.broker
             .channels
             .max_batch_len(&grant.channel)
             .min(outbox_limit)
@@ -259,7 +263,7 @@ impl Server {
         let Some(account) = self.access.cache().account(account).map(Account::id) else {
             return;
         };
-        let channels = &self.hub.channels;
+        let channels = &self.broker.channels;
         let name = changes_channel(&account);
         if channels.is_subscribed(&name)
             && let Ok(channel) = channels.open(&name, turn.now)
@@ -268,7 +272,7 @@ impl Server {
             let publisher = Publisher::named(&account.name, DeliveryScope::Transient);
             let items = [Item::new(Payload::Json(&json))];
             // Clients reload their conversations after a reconnect, so a failure is harmless.
-            let _ = self.hub.publish(&channel, &publisher, &items, turn);
+            let _ = self.broker.publish(&channel, &publisher, &items, turn);
         }
     }
 
@@ -301,7 +305,7 @@ impl Server {
         let mut max_payload_len = 0;
         for item in items {
             max_payload_len = max_payload_len.max(item.payload.len());
-            check_size(item.payload, item.headers, &self.hub.limits)?;
+            check_size(item.payload, item.headers, &self.broker.limits)?;
             has_alert |= alert_state(grant.name(), item).is_some();
         }
         charge(caller, items, turn.now)?;
@@ -341,7 +345,7 @@ impl Server {
             &grant.channel
         };
 
-        let published = self.hub.publish(channel, &publisher, items, turn)?;
+        let published = self.broker.publish(channel, &publisher, items, turn)?;
         // Chat clients log in and ask for ids. None of these checks takes a lock.
         if caller.login.is_some()
             && client.is_some_and(|client| client.format().has_ids)
@@ -391,7 +395,7 @@ impl Server {
         count: usize,
         now: Now,
     ) -> Result<Arc<Channel>, ProtocolError> {
-        let channels = &self.hub.channels;
+        let channels = &self.broker.channels;
         channels.open_for_publish(name, count, || self.tenant_of(caller), now)
     }
 
@@ -446,9 +450,9 @@ pub fn publish_command(
     };
 
     let is_durable = grant.channel.is_durable() && delivery_scope != DeliveryScope::Transient;
-    let origin = match server.hub.channels.tail.origin() {
+    let origin = match server.broker.channels.tail.origin() {
         Some(origin) if is_durable => origin.to_string(),
-        _ => server.hub.origin.clone(),
+        _ => server.broker.origin.clone(),
     };
     Ok(Outcome::Reply(Reply::Published(PublishedReply {
         origin,
@@ -490,11 +494,11 @@ pub(super) fn parse_headers<'a>(
 /// Hands authorized messages to the hub. Every path that publishes ends here or in this module.
 #[inline(always)]
 fn deliver(
-    hub: &Hub,
+    broker: &Broker,
     channel: &Arc<Channel>,
     publisher: &Publisher<'_>,
     items: &[Item<'_>],
     turn: &mut TurnContext,
 ) -> Result<PublishOutcome, ProtocolError> {
-    hub.publish(channel, publisher, items, turn)
+    broker.publish(channel, publisher, items, turn)
 }

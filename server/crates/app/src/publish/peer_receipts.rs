@@ -3,7 +3,7 @@
 use super::idempotency::scope_keys;
 use crate::context::{Caller, Result, Server};
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
-use hubbub_broker::{Hub, PublishOutcome};
+use hubbub_broker::{Broker, PublishOutcome};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
@@ -67,39 +67,45 @@ impl Server {
         let responses = self
             .rpc
             .gather(&RECEIPTS, &first, peers.into(), self.cluster.peer_timeout);
-        let hub = self.hub.clone();
+        let broker = self.broker.clone();
         self.spawn_pending(client, async move {
             let rows = responses.await.results.into_iter().flatten().collect();
-            record(&hub, &first, rows);
+            record(&broker, &first, rows);
         });
         true
     }
 }
 
 async fn local_receipts(server: Arc<Server>, first: FirstKey) -> Result<Vec<RemoteReceipt>> {
-    let hub = &server.hub;
-    let entries =
-        hub.dedup
-            .lock()
-            .entries_from(&first.channel, &first.prefix, first.number, MAX_LIST_ROWS);
+    let broker = &server.broker;
+    let entries = broker.dedup.lock().entries_from(
+        &first.channel,
+        &first.prefix,
+        first.number,
+        MAX_LIST_ROWS,
+    );
     let rows = entries
         .into_iter()
         .map(|(number, count, receipt)| RemoteReceipt {
             number,
             count: count as usize,
             is_own: receipt.origin.is_none(),
-            origin: receipt.origin.as_deref().unwrap_or(&hub.origin).to_owned(),
+            origin: receipt
+                .origin
+                .as_deref()
+                .unwrap_or(&broker.origin)
+                .to_owned(),
             published: receipt.published,
         });
     Ok(rows.collect())
 }
 
-fn record(hub: &Hub, first: &FirstKey, mut rows: Vec<RemoteReceipt>) {
+fn record(broker: &Broker, first: &FirstKey, mut rows: Vec<RemoteReceipt>) {
     // Only the server that has accepted a message knows the number of all its subscribers.
     rows.sort_by_key(|row| !row.is_own);
 
     let now = clock::now();
-    let mut dedup = hub.dedup.lock();
+    let mut dedup = broker.dedup.lock();
     for row in rows {
         let keys = IdempotencyKeys {
             index: 0,

@@ -71,7 +71,7 @@ impl Server {
         }
         let grant = self.authorize_publish(caller, channel, now)?;
         let item = message.item();
-        check_size(item.payload, item.headers, &self.hub.limits)?;
+        check_size(item.payload, item.headers, &self.broker.limits)?;
         Ok(SingleMessage {
             author: self.alert_author(caller),
             ..SingleMessage::new(grant.channel, &caller.name, item)
@@ -107,7 +107,7 @@ impl Server {
         }
 
         turn.matched_queues = self.delivery.jobs_per_message(channel, &items);
-        let published = deliver(&self.hub, channel, &publisher, &items, turn)?;
+        let published = deliver(&self.broker, channel, &publisher, &items, turn)?;
         if turn.matched_queues == 0 {
             return Ok(self.ack_job(Some(published), message.job));
         }

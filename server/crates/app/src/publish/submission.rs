@@ -7,8 +7,8 @@ use futures::future::BoxFuture;
 use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::quota::memory;
 use hubbub_broker::{
-    Channel, Client, Hub, Item, PendingCommand, PublishOutcome, Publisher, RecordBuffer, Timestamp,
-    TurnContext,
+    Broker, Channel, Client, Item, PendingCommand, PublishOutcome, Publisher, RecordBuffer,
+    Timestamp, TurnContext,
 };
 use hubbub_shared::encoding::{Outgoing, PublishedRef};
 use hubbub_shared::message::id::MessageId;
@@ -245,7 +245,7 @@ impl Submission {
         messages: &Range<usize>,
         published: PublishOutcome,
         origin: &str,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
         let Some(client) = self.client() else {
@@ -260,7 +260,7 @@ impl Submission {
                 subscribers: published.receivers,
             };
             let reply = Outgoing::Published(ack.id.as_deref(), &self.channel.name, reply);
-            hub.send(client, &reply, 0, turn);
+            broker.send(client, &reply, 0, turn);
         }
     }
 
@@ -268,7 +268,7 @@ impl Submission {
     pub(super) fn finish(
         self,
         result: Result<Option<PublishOutcome>, ProtocolError>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) {
         if let Some(pending) = &self.pending {
@@ -278,10 +278,10 @@ impl Submission {
                 for index in 0..self.messages.len() {
                     let ack = acks.next_if(|ack| ack.index == index);
                     let id = ack.and_then(|ack| ack.id.as_deref());
-                    hub.send_error(pending.client(), id, error, turn);
+                    broker.send_error(pending.client(), id, error, turn);
                 }
             }
-            hub.counters.deferred_replies.add(1);
+            broker.counters.deferred_replies.add(1);
         }
         if let Some(result_tx) = self.result_tx {
             let _ = result_tx.try_send(result);

@@ -56,7 +56,7 @@ pub(super) async fn ensure_groups(
     backfill_after: Option<Hlc>,
 ) -> Result<()> {
     call.server.require_shared_database()?;
-    let hub = &call.server.hub;
+    let broker = &call.server.broker;
     for attempt in 0.. {
         let groups = groups_to_write(&call, &keys)?;
         if groups.is_empty() {
@@ -71,7 +71,11 @@ pub(super) async fn ensure_groups(
             backfill_after,
         };
         for row in request.commit(&call).await? {
-            call.turn(|turn| hub.groups.add(group_definition(row), &hub.channels, turn))?;
+            call.turn(|turn| {
+                broker
+                    .groups
+                    .add(group_definition(row), &broker.channels, turn)
+            })?;
         }
     }
     propagate(&call, &keys).await
@@ -88,7 +92,7 @@ fn groups_to_write(
 
     let mut to_write = Vec::new();
     for key in keys {
-        let group = server.hub.groups.find(key);
+        let group = server.broker.groups.find(key);
         // An account needs only read access to create a group. Joining an existing group is
         // checked more strictly, even if it has lost its owner, because it exposes the group's
         // jobs.
@@ -118,7 +122,7 @@ fn groups_to_write(
 async fn propagate(call: &OwnedCall, keys: &[GroupKey]) -> Result<()> {
     let recent: Vec<_> = keys
         .iter()
-        .filter_map(|key| call.server.hub.groups.find(key))
+        .filter_map(|key| call.server.broker.groups.find(key))
         .filter(|group| clock::since(group.added_at) < PROPAGATION_DELAY)
         .collect();
     let Some(added_at) = recent.iter().map(|group| group.added_at).max() else {
@@ -213,7 +217,12 @@ impl CreateGroups {
             });
         }
 
-        let now_ms = call.server.hub.channels.history.clock_ms(clock::unix_ms());
+        let now_ms = call
+            .server
+            .broker
+            .channels
+            .history
+            .clock_ms(clock::unix_ms());
         let mut backfills = Vec::new();
         for (pattern, name) in absent {
             let row = db::create(sql, name, pattern.as_str(), owner, Hlc::at(now_ms))?;

@@ -102,13 +102,13 @@ impl Server {
         if !self.can_write(owner, pattern) {
             quotas.push((namespace.clone(), MAX_READER_DEAD_LETTER_BYTES));
         }
-        let disk_bytes = self.hub.limits.history_disk_bytes as u64;
+        let disk_bytes = self.broker.limits.history_disk_bytes as u64;
         quotas.push((format!("{namespace}/"), disk_bytes));
 
-        let groups = self.hub.groups.all();
+        let groups = self.broker.groups.all();
         let same_name = groups.iter().filter(|other| other.key.1 == *name);
         let owners: HashSet<_> = same_name.map(|other| other.owner()).collect();
-        let retention = self.hub.channels.retention(&format!("$dead.{name}"));
+        let retention = self.broker.channels.retention(&format!("$dead.{name}"));
         if let Some(bytes) = retention.and_then(|retention| retention.bytes)
             && owners.len() > 1
         {
@@ -146,7 +146,7 @@ impl Server {
         message.headers = failure.add_headers(source, envelope.id, &message.headers);
 
         let name = format!("$dead.{}", failure.group);
-        let channel = self.hub.channels.open(&name, turn.now)?;
+        let channel = self.broker.channels.open(&name, turn.now)?;
         let from = ClientName::parse(&envelope.from).unwrap_or_else(|_| ClientName::relay());
         turn.consume_budget(job.payload.len());
         turn.record_command();

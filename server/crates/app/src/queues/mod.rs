@@ -41,17 +41,17 @@ const ADD_GROUPS: Procedure<Vec<GroupDefinition>, ()> = Procedure::new("add-grou
 
 pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&MEMBER_COUNTS, |server, ()| async move {
-        Ok(server.hub.groups.member_counts())
+        Ok(server.broker.groups.member_counts())
     });
     server.serve_procedure(&ADD_GROUPS, add_groups);
 }
 
 async fn add_groups(server: Arc<Server>, groups: Vec<GroupDefinition>) -> Result<()> {
-    let hub = &server.hub;
+    let broker = &server.broker;
     let mut turn = server.writer.turn();
     for group in groups {
-        if hub.groups.get(group.id).is_none() {
-            hub.groups.add(group, &hub.channels, &mut turn)?;
+        if broker.groups.get(group.id).is_none() {
+            broker.groups.add(group, &broker.channels, &mut turn)?;
         }
     }
     Ok(())
@@ -150,7 +150,7 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
 fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
     let delivery = call.command.required("delivery")?;
     let client = call.caller.client()?;
-    let hub = call.server.hub.clone();
+    let broker = call.server.broker.clone();
     let pending = PendingCommand::new(client);
     let id = call.command.id.map(str::to_owned);
     let delivery_id = delivery.to_string();
@@ -159,18 +159,18 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
         let client = pending.client();
         let id = id.as_deref();
         match result {
-            Ok(true) => hub.send(client, &Outgoing::Ok(id, &reply), 0, turn),
-            Ok(false) => hub.send_error(client, id, &unknown_delivery(&delivery_id), turn),
+            Ok(true) => broker.send(client, &Outgoing::Ok(id, &reply), 0, turn),
+            Ok(false) => broker.send_error(client, id, &unknown_delivery(&delivery_id), turn),
             Err(_) => {
                 let message = "the database has not stored this acknowledgment yet; the server \
                                will retry, but the message may be redelivered";
                 let error = ProtocolError::new(Code::Storage, message);
-                hub.send_error(client, id, &error, turn)
+                broker.send_error(client, id, &error, turn)
             }
         };
-        hub.counters.deferred_replies.add(1);
+        broker.counters.deferred_replies.add(1);
     });
-    let deliveries = &call.server.hub.groups.deliveries;
+    let deliveries = &call.server.broker.groups.deliveries;
     deliveries.complete(client, &delivery, retry_after, on_commit)?;
     Ok(Outcome::Deferred)
 }
@@ -187,7 +187,7 @@ pub(super) fn nack(call: Call<'_>) -> Result<Outcome> {
 /// Restarts the ack timeout of a job that is still being processed.
 pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
     let delivery = call.command.required("delivery")?;
-    let deliveries = &call.server.hub.groups.deliveries;
+    let deliveries = &call.server.broker.groups.deliveries;
     deliveries.extend_deadline(call.caller.client()?, &delivery, call.turn.now.instant)?;
     reply_done(format!("extended the ack timeout of {delivery}"))
 }
@@ -218,7 +218,7 @@ pub(super) async fn groups(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let timeout = server.cluster.peer_timeout;
     let remote = call.wait_for_peers(&MEMBER_COUNTS, &(), timeout).await?;
-    let local = server.hub.groups.member_counts();
+    let local = server.broker.groups.member_counts();
     for (id, members) in remote.results.into_iter().flatten().chain(local) {
         if let Some(row) = rows.get_mut(&id) {
             row.members += members as u64;
@@ -240,7 +240,7 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
         command.required("group")?.into(),
     );
     let store = &server.store;
-    let Some(group) = server.hub.groups.find(&key) else {
+    let Some(group) = server.broker.groups.find(&key) else {
         let message = format!(
             "{} has no group {} with ack=on; use groups to list them",
             key.0,
@@ -271,6 +271,11 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
     let (pattern, name) = key;
     call.audit(&format!("group/{pattern}/{name}"), "deleted");
     store.hints.broadcast(Hint::Groups);
-    call.turn(|turn| server.hub.groups.remove(&group, &server.hub.channels, turn));
+    call.turn(|turn| {
+        server
+            .broker
+            .groups
+            .remove(&group, &server.broker.channels, turn)
+    });
     Ok(text_reply(format!("deleted the group {name} of {pattern}")))
 }

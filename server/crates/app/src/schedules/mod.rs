@@ -70,7 +70,7 @@ async fn store_schedule(
     call.authorize(Permission::Write, channel)?;
     check_token_outlives(caller.principal(), at_ms, &server.access)?;
 
-    let id = server.hub.channels.history.next_id(now_ms, 1);
+    let id = server.broker.channels.history.next_id(now_ms, 1);
     let key = command.text("key")?.map(String::from);
     if let Some(key) = &key {
         check_key(key)?;
@@ -83,7 +83,7 @@ async fn store_schedule(
         message.headers.set("sequence", &id.to_string());
     }
     let item = message.item();
-    check_size(item.payload, item.headers, &server.hub.limits)?;
+    check_size(item.payload, item.headers, &server.broker.limits)?;
 
     let sender = match caller.principal() {
         Principal::Anonymous => ScheduleSender::Address(call.client.ip()),
@@ -266,7 +266,7 @@ fn to_row(schedule: Schedule, server: &Server) -> Option<ScheduleInfo> {
         headers: schedule.message.headers,
         reply: schedule.message.reply.map(Into::into),
         created_at: format_time(envelope.created_ms),
-        server: server.hub.name.clone(),
+        server: server.broker.name.clone(),
     })
 }
 

@@ -130,7 +130,7 @@ async fn publish(server: &Server, consumer: &Consumer, due: Vec<(Lease, Schedule
         let mut bytes = 0;
         let mut publishes = Vec::new();
         while let Some((lease, schedule)) =
-            due.next_if(|_| bytes <= server.hub.limits.max_queue / 8)
+            due.next_if(|_| bytes <= server.broker.limits.max_queue / 8)
         {
             let item = schedule.message.item();
             bytes += escaped_len(&item.payload.to_str()) + item.headers.map_or(0, escaped_len);

@@ -137,26 +137,30 @@ fn to_reply(output: &Outgoing<'_>) -> Option<CommandResult> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{CloseReason, Format, Hub, Now};
+    use crate::{Broker, CloseReason, Format, Now};
     use hubbub_shared::encoding::Payload;
     use hubbub_shared::protocol::limits::Limits;
 
-    fn http_client() -> (Hub, Arc<Client>, TurnContext) {
+    fn http_client() -> (Broker, Arc<Client>, TurnContext) {
         static HTTP: Format = Format::replies_only("http", |_, _| {});
-        let hub = Hub::new("alpha", "a", Limits::default(), Default::default(), vec![]);
+        let broker = Broker::new("alpha", "a", Limits::default(), Default::default(), vec![]);
         let mut turn = TurnContext::new(Now::read());
-        let client = hub.open(([127, 0, 0, 1], 9).into(), None, &HTTP, &mut turn);
+        let client = broker.open(([127, 0, 0, 1], 9).into(), None, &HTTP, &mut turn);
         client.redirect();
-        (hub, client, turn)
+        (broker, client, turn)
     }
 
     const RESPONSE: Outgoing<'_> = Outgoing::Response(None, "echo", Payload::Json("1"));
 
     #[test]
     fn reply_survives_a_close_and_is_unsent_until_flushed() {
-        let (hub, client, mut turn) = http_client();
-        assert!(hub.send(&client, &RESPONSE, 0, &mut turn));
-        hub.close(&client, CloseReason::Error(hub.draining_error()), &mut turn);
+        let (broker, client, mut turn) = http_client();
+        assert!(broker.send(&client, &RESPONSE, 0, &mut turn));
+        broker.close(
+            &client,
+            CloseReason::Error(broker.draining_error()),
+            &mut turn,
+        );
         client.redirect().record_flush();
         assert_eq!(client.unsent_bytes(), 10);
 
@@ -169,18 +173,24 @@ mod tests {
 
     #[test]
     fn close_reason_replaces_a_missing_reply() {
-        let (hub, client, mut turn) = http_client();
-        hub.send(&client, &Outgoing::Notice("drain", "bye"), 0, &mut turn);
-        hub.close(&client, CloseReason::Error(hub.draining_error()), &mut turn);
-        assert!(!hub.send(&client, &RESPONSE, 0, &mut turn));
-        assert!(matches!(client.take_reply(), Some(Err(error)) if error == hub.draining_error()));
+        let (broker, client, mut turn) = http_client();
+        broker.send(&client, &Outgoing::Notice("drain", "bye"), 0, &mut turn);
+        broker.close(
+            &client,
+            CloseReason::Error(broker.draining_error()),
+            &mut turn,
+        );
+        assert!(!broker.send(&client, &RESPONSE, 0, &mut turn));
+        assert!(
+            matches!(client.take_reply(), Some(Err(error)) if error == broker.draining_error())
+        );
     }
 
     #[test]
     fn reply_above_the_limit_overflows_the_outbox() {
-        let (hub, client, mut turn) = http_client();
+        let (broker, client, mut turn) = http_client();
         client.outbox.set_max(9);
-        assert!(!hub.send(&client, &RESPONSE, 0, &mut turn));
+        assert!(!broker.send(&client, &RESPONSE, 0, &mut turn));
         assert!(client.outbox.is_overflowed() && !client.has_reply());
     }
 }

@@ -90,7 +90,7 @@ impl PeerRegistry {
     pub(crate) async fn run(mut self, driver: Arc<NodeDriver>) {
         let mut next_renewal = clock::now() + RENEW_INTERVAL;
         let mut unregistered = driver.unregistered_peer.listen();
-        while !driver.hub.is_draining() {
+        while !driver.broker.is_draining() {
             for peer in &self.peers {
                 if let Ok(address) = peer.address.parse() {
                     driver.add_seed(address);

@@ -51,10 +51,11 @@ pub(super) async fn send_heartbeats(driver: Arc<NodeDriver>) {
         }
 
         let mut turn = driver.writer.turn();
-        driver
-            .view
-            .peers
-            .send_heartbeat(&driver.writer.hub, driver.view.clock_us(now), &mut turn);
+        driver.view.peers.send_heartbeat(
+            &driver.writer.broker,
+            driver.view.clock_us(now),
+            &mut turn,
+        );
         if let Some(store) = &driver.store {
             exchange_store_status(&driver, store, &mut turn);
         }
@@ -104,20 +105,20 @@ fn cpu_time() -> Duration {
 
 /// Builds this server's load report. `cpu` is the CPU usage in thousandths of one core.
 pub(super) fn measure_load(driver: &NodeDriver, cpu: u16, now: Now) -> Load {
-    let hub = &driver.hub;
+    let broker = &driver.broker;
     let view = &driver.view;
-    let clients = hub.clients.all();
+    let clients = broker.clients.all();
     Load {
         seq: 0, // assigned when the report is gossiped
         clients: clients.len() as u32,
-        max_clients: u32::try_from(hub.limits.max_clients).unwrap_or(u32::MAX),
-        channels: hub.channels.count() as u32,
+        max_clients: u32::try_from(broker.limits.max_clients).unwrap_or(u32::MAX),
+        channels: broker.channels.count() as u32,
         queued: clients
             .iter()
             .map(|client| client.outbox.queued() as u64)
             .sum(),
         cpu,
         uptime_s: view.uptime_s(now) as u32,
-        draining: hub.is_draining() || view.is_leaving(),
+        draining: broker.is_draining() || view.is_leaving(),
     }
 }

@@ -21,7 +21,7 @@ use super::view::MemberStatus;
 use event_listener::Event;
 use hubbub_broker::outbox::PushResult;
 use hubbub_broker::outbox::block::{Block, EncodedBlock};
-use hubbub_broker::{Hub, Now, Remote, SysEvent, TurnContext};
+use hubbub_broker::{Broker, Now, Remote, SysEvent, TurnContext};
 use hubbub_net::rt::{self, Acceptor, DatagramSocket};
 use hubbub_net::writer::{PendingFlush, SocketWriter};
 use hubbub_store::Store;
@@ -47,7 +47,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs a [`Node`] on the peer port's sockets.
 pub struct NodeDriver {
-    pub hub: Arc<Hub>,
+    pub broker: Arc<Broker>,
     pub view: Arc<ClusterView>,
     pub writer: Arc<SocketWriter>,
     pub keys: KeyRing,
@@ -95,7 +95,7 @@ impl NodeDriver {
             max_packet: MAX_PACKET,
         };
         let driver = Arc::new(Self {
-            hub: writer.hub.clone(),
+            broker: writer.broker.clone(),
             view: view.clone(),
             writer: writer.clone(),
             keys,
@@ -194,7 +194,7 @@ impl NodeDriver {
     /// Checks whether an authenticated peer may open a link to this server.
     pub fn admit(self: &Arc<Self>, member: &Member) -> Result<(), (RejectCode, String)> {
         if self.leaving.load(Ordering::Acquire) {
-            let message = format!("{} is shutting down", self.hub.name);
+            let message = format!("{} is shutting down", self.broker.name);
             return Err((RejectCode::Draining, message));
         }
         let mut admitted = Ok(());
@@ -378,7 +378,7 @@ impl NodeDriver {
 
     /// Applies one effect. The caller holds the node lock, which keeps effects in order.
     fn apply(self: &Arc<Self>, effect: NodeEffect, turn: &mut TurnContext) {
-        let hub = &self.hub;
+        let broker = &self.broker;
         let peers = &self.view.peers;
         match effect {
             NodeEffect::Send { to, packet } => {
@@ -406,7 +406,7 @@ impl NodeDriver {
                     server = &*peer.name, addr:% = peer.member.peer_addr;
                     "link established"
                 );
-                peers.activate(hub, &peer, turn);
+                peers.activate(broker, &peer, turn);
                 link::spawn_snapshot_task(self, &peer);
             }
             NodeEffect::Close { link, reason } => {
@@ -421,7 +421,7 @@ impl NodeDriver {
                     return;
                 };
                 log::info!(server = &*peer.name; "link lost");
-                peers.deactivate(hub, &peer, turn);
+                peers.deactivate(broker, &peer, turn);
             }
             NodeEffect::MemberUp(member) => {
                 let name = member.name.as_str();
@@ -430,7 +430,7 @@ impl NodeDriver {
                     server = name, addr:% = member.peer_addr, pid = member.pid;
                     "server joined"
                 );
-                hub.publish_sys_event_for(name, &SysEvent::ServerJoined { name, origin }, turn);
+                broker.publish_sys_event_for(name, &SysEvent::ServerJoined { name, origin }, turn);
             }
             NodeEffect::MemberDown { member, left } => self.remove_member(&member, left, turn),
             NodeEffect::Rejoined => {
@@ -449,7 +449,7 @@ impl NodeDriver {
     /// Removes a departed member's clients, and tells local subscribers that it has gone. `left` is
     /// `true` if it left gracefully.
     fn remove_member(&self, member: &Member, left: bool, turn: &mut TurnContext) {
-        let hub = &self.hub;
+        let broker = &self.broker;
         let peers = &self.view.peers;
         let name = member.name.as_str();
         let origin = &member.origin();
@@ -458,16 +458,16 @@ impl NodeDriver {
             log::info!(server = name; "server left");
             if may_have_lost_messages {
                 let reason = "the server stopped while unreachable";
-                notify_gap(hub, name, reason, local_subscribers(hub), turn);
+                notify_gap(broker, name, reason, local_subscribers(broker), turn);
             }
-            peers.remove_server(hub, member.id, name, "server-left", turn);
-            hub.publish_sys_event_for(name, &SysEvent::ServerLeft { name, origin }, turn);
+            peers.remove_server(broker, member.id, name, "server-left", turn);
+            broker.publish_sys_event_for(name, &SysEvent::ServerLeft { name, origin }, turn);
         } else {
             log::warn!(server = name; "server is down");
             let reason = "the server is down";
-            notify_gap(hub, name, reason, local_subscribers(hub), turn);
-            peers.remove_server(hub, member.id, name, "server-lost", turn);
-            hub.publish_sys_event_for(name, &SysEvent::ServerDown { name, origin }, turn);
+            notify_gap(broker, name, reason, local_subscribers(broker), turn);
+            peers.remove_server(broker, member.id, name, "server-lost", turn);
+            broker.publish_sys_event_for(name, &SysEvent::ServerDown { name, origin }, turn);
         }
     }
 

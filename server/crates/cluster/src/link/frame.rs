@@ -4,7 +4,7 @@
 //! are frequent and have binary bodies; control frames are JSON.
 
 use crate::peers::tables::{ClientRow, ClosedRow};
-use hubbub_broker as hub;
+use hubbub_broker as broker;
 use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::{Audience, Interest, Item};
 use hubbub_services::{Offer, RemoteRequest};
@@ -308,7 +308,7 @@ fn kind_flag(payload: Payload<'_>) -> u8 {
 }
 
 /// Appends a message batch.
-pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>) {
+pub fn encode_batch(batch: &broker::MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>) {
     let Audience { ungrouped, groups } = audience;
     let keys = batch.idempotency_keys;
     // Reserve up front, because `out` may have no capacity yet.

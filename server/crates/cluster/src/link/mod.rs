@@ -18,7 +18,7 @@ use crate::Member;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use futures::{AsyncReadExt, AsyncWriteExt};
-use hubbub_broker::{Hub, Remote, Stream};
+use hubbub_broker::{Broker, Remote, Stream};
 use hubbub_net::rt::{self, Socket};
 use hubbub_net::supervisor::isolate_task;
 use hubbub_net::tcp::Tcp;
@@ -184,7 +184,7 @@ fn is_local(socket: &Socket) -> bool {
 /// The byte stream of a link, encrypted unless both ends are on the same host.
 struct LinkStream {
     tcp: Tcp,
-    hub: Arc<Hub>,
+    broker: Arc<Broker>,
     encryption: Option<(Mutex<WriteState>, Mutex<LinkReadState>)>,
 }
 
@@ -211,7 +211,7 @@ impl LinkStream {
             let sent = self
                 .tcp
                 .try_write(&[IoSlice::new(&write_state.out[write_state.sent..])])?;
-            self.hub.counters.link_bytes_out.add(sent as u64);
+            self.broker.counters.link_bytes_out.add(sent as u64);
             write_state.sent += sent;
             write_state.total_sent += sent as u64;
         }
@@ -223,8 +223,8 @@ impl LinkStream {
 impl Stream for LinkStream {
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         let count_bytes = |read: usize| {
-            self.hub.counters.bytes_in.add(read as u64);
-            self.hub.counters.link_bytes_in.add(read as u64);
+            self.broker.counters.bytes_in.add(read as u64);
+            self.broker.counters.link_bytes_in.add(read as u64);
             read
         };
         let Some((_, read_state)) = &self.encryption else {
@@ -252,7 +252,7 @@ impl Stream for LinkStream {
     fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let Some((write_state, _)) = &self.encryption else {
             let sent = self.tcp.try_write(slices)?;
-            self.hub.counters.link_bytes_out.add(sent as u64);
+            self.broker.counters.link_bytes_out.add(sent as u64);
             return Ok(sent);
         };
         let write_state = &mut *write_state.lock();
@@ -296,7 +296,7 @@ async fn run(driver: Arc<NodeDriver>, link: Established, outbound: bool) {
     let _ = link.socket.get_ref().set_nodelay(true);
     let mut stream = LinkStream {
         tcp: Tcp::new(link.socket, None),
-        hub: driver.hub.clone(),
+        broker: driver.broker.clone(),
         encryption: None,
     };
     if !session.is_plaintext {
@@ -376,7 +376,7 @@ async fn process_frames(
     peer: &Arc<Peer>,
     bytes: &mut Vec<u8>,
 ) -> Result<(), String> {
-    let hub = &driver.hub;
+    let broker = &driver.broker;
     let peers = &driver.view.peers;
     let mut consumed = 0;
     loop {
@@ -392,7 +392,7 @@ async fn process_frames(
             consumed += length;
             match frame {
                 Frame::Adopt => adopted = true,
-                frame => peers.handle_frame(hub, peer, frame, &mut turn),
+                frame => peers.handle_frame(broker, peer, frame, &mut turn),
             }
         }
 
@@ -431,7 +431,7 @@ async fn send_snapshot(driver: Arc<NodeDriver>, peer: Arc<Peer>) {
         let has_more = driver
             .view
             .peers
-            .send_snapshot(&driver.hub, &peer, &mut turn);
+            .send_snapshot(&driver.broker, &peer, &mut turn);
         turn.finish().await;
         if !has_more {
             break;

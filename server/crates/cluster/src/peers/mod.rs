@@ -23,7 +23,7 @@ use event_listener::Event;
 use hubbub_broker::dedup::PublishReceipt;
 use hubbub_broker::outbox::block::{Block, EncodedBlock};
 use hubbub_broker::{
-    Audience, Client, Hub, Interest, MessageBatch, Now, PublishOutcome, Remote, SysEvent,
+    Audience, Broker, Client, Interest, MessageBatch, Now, PublishOutcome, Remote, SysEvent,
     Timestamp, TurnContext, seconds,
 };
 use hubbub_net::rt;
@@ -150,15 +150,16 @@ impl Peers {
 
     /// Activates a link and starts sending a snapshot of this server's tables. Until the peer has
     /// received the snapshot, local subscribers may miss messages published on that peer.
-    pub fn activate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+    pub fn activate(&self, broker: &Broker, peer: &Arc<Peer>, turn: &mut TurnContext) {
         *peer.is_active.lock() = true;
         self.interrupted.lock().remove(&peer.member.id);
-        peer.outbox
-            .set_max(MAX_LINK_QUEUE_BYTES.max(2 * hub.limits.max_frame.max(hub.limits.max_packet)));
+        peer.outbox.set_max(
+            MAX_LINK_QUEUE_BYTES.max(2 * broker.limits.max_frame.max(broker.limits.max_packet)),
+        );
         {
             let _tables = self.local_tables.lock();
             if !self.has_links.swap(true, Ordering::AcqRel) {
-                hub.channels.interest.enable();
+                broker.channels.interest.enable();
                 self.services.start_change_tracking();
             }
             self.list.write().push(peer.clone());
@@ -167,44 +168,44 @@ impl Peers {
         let now_us = self.clock_us(turn.now);
         // Only existing subscriptions can miss messages. A subscription made from now on waits
         // until the new peer confirms it.
-        *peer.unconfirmed.lock() = local_subscribers(hub)
+        *peer.unconfirmed.lock() = local_subscribers(broker)
             .map(|client| (client.key, (client, now_us)))
             .collect();
         if let Some(addr) = self.nats_addr {
             send(peer, &Control::NatsAddr(addr), turn);
         }
-        self.begin_snapshot(hub, peer, turn);
+        self.begin_snapshot(broker, peer, turn);
     }
 
-    fn begin_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+    fn begin_snapshot(&self, broker: &Broker, peer: &Arc<Peer>, turn: &mut TurnContext) {
         send(peer, &Control::SnapshotBegin, turn);
         *peer.snapshot.lock() = Some(Snapshot::default());
-        self.send_snapshot(hub, peer, turn);
+        self.send_snapshot(broker, peer, turn);
     }
 
     /// Continues sending the snapshot. Returns `true` if work remains.
-    pub fn send_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
+    pub fn send_snapshot(&self, broker: &Broker, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
         while peer.snapshot.lock().is_some() {
             if turn.should_yield() || peer.is_congested() {
                 return peer.outbox.is_open();
             }
-            self.send_snapshot_chunk(hub, peer, turn);
+            self.send_snapshot_chunk(broker, peer, turn);
         }
         false
     }
 
-    fn send_snapshot_chunk(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+    fn send_snapshot_chunk(&self, broker: &Broker, peer: &Arc<Peer>, turn: &mut TurnContext) {
         let mut tables = self.local_tables.lock();
         let mut snapshot = peer.snapshot.lock();
         let Some(rows) = snapshot
             .as_mut()
-            .and_then(|snapshot| snapshot.next_chunk(hub, &self.services))
+            .and_then(|snapshot| snapshot.next_chunk(broker, &self.services))
         else {
             send(peer, &Control::SnapshotEnd, turn);
-            let heartbeat = tables.heartbeat(hub, self.clock_us(turn.now), turn.now);
+            let heartbeat = tables.heartbeat(broker, self.clock_us(turn.now), turn.now);
             send(peer, &heartbeat, turn);
             if let Some(sent_us) = snapshot.take().and_then(|sent| sent.pending_heartbeat) {
-                send_heartbeat_ack(hub, peer, sent_us, turn);
+                send_heartbeat_ack(broker, peer, sent_us, turn);
             }
             return;
         };
@@ -233,7 +234,7 @@ impl Peers {
 
     /// Deactivates a link, removing the peer's interest and services and failing the requests in
     /// flight to it.
-    pub fn deactivate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+    pub fn deactivate(&self, broker: &Broker, peer: &Arc<Peer>, turn: &mut TurnContext) {
         *peer.is_active.lock() = false;
         if !peer.leaving_received.load(Ordering::Relaxed) {
             self.interrupted.lock().insert(peer.member.id);
@@ -245,7 +246,7 @@ impl Peers {
             self.has_links.store(!list.is_empty(), Ordering::Release);
             if list.is_empty() {
                 // Without peers, the change logs would grow without being drained.
-                hub.channels.interest.disable();
+                broker.channels.interest.disable();
                 self.services.stop_change_tracking();
                 // Dropping a million rows here would stall the executor.
                 rt::drop_in_background(std::mem::take(&mut *tables));
@@ -254,9 +255,9 @@ impl Peers {
 
         let replicas = std::mem::take(&mut *peer.replicas.lock());
         let patterns = replicas.interest.keys();
-        self.withdraw(hub, peer, patterns, replicas.services.keys());
+        self.withdraw(broker, peer, patterns, replicas.services.keys());
         peer.calls.cancel_all();
-        self.services.on_peer_lost(peer.key, hub, turn);
+        self.services.on_peer_lost(peer.key, broker, turn);
         self.changed.notify(usize::MAX);
     }
 
@@ -270,7 +271,7 @@ impl Peers {
     /// Removes a departed server's clients from the directory and publishes a close event for each.
     pub fn remove_server(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         id: Uuid,
         name: &str,
         reason: &str,
@@ -278,20 +279,20 @@ impl Peers {
     ) {
         let removed = self.directory.lock().remove_server(id);
         for (client_id, row) in removed {
-            publish_client_closed(hub, name, &client_id, &row, None, reason, turn);
+            publish_client_closed(broker, name, &client_id, &row, None, reason, turn);
         }
     }
 
     /// Sends the interest and service changes since the last call. Called at the end of every turn.
-    pub fn replicate_changes(&self, hub: &Hub, turn: &mut TurnContext) {
+    pub fn replicate_changes(&self, broker: &Broker, turn: &mut TurnContext) {
         let mut tables = self.local_tables.lock();
         if !self.has_links() {
             return;
         }
 
         let mut rows = Vec::new();
-        for pattern in hub.channels.interest.take() {
-            let interest = hub.channels.interest(&pattern);
+        for pattern in broker.channels.interest.take() {
+            let interest = broker.channels.interest(&pattern);
             let interest = (!interest.is_empty()).then_some(interest);
             if tables.interest.set(pattern.as_str(), interest.clone()).0 {
                 rows.push(RowUpdate::Interest(pattern.to_string(), interest));
@@ -357,8 +358,13 @@ impl Peers {
     }
 
     /// Sends a heartbeat to all peers, with the digests of the tables sent so far.
-    pub fn send_heartbeat(&self, hub: &Hub, sent_us: u64, turn: &mut TurnContext) {
-        let heartbeat = encode(&self.local_tables.lock().heartbeat(hub, sent_us, turn.now));
+    pub fn send_heartbeat(&self, broker: &Broker, sent_us: u64, turn: &mut TurnContext) {
+        let heartbeat = encode(
+            &self
+                .local_tables
+                .lock()
+                .heartbeat(broker, sent_us, turn.now),
+        );
         let peers = self.all();
         // The digests are meaningless to a peer that is still receiving a snapshot.
         let synced = peers.iter().filter(|peer| peer.snapshot.lock().is_none());
@@ -389,7 +395,7 @@ impl Peers {
     /// removed or taken over by another link.
     pub fn handle_frame(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         peer: &Arc<Peer>,
         frame: Frame<'_>,
         turn: &mut TurnContext,
@@ -400,7 +406,7 @@ impl Peers {
         }
         match frame {
             Frame::Adopt => {}
-            Frame::Messages(batch) => receive_batch(hub, peer, &batch, turn),
+            Frame::Messages(batch) => receive_batch(broker, peer, &batch, turn),
             Frame::Call(call) => self.handlers.dispatch(peer, &call, turn),
             Frame::Return { id, result } => {
                 let json = result.map(|json| json.to_str().into_owned());
@@ -408,18 +414,19 @@ impl Peers {
             }
             Frame::Request(request) => {
                 let server: Arc<dyn RemoteServer> = peer.clone();
-                self.services.on_peer_request(hub, &server, &request, turn);
+                self.services
+                    .on_peer_request(broker, &server, &request, turn);
             }
-            Frame::Response { id, result } => {
-                self.services.on_peer_reply(hub, peer.key, id, result, turn)
-            }
-            Frame::Control(control) => self.handle_control(hub, peer, control, turn),
+            Frame::Response { id, result } => self
+                .services
+                .on_peer_reply(broker, peer.key, id, result, turn),
+            Frame::Control(control) => self.handle_control(broker, peer, control, turn),
         }
     }
 
     fn handle_control(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         peer: &Arc<Peer>,
         control: Control,
         turn: &mut TurnContext,
@@ -428,7 +435,7 @@ impl Peers {
             Control::Rows(rows) => {
                 turn.consume_budget(ROW_COST * rows.len());
                 for row in rows {
-                    self.apply_row(hub, peer, row, turn);
+                    self.apply_row(broker, peer, row, turn);
                 }
             }
             Control::Changed(hints) => {
@@ -442,16 +449,16 @@ impl Peers {
                 self.changed.notify(usize::MAX);
             }
             Control::SnapshotBegin => self.begin_replica_snapshot(peer),
-            Control::SnapshotEnd => self.end_replica_snapshot(hub, peer, turn),
+            Control::SnapshotEnd => self.end_replica_snapshot(broker, peer, turn),
             Control::Heartbeat {
                 digests,
                 sent_us,
                 id_clock,
             } => {
-                hub.channels.history.observe(id_clock);
+                broker.channels.history.observe(id_clock);
                 match &mut *peer.snapshot.lock() {
                     Some(snapshot) => snapshot.pending_heartbeat = Some(sent_us),
-                    None => send_heartbeat_ack(hub, peer, sent_us, turn),
+                    None => send_heartbeat_ack(broker, peer, sent_us, turn),
                 }
                 self.verify_replicas(peer, digests, turn);
             }
@@ -465,15 +472,15 @@ impl Peers {
                 let confirmed = peer.confirm(sent_us);
                 if !is_new {
                     let reason = "the server was unreachable";
-                    notify_gap(hub, &peer.name, reason, confirmed, turn);
+                    notify_gap(broker, &peer.name, reason, confirmed, turn);
                 }
             }
-            Control::Resync => self.begin_snapshot(hub, peer, turn),
+            Control::Resync => self.begin_snapshot(broker, peer, turn),
             Control::Leaving => {
                 log::info!(server = &*peer.name; "peer is shutting down");
                 peer.leaving_received.store(true, Ordering::Relaxed);
                 let reason = "the server is shutting down";
-                notify_gap(hub, &peer.name, reason, peer.confirm(u64::MAX), turn);
+                notify_gap(broker, &peer.name, reason, peer.confirm(u64::MAX), turn);
             }
         }
     }
@@ -495,7 +502,7 @@ impl Peers {
         }
     }
 
-    fn apply_row(&self, hub: &Hub, peer: &Arc<Peer>, row: RowUpdate, turn: &mut TurnContext) {
+    fn apply_row(&self, broker: &Broker, peer: &Arc<Peer>, row: RowUpdate, turn: &mut TurnContext) {
         match row {
             RowUpdate::Interest(pattern, interest) => {
                 let Ok(parsed) = Pattern::parse(&pattern) else {
@@ -509,7 +516,7 @@ impl Peers {
                     .interest
                     .set(&pattern, interest.clone());
                 let remote: Arc<dyn Remote> = peer.clone();
-                hub.channels.set_remote(&parsed, &remote, interest);
+                broker.channels.set_remote(&parsed, &remote, interest);
             }
             RowUpdate::Service(name, offer) => {
                 if validate_channel_name(&name).is_err() {
@@ -528,14 +535,22 @@ impl Peers {
                     && let Ok(client_id) = Uuid::parse_str(&id)
                 {
                     let event = change.to_event(client_id, &peer.name);
-                    hub.publish_sys_event_for(&peer.name, &event, turn);
+                    broker.publish_sys_event_for(&peer.name, &event, turn);
                 }
             }
             RowUpdate::Closed(id, closed) => {
                 let row = self.directory().remove_client(peer.member.id, &id);
                 if let Some(row) = row {
                     let reason = &closed.reason;
-                    publish_client_closed(hub, &peer.name, &id, &row, Some(&closed), reason, turn);
+                    publish_client_closed(
+                        broker,
+                        &peer.name,
+                        &id,
+                        &row,
+                        Some(&closed),
+                        reason,
+                        turn,
+                    );
                 }
             }
         }
@@ -551,7 +566,7 @@ impl Peers {
     }
 
     /// Removes the rows that the peer's snapshot did not contain.
-    fn end_replica_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+    fn end_replica_snapshot(&self, broker: &Broker, peer: &Arc<Peer>, turn: &mut TurnContext) {
         let mut replicas = peer.replicas.lock();
         replicas.is_complete = true;
         let patterns = replicas.interest.end_snapshot();
@@ -559,18 +574,23 @@ impl Peers {
         drop(replicas);
 
         let patterns = patterns.iter().map(|(pattern, _)| pattern);
-        self.withdraw(hub, peer, patterns, services.iter().map(|(name, _)| name));
+        self.withdraw(
+            broker,
+            peer,
+            patterns,
+            services.iter().map(|(name, _)| name),
+        );
         let removed = self.directory().end_snapshot(peer.member.id);
         for (id, row) in removed {
             let reason = "server was unreachable";
-            publish_client_closed(hub, &peer.name, &id, &row, None, reason, turn);
+            publish_client_closed(broker, &peer.name, &id, &row, None, reason, turn);
         }
     }
 
     /// Removes a peer's interest in `patterns` and its offers of `services`.
     fn withdraw<'a>(
         &self,
-        hub: &Hub,
+        broker: &Broker,
         peer: &Arc<Peer>,
         patterns: impl Iterator<Item = &'a String>,
         services: impl Iterator<Item = &'a String>,
@@ -578,7 +598,7 @@ impl Peers {
         let remote: Arc<dyn Remote> = peer.clone();
         let server: Arc<dyn RemoteServer> = peer.clone();
         for pattern in patterns.filter_map(|key| Pattern::parse(key).ok()) {
-            hub.channels.set_remote(&pattern, &remote, None);
+            broker.channels.set_remote(&pattern, &remote, None);
         }
         for name in services {
             self.services.set_remote(name, &server, None);
@@ -587,7 +607,7 @@ impl Peers {
 }
 
 impl LocalTables {
-    fn heartbeat(&self, hub: &Hub, sent_us: u64, now: Now) -> Control {
+    fn heartbeat(&self, broker: &Broker, sent_us: u64, now: Now) -> Control {
         let digests = [
             self.interest.digest(),
             self.services.digest(),
@@ -596,7 +616,7 @@ impl LocalTables {
         Control::Heartbeat {
             digests,
             sent_us,
-            id_clock: hub.channels.history.next_id(now.unix_ms, 1).hlc,
+            id_clock: broker.channels.history.next_id(now.unix_ms, 1).hlc,
         }
     }
 
@@ -614,14 +634,14 @@ impl LocalTables {
 }
 
 /// Acknowledges the heartbeat with the timestamp `sent_us`.
-fn send_heartbeat_ack(hub: &Hub, peer: &Arc<Peer>, sent_us: u64, turn: &mut TurnContext) {
-    let is_new = hub.counters.clients_total.get() == 0;
+fn send_heartbeat_ack(broker: &Broker, peer: &Arc<Peer>, sent_us: u64, turn: &mut TurnContext) {
+    let is_new = broker.counters.clients_total.get() == 0;
     send(peer, &Control::HeartbeatAck { sent_us, is_new }, turn);
 }
 
 /// Returns the local clients that have subscriptions, at most [`MAX_GAP_NOTICES`] of them.
-pub fn local_subscribers(hub: &Hub) -> impl Iterator<Item = Arc<Client>> {
-    let subscribed = hub
+pub fn local_subscribers(broker: &Broker) -> impl Iterator<Item = Arc<Client>> {
+    let subscribed = broker
         .clients
         .all()
         .into_iter()
@@ -631,7 +651,7 @@ pub fn local_subscribers(hub: &Hub) -> impl Iterator<Item = Arc<Client>> {
 
 /// Notifies `clients` that messages from `server` may be missing.
 pub fn notify_gap(
-    hub: &Hub,
+    broker: &Broker,
     server: &str,
     reason: &str,
     clients: impl IntoIterator<Item = Arc<Client>>,
@@ -639,7 +659,7 @@ pub fn notify_gap(
 ) {
     let notice = format!("messages from {server} may be missing: {reason}");
     for client in clients {
-        hub.send(&client, &Outgoing::Notice("gap", &notice), 0, turn);
+        broker.send(&client, &Outgoing::Notice("gap", &notice), 0, turn);
     }
 }
 
@@ -684,23 +704,23 @@ pub fn client_row(client: &Client) -> ClientRow {
 /// Skips messages whose idempotency key is already recorded. Such duplicates occur when a publisher
 /// retries on a different server.
 fn receive_batch(
-    hub: &Hub,
+    broker: &Broker,
     peer: &Arc<Peer>,
     batch: &frame::RemoteBatch<'_>,
     turn: &mut TurnContext,
 ) {
     if batch.keys.is_empty() {
-        deliver_range(hub, peer, batch, 0..batch.items.len(), turn);
+        deliver_range(broker, peer, batch, 0..batch.items.len(), turn);
         return;
     }
 
-    let mut dedup = hub.dedup.lock();
+    let mut dedup = broker.dedup.lock();
     let now = turn.now.instant;
     for segment in dedup.partition(batch.channel, &batch.keys, batch.items.len(), now) {
         if segment.receipt.is_some() {
             continue;
         }
-        let receivers = deliver_range(hub, peer, batch, segment.messages.clone(), turn);
+        let receivers = deliver_range(broker, peer, batch, segment.messages.clone(), turn);
         let first_seq = batch.first_seq + segment.messages.start as u64;
         let receipt = PublishReceipt {
             origin: Some(peer.origin.clone()),
@@ -721,7 +741,7 @@ fn receive_batch(
 
 /// Delivers a range of a batch and returns the number of receivers.
 fn deliver_range(
-    hub: &Hub,
+    broker: &Broker,
     peer: &Arc<Peer>,
     batch: &frame::RemoteBatch<'_>,
     range: Range<usize>,
@@ -730,7 +750,7 @@ fn deliver_range(
     let at = Timestamp::from_unix_ms(batch.at_ms);
     // Durable messages are numbered by the database, so their origin is the database rather than
     // the peer.
-    let origin = match hub.channels.tail.origin() {
+    let origin = match broker.channels.tail.origin() {
         Some(origin) if batch.first_id.position().is_some() => origin,
         _ => &peer.origin,
     };
@@ -750,8 +770,8 @@ fn deliver_range(
         ungrouped: batch.ungrouped,
         groups: &batch.groups,
     };
-    let delivered = hub.channels.deliver_from_peer(&messages, audience, turn);
-    if let Some(hook) = hub.publish_hook.get() {
+    let delivered = broker.channels.deliver_from_peer(&messages, audience, turn);
+    if let Some(hook) = broker.publish_hook.get() {
         hook.on_forwarded(&messages, audience, turn);
     }
     match delivered {
@@ -767,7 +787,7 @@ fn deliver_range(
 }
 
 fn publish_client_closed(
-    hub: &Hub,
+    broker: &Broker,
     server: &str,
     id: &str,
     row: &ClientRow,
@@ -791,5 +811,5 @@ fn publish_client_closed(
         messages_in: closed.map(|closed| closed.messages_in),
         messages_out: closed.map(|closed| closed.messages_out),
     };
-    hub.publish_sys_event_for(server, &event, turn);
+    broker.publish_sys_event_for(server, &event, turn);
 }

@@ -6,7 +6,7 @@
 
 use super::client_row;
 use crate::link::frame::RowUpdate;
-use hubbub_broker::{Client, Hub, Interest, is_server_local};
+use hubbub_broker::{Broker, Client, Interest, is_server_local};
 use hubbub_services::Services;
 use hubbub_shared::names::Pattern;
 use std::ops::Bound;
@@ -48,18 +48,20 @@ impl Default for Snapshot {
 
 impl Snapshot {
     /// Returns the next chunk, which may be empty, or `None` once the snapshot is complete.
-    pub fn next_chunk(&mut self, hub: &Hub, services: &Services) -> Option<Vec<RowUpdate>> {
+    pub fn next_chunk(&mut self, broker: &Broker, services: &Services) -> Option<Vec<RowUpdate>> {
         let mut rows = Vec::new();
         let next_stage = match &mut self.stage {
             Stage::Channels(last) => {
-                let chunk = hub.channels.list_from(Bound::Excluded(&**last), CHUNK_ROWS);
+                let chunk = broker
+                    .channels
+                    .list_from(Bound::Excluded(&**last), CHUNK_ROWS);
                 for channel in &chunk {
                     rows.extend(interest_row(&channel.name, channel.interest()));
                 }
                 match chunk.last() {
                     Some(channel) => Stage::Channels(channel.name.clone()),
                     None => {
-                        let mut patterns = hub.channels.matcher.patterns();
+                        let mut patterns = broker.channels.matcher.patterns();
                         if patterns.len() <= MAX_SORTED {
                             patterns.sort_unstable();
                         }
@@ -69,7 +71,7 @@ impl Snapshot {
             }
             Stage::Patterns(patterns) => {
                 for pattern in patterns.by_ref().take(CHUNK_ROWS) {
-                    let interest = hub.channels.interest(&pattern);
+                    let interest = broker.channels.interest(&pattern);
                     rows.extend(interest_row(pattern.as_str(), interest));
                 }
                 if patterns.len() > 0 {
@@ -85,7 +87,7 @@ impl Snapshot {
                         rows.push(RowUpdate::Service(name.to_string(), offer));
                     }
                 }
-                next_stage.unwrap_or_else(|| Stage::Clients(hub.clients.all().into_iter()))
+                next_stage.unwrap_or_else(|| Stage::Clients(broker.clients.all().into_iter()))
             }
             Stage::Clients(clients) => {
                 let chunk: Vec<_> = clients.by_ref().take(CHUNK_ROWS).collect();

@@ -16,7 +16,7 @@ use hubbub_app::{
     replay_latest,
 };
 use hubbub_broker::quota::QuotaPermit;
-use hubbub_broker::{Client, ClientSubscription, CloseReason, Format, Hub, TurnContext};
+use hubbub_broker::{Broker, Client, ClientSubscription, CloseReason, Format, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use hubbub_net::websocket::{self, WsDecoded};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
@@ -223,7 +223,7 @@ impl StreamRequest {
         }
         server.authorize_subscribe(client, &subscriptions)?;
         let is_poll = request.is_enabled(&["x-poll", "poll", "po"]);
-        let since = parse_since(request, is_poll, clock::unix_ms(), &server.hub)?;
+        let since = parse_since(request, is_poll, clock::unix_ms(), &server.broker)?;
         Ok(StreamRequest {
             kind,
             topics: topics.to_owned(),
@@ -380,7 +380,7 @@ fn parse_since(
     request: &HttpRequest<'_>,
     is_poll: bool,
     now_ms: i64,
-    hub: &Hub,
+    broker: &Broker,
 ) -> Result<NtfySince, HttpError> {
     let everything = NtfySince::Replay(ReplayStart::At(0));
     let text = request.parameter(&["x-since", "since", "si", "last-event-id"]);
@@ -400,7 +400,7 @@ fn parse_since(
         text => match (text.parse::<MessageId>(), duration::parse(text)) {
             // An id more than a minute in the future was not issued by this hub. It probably comes
             // from a server that the client used before, so replay everything.
-            (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => {
+            (Ok(id), _) if id.unix_ms() > broker.channels.history.clock_ms(now_ms) + 60_000 => {
                 everything
             }
             (Ok(id), _) => NtfySince::Replay(ReplayStart::AfterClientCursor(id.into())),
@@ -486,7 +486,7 @@ impl Protocol for NtfyStream {
         self.awaits_pong = self.request.kind.name == "ws";
         let id = self
             .server
-            .hub
+            .broker
             .channels
             .history
             .next_id(turn.now.unix_ms, 1);
@@ -512,7 +512,7 @@ impl Protocol for NtfyStream {
             reason
         };
         self.server
-            .hub
+            .broker
             .close(&self.client, CloseReason::Silent(reason), turn);
     }
 }

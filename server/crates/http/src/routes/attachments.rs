@@ -85,7 +85,7 @@ impl HttpSession {
             .files
             .as_ref()
             .ok_or_else(|| HttpError::new(40014, "attachments are disabled on this server"))?;
-        let max = MAX_ATTACHMENT_BYTES.max(shared.server.hub.limits.max_frame);
+        let max = MAX_ATTACHMENT_BYTES.max(shared.server.broker.limits.max_frame);
         let mut charged_bytes = body.known_length();
         body::check_length(charged_bytes, max)?;
         if charged_bytes > files.budget {

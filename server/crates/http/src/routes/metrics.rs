@@ -4,7 +4,7 @@
 use hubbub_app::paging::delivery::db::destinations;
 use hubbub_app::paging::{alerts, monitors};
 use hubbub_app::{Server, schedules};
-use hubbub_broker::{Hub, Traffic};
+use hubbub_broker::{Broker, Traffic};
 use hubbub_cluster::discovery::db::redundancy;
 use hubbub_net::logging::audit;
 use hubbub_net::rt;
@@ -64,7 +64,7 @@ impl Metrics {
         registry.register(
             "delivery_seconds",
             help,
-            server.hub.counters.delivery_latency.0.clone(),
+            server.broker.counters.delivery_latency.0.clone(),
         );
         registry.register(
             "logins",
@@ -77,7 +77,7 @@ impl Metrics {
             REJECTED_WEBHOOKS.clone(),
         );
         self.register_protocols(
-            server.hub.clone(),
+            server.broker.clone(),
             registry.sub_registry_with_prefix("protocol"),
         )
         .await;
@@ -92,12 +92,12 @@ impl Metrics {
         encoded
     }
 
-    async fn register_protocols(&self, hub: Arc<Hub>, registry: &mut Registry) {
+    async fn register_protocols(&self, broker: Arc<Broker>, registry: &mut Registry) {
         let count = move || {
             // Read the closed clients' totals first, so that no client is counted twice.
-            let mut traffic = hub.counters.closed_traffic.lock().clone();
+            let mut traffic = broker.counters.closed_traffic.lock().clone();
             let mut connected = BTreeMap::new();
-            for client in hub.clients.all() {
+            for client in broker.clients.all() {
                 let name = client.format().name;
                 traffic.entry(name).or_default().add(
                     client.messages_in.load(Ordering::Relaxed),
@@ -182,8 +182,8 @@ fn register_stats(stats: &StatsReply, registry: &mut Registry) {
 
 async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     let store = &server.store;
-    let counters = &server.hub.counters;
-    let in_flight = server.hub.groups.deliveries.leases().len();
+    let counters = &server.broker.counters;
+    let in_flight = server.broker.groups.deliveries.leases().len();
     registry.register(
         "store_commit_seconds",
         "Transaction duration",

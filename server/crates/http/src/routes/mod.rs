@@ -100,9 +100,9 @@ impl HttpSession {
 
         let mut response = result.unwrap_or_else(|error| {
             let server = &self.shared.server;
-            server.hub.counters.errors.add(1);
+            server.broker.counters.errors.add(1);
             if is_publish(&parts) {
-                server.hub.log_failure(&self.client, error.log_message());
+                server.broker.log_failure(&self.client, error.log_message());
             }
             // Only failures are throttled, so that nobody can block the pings of a shared address.
             if let Some(secret) = &secret
@@ -288,7 +288,7 @@ impl HttpSession {
             (_, Some(topics), _) => {
                 hubbub_app::check_channel_count(
                     topics.split(',').count(),
-                    server.hub.limits.max_subscriptions,
+                    server.broker.limits.max_subscriptions,
                 )?;
             }
             _ => {}
@@ -465,7 +465,7 @@ impl HttpSession {
             }
             ["version"] => gotify::version(),
             ["health"] => gotify::health(server),
-            [] | [_] => response::ok(TEXT, format!("{PLAIN_TEXT_INDEX}{}\n", server.hub.name)),
+            [] | [_] => response::ok(TEXT, format!("{PLAIN_TEXT_INDEX}{}\n", server.broker.name)),
             ["static", file @ ..] => web::respond(&file.join("/"), request, is_drill).await?,
             ["_matrix", "push", "v1", "notify"] => {
                 response::ok(JSON, "{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n")

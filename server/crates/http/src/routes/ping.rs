@@ -131,7 +131,7 @@ impl HttpSession {
             }
         };
 
-        let max_bytes = MAX_PING_BYTES.min(server.hub.limits.max_unescaped_text());
+        let max_bytes = MAX_PING_BYTES.min(server.broker.limits.max_unescaped_text());
         let (output, upload) = read_end(body, max_bytes).await;
         if !is_failure {
             upload.clone()?;

@@ -214,7 +214,7 @@ impl WebSocketTunnel {
             let message = r#"expected one JSON object per message, such as {"op":"help","id":1}"#;
             let error = ProtocolError::new(Code::BadJson, message);
             self.server
-                .hub
+                .broker
                 .send(&self.client, &Outgoing::Error(None, &error), 0, turn);
             return;
         }
@@ -285,7 +285,7 @@ impl Protocol for WebSocketTunnel {
         self.pending.shrink_to(2 * self.pending.len());
         if let Err(error) = self.charge_buffers() {
             self.server
-                .hub
+                .broker
                 .close(&self.client, CloseReason::Error(error), turn);
         }
         used
@@ -307,7 +307,7 @@ impl Protocol for WebSocketTunnel {
         self.inner.on_disconnect(reason, turn);
         if self.is_closing {
             self.server
-                .hub
+                .broker
                 .close(&self.client, CloseReason::Silent(CLOSED_BY_CLIENT), turn);
         }
     }

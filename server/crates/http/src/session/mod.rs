@@ -207,7 +207,7 @@ impl HttpSession {
         let output = work.await;
         drop(pending);
         // A draining server watches this counter to detect that pending work has finished.
-        self.shared.server.hub.counters.deferred_replies.add(1);
+        self.shared.server.broker.counters.deferred_replies.add(1);
         output
     }
 
@@ -324,7 +324,7 @@ impl HttpSession {
             server.log_out(&self.client, turn);
             // Ignore the error, because an address that is over quota may still log in.
             let _ = server.assign_tenant(&self.client, None, turn.now.instant);
-            server.hub.notify_client_updated(&self.client, turn);
+            server.broker.notify_client_updated(&self.client, turn);
             self.caller.refresh();
         }
         server.access.check_address(addr, turn.now.unix_ms)?;

@@ -85,7 +85,7 @@ impl FleetConnection {
     }
 
     fn idle_timeout(&self) -> Duration {
-        Duration::from_secs(self.fleet.server.hub.limits.idle_timeout_s)
+        Duration::from_secs(self.fleet.server.broker.limits.idle_timeout_s)
     }
 
     /// Closes the connection. If the client has not finished, the report lists it as aborted and
@@ -96,7 +96,7 @@ impl FleetConnection {
                 .handle_disconnect(&self.member, report_reason, turn);
             self.fleet
                 .server
-                .hub
+                .broker
                 .close(&self.member.client, close_reason, turn);
         }
     }
@@ -105,7 +105,7 @@ impl FleetConnection {
 impl Protocol for FleetConnection {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let unread = input.unread();
-        let max = self.fleet.server.hub.limits.max_line;
+        let max = self.fleet.server.broker.limits.max_line;
         let mut used = 0;
         self.has_pending_line = false;
         while !self.is_closed && !turn.should_yield() {
@@ -182,7 +182,7 @@ impl Protocol for FleetConnection {
     }
 
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
-        let reason = if self.fleet.server.hub.is_draining() {
+        let reason = if self.fleet.server.broker.is_draining() {
             "the server stopped"
         } else {
             reason

@@ -87,7 +87,7 @@ impl Fleet {
     /// Creates an empty fleet that archives its reports in `data_dir`.
     pub fn new(server: Arc<Server>, data_dir: PathBuf) -> Arc<Fleet> {
         let state = FleetState {
-            coordinator: Coordinator::new(&server.hub.name),
+            coordinator: Coordinator::new(&server.broker.name),
             members: HashMap::new(),
             pending_effects: VecDeque::new(),
             is_performing_effects: false,
@@ -229,7 +229,12 @@ impl Fleet {
         // Make the channel permanent so that its history retains recent reports.
         let server = &self.server;
         let mut created = None;
-        if !server.hub.channels.metadata.is_permanent(REPORTS_CHANNEL) {
+        if !server
+            .broker
+            .channels
+            .metadata
+            .is_permanent(REPORTS_CHANNEL)
+        {
             let update = ChannelUpdate {
                 topic: Some("the reports of test fleets".to_owned()),
                 ..Default::default()

@@ -81,7 +81,7 @@ impl Handshake {
         self.wire.is_v5 = version == MqttVersion::V5;
         let mut caller = Caller::new(client.clone());
         let max = (server.limits_for(&caller).max_frame + MAX_WILL_BYTES)
-            .min(server.hub.limits.max_packet);
+            .min(server.broker.limits.max_packet);
         let decoded = decode::decode(bytes, version, max)?;
         let Some((Packet::Connect(connect), length)) = decoded else {
             return Ok(0);
@@ -186,7 +186,7 @@ impl Handshake {
         let client = &self.client;
         let wire = self.wire;
         let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_TOPIC_ALIASES];
-        let max_packet = self.mqtt.server.hub.limits.max_packet;
+        let max_packet = self.mqtt.server.broker.limits.max_packet;
         properties.extend(u32_property(MAXIMUM_PACKET_SIZE, max_packet as u32));
         if connect.client_id.is_empty() {
             properties.extend(text_property(ASSIGNED_CLIENT_ID, &client.id.to_string()));
@@ -263,7 +263,7 @@ impl Protocol for Handshake {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        Some(self.started_at + Duration::from_secs(self.mqtt.server.hub.limits.idle_timeout_s))
+        Some(self.started_at + Duration::from_secs(self.mqtt.server.broker.limits.idle_timeout_s))
     }
 
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
@@ -275,6 +275,6 @@ impl Protocol for Handshake {
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         let reason = CloseReason::Silent("timed out waiting for CONNECT");
-        self.mqtt.server.hub.close(&self.client, reason, turn);
+        self.mqtt.server.broker.close(&self.client, reason, turn);
     }
 }

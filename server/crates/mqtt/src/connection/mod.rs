@@ -168,7 +168,7 @@ impl ActiveConnection {
                 return Ok(Pause::ForResponses);
             }
 
-            let max_packet = self.mqtt.server.hub.limits.max_packet;
+            let max_packet = self.mqtt.server.broker.limits.max_packet;
             let Some((packet, length)) = decode::decode(unread, self.version, max_packet)? else {
                 break;
             };

@@ -275,7 +275,7 @@ fn convert<'b>(
     turn: &TurnContext,
 ) -> Result<ItemBuf<'b>, ProtocolError> {
     let message = message::to_hub_message(incoming, Some(turn.now.unix_ms))?;
-    let limits = &server.hub.limits;
+    let limits = &server.broker.limits;
     check_size(message.payload.get(), message.headers.as_json(), limits)?;
     Ok(message)
 }

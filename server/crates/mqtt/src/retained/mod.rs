@@ -245,7 +245,7 @@ impl RetainedStore {
         if growth == 0 || message.payload.get().is_empty() {
             return Ok(());
         }
-        let capacity = quota::capacity(&self.server.hub.limits) / 100 * CAPACITY_PERCENT;
+        let capacity = quota::capacity(&self.server.broker.limits) / 100 * CAPACITY_PERCENT;
         let usage = &cache.usage;
         usage.check(owner, growth, capacity, "retained messages")
     }

@@ -86,7 +86,7 @@ impl RetainedScan {
 
             if should_send && message.expires_ms > turn.now.unix_ms {
                 turn.consume_budget(MESSAGE_COST + message.content.byte_len());
-                let history = &session.server.hub.channels.history;
+                let history = &session.server.broker.channels.history;
                 let id = history.next_id(turn.now.unix_ms, 1);
                 let attrs = MessageAttributes::of(&message.content);
                 let mut entry = QueueEntry::for_filter(id, &attrs, &self.filter, None);

@@ -83,7 +83,7 @@ impl PublishHook for Mqtt {
 
         // A group's last local member may have disconnected while the batch was in transit. In that
         // case, queue the batch for an offline member.
-        let channels = &self.server.hub.channels;
+        let channels = &self.server.broker.channels;
         let skip_group = |pattern: &Pattern, group: &str| {
             !audience.has_group(group) || channels.interest(pattern).groups.contains_key(group)
         };
@@ -132,7 +132,7 @@ impl CommitHook for Mqtt {
         for job in jobs {
             job.for_each_batch(&mut collect);
         }
-        commit(transaction, &writes, &self.server.hub.limits).map(drop)
+        commit(transaction, &writes, &self.server.broker.limits).map(drop)
     }
 }
 
@@ -216,7 +216,7 @@ impl Mqtt {
         include_ungrouped: bool,
         turn: &mut TurnContext,
     ) -> Vec<SessionTarget> {
-        let channels = &self.server.hub.channels;
+        let channels = &self.server.broker.channels;
         let has_member = |pattern: &Pattern, group: &str| channels.member_count(pattern, group) > 0;
         self.select_targets(channel, include_ungrouped, has_member, turn)
     }
@@ -341,7 +341,7 @@ impl Mqtt {
 
         let hold = hold();
         let buffered = self.buffer.bytes();
-        let capacity = quota::capacity(&self.server.hub.limits);
+        let capacity = quota::capacity(&self.server.broker.limits);
         turn.congested |= buffered > capacity / 16;
         if buffered > capacity / 2 || !memory::may_hold(buffered) {
             let message = "the database cannot keep up with persistent sessions";
@@ -386,7 +386,7 @@ impl Mqtt {
         targets: impl IntoIterator<Item = SessionTarget>,
         turn: &mut TurnContext,
     ) {
-        let channels = &self.server.hub.channels;
+        let channels = &self.server.broker.channels;
         for target in targets.into_iter().filter(|it| it.route.group.is_none()) {
             turn.consume_budget(MESSAGE_COST);
             let subscription = ClientSubscription {

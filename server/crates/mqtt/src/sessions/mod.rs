@@ -135,7 +135,7 @@ impl Mqtt {
         mqtt.retained.start().await?;
         mqtt.start_sync().await?;
         server.store.set_commit_hook(mqtt.clone());
-        let _ = server.hub.publish_hook.set(mqtt.clone());
+        let _ = server.broker.publish_hook.set(mqtt.clone());
         Ok(mqtt)
     }
 
@@ -172,20 +172,20 @@ impl Mqtt {
         turn: &mut TurnContext,
     ) {
         turn.consume_budget(MESSAGE_COST);
-        self.server.hub.counters.errors.add(1);
-        self.server.hub.log_failure(client, &error.to_string());
+        self.server.broker.counters.errors.add(1);
+        self.server.broker.log_failure(client, &error.to_string());
     }
 
     /// Closes a client's connection with `error`.
     pub(super) fn close(&self, client: &Arc<Client>, error: ProtocolError, turn: &mut TurnContext) {
-        let hub = &self.server.hub;
-        hub.close(client, CloseReason::Error(error), turn);
+        let broker = &self.server.broker;
+        broker.close(client, CloseReason::Error(error), turn);
     }
 
     /// Logs the loss of a message from or to a session, which may have no connection.
     fn log_loss(&self, client: &str, error: &ProtocolError, turn: &mut TurnContext) {
         turn.consume_budget(MESSAGE_COST);
-        self.server.hub.counters.errors.add(1);
+        self.server.broker.counters.errors.add(1);
         if let Some(suppressed) = self.log_limit.lock().try_acquire(turn.now.instant) {
             log::info!(client, reason:% = error, suppressed; "dropped an MQTT message");
         }
@@ -314,7 +314,7 @@ impl Mqtt {
     ) {
         // Close first, so that the client does not receive its own will.
         self.server
-            .hub
+            .broker
             .close(client, CloseReason::Silent(reason), turn);
         if let Some(session) = self.connected_session(key)
             && session.client.key == client.key
@@ -338,7 +338,7 @@ impl Mqtt {
         let store = &self.server.store;
         // Transactions complete in order, so an empty one waits for all earlier ones.
         let _ = store.transact_without_fsync(|_| Ok(())).await;
-        await_commits(store, &self.server.hub).await;
+        await_commits(store, &self.server.broker).await;
         if self.has_targets.load(Ordering::Acquire) {
             let _ = self.buffer.sync().await;
         }
@@ -350,7 +350,7 @@ impl Mqtt {
         owner: Tenant,
         bytes: usize,
     ) -> Result<(), ProtocolError> {
-        let capacity = quota::capacity(&self.server.hub.limits) / 2;
+        let capacity = quota::capacity(&self.server.broker.limits) / 2;
         let usage = &self.index.read().usage;
         usage.check(owner, bytes, capacity, "persistent sessions")
     }
@@ -390,7 +390,7 @@ impl Mqtt {
             principal: client.principal(),
             owner: client.tenant(),
             extra_bytes: extra_bytes(request),
-            connected_server: Some(self.server.hub.origin.clone()),
+            connected_server: Some(self.server.broker.origin.clone()),
             expiry_s: request.expiry_s,
         };
 

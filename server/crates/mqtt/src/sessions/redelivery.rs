@@ -55,7 +55,7 @@ impl Mqtt {
             return;
         }
         turn.consume_budget(entries.iter().map(QueueEntry::bytes).sum());
-        if self.buffer.bytes() > quota::capacity(&self.server.hub.limits) / 2 {
+        if self.buffer.bytes() > quota::capacity(&self.server.broker.limits) / 2 {
             return self.log_dropped(entries.len(), "the database cannot keep up");
         }
 
@@ -103,7 +103,7 @@ impl Mqtt {
                 let _ = consumer.nack(leases(), RETRY_DELAY).await;
                 continue;
             }
-            if writer.hub.is_draining() {
+            if writer.broker.is_draining() {
                 let _ = consumer.nack(leases(), Duration::ZERO).await;
                 return;
             }
@@ -219,12 +219,12 @@ impl Mqtt {
         group: &str,
         turn: &mut TurnContext,
     ) -> Option<RedeliveryOutcome> {
-        let hub = &self.server.hub;
+        let broker = &self.server.broker;
         let at = turn.timestamp;
-        let first_id = hub.channels.history.next_id(turn.now.unix_ms, 1);
+        let first_id = broker.channels.history.next_id(turn.now.unix_ms, 1);
         let batch = MessageBatch {
             channel,
-            origin: &hub.origin,
+            origin: &broker.origin,
             from: RELAY_SENDER,
             at: &at,
             // A redelivery is not part of any history, so it has no sequence number. Transient
@@ -235,7 +235,7 @@ impl Mqtt {
             idempotency_keys: &[],
             previous_position: Position::ZERO,
         };
-        match hub.channels.redeliver(&batch, group, turn) {
+        match broker.channels.redeliver(&batch, group, turn) {
             Ok(true) => Some(RedeliveryOutcome::Done),
             Ok(false) => {
                 let batch = AcceptedBatch {

@@ -107,7 +107,7 @@ impl Mqtt {
     /// Returns `true` if some of the `count` sessions that the index records as connected to a
     /// server may have no connection.
     fn has_orphans(&self, server_id: &Arc<str>, count: usize) -> bool {
-        if **server_id != *self.server.hub.origin {
+        if **server_id != *self.server.broker.origin {
             return !self.server.cluster.peers.is_linked(server_id);
         }
         // The transaction that attached a session may have committed, but been reported as failed.
@@ -255,8 +255,8 @@ impl SessionSync {
 
             let writes = Arc::new(Mutex::new(writes));
             let shared = writes.clone();
-            let hub = mqtt.server.hub.clone();
-            let work = move |sql: &mut dyn Transaction| commit(sql, &shared.lock(), &hub.limits);
+            let broker = mqtt.server.broker.clone();
+            let work = move |sql: &mut dyn Transaction| commit(sql, &shared.lock(), &broker.limits);
             let result = if needs_fsync {
                 store.transact(work).await
             } else {
@@ -397,7 +397,7 @@ impl SessionSync {
         let mqtt = self.mqtt.clone();
         let server = &mqtt.server;
         let since = self.cursor;
-        let origin = server.hub.origin.clone();
+        let origin = server.broker.origin.clone();
         let expiry = clock::now() + INDEX_LEASE;
         let is_shared = server.has_shared_database();
         let read = server.store.query(Tenant::default().id, move |sql| {
@@ -504,7 +504,10 @@ impl SessionSync {
         let mqtt = &self.mqtt;
         if let Some(proxy) = &session.proxy {
             for number in &removed {
-                mqtt.server.hub.channels.unsubscribe_number(proxy, *number);
+                mqtt.server
+                    .broker
+                    .channels
+                    .unsubscribe_number(proxy, *number);
             }
             mqtt.subscribe_proxy(proxy, new.iter().flat_map(|new| new.targets(session)), turn);
         }
@@ -525,7 +528,7 @@ impl SessionSync {
             && let Ok(name) = ClientName::parse(&stored.name)
         {
             let format = output_format(WireFormat::default());
-            let clients = &self.mqtt.server.hub.clients;
+            let clients = &self.mqtt.server.broker.clients;
             let proxy = clients.detached(name, format, turn.now);
             proxy.set_login(stored.login.clone());
             stored.proxy = Some(proxy);
@@ -557,7 +560,7 @@ impl SessionSync {
         if let Some(proxy) = old.as_ref().and_then(|old| old.proxy.as_ref())
             && let Some(closed) = proxy.mark_closed()
         {
-            let channels = &mqtt.server.hub.channels;
+            let channels = &mqtt.server.broker.channels;
             for subscription in &closed.subscriptions {
                 turn.consume_budget(MESSAGE_COST);
                 channels.remove_subscription(proxy, subscription);
@@ -592,7 +595,7 @@ impl SessionSync {
             Some(new) if new.fence.token > fence.token => self.evict(key, fence.token, turn),
             // A peer detached the session while this server was unreachable.
             Some(new) if new.fence == fence && new.connected_server.is_none() => {
-                let reattach = Mutation::Reattach(mqtt.server.hub.origin.clone());
+                let reattach = Mutation::Reattach(mqtt.server.broker.origin.clone());
                 mqtt.buffer
                     .push_change(key, fence, reattach, turn.now.instant);
             }

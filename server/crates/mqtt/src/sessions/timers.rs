@@ -37,7 +37,7 @@ impl Mqtt {
             let jobs = consumer.claim(CLAIM_LIMITS).await;
             // While draining, the connections to other servers may already be closed, so let
             // another server publish these wills.
-            if writer.hub.is_draining() {
+            if writer.broker.is_draining() {
                 let leases = jobs.iter().map(|job| job.lease).collect();
                 let _ = consumer.nack(leases, Duration::ZERO).await;
                 return;
@@ -131,7 +131,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use hubbub_app::mqtt::db::sessions::{AttachRequest, MqttIdentity, Mutation};
-    use hubbub_broker::Hub;
+    use hubbub_broker::Broker;
     use hubbub_net::rt;
     use hubbub_net::writer::SocketWriter;
     use hubbub_store::Sqlite;
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn clock_jump_pauses_session_expiry_but_not_wills() {
-        let hub = Arc::new(Hub::new(
+        let broker = Arc::new(Broker::new(
             "alpha",
             "alpha-1",
             Default::default(),
@@ -151,7 +151,7 @@ mod tests {
             Store::start(
                 Box::new(Sqlite::in_memory(1 << 24).unwrap()),
                 None,
-                &hub,
+                &broker,
                 Arc::default(),
                 None,
             )
@@ -159,7 +159,7 @@ mod tests {
         );
         rt::spawn(hubbub_store::run_store_callbacks(
             store.clone(),
-            SocketWriter::start(hub.clone()),
+            SocketWriter::start(broker.clone()),
         ));
         let identity = MqttIdentity {
             key: "app".into(),
@@ -197,7 +197,7 @@ mod tests {
                 ..resume
             };
             // A jump of the wall clock pauses expiry.
-            hub.may_expire(hubbub_broker::Now {
+            broker.may_expire(hubbub_broker::Now {
                 unix_ms: 0,
                 ..hubbub_broker::Now::read()
             });

@@ -3,7 +3,7 @@
 use super::{history, retention};
 use crate::threads::flush::history_limits;
 use crate::{BatchSize, Error, Record, Transaction};
-use hubbub_broker::{Hub, Timestamp};
+use hubbub_broker::{Broker, Timestamp};
 use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::event::Message;
@@ -24,12 +24,12 @@ pub fn import(
     transaction: &mut dyn Transaction,
     channels: &BTreeSet<String>,
     messages: &[Message],
-    hub: &Hub,
+    broker: &Broker,
 ) -> Result<u64, Error> {
-    let server = hub.channels.history.server();
+    let server = broker.channels.history.server();
     let limits = |channel: &str| {
-        let is_durable = hub.channels.retention(channel).is_some();
-        (!is_durable).then(|| history_limits(hub))
+        let is_durable = broker.channels.retention(channel).is_some();
+        (!is_durable).then(|| history_limits(broker))
     };
     for channel in channels {
         transaction.flush_channel(channel)?;
@@ -41,7 +41,7 @@ pub fn import(
         let Some((at_ms, hlc)) = timestamp_and_hlc(message) else {
             continue;
         };
-        if at_ms < hub.expired_before(&message.channel, hubbub_broker::Now::read()) {
+        if at_ms < broker.expired_before(&message.channel, hubbub_broker::Now::read()) {
             continue;
         }
         let text = json::parse_string(message.data.get());

@@ -87,7 +87,7 @@ impl DatabaseWriter {
             }
         }
 
-        let hub = self.hub.clone();
+        let broker = self.broker.clone();
         let shared = self.shared.clone();
         let in_doubt_count = self.in_doubt.len();
         ops.splice(..0, self.in_doubt.drain(..));
@@ -107,7 +107,7 @@ impl DatabaseWriter {
                 for op in &mut ops {
                     // No operation inherits the urgency of the previous one.
                     transaction.set_urgency(Urgency::Ordinary)?;
-                    op.write(transaction, &hub)?;
+                    op.write(transaction, &broker)?;
                 }
                 let hook = shared.commit_hook.get();
                 hook.map_or(Ok(()), |hook| hook.write(transaction, &ops))
@@ -179,7 +179,9 @@ impl DatabaseWriter {
         let mut callbacks = Vec::<Callback>::with_capacity(ops.len());
         for op in ops {
             let result = result(&*op);
-            callbacks.push(Box::new(move |hub, turn| op.finish(result, hub, turn)));
+            callbacks.push(Box::new(move |broker, turn| {
+                op.finish(result, broker, turn)
+            }));
         }
         let _ = self.callbacks.send_blocking(callbacks);
     }

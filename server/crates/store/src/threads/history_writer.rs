@@ -15,7 +15,7 @@ use crate::{
 use async_channel::Sender;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::EVERYONE;
-use hubbub_broker::{Hub, Now, SysEvent};
+use hubbub_broker::{Broker, Now, SysEvent};
 use hubbub_net::files::data_dir::Marker;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -82,7 +82,7 @@ pub(super) struct NextTick {
 /// indexes it, and deletes expired messages.
 pub(super) struct DatabaseWriter {
     pub database: Box<dyn Database>,
-    pub hub: Arc<Hub>,
+    pub broker: Arc<Broker>,
     pub shared: Arc<StoreShared>,
     pub callbacks: Sender<Vec<Callback>>,
     /// The data directory's marker file, which records that the hub has access control.
@@ -143,14 +143,14 @@ fn public_channels(access: Arc<AccessControl>) -> Option<ChannelPredicate> {
 impl DatabaseWriter {
     pub(super) fn new(
         database: Box<dyn Database>,
-        hub: &Arc<Hub>,
+        broker: &Arc<Broker>,
         shared: Arc<StoreShared>,
         marker: Option<Marker>,
         callbacks: Sender<Vec<Callback>>,
     ) -> DatabaseWriter {
         DatabaseWriter {
             database,
-            hub: hub.clone(),
+            broker: broker.clone(),
             shared,
             callbacks,
             marker,
@@ -179,14 +179,14 @@ impl DatabaseWriter {
         // Clean up first, because on a full disk flushing fails until space is freed.
         self.cleanup();
         self.yield_to_commits();
-        if self.next_flush <= clock::now() && !self.hub.channels.history.backlog().is_empty() {
+        if self.next_flush <= clock::now() && !self.broker.channels.history.backlog().is_empty() {
             self.flush_slice();
         }
         self.scrub();
         self.sync();
         self.yield_to_commits();
         if let Some(indexer) = &mut self.indexer {
-            indexer.tick(&mut *self.database, &self.shared, &self.hub);
+            indexer.tick(&mut *self.database, &self.shared, &self.broker);
         }
         if self.is_sweep_urgent() {
             self.next_cleanup = self.next_cleanup.min(self.next_sweep);
@@ -197,7 +197,7 @@ impl DatabaseWriter {
             .into_iter()
             .flatten()
             .fold(self.next_cleanup, Instant::min);
-        if self.hub.channels.history.request_notification() {
+        if self.broker.channels.history.request_notification() {
             NextTick {
                 at: next_maintenance.min(self.next_flush),
                 on_change: None,
@@ -214,7 +214,7 @@ impl DatabaseWriter {
     /// next flush.
     fn flush_slice(&mut self) {
         let started = clock::now();
-        if self.last_error.is_none() && self.flush_pacer.is_paused(started, &self.hub) {
+        if self.last_error.is_none() && self.flush_pacer.is_paused(started, &self.broker) {
             self.next_flush = self.flush_pacer.next_check();
             return;
         }
@@ -225,7 +225,7 @@ impl DatabaseWriter {
             .flush_newest()
             .and_then(|()| self.flush_until(deadline));
         self.flush_pacer
-            .pause(started + (self.yielded - yielded), &self.hub);
+            .pause(started + (self.yielded - yielded), &self.broker);
         let now = clock::now();
         let next_check = self.flush_pacer.next_check();
         self.next_flush = match result {
@@ -286,7 +286,7 @@ impl DatabaseWriter {
     /// Returns `true` if the history may have outgrown its disk budget by more than an eighth.
     fn is_sweep_urgent(&self) -> bool {
         self.unswept_bytes
-            .is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8)
+            .is_some_and(|bytes| bytes > self.broker.limits.history_disk_bytes / 8)
     }
 
     /// Deletes a batch of obsolete messages if a cleanup is due.
@@ -300,23 +300,23 @@ impl DatabaseWriter {
             && self.next_sweep <= started
             && (self.next_routine_sweep <= started || self.is_sweep_urgent());
         let sweep = is_sweep.then(|| Budget {
-            bytes: self.hub.limits.history_disk_bytes as u64,
-            channels: self.hub.limits.max_channels,
+            bytes: self.broker.limits.history_disk_bytes as u64,
+            channels: self.broker.limits.max_channels,
             is_public: self.shared.access.clone().and_then(public_channels),
         });
         let max_arrears = MAX_ARREARS_BATCHES * self.database.cleanup_batch(BatchSize::Large);
         let arrears = self.cleanup_arrears.unwrap_or(0).min(max_arrears);
         let limit = self.database.cleanup_batch(self.batch_size()) + arrears;
-        let has_more = self.database.clean(expiry(&self.hub), sweep, limit);
+        let has_more = self.database.clean(expiry(&self.broker), sweep, limit);
         self.cleanup_arrears = matches!(has_more, Ok(true)).then_some(0);
         let now = clock::now();
         if is_sweep {
             self.unswept_bytes = None;
             self.next_sweep = now + ((now - started) * SWEEP_PAUSE_FACTOR).min(CLEANUP_INTERVAL);
-            let seconds = self.hub.channels.count() / SWEPT_CHANNELS_PER_SECOND;
+            let seconds = self.broker.channels.count() / SWEPT_CHANNELS_PER_SECOND;
             self.next_routine_sweep = now + Duration::from_secs(seconds as u64);
         }
-        let pause = self.cleanup_pacer.pause(started, &self.hub);
+        let pause = self.cleanup_pacer.pause(started, &self.broker);
         self.next_cleanup = match has_more {
             Ok(true) => {
                 // The indexer starts with the oldest messages, which may be about to be deleted.
@@ -339,7 +339,7 @@ impl DatabaseWriter {
 
     /// Flushes everything at shutdown. On error, the remaining changes are lost.
     pub(super) fn flush_all(&mut self) -> Result<(), Error> {
-        while !self.hub.channels.history.backlog().is_empty() {
+        while !self.broker.channels.history.backlog().is_empty() {
             self.flush_until(self.background_time() + Duration::from_secs(60))?;
         }
         if let Err(error) = self.database.finish() {
@@ -374,7 +374,7 @@ impl DatabaseWriter {
             }
         };
 
-        let counters = &self.hub.counters;
+        let counters = &self.broker.counters;
         counters.commit_latency.observe(clock::since(started));
         counters.failed_commits.add(u64::from(result.is_err()));
         if durability == Durability::Sync || !intents.is_empty() {
@@ -413,26 +413,26 @@ impl DatabaseWriter {
             None => log::info!("the database has recovered"),
         }
 
-        let publish_event: Callback = Box::new(move |hub, turn| {
+        let publish_event: Callback = Box::new(move |broker, turn| {
             let event = SysEvent::ServerDisk {
-                name: &hub.name,
-                origin: &hub.origin,
+                name: &broker.name,
+                origin: &broker.origin,
                 problem: problem.as_deref(),
             };
-            hub.publish_sys_event(&event, turn);
+            broker.publish_sys_event(&event, turn);
         });
         let _ = self.callbacks.send_blocking(vec![publish_event]);
     }
 }
 
 /// Returns the current expiry cutoff.
-pub(super) fn expiry(hub: &Hub) -> Expiry {
+pub(super) fn expiry(broker: &Broker) -> Expiry {
     let now = Now::read();
-    if !hub.may_expire(now) {
+    if !broker.may_expire(now) {
         return Expiry::NEVER;
     }
     Expiry {
         now_ms: now.unix_ms,
-        max_age_ms: hub.limits.history_age_s as i64 * 1000,
+        max_age_ms: broker.limits.history_age_s as i64 * 1000,
     }
 }

@@ -8,7 +8,7 @@ use super::StoreShared;
 use super::pacer::Pacer;
 use crate::Database;
 use crate::messages::search;
-use hubbub_broker::Hub;
+use hubbub_broker::Broker;
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use std::sync::Arc;
@@ -53,7 +53,12 @@ impl Indexer {
     }
 
     /// Indexes a batch if that is due.
-    pub(super) fn tick(&mut self, database: &mut dyn Database, shared: &StoreShared, hub: &Hub) {
+    pub(super) fn tick(
+        &mut self,
+        database: &mut dyn Database,
+        shared: &StoreShared,
+        broker: &Broker,
+    ) {
         let started = clock::now();
         if let Some(until) = *shared.indexing_deferred_until.lock() {
             self.next_run = self.next_run.max(until);
@@ -63,7 +68,7 @@ impl Indexer {
         }
 
         let has_more = !shared.is_failing.load(Ordering::Relaxed) && self.index(database, shared);
-        let mut pause = self.pacer.pause(started, hub);
+        let mut pause = self.pacer.pause(started, broker);
         if !has_more {
             pause = pause.max(INDEX_INTERVAL);
         }
@@ -88,10 +93,10 @@ impl Indexer {
         mut self,
         mut database: Box<dyn Database>,
         shared: Arc<StoreShared>,
-        hub: Arc<Hub>,
+        broker: Arc<Broker>,
     ) {
         while !shared.queue.lock().is_closing {
-            self.tick(&mut *database, &shared, &hub);
+            self.tick(&mut *database, &shared, &broker);
             rt::sleep(self.next_run.saturating_duration_since(clock::now())).await;
         }
     }

@@ -31,7 +31,7 @@ use history_writer::{DatabaseWriter, NextTick};
 use hubbub_auth::AccessControl;
 use hubbub_broker::fair_queue::FairQueue;
 use hubbub_broker::quota::memory;
-use hubbub_broker::{AcceptedBatch, CommitStatus, Hub, RestoredChannel, TurnContext};
+use hubbub_broker::{AcceptedBatch, Broker, CommitStatus, RestoredChannel, TurnContext};
 use hubbub_net::files::data_dir::Marker;
 use hubbub_net::rt;
 use hubbub_shared::clock;
@@ -80,7 +80,7 @@ pub trait WriteOp: Send {
         None
     }
     /// Executes the write inside `transaction`.
-    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error>;
+    fn write(&mut self, transaction: &mut dyn Transaction, broker: &Broker) -> Result<(), Error>;
     /// Visits each batch of durable messages added by [`WriteOp::write`].
     fn for_each_batch(&self, _visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {}
     /// Returns an operation that determines whether this one was stored, for use after the database
@@ -93,7 +93,7 @@ pub trait WriteOp: Send {
     fn finish(
         self: Box<Self>,
         result: Result<(), ProtocolError>,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     );
 }
@@ -111,7 +111,7 @@ pub trait CommitHook: Send + Sync {
 }
 
 /// A closure that runs on the executor after a database operation completes.
-pub type Callback = Box<dyn FnOnce(&Hub, &mut TurnContext) + Send>;
+pub type Callback = Box<dyn FnOnce(&Broker, &mut TurnContext) + Send>;
 
 /// A closure that runs on the reader thread.
 type ReadOp = Box<dyn FnOnce(&mut dyn Reader) + Send>;
@@ -121,22 +121,22 @@ type ReadOp = Box<dyn FnOnce(&mut dyn Reader) + Send>;
 pub fn restore(
     database: &mut dyn Database,
     policy: &RetentionPolicy,
-    hub: &Hub,
+    broker: &Broker,
 ) -> Result<(), Error> {
     let mut reader = database.reader()?;
     let last_hlc = database.last_hlc();
     let server = database.server();
-    hub.channels.history.resume(server, last_hlc);
+    broker.channels.history.resume(server, last_hlc);
 
     let mut skipped = 0;
     let mut new_retention = Vec::new();
     let metadata_version = channels::cursor(&mut *reader)?.version;
-    hub.channels.set_metadata_version(metadata_version);
+    broker.channels.set_metadata_version(metadata_version);
     reader.for_each_channel(&mut |row| {
-        if let Some(retention) = policy.new_retention(&row, &hub.channels.history) {
+        if let Some(retention) = policy.new_retention(&row, &broker.channels.history) {
             new_retention.push((row.name.to_owned(), retention));
         }
-        let restored = hub.channels.restore(RestoredChannel {
+        let restored = broker.channels.restore(RestoredChannel {
             name: row.name,
             created_ms: row.created_ms,
             last_seq: row.last_seq,
@@ -155,9 +155,10 @@ pub fn restore(
     // Delivery of durable messages starts after the last stored one. New IDs must be greater than
     // its position.
     let position = history::last_position(&mut *reader)?;
-    hub.channels.history.observe(position.hlc());
-    let current_id = hub.channels.history.next_id(clock::unix_ms(), 1);
-    hub.channels
+    broker.channels.history.observe(position.hlc());
+    let current_id = broker.channels.history.next_id(clock::unix_ms(), 1);
+    broker
+        .channels
         .tail
         .start(database.origin(), position, current_id.hlc);
     if skipped > 0 {
@@ -172,7 +173,7 @@ pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<hubbub_net::writ
         let mut turn = writer.turn();
         for callback in callbacks {
             turn.yield_if_needed().await;
-            callback(&writer.hub, &mut turn);
+            callback(&writer.broker, &mut turn);
         }
         turn.finish().await;
     }
@@ -189,7 +190,7 @@ pub struct Store {
     /// Notifies this server and its peers of changes to the database.
     pub hints: Arc<Hints>,
     shared: Arc<StoreShared>,
-    hub: Arc<Hub>,
+    broker: Arc<Broker>,
     /// Wakes the reader thread, once per entry in [`StoreShared::reads`].
     read_signal: async_channel::Sender<()>,
     next_read_id: AtomicU64,
@@ -259,7 +260,7 @@ impl Store {
     pub fn start(
         database: Box<dyn Database>,
         marker: Option<Marker>,
-        hub: &Arc<Hub>,
+        broker: &Arc<Broker>,
         hints: Arc<Hints>,
         access: Option<Arc<AccessControl>>,
     ) -> Result<Store, Error> {
@@ -274,12 +275,12 @@ impl Store {
         let server = database.server();
         let fence = database.fence();
 
-        let mut writer = DatabaseWriter::new(database, hub, shared.clone(), marker, callbacks);
+        let mut writer = DatabaseWriter::new(database, broker, shared.clone(), marker, callbacks);
         if let Some(database) = writer.database.concurrent_writer()
             && let Some(indexer) = writer.indexer.take()
         {
             // Nothing is lost if the process exits during a batch, so the thread is not joined.
-            let run = indexer.run(database, shared.clone(), hub.clone());
+            let run = indexer.run(database, shared.clone(), broker.clone());
             drop(rt::spawn_thread("index", None, run).expect("failed to spawn a database thread"));
         }
         let writer = WriterThread {
@@ -289,13 +290,13 @@ impl Store {
         };
 
         let reader_shared = shared.clone();
-        let reader_hub = hub.clone();
+        let reader_broker = broker.clone();
         let run_reader = async move {
             while pending_reads.recv().await.is_ok() {
                 let Some((_, read)) = reader_shared.reads.lock().pop() else {
                     continue;
                 };
-                reader.set_expiry(history_writer::expiry(&reader_hub));
+                reader.set_expiry(history_writer::expiry(&reader_broker));
                 read(&mut *reader);
             }
             Ok(())
@@ -312,7 +313,7 @@ impl Store {
             fence,
             hints,
             shared,
-            hub: hub.clone(),
+            broker: broker.clone(),
             read_signal,
             next_read_id: AtomicU64::new(0),
             callbacks: callback_receiver,
@@ -341,9 +342,9 @@ impl Store {
         self.shared.wakeup.wake();
     }
 
-    /// Returns `true` if data may currently be expired by age. See [`Hub::may_expire`].
+    /// Returns `true` if data may currently be expired by age. See [`Broker::may_expire`].
     pub fn may_expire(&self) -> bool {
-        self.hub.may_expire(hubbub_broker::Now::read())
+        self.broker.may_expire(hubbub_broker::Now::read())
     }
 
     /// Returns the total size of the queued writes, in bytes.
@@ -488,7 +489,7 @@ impl WriterThread {
         context: &mut Context<'_>,
     ) -> Poll<(Vec<Box<dyn WriteOp>>, bool)> {
         self.writer.shared.wakeup.register(context.waker());
-        let history = &self.writer.hub.channels.history;
+        let history = &self.writer.broker.channels.history;
         if let Some(at) = next.on_change
             && history.poll_changed(context.waker())
         {

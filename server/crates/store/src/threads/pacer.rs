@@ -1,6 +1,6 @@
 //! Pauses between the runs of background work.
 
-use hubbub_broker::Hub;
+use hubbub_broker::Broker;
 use hubbub_shared::clock;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -34,17 +34,17 @@ impl Pacer {
     }
 
     /// Begins the pause after a run that has lasted from `started` until now, and returns its length.
-    pub(super) fn pause(&mut self, started: Instant, hub: &Hub) -> Duration {
+    pub(super) fn pause(&mut self, started: Instant, broker: &Broker) -> Duration {
         let now = clock::now();
         self.last_run = started..now;
-        self.sample(now, hub);
+        self.sample(now, broker);
         self.pause_end() - now
     }
 
     /// Returns `true` if the pause continues at `now`. It ends early once the load has dropped.
-    pub(super) fn is_paused(&mut self, now: Instant, hub: &Hub) -> bool {
+    pub(super) fn is_paused(&mut self, now: Instant, broker: &Broker) -> bool {
         if now < self.pause_end() {
-            self.sample(now, hub);
+            self.sample(now, broker);
         }
         now < self.pause_end()
     }
@@ -55,8 +55,8 @@ impl Pacer {
             .min(self.last_sample.0 + LOAD_CHECK_INTERVAL)
     }
 
-    fn sample(&mut self, now: Instant, hub: &Hub) {
-        let published = hub.counters.messages_in.get();
+    fn sample(&mut self, now: Instant, broker: &Broker) {
+        let published = broker.counters.messages_in.get();
         let (previous_time, previous_published) =
             std::mem::replace(&mut self.last_sample, (now, published));
         self.rate = published.saturating_sub(previous_published) as f64
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn pause_ends_early_when_the_load_drops() {
-        let hub = Hub::new(
+        let broker = Broker::new(
             "alpha",
             "alpha-1",
             Limits::default(),
@@ -89,15 +89,15 @@ mod tests {
             Vec::new(),
         );
         let mut pacer = Pacer::new(&[(1_000.0, 0.25), (f64::INFINITY, 99.0)]);
-        hub.counters.messages_in.add(1_000_000_000);
+        broker.counters.messages_in.add(1_000_000_000);
         let run = Duration::from_millis(20);
-        let pause = pacer.pause(clock::now() - run, &hub);
+        let pause = pacer.pause(clock::now() - run, &broker);
         assert!(pause >= 99 * run);
 
-        hub.counters.messages_in.add(1_000_000);
-        assert!(pacer.is_paused(pacer.next_check(), &hub));
+        broker.counters.messages_in.add(1_000_000);
+        assert!(pacer.is_paused(pacer.next_check(), &broker));
         let next_check = pacer.next_check();
         assert!(next_check < pacer.pause_end());
-        assert!(!pacer.is_paused(next_check, &hub));
+        assert!(!pacer.is_paused(next_check, &broker));
     }
 }

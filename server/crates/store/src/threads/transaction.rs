@@ -6,7 +6,7 @@ use crate::{Durability, Error, Reader, Transaction, WriteIntent};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use hubbub_broker::fair_queue::Flow;
-use hubbub_broker::{Hub, TurnContext};
+use hubbub_broker::{Broker, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -164,7 +164,7 @@ impl<T: Send + 'static> WriteOp for TransactionOp<T> {
         matches!(&self.output, Some(Ok(output)) if (self.writes_acl)(output))
     }
 
-    fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
+    fn write(&mut self, transaction: &mut dyn Transaction, _: &Broker) -> Result<(), Error> {
         if self.durability == Durability::Relaxed {
             self.output = Some(Ok((self.work)(transaction)?));
             return Ok(());
@@ -183,7 +183,7 @@ impl<T: Send + 'static> WriteOp for TransactionOp<T> {
         }
     }
 
-    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, _: &Hub, _: &mut TurnContext) {
+    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, _: &Broker, _: &mut TurnContext) {
         let TransactionOp { output, sender, .. } = *self;
         let _ = sender.send(result.and_then(|()| output.expect("committed work has an output")));
     }

@@ -45,7 +45,7 @@ struct AmendRequest {
 pub(crate) async fn edit(call: Arc<OwnedCall>) -> Result<Reply> {
     let payload =
         payload(&call.command(), "data").ok_or_else(|| call.command().missing_argument("data"))?;
-    check_size(payload, None, &call.server.hub.limits)?;
+    check_size(payload, None, &call.server.broker.limits)?;
     amend(call.clone(), Some(payload.to_buf())).await
 }
 
@@ -177,7 +177,7 @@ impl AmendRequest {
         let growth = new.payload.len().saturating_sub(old.payload.len());
         let is_edited = Headers::trusted(old.headers).get(EDITED).is_some();
         let allowance = if is_edited { 0 } else { MAX_CORRECTION_BYTES };
-        let max_bytes = self.call.server.hub.limits.history_bytes;
+        let max_bytes = self.call.server.broker.limits.history_bytes;
         if growth > allowance && !channels::has_room(sql, &self.channel, growth, max_bytes)? {
             let message = "the channel's history has no room for a longer text; send a new message";
             return Err(ProtocolError::new(Code::TooLarge, message).into());
@@ -267,7 +267,7 @@ impl AmendRequest {
         headers.set(EDITED, self.at.as_str());
         // The new header must not take the message beyond the limits that its readers enforce.
         Headers::parse_stored(headers.as_json().unwrap_or("{}"))?;
-        let limits = &self.call.server.hub.limits;
+        let limits = &self.call.server.broker.limits;
         check_size(payload.get(), headers.as_json(), limits)?;
         Ok(headers)
     }

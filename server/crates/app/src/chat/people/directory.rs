@@ -38,7 +38,7 @@ pub(crate) async fn people(call: Arc<OwnedCall>) -> Result<Reply> {
             && let Some(row) = describe(&call, &account)
         {
             let bytes = ROW_BYTES + row.display_name.as_deref().map_or(0, str::len);
-            people.push(row, bytes, &server.hub.limits, &mut turn);
+            people.push(row, bytes, &server.broker.limits, &mut turn);
         }
         last = account.name;
     }
@@ -110,7 +110,7 @@ fn describe(call: &OwnedCall, account: &Account) -> Option<PersonInfo> {
         return None;
     }
 
-    let local = server.hub.clients.find(name);
+    let local = server.broker.clients.find(name);
     let online = local.iter().any(|client| !client.is_idle_http())
         || !server.cluster.locate_client(name).is_empty();
     let own = access.personal_account(login);

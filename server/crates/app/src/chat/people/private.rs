@@ -160,7 +160,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
             && !request.is_configured(server);
 
     // By setting a retention, even the current one, an admin takes the channel over.
-    let retention = match server.hub.channels.retention(channel) {
+    let retention = match server.broker.channels.retention(channel) {
         Some(_) if !is_admin => None,
         Some(current) if !stored.has_user_retention => Some(current),
         _ => Some(TEAM_RETENTION),
@@ -390,13 +390,13 @@ impl PrivacyChange {
 
     /// Returns `true` if somebody other than the members subscribes to the channel's exact name.
     fn has_other_subscribers(&self, server: &Server) -> bool {
-        let hub = &server.hub;
+        let broker = &server.broker;
         let channel = self.channel.as_str();
-        let local = hub.channels.find(channel).map(SubscriberSet::Channel);
+        let local = broker.channels.find(channel).map(SubscriberSet::Channel);
         let local = local.map_or(Vec::new(), |set| set.clients(MAX_LIST_ROWS));
         let is_member = |name: &str| self.names.contains(&*fold_case(name));
         // The accounts of a peer's subscribers are unknown.
-        hub.channels.is_subscribed_on_peer(channel)
+        broker.channels.is_subscribed_on_peer(channel)
             || local
                 .iter()
                 .any(|client| !client.account().is_some_and(|name| is_member(&name)))
@@ -405,7 +405,7 @@ impl PrivacyChange {
     /// Returns `true` if the hub is set up to use the channel: it is a default channel, it has a
     /// consumer group, a route or a policy, or somebody else is expected to publish there.
     fn is_configured(&self, server: &Server) -> bool {
-        let groups = server.hub.groups.all();
+        let groups = server.broker.groups.all();
         let table = server.delivery.table();
         let sources = table.destinations().filter_map(|route| route.source());
         let policies = table.policies.iter().flat_map(|policy| &policy.channels);

@@ -30,19 +30,19 @@ pub async fn replay_latest(
     server.authorize_subscribe(client, &subscriptions)?;
     // Mark the current point in the history. The latest messages precede it, and the replay starts
     // after it.
-    let position = Some(server.hub.channels.tail.lock().position());
-    let start_id = server.hub.channels.history.next_id(clock::unix_ms(), 1);
+    let position = Some(server.broker.channels.tail.lock().position());
+    let start_id = server.broker.channels.history.next_id(clock::unix_ms(), 1);
     let names = Vec::from_iter(subscriptions.iter().map(|it| it.pattern.to_string()));
 
     // Together, the messages must fit into the client's outbox.
-    let max_bytes = server.hub.limits.max_queue / 2;
+    let max_bytes = server.broker.limits.max_queue / 2;
     let mut bytes = 0;
     let mut latest: Vec<Option<Message>> = Vec::new();
     for name in &names {
         let mut message = None;
         if bytes < max_bytes {
             let turn = &mut server.writer.turn();
-            let (mut page, _) = latest_cached(&server.hub, name, 1, ReadStart::Start, turn);
+            let (mut page, _) = latest_cached(&server.broker, name, 1, ReadStart::Start, turn);
             message = page.messages.pop();
         }
         bytes += message.as_ref().map_or(0, |it| it.data.get().len());

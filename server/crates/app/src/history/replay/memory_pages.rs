@@ -6,7 +6,7 @@
 use crate::history::cache_scan::{CacheScan, PAGE_MESSAGES};
 use crate::history::page::HistoryPage;
 use hubbub_broker::quota::memory;
-use hubbub_broker::{Hub, TurnContext};
+use hubbub_broker::{Broker, TurnContext};
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::Pattern;
 
@@ -38,7 +38,7 @@ impl MemoryPages {
         &mut self,
         patterns: &[Pattern],
         hlc: Hlc,
-        hub: &Hub,
+        broker: &Broker,
         turn: &mut TurnContext,
     ) -> Option<HistoryPage> {
         let is_advancing = self.last_page_start < hlc;
@@ -48,11 +48,11 @@ impl MemoryPages {
                 self.scan.take_if(|scan| !is_advancing || hlc >= scan.end());
             }
             let scan = self.scan.get_or_insert_with(|| {
-                CacheScan::new(patterns.to_vec(), hlc, MAX_CHANNELS, hub, turn)
+                CacheScan::new(patterns.to_vec(), hlc, MAX_CHANNELS, broker, turn)
             });
 
             self.is_scanning = true;
-            self.collected = scan.next_page(hlc, hub, turn)?;
+            self.collected = scan.next_page(hlc, broker, turn)?;
             self.is_scanning = false;
             self.collected
                 .truncate(usize::MAX, memory::fair_share() / 2);
@@ -95,8 +95,8 @@ mod tests {
     use hubbub_shared::encoding::Payload;
     use hubbub_shared::protocol::limits::Limits;
 
-    fn hub() -> Hub {
-        Hub::new(
+    fn broker() -> Broker {
+        Broker::new(
             "alpha",
             "alpha-1",
             Limits::default(),
@@ -106,12 +106,18 @@ mod tests {
     }
 
     /// Publishes `count` messages of `size` bytes to `channels` channels in turn. Returns their ids.
-    fn publish(hub: &Hub, now: Now, count: usize, channels: usize, size: usize) -> Vec<MessageId> {
+    fn publish(
+        broker: &Broker,
+        now: Now,
+        count: usize,
+        channels: usize,
+        size: usize,
+    ) -> Vec<MessageId> {
         let text = "x".repeat(size);
         let items = [Item::new(Payload::Text(&text))];
         let publisher = Publisher::named("ann", DeliveryScope::Cluster);
         let publish_one = |n| {
-            let manager = &hub.channels;
+            let manager = &broker.channels;
             let mut turn = TurnContext::new(now);
             let channel = manager.open(&format!("c.{}", n % channels), now).unwrap();
             let outcome = manager.publish(&channel, &publisher, &items, "alpha-1", &mut turn);
@@ -121,14 +127,14 @@ mod tests {
     }
 
     /// Returns the ids of all messages after `hlc`, and the work that reading them was charged.
-    fn replay(hub: &Hub, mut hlc: Hlc) -> (Vec<MessageId>, usize) {
+    fn replay(broker: &Broker, mut hlc: Hlc) -> (Vec<MessageId>, usize) {
         let patterns = [Pattern::parse("c.>").unwrap()];
         let mut pages = MemoryPages::default();
         let mut ids = Vec::new();
         let mut work = 0;
         loop {
             let mut turn = TurnContext::new(Now::read());
-            let page = pages.page_after(&patterns, hlc, hub, &mut turn);
+            let page = pages.page_after(&patterns, hlc, broker, &mut turn);
             work += turn.work();
             let Some(page) = page else { continue };
             ids.extend(page.messages.iter().filter_map(|message| message.id));
@@ -142,12 +148,12 @@ mod tests {
     #[test]
     fn replay_skips_silent_channels() {
         let work = |silent| {
-            let hub = hub();
+            let broker = broker();
             let mut now = Now::read();
-            publish(&hub, now, silent, silent, 1);
+            publish(&broker, now, silent, silent, 1);
             now.unix_ms += 60_000;
-            let published = publish(&hub, now, 10, 10, 1);
-            let (replayed, work) = replay(&hub, published[0].hlc - 1);
+            let published = publish(&broker, now, 10, 10, 1);
+            let (replayed, work) = replay(&broker, published[0].hlc - 1);
             assert_eq!(replayed, published);
             work
         };
@@ -156,23 +162,23 @@ mod tests {
 
     #[test]
     fn message_published_during_a_scan_overtakes_no_other() {
-        let hub = hub();
+        let broker = broker();
         let patterns = [Pattern::parse("c.>").unwrap()];
-        let mut published = publish(&hub, Now::read(), 1, 1, 1);
+        let mut published = publish(&broker, Now::read(), 1, 1, 1);
         let mut pages = MemoryPages::default();
         let mut turn = TurnContext::new(Now::read());
         turn.consume_budget(usize::MAX);
         assert!(
             pages
-                .page_after(&patterns, Hlc::ZERO, &hub, &mut turn)
+                .page_after(&patterns, Hlc::ZERO, &broker, &mut turn)
                 .is_none()
         );
 
         // The second of these goes to a new channel, and the third to the old one.
-        published.extend(publish(&hub, Now::read(), 3, 2, 1));
+        published.extend(publish(&broker, Now::read(), 3, 2, 1));
         let mut turn = TurnContext::new(Now::read());
         let page = pages
-            .page_after(&patterns, Hlc::ZERO, &hub, &mut turn)
+            .page_after(&patterns, Hlc::ZERO, &broker, &mut turn)
             .unwrap();
         let ids: Vec<_> = page.messages.iter().filter_map(|m| m.id).collect();
         assert!(!ids.is_empty() && published.starts_with(&ids), "{ids:?}");
@@ -180,12 +186,12 @@ mod tests {
 
     #[test]
     fn later_pages_read_only_their_own_channels() {
-        let hub = hub();
+        let broker = broker();
         let count = 40_000;
         let size = 500;
-        let published = publish(&hub, Now::read(), count, count / 2, size);
+        let published = publish(&broker, Now::read(), count, count / 2, size);
 
-        let (replayed, work) = replay(&hub, Hlc::ZERO);
+        let (replayed, work) = replay(&broker, Hlc::ZERO);
         assert_eq!(replayed, published);
         // Converting a message is charged its size. Reading every channel for every page would more
         // than double the total.

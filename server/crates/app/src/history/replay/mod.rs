@@ -25,7 +25,7 @@ use crate::channels::subscribe_reply;
 use crate::context::{OwnedCall, Result, Server};
 use hubbub_broker::quota::memory;
 use hubbub_broker::{
-    Client, ClientSubscription, Handler, HandlerAction, Hub, Timestamp, TurnContext,
+    Broker, Client, ClientSubscription, Handler, HandlerAction, Timestamp, TurnContext,
 };
 use hubbub_net::rt;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
@@ -134,7 +134,7 @@ async fn catch_up(
     }
 
     let OwnedCall { server, client, .. } = call;
-    let channels = &server.hub.channels;
+    let channels = &server.broker.channels;
     let mut replaced = Vec::new();
     for subscription in &subscriptions {
         if let Some(mut old) = client.replaced_by(subscription) {
@@ -158,7 +158,7 @@ async fn catch_up(
 /// A subscription that is catching up.
 struct Replay<'a> {
     call: &'a OwnedCall,
-    hub: &'a Hub,
+    broker: &'a Broker,
     client: &'a Arc<Client>,
     subscriptions: &'a [ClientSubscription],
     start: ReplayStart,
@@ -202,10 +202,10 @@ impl<'a> Replay<'a> {
         start: ReplayStart,
     ) -> Self {
         let server = &call.server;
-        let hub = &server.hub;
+        let broker = &server.broker;
         let Cursor { id, position } = start.cursor();
         let client_cursor = start.client_cursor();
-        let is_peer_id = id.position().is_none() && id.server != hub.channels.history.server();
+        let is_peer_id = id.position().is_none() && id.server != broker.channels.history.server();
         let may_be_from_peer =
             client_cursor.is_some() && (is_peer_id || server.cluster.peers.has_links());
         let allows_for_skew = may_be_from_peer
@@ -217,7 +217,7 @@ impl<'a> Replay<'a> {
             Some(position) => position,
             None if client_cursor.is_some() && id.position().is_none() => {
                 let estimate = Position::from_hlc(rewind(id).hlc);
-                match hub.channels.tail.lock().position_at(id.hlc) {
+                match broker.channels.tail.lock().position_at(id.hlc) {
                     Some(recorded) if may_be_from_peer => recorded.min(estimate),
                     recorded => recorded.unwrap_or(estimate),
                 }
@@ -226,7 +226,7 @@ impl<'a> Replay<'a> {
         };
         Replay {
             call,
-            hub,
+            broker,
             client: &call.client,
             subscriptions,
             start,
@@ -254,7 +254,7 @@ impl<'a> Replay<'a> {
             // without `until` is the last one and ends the current phase.
             let is_behind = Some(self.live_position) < self.database_position;
             if is_behind && !self.database_skipped {
-                self.hub.channels.tail.request_catch_up();
+                self.broker.channels.tail.request_catch_up();
             } else if until.is_none() && self.end_phase(mode)? {
                 return Ok(());
             }
@@ -299,9 +299,9 @@ impl<'a> Replay<'a> {
         let mut attempts = 0;
         loop {
             self.wait_for_outbox().await?;
-            let hlc = resume_hlc(self.page_start, self.hub);
+            let hlc = resume_hlc(self.page_start, self.broker);
             let cached = self.read_cache(&patterns, hlc).await;
-            self.live_position = self.hub.channels.tail.lock().position();
+            self.live_position = self.broker.channels.tail.lock().position();
             let stored = (!self.database_skipped).then(|| ForwardRead {
                 patterns: patterns.clone(),
                 hlc,
@@ -332,7 +332,7 @@ impl<'a> Replay<'a> {
         let mut turn = self.call.server.writer.command_turn();
         loop {
             let pages = &mut self.memory_pages;
-            if let Some(page) = pages.page_after(patterns, hlc, self.hub, &mut turn) {
+            if let Some(page) = pages.page_after(patterns, hlc, self.broker, &mut turn) {
                 return page;
             }
             turn.yield_if_needed().await;
@@ -390,7 +390,7 @@ impl<'a> Replay<'a> {
     /// Returns `true` if a channel is private, and no subscription has its exact name.
     fn is_hidden(&self, channel: &str) -> bool {
         let is_exact = |subscription: &ClientSubscription| subscription.pattern.as_str() == channel;
-        self.hub.channels.matcher.is_private(channel) && !self.subscriptions.iter().any(is_exact)
+        self.broker.channels.matcher.is_private(channel) && !self.subscriptions.iter().any(is_exact)
     }
 
     /// Continues without the database.
@@ -452,7 +452,7 @@ impl<'a> Replay<'a> {
             subscription.handler = Some(buffer.clone());
         }
         server.subscribe(client, &buffered, turn)?;
-        server.cluster.peers.replicate_changes(&server.hub, turn);
+        server.cluster.peers.replicate_changes(&server.broker, turn);
         self.buffer = Some(buffer);
         self.gap_cursor = None;
         self.page_start = rewind(self.page_start).max(self.rewind_limit);
@@ -462,10 +462,10 @@ impl<'a> Replay<'a> {
     /// Flushes the buffer and switches to live delivery. Returns `false` if the buffer overflowed,
     /// in which case more pages must be read.
     fn switch_to_live(&mut self, buffer: &ReplayBuffer, turn: &mut TurnContext) -> bool {
-        let Replay { hub, client, .. } = *self;
+        let Replay { broker, client, .. } = *self;
         // Holding this lock pauses the delivery of durable messages, so that all patterns switch at
         // the same position.
-        let mut tail = hub.channels.tail.lock();
+        let mut tail = broker.channels.tail.lock();
         if !buffer.begin_flush() {
             self.page_start = rewind(self.page_start).max(self.rewind_limit);
             return false;
@@ -480,7 +480,8 @@ impl<'a> Replay<'a> {
                     self.send(&message, turn);
                 }
             };
-            hub.channels
+            broker
+                .channels
                 .remove_handler(client, &subscription.pattern, flush);
         }
         self.report_missing(turn);
@@ -492,7 +493,7 @@ impl<'a> Replay<'a> {
         if !self.missing.is_empty() {
             let missing = Vec::from_iter(self.missing.clone()).join(", ");
             let notice = format!("no response from {missing}; earlier messages may be missing");
-            self.hub
+            self.broker
                 .send(self.client, &Outgoing::Notice("gap", &notice), 0, turn);
         }
     }
@@ -634,6 +635,6 @@ pub(crate) fn queue_replayed(
     if turn.write(&call.client, 1, |out| {
         (format.encode_message)(&message, number, out)
     }) {
-        call.server.hub.counters.messages_out.add(1);
+        call.server.broker.counters.messages_out.add(1);
     }
 }

@@ -256,9 +256,9 @@ impl<'a> Notice<'a> {
             let Some(queue) = mailboxes::open(sql, &name, account.serial)? else {
                 continue;
             };
-            let hub = Tenant::default().id;
-            if mailboxes::usage(sql, queue, hub)?.conversation_messages < MAX_UNREAD_REPORTS {
-                mailboxes::push(sql, queue, hub, Some(key), &stored)?;
+            let sender = Tenant::default().id;
+            if mailboxes::usage(sql, queue, sender)?.conversation_messages < MAX_UNREAD_REPORTS {
+                mailboxes::push(sql, queue, sender, Some(key), &stored)?;
                 wakeups.hints.insert(Hint::Mailbox(name.to_string()));
             }
 

@@ -29,7 +29,7 @@ use db::destinations;
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, changes_channel};
 use hubbub_broker::quota::Tenant;
-use hubbub_broker::{Channel, Hub, Item};
+use hubbub_broker::{Broker, Channel, Item};
 use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::Follower;
 use hubbub_net::supervisor;
@@ -54,7 +54,7 @@ type Pipe<T> = (async_channel::Sender<T>, async_channel::Receiver<T>);
 /// A server's cache of the destinations, and its means of sending.
 pub struct DeliveryService {
     pub access: Arc<AccessControl>,
-    hub: Arc<Hub>,
+    broker: Arc<Broker>,
     cluster: Arc<ClusterView>,
     table: RwLock<Arc<DeliveryTable>>,
     /// Changes whenever `table` is replaced. It is 0 until the hub has had a destination.
@@ -108,7 +108,7 @@ impl DeliveryService {
         settings: SenderConfig,
     ) -> DeliveryService {
         DeliveryService {
-            hub: writer.hub.clone(),
+            broker: writer.broker.clone(),
             cluster: cluster.clone(),
             store,
             follower: Follower::new("destinations", cluster, writer),
@@ -240,7 +240,7 @@ impl DeliveryService {
     /// their read markers up to date.
     fn is_present(&self, person: &str) -> bool {
         let account = self.access.cache().account(person).map(Account::id);
-        account.is_some_and(|id| self.hub.channels.is_subscribed(&changes_channel(&id)))
+        account.is_some_and(|id| self.broker.channels.is_subscribed(&changes_channel(&id)))
     }
 
     fn mentions_anyone(&self, channel: &str, items: &[Item<'_>]) -> bool {

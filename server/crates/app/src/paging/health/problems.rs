@@ -393,7 +393,7 @@ impl Inspection<'_> {
             _ => return None,
         };
 
-        let name = &self.server.hub.name;
+        let name = &self.server.broker.name;
         let key = format!("certificate@{name}");
         let title = format!("The TLS certificate of the server {name} {state}");
         let text = format!(
@@ -417,7 +417,7 @@ impl Inspection<'_> {
             return acl::is_being_rejected(sql, &alert.headers().get(SECRET).unwrap_or_default());
         }
         match alert.key.split_once('@') {
-            Some((_, name)) if name != self.server.hub.name => {
+            Some((_, name)) if name != self.server.broker.name => {
                 Ok(peers::list(sql)?.iter().any(|peer| peer.name == name))
             }
             _ => Ok(false),

@@ -45,7 +45,7 @@ impl Server {
             Err("this is a drill, so nothing is sent")
         } else if !self.has_shared_database() {
             Err("the servers share no database")
-        } else if self.hub.is_draining() {
+        } else if self.broker.is_draining() {
             Err("the server is stopping")
         } else {
             *self.paging.health.lock()
@@ -75,7 +75,7 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
     rt::spawn(providers::watch(server.clone()));
     let mut detector = OutageDetector::new(server.clone());
     let mut applied = None;
-    while !server.hub.is_draining() {
+    while !server.broker.is_draining() {
         let current = Some(configuration_version(&server));
         let is_suspicious = detector.is_suspicious();
         let mut check = pin!(async {
@@ -110,7 +110,7 @@ fn configuration_version(server: &Server) -> impl Copy + Eq + use<> {
 /// configuration, because it may have left them without a recipient, or given them one.
 async fn follow_configuration(server: Arc<Server>) {
     let mut applied = None;
-    while !server.hub.is_draining() {
+    while !server.broker.is_draining() {
         let current = Some(configuration_version(&server));
         let mut pause = INTERVAL;
         if current != applied
@@ -193,15 +193,15 @@ async fn check(
 
 /// Checks that the server has room for another sender and its alert.
 fn check_capacity(server: &Server) -> PagingHealth {
-    let hub = &server.hub;
+    let broker = &server.broker;
     if memory::is_exhausted() {
         Err("the server has no memory left for new alerts")
-    } else if hub.channels.is_full()
-        || hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS
+    } else if broker.channels.is_full()
+        || broker.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS
     {
         Err("the server has no room for the channel of a new alert")
-    } else if server.writer.sockets.count() >= hub.limits.max_clients as u64
-        && hub.provisional.bytes() == 0
+    } else if server.writer.sockets.count() >= broker.limits.max_clients as u64
+        && broker.provisional.bytes() == 0
     {
         Err("the server has no room for another sender's connection")
     } else {
@@ -217,7 +217,7 @@ fn check_capacity(server: &Server) -> PagingHealth {
 async fn probe(server: &Server, is_suspicious: bool) -> Result<Option<DiskSpace>> {
     let store = &server.store;
     let must_write = is_suspicious || !store.is_writable();
-    let own_name = server.hub.name.clone();
+    let own_name = server.broker.name.clone();
     let watched = store.clone();
     let work = move |sql: &mut dyn Transaction| {
         sql.set_urgency(Urgency::Critical)?;
@@ -314,7 +314,7 @@ impl OutageDetector {
         } else {
             "does not work"
         };
-        let name = &self.server.hub.name;
+        let name = &self.server.broker.name;
         let mut text = format!("The database of the server {name} {state}");
         let (title, priority) = if self.is_down {
             text += ", so new alerts are rejected and open ones page nobody. You get this message \

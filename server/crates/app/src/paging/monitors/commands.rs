@@ -299,7 +299,7 @@ fn write(
         }
         let channel = &requested.channel;
         let is_team = server.effects.is_team_channel(channel);
-        make_durable(sql, &server.hub, channel, tenant, is_team)?;
+        make_durable(sql, &server.broker, channel, tenant, is_team)?;
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
         let monitor = Monitor {
             created_ms: now_ms,

@@ -380,7 +380,7 @@ fn affected_accounts(
     let mut affected = Vec::new();
     for principal in principals {
         let name = match principal.account() {
-            Some(id) if server.hub.channels.is_subscribed(&changes_channel(id)) => {
+            Some(id) if server.broker.channels.is_subscribed(&changes_channel(id)) => {
                 fold_case(&id.name)
             }
             _ => continue,

@@ -98,22 +98,25 @@ impl GroupDispatcher {
     /// Runs until `stop` is closed. Then commits the remaining completions, but gives up if a
     /// commit fails.
     pub(super) async fn run(mut self, stop: async_channel::Receiver<()>) {
-        let hub = self.server.hub.clone();
+        let broker = self.server.broker.clone();
         loop {
-            let activity = hub.groups.listen();
-            for group in hub.groups.take_groups_with_new_jobs() {
+            let activity = broker.groups.listen();
+            for group in broker.groups.take_groups_with_new_jobs() {
                 self.server.store.hints.broadcast(Hint::Queue(group));
             }
             let hints = self.hints.next().now_or_never().unwrap_or_default();
             self.mark_due(hints);
 
             let now = clock::now();
-            let next_ack_deadline = hub.groups.deliveries.expire(&mut self.server.writer.turn());
-            for group in hub.groups.take_groups_with_new_members() {
+            let next_ack_deadline = broker
+                .groups
+                .deliveries
+                .expire(&mut self.server.writer.turn());
+            for group in broker.groups.take_groups_with_new_members() {
                 self.due.insert(group, now);
             }
             let renewals = self.take_due_renewals(next_ack_deadline.is_some(), now);
-            let completions = hub.groups.deliveries.take_completions(MAX_COMPLETIONS);
+            let completions = broker.groups.deliveries.take_completions(MAX_COMPLETIONS);
             let mut round = RoundWrites {
                 completions: self.job_updates(&completions),
                 renewals,
@@ -172,7 +175,7 @@ impl GroupDispatcher {
             return Vec::new();
         }
         self.renew_at = Some(now + RENEWAL_INTERVAL);
-        let leases = self.server.hub.groups.deliveries.leases().into_iter();
+        let leases = self.server.broker.groups.deliveries.leases().into_iter();
         leases.map(|(job, fence)| Lease { job, fence }).collect()
     }
 
@@ -208,8 +211,8 @@ impl GroupDispatcher {
         round: &mut RoundWrites,
         now: Instant,
     ) -> (Vec<Arc<ConsumerGroup>>, Option<Instant>) {
-        let hub = &self.server.hub;
-        if hub.is_draining() {
+        let broker = &self.server.broker;
+        if broker.is_draining() {
             return (Vec::new(), None);
         }
         if std::mem::take(&mut self.has_failed) && !round.completions.is_empty() {
@@ -219,14 +222,18 @@ impl GroupDispatcher {
         let mut ready = Vec::new();
         let mut wakeups = Vec::new();
         self.due.retain(|id, at| {
-            let Some(group) = hub.groups.get(*id).filter(|group| group.member_count() > 0) else {
+            let Some(group) = broker
+                .groups
+                .get(*id)
+                .filter(|group| group.member_count() > 0)
+            else {
                 return false;
             };
             if *at > now {
                 wakeups.push(*at);
                 return true;
             }
-            let capacity = hub.groups.deliveries.capacity(&group);
+            let capacity = broker.groups.deliveries.capacity(&group);
             if capacity.jobs > 0 {
                 ready.push((*at, capacity.jobs, group));
             } else if capacity.is_backpressured {
@@ -241,7 +248,7 @@ impl GroupDispatcher {
         for (_, jobs, group) in ready {
             let limits = ClaimLimits {
                 max_jobs: MAX_JOBS_PER_GROUP.min(jobs),
-                max_bytes: MAX_BYTES_PER_GROUP.min(hub.limits.max_queue / 2),
+                max_bytes: MAX_BYTES_PER_GROUP.min(broker.limits.max_queue / 2),
                 lease_duration: LEASE_DURATION,
             };
             round.claims.push((group.id, limits));
@@ -258,7 +265,7 @@ impl GroupDispatcher {
         mut completions: Vec<FinishedJob>,
         groups: Vec<Arc<ConsumerGroup>>,
     ) {
-        let Server { hub, writer, .. } = &*self.server;
+        let Server { broker, writer, .. } = &*self.server;
         let store = &self.server.store;
         let commit = store.transact_without_fsync(move |sql| round.write(sql));
         let result = commit.await;
@@ -273,7 +280,7 @@ impl GroupDispatcher {
             }
         }
         let Ok(round) = result else {
-            hub.groups.deliveries.restore_completions(completions);
+            broker.groups.deliveries.restore_completions(completions);
             return turn.finish().await;
         };
 
@@ -324,7 +331,7 @@ impl GroupDispatcher {
             fence,
             attempt: job.attempts,
         };
-        let deliveries = &self.server.hub.groups.deliveries;
+        let deliveries = &self.server.broker.groups.deliveries;
         let (Ok((envelope, message)), Some(channel)) =
             (envelope::decode::<Envelope>(job), &job.channel)
         else {

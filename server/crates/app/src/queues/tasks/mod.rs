@@ -90,7 +90,7 @@ impl GroupTasks {
         let others = server.cluster.all_targets();
         if others.peers.is_empty()
             && others.missing.is_empty()
-            && !server.hub.groups.all().is_empty()
+            && !server.broker.groups.all().is_empty()
         {
             // There are no peers, so any leases (time-limited claims on jobs) probably belong to a
             // crashed server. Shorten them to free those jobs sooner. If that server is in fact
@@ -106,7 +106,7 @@ impl GroupTasks {
     pub(crate) async fn stop(&mut self) {
         self.stop.close();
         let _ = (&mut self.stopped).await;
-        if self.server.hub.groups.all().is_empty() {
+        if self.server.broker.groups.all().is_empty() {
             return;
         }
 
@@ -130,12 +130,13 @@ async fn reload(server: &Server) -> Result<()> {
     });
     let (version, snapshot) = read.await?;
 
-    let hub = &server.hub;
+    let broker = &server.broker;
     let mut turn = server.writer.turn();
-    let previous = hub.groups.all();
+    let previous = broker.groups.all();
     let owners: Vec<_> = previous.iter().map(|group| group.owner()).collect();
-    hub.groups
-        .reload(version, snapshot, read_at, &hub.channels, &mut turn);
+    broker
+        .groups
+        .reload(version, snapshot, read_at, &broker.channels, &mut turn);
     for (group, owner) in previous.iter().zip(owners) {
         if group.owner() == owner {
             continue;
@@ -154,7 +155,7 @@ async fn reload(server: &Server) -> Result<()> {
 async fn poll_database(server: Arc<Server>, wake_maintenance: async_channel::Sender<()>) {
     let store = &server.store;
     let hints = &store.hints;
-    let cache = &server.hub.groups;
+    let cache = &server.broker.groups;
     let mut poller = Poller::new(&server.store, Hint::Groups);
     let mut use_stored_at = HashMap::<GroupId, Instant>::new();
     loop {
@@ -212,7 +213,7 @@ async fn maintain_once(server: &Server) -> Result<bool> {
     let store = &server.store;
     let private = &server.access.private;
     let tenant = Tenant::default().id;
-    let now_hlc = Hlc::at(server.hub.channels.history.clock_ms(clock::unix_ms()));
+    let now_hlc = Hlc::at(server.broker.channels.history.clock_ms(clock::unix_ms()));
     let read = store.query(tenant, move |sql| db::backfills(sql, now_hlc));
     let backfills = read.await?;
     let has_backfills = !backfills.is_empty();
@@ -267,7 +268,7 @@ async fn publish_dead_letters(server: &Server, consumer: &Consumer, jobs: Vec<Jo
 async fn expire_unused_groups(server: Arc<Server>) {
     loop {
         rt::sleep(EXPIRY_INTERVAL).await;
-        if !server.store.may_expire() || server.hub.groups.all().is_empty() {
+        if !server.store.may_expire() || server.broker.groups.all().is_empty() {
             continue;
         }
 

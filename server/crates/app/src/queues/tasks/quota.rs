@@ -29,13 +29,13 @@ const EVICTION_BATCH: usize = 256;
 pub(super) async fn enforce_quota(server: Arc<Server>) {
     loop {
         rt::sleep(POLL_INTERVAL).await;
-        let cached_groups = server.hub.groups.all();
+        let cached_groups = server.broker.groups.all();
         let charged: Vec<_> = cached_groups
             .iter()
             .filter_map(|group| Some((server.charged_owner(group)?, group)))
             .collect();
         for (owner, group) in &charged {
-            let share = server.hub.limits.max_job_bytes
+            let share = server.broker.limits.max_job_bytes
                 / charged.iter().filter(|(other, _)| other == owner).count();
             // Errors are retried on the next pass.
             if let Ok(Some(last)) = last_excess_job(&server, group.id, share).await {

@@ -89,7 +89,7 @@ impl HttpSession {
         if let Err(error) = &converted {
             let format = format.name();
             let reason = format!("{format} webhook rejected for {channel}: {}", error.message);
-            self.shared.server.hub.log_failure(&self.client, &reason);
+            self.shared.server.broker.log_failure(&self.client, &reason);
             REJECTED_WEBHOOKS.get_or_create(&[("format", format)]).inc();
         }
         let converted = converted?;

@@ -4,7 +4,7 @@ use crate::messages::history;
 use crate::messages::retention::{self, cost};
 use crate::threads::history_writer::DatabaseWriter;
 use crate::{BatchSize, Durability, Error, Record, Transaction, WriteIntent};
-use hubbub_broker::{CachedRecord, Channel, Hub, RecordBuffer, UnsavedState};
+use hubbub_broker::{Broker, CachedRecord, Channel, RecordBuffer, UnsavedState};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
 use std::collections::HashSet;
@@ -29,8 +29,8 @@ impl DatabaseWriter {
     /// Saves one batch from the end of a [`LONG_BACKLOG`], so that a channel that changes after a
     /// burst does not wait for all of it. This is also known as adaptive LIFO.
     pub(crate) fn flush_newest(&mut self) -> Result<(), Error> {
-        let hub = self.hub.clone();
-        let history = &hub.channels.history;
+        let broker = self.broker.clone();
+        let history = &broker.channels.history;
         if history.backlog().len() >= LONG_BACKLOG {
             self.flush_batch(&mut std::iter::from_fn(|| history.newest_changed()), false)?;
         }
@@ -40,8 +40,8 @@ impl DatabaseWriter {
     /// Flushes the channels that have changed so far, stopping when
     /// [`DatabaseWriter::background_time`] passes `deadline`. Returns `true` if all were flushed.
     pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
-        let hub = self.hub.clone();
-        let mut backlog = hub.channels.history.backlog();
+        let broker = self.broker.clone();
+        let mut backlog = broker.channels.history.backlog();
         let may_stage = backlog.len() <= MAX_STAGED_CHANNELS;
         loop {
             self.flush_batch(&mut backlog, may_stage)?;
@@ -89,7 +89,7 @@ impl DatabaseWriter {
     }
 
     fn mark_written(&self, channels: &[(Arc<Channel>, UnsavedState)], is_saved: bool) {
-        let history = &self.hub.channels.history;
+        let history = &self.broker.channels.history;
         for (channel, unsaved) in channels {
             if !is_saved {
                 history.mark_changed(channel);
@@ -144,7 +144,7 @@ impl DatabaseWriter {
         may_stage: bool,
         size: BatchSize,
     ) -> Result<(), Error> {
-        let hub = self.hub.clone();
+        let broker = self.broker.clone();
         let intents: Vec<_> = channels
             .iter()
             .map(|(channel, _)| WriteIntent::new(&channel.name))
@@ -159,7 +159,7 @@ impl DatabaseWriter {
 
         self.transact(Durability::Relaxed, &intents, |transaction| {
             let is_at_channel_limit = channels.iter().any(is_evicted)
-                && retention::exceeds_channel_limit(transaction, hub.limits.max_channels)?;
+                && retention::exceeds_channel_limit(transaction, broker.limits.max_channels)?;
             let mut losses = Vec::new();
             let mut trimmed = 0;
             for ((channel, unsaved), new) in channels.iter().zip(records) {
@@ -170,10 +170,18 @@ impl DatabaseWriter {
                     continue;
                 }
                 if !unsaved.is_removed || channel.is_durable() {
-                    let is_staged =
-                        write_channel(transaction, channel, unsaved, new, may_stage, size, &hub)?;
+                    let is_staged = write_channel(
+                        transaction,
+                        channel,
+                        unsaved,
+                        new,
+                        may_stage,
+                        size,
+                        &broker,
+                    )?;
                     if trimmed < max_trimmed && !is_staged && !channel.is_durable() {
-                        trimmed += retention::trim(transaction, name, history_limits(&hub), size)?;
+                        trimmed +=
+                            retention::trim(transaction, name, history_limits(&broker), size)?;
                     }
                     continue;
                 }
@@ -184,8 +192,8 @@ impl DatabaseWriter {
                 channel
                     .is_discarded
                     .fetch_or(is_at_channel_limit, Ordering::Relaxed);
-                let is_discarded =
-                    channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
+                let is_discarded = channel.is_discarded.load(Ordering::Relaxed)
+                    && !broker.channels.is_in_use(name);
                 let last_stored_hlc = if is_discarded {
                     transaction.evict_channel(name)?
                 } else {
@@ -235,8 +243,8 @@ fn flush_limit(size: BatchSize) -> usize {
 }
 
 /// Returns the limits of a non-durable channel's history, in messages and bytes.
-pub(crate) fn history_limits(hub: &Hub) -> (u64, u64) {
-    let limits = hub.channels.history.limits;
+pub(crate) fn history_limits(broker: &Broker) -> (u64, u64) {
+    let limits = broker.channels.history.limits;
     (limits.messages as u64, limits.bytes as u64)
 }
 
@@ -248,14 +256,14 @@ fn write_channel(
     new: &[(Seq, CachedRecord<'_>)],
     may_stage: bool,
     size: BatchSize,
-    hub: &Hub,
+    broker: &Broker,
 ) -> Result<bool, Error> {
     let name = &*channel.name;
     let records: Vec<_> = new
         .iter()
-        .map(|(seq, record)| to_stored_record(*seq, &hub.origin, record))
+        .map(|(seq, record)| to_stored_record(*seq, &broker.origin, record))
         .collect();
-    let limits = history_limits(hub);
+    let limits = history_limits(broker);
     let includes_latest = records.last().map(|last| last.seq) == Some(unsaved.last_seq);
     // A retry may include messages that an earlier part has stored, which staging would duplicate.
     if may_stage

@@ -49,7 +49,7 @@ impl Store {
         let includes_backlog = patterns.iter().any(|pattern| pattern.contains(['*', '>']));
         let channels: Vec<_> = patterns
             .iter()
-            .filter_map(|name| self.hub.channels.find(name))
+            .filter_map(|name| self.broker.channels.find(name))
             .filter(|channel| channel.has_unsaved())
             .collect();
 
@@ -95,7 +95,7 @@ fn run_round(
     // Serve the smallest requests first, so that a large one cannot delay them.
     requests.sort_by_key(|request| request.channels.len());
     let named: usize = requests.iter().map(|request| request.channels.len()).sum();
-    let hub = writer.hub.clone();
+    let broker = writer.broker.clone();
     // A transaction that contained a channel twice would stage its messages twice.
     let mut seen = HashSet::new();
 
@@ -105,7 +105,7 @@ fn run_round(
             .iter_mut()
             .flat_map(|request| std::iter::from_fn(|| request.channels.pop()))
             .filter(|channel| seen.insert(Arc::as_ptr(channel)) && channel.has_unsaved())
-            .inspect(|channel| hub.channels.history.prepare_early_save(channel));
+            .inspect(|channel| broker.channels.history.prepare_early_save(channel));
         writer.flush_batch(&mut unsaved, named <= MAX_STAGED_CHANNELS)?;
         drop(unsaved);
         respond(requests, true, |request| {

@@ -5,7 +5,7 @@
 use super::*;
 use crate::threads::{StoreShared, WriteOp};
 use crate::{BatchSize, Durability, SqlExt, Sqlite, Transaction};
-use hubbub_broker::{DeliveryScope, Hub, Item, Metadata, Now, Publisher, TurnContext};
+use hubbub_broker::{Broker, DeliveryScope, Item, Metadata, Now, Publisher, TurnContext};
 use hubbub_shared::clock::{self, Reading};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::Hlc;
@@ -15,22 +15,23 @@ use hubbub_shared::token_bucket::TokenBucket;
 use parking_lot::Mutex;
 
 /// Returns a hub with `limits`, and its writer on a database in memory.
-fn hub_and_writer(limits: Limits) -> (Arc<Hub>, DatabaseWriter) {
-    let hub = Hub::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
-    let hub = Arc::new(hub);
-    hub.channels.history.resume(7, Hlc::ZERO);
+fn hub_and_writer(limits: Limits) -> (Arc<Broker>, DatabaseWriter) {
+    let broker = Broker::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
+    let broker = Arc::new(broker);
+    broker.channels.history.resume(7, Hlc::ZERO);
     let database = Box::new(Sqlite::in_memory(1 << 28).unwrap());
     let callbacks = async_channel::unbounded().0;
-    let writer = DatabaseWriter::new(database, &hub, Arc::default(), None, callbacks);
-    (hub, writer)
+    let writer = DatabaseWriter::new(database, &broker, Arc::default(), None, callbacks);
+    (broker, writer)
 }
 
-fn publish(hub: &Hub, name: &str, text: &str, count: usize) {
-    let channel = hub.channels.open(name, Now::read()).unwrap();
+fn publish(broker: &Broker, name: &str, text: &str, count: usize) {
+    let channel = broker.channels.open(name, Now::read()).unwrap();
     let items = vec![Item::new(Payload::Text(text)); count];
     let publisher = Publisher::named("a", DeliveryScope::Cluster);
     let mut turn = TurnContext::new(Now::read());
-    hub.publish(&channel, &publisher, &items, &mut turn)
+    broker
+        .publish(&channel, &publisher, &items, &mut turn)
         .unwrap();
 }
 
@@ -58,8 +59,8 @@ fn after(elapsed: Duration) -> Reading {
 
 #[test]
 fn concurrent_requests_share_one_transaction() {
-    let (hub, mut writer) = hub_and_writer(Limits::default());
-    let channels = ["a", "b", "c"].map(|name| hub.channels.open(name, Now::read()).unwrap());
+    let (broker, mut writer) = hub_and_writer(Limits::default());
+    let channels = ["a", "b", "c"].map(|name| broker.channels.open(name, Now::read()).unwrap());
     let publisher = Publisher::named("ann", DeliveryScope::Cluster);
 
     // The messages of the second round are staged.
@@ -67,7 +68,9 @@ fn concurrent_requests_share_one_transaction() {
         for channel in &channels {
             let items = [Item::new(Payload::Text("x"))];
             let mut turn = TurnContext::new(Now::read());
-            hub.publish(channel, &publisher, &items, &mut turn).unwrap();
+            broker
+                .publish(channel, &publisher, &items, &mut turn)
+                .unwrap();
         }
         let (mut requests, results): (Vec<_>, Vec<_>) = channels
             .windows(2)
@@ -88,7 +91,7 @@ fn concurrent_requests_share_one_transaction() {
             assert_eq!(result.try_recv(), Ok(Some(true)));
         }
         // The histogram has no accessor for its number of observations.
-        let commits = format!("{:?}", hub.counters.commit_latency.0);
+        let commits = format!("{:?}", broker.counters.commit_latency.0);
         assert!(commits.contains(&format!("count: {round},")), "{commits}");
         let mut reader = writer.database.reader().unwrap();
         let stored: u64 = reader
@@ -127,7 +130,7 @@ impl WriteOp for Observer {
         0
     }
 
-    fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
+    fn write(&mut self, transaction: &mut dyn Transaction, _: &Broker) -> Result<(), Error> {
         let count = transaction.query_one("SELECT count(*) FROM history", &[])?;
         self.counts.lock().push(count);
         clock::set(after(self.commit_time));
@@ -135,7 +138,7 @@ impl WriteOp for Observer {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, _: Result<(), ProtocolError>, _: &Hub, _: &mut TurnContext) {}
+    fn finish(self: Box<Self>, _: Result<(), ProtocolError>, _: &Broker, _: &mut TurnContext) {}
 }
 
 /// Flushes 2,000 messages after 60 commits, while a publisher always has an operation queued. Only
@@ -145,11 +148,11 @@ fn largest_flush_step(commit_time: Duration) -> u64 {
 }
 
 fn flush_between_commits(commit_time: Duration) -> u64 {
-    let (hub, mut writer) = hub_and_writer(Limits::default());
+    let (broker, mut writer) = hub_and_writer(Limits::default());
     for n in 0..500 {
-        publish(&hub, &format!("sensor.{n}"), "x", 1);
+        publish(&broker, &format!("sensor.{n}"), "x", 1);
     }
-    publish(&hub, "log", "x", 1_500);
+    publish(&broker, "log", "x", 1_500);
 
     let observer = Observer::start(&mut writer, commit_time);
     writer.tick();
@@ -167,11 +170,11 @@ fn flush_yields_to_frequent_commits_after_each_small_batch() {
 
 #[test]
 fn long_backlog_is_saved_from_both_ends() {
-    let (hub, mut writer) = hub_and_writer(Limits::default());
+    let (broker, mut writer) = hub_and_writer(Limits::default());
     for n in 0..2 * batch::LONG_BACKLOG {
-        publish(&hub, &format!("burst.{n}"), "x", 1);
+        publish(&broker, &format!("burst.{n}"), "x", 1);
     }
-    publish(&hub, "ops", "x", 1);
+    publish(&broker, "ops", "x", 1);
 
     writer.tick();
     assert_eq!(stored(&writer, "ops"), 1);
@@ -202,19 +205,19 @@ fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
         history_messages: LIMIT,
         ..Limits::default()
     };
-    let (hub, mut writer) = hub_and_writer(limits);
+    let (broker, mut writer) = hub_and_writer(limits);
     let later = use_small_batches(&mut writer);
 
     let text = "x".repeat(32 << 10);
     for _ in 0..8 {
         for n in 0..40 {
-            publish(&hub, &format!("c{n}"), &text, 3);
+            publish(&broker, &format!("c{n}"), &text, 3);
         }
         assert!(writer.flush_until(later).unwrap());
     }
 
     // A message of 32 KiB costs nine times a short one, so 40 channels take five batches.
-    let commits = format!("{:?}", hub.counters.commit_latency.0);
+    let commits = format!("{:?}", broker.counters.commit_latency.0);
     assert!(commits.contains("count: 40,"), "{commits}");
 
     let mut reader = writer.database.reader().unwrap();
@@ -225,18 +228,19 @@ fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
 
 #[test]
 fn evicted_channels_stay_in_database_up_to_channel_limit() {
-    let (hub, mut writer) = hub_and_writer(Limits {
+    let (broker, mut writer) = hub_and_writer(Limits {
         max_channels: 4,
         ..Limits::default()
     });
     for n in 0..9 {
-        let channel = hub.channels.open(&format!("c{n}"), Now::read()).unwrap();
-        hub.channels.history.mark_changed(&channel);
+        let channel = broker.channels.open(&format!("c{n}"), Now::read()).unwrap();
+        broker.channels.history.mark_changed(&channel);
         writer.flush_all().unwrap();
         channel.try_evict(true, &Default::default());
-        hub.channels.history.mark_changed(&channel);
+        broker.channels.history.mark_changed(&channel);
         // Setting the metadata removes the evicted channel from the hub's in-memory table.
-        hub.channels
+        broker
+            .channels
             .set_metadata(&channel.name, Metadata::default(), 0, Now::read());
         writer.flush_all().unwrap();
     }
@@ -253,14 +257,14 @@ fn evicted_channels_stay_in_database_up_to_channel_limit() {
 
 #[test]
 fn large_messages_of_one_channel_are_saved_in_parts() {
-    let (hub, mut writer) = hub_and_writer(Limits::default());
+    let (broker, mut writer) = hub_and_writer(Limits::default());
     let later = use_small_batches(&mut writer);
     // Each costs almost two short messages.
-    publish(&hub, "log", &"x".repeat(4_000), 150);
+    publish(&broker, "log", &"x".repeat(4_000), 150);
     assert!(writer.flush_until(later).unwrap());
 
     assert_eq!(stored(&writer, "log"), 150);
-    let commits = format!("{:?}", hub.counters.commit_latency.0);
+    let commits = format!("{:?}", broker.counters.commit_latency.0);
     assert!(commits.contains("count: 2,"), "{commits}");
 }
 
@@ -272,10 +276,10 @@ fn retry_after_failure_between_parts_stores_each_message_once() {
         });
         result.unwrap();
     };
-    let (hub, mut writer) = hub_and_writer(Limits::default());
+    let (broker, mut writer) = hub_and_writer(Limits::default());
     let later = use_small_batches(&mut writer);
     // More than a small batch, but few enough bytes to be staged.
-    publish(&hub, "log", "x", 250);
+    publish(&broker, "log", "x", 250);
 
     let fault = "CREATE TEMP TRIGGER fault BEFORE INSERT ON message
         WHEN (SELECT count(*) FROM message) >= 200 BEGIN SELECT RAISE(ABORT, 'fault'); END";
@@ -293,17 +297,17 @@ fn retry_after_failure_between_parts_stores_each_message_once() {
 #[test]
 fn unfinished_cleanup_makes_up_for_new_messages() {
     clock::scope(after(Duration::ZERO), || {
-        let (hub, mut writer) = hub_and_writer(Limits {
+        let (broker, mut writer) = hub_and_writer(Limits {
             history_age_s: 1,
             ..Limits::default()
         });
-        publish(&hub, "old", "x", 6_000);
+        publish(&broker, "old", "x", 6_000);
         writer.flush_until(clock::now()).unwrap();
         clock::set(after(Duration::from_secs(10)));
         writer.tick();
         assert_eq!(stored(&writer, "old"), 4_000);
 
-        publish(&hub, "new", "x", 1_000);
+        publish(&broker, "new", "x", 1_000);
         writer.flush_until(clock::now()).unwrap();
         writer.tick();
         let left = stored(&writer, "old");

@@ -144,7 +144,7 @@ struct Outage {
 /// destinations of a provider as recovered. A mail relay is also probed.
 pub(crate) async fn watch(server: Arc<Server>) {
     let mut probed_ms = 0;
-    while !server.hub.is_draining() {
+    while !server.broker.is_draining() {
         rt::sleep(WATCH_INTERVAL).await;
         let table = server.delivery.table();
         if table.providers.0.is_empty() {
