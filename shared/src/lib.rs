@@ -21,6 +21,7 @@ pub mod principal;
 pub mod protocol;
 mod retention;
 pub mod run_file;
+mod run_id;
 pub mod tenant;
 pub mod token_bucket;
 mod topic;
@@ -30,6 +31,7 @@ pub use fingerprint::Fingerprint;
 pub use protocol::command::{Command, CommandSpec, Op};
 pub use protocol::error::{Code, DenialReason, ProtocolError};
 pub use retention::Retention;
+pub use run_id::RunId;
 pub use topic::Topic;
 
 /// The default address that the server listens on and clients connect to.

@@ -268,7 +268,7 @@ fn link() -> (Encryptor, Decryptor) {
     let keys = KeyRing::new("bench", &["secret".to_owned()]);
     let addr = SocketAddr::from(([10, 0, 0, 1], 7412));
     let member = |id| Member {
-        id: uuid::Uuid::from_u128(id),
+        id: hubbub_shared::RunId::from_u128(id),
         generation: 0,
         name: "bench".to_owned(),
         pid: 1,

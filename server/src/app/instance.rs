@@ -14,13 +14,13 @@ use hubbub_net::files::data_dir::Marker;
 use hubbub_net::rt;
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_notify::HttpOverride;
+use hubbub_shared::RunId;
 use hubbub_shared::clock;
 use hubbub_store::Database;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use uuid::Uuid;
 
 /// Pending requests are failed this long before the drain deadline, which leaves time to deliver
 /// the errors to the clients.
@@ -30,8 +30,8 @@ const DRAIN_CLOSE_MARGIN: Duration = Duration::from_millis(500);
 pub struct Resources {
     /// The server's name, which is unique in its cluster.
     pub name: String,
-    /// The run ID, which is unique to each start.
-    pub id: Uuid,
+    /// The run ID.
+    pub id: RunId,
     pub access: AccessControl,
     /// The write connection.
     pub database: Box<dyn Database>,

@@ -10,11 +10,11 @@ use hubbub_cluster::link::arbiter::DialError;
 use hubbub_cluster::link::frame::{self, Frame};
 use hubbub_cluster::link::handshake::RejectCode;
 use hubbub_cluster::{Member, Peer};
+use hubbub_shared::RunId;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use uuid::Uuid;
 
 const CONNECT_TIMEOUT: Time = 3 * SEC;
 const HANDSHAKE_TIMEOUT: Time = 5 * SEC;
@@ -69,7 +69,7 @@ pub(crate) struct DialAttempt {
     /// The dialing server.
     me: Member,
     /// The ID of the server that is expected at `addr`.
-    to: Uuid,
+    to: RunId,
     addr: SocketAddr,
     started: Time,
 }
@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Starts a connection attempt to `addr`, where the server with the ID `to` is expected.
-    pub(crate) fn dial(&mut self, host: usize, to: Uuid, addr: SocketAddr) {
+    pub(crate) fn dial(&mut self, host: usize, to: RunId, addr: SocketAddr) {
         let Some(process) = self.process(host) else {
             return;
         };

@@ -8,6 +8,7 @@ use hubbub_broker::{Channel, Interest, is_server_local};
 use hubbub_cluster::peers;
 use hubbub_cluster::peers::tables::{ClientRow, ReplicatedTable};
 use hubbub_services::Offer;
+use hubbub_shared::RunId;
 use hubbub_shared::names::Pattern;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,9 +49,9 @@ impl World {
         let active = self.active_hosts();
         let id = |host: usize| {
             self.process(host)
-                .map_or(Uuid::nil(), |process| process.id())
+                .map_or(RunId::NIL, |process| process.id())
         };
-        let all: BTreeSet<Uuid> = active.iter().map(|host| id(*host)).collect();
+        let all: BTreeSet<RunId> = active.iter().map(|host| id(*host)).collect();
         for &host in &active {
             let Some(process) = self.process(host) else {
                 continue;
@@ -60,7 +61,7 @@ impl World {
                 .node
                 .members()
                 .filter(|m| self.considers_live(host, m.member.id));
-            let mut view: BTreeSet<Uuid> = live_members.map(|m| m.member.id).collect();
+            let mut view: BTreeSet<RunId> = live_members.map(|m| m.member.id).collect();
             view.insert(process.id());
             if view != all {
                 let members: Vec<_> = process
@@ -70,7 +71,7 @@ impl World {
                     .collect();
                 return Err(format!("{name} has members {members:?}"));
             }
-            let links: BTreeSet<Uuid> = process
+            let links: BTreeSet<RunId> = process
                 .server
                 .cluster
                 .peers

@@ -15,11 +15,11 @@ use hubbub_cluster::node::{Node, NodeEffect};
 use hubbub_cluster::peers::enqueue;
 use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{Load, Member, Peer};
+use hubbub_shared::RunId;
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use uuid::Uuid;
 
 /// A link (the connection to a peer) is closed if it receives nothing for this long.
 const LINK_TIMEOUT_MS: u64 = 5_000;
@@ -66,7 +66,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(crate) fn id(&self) -> Uuid {
+    pub(crate) fn id(&self) -> RunId {
         self.server.cluster.id
     }
 
@@ -106,8 +106,11 @@ impl World {
         let now = self.now(host);
         let mut uuid_suffix = [0; 10];
         self.rng.fill(&mut uuid_suffix);
-        let id =
-            uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &uuid_suffix).into_uuid();
+        let id = RunId::from_u128(
+            uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &uuid_suffix)
+                .into_uuid()
+                .as_u128(),
+        );
         let Host { name, addr, .. } = &self.hosts[host];
         let name = name.clone();
         let addr = *addr;
@@ -564,7 +567,7 @@ impl World {
     }
 
     /// Returns `true` if the server on `host` considers the member `id` alive or suspect.
-    pub(crate) fn considers_live(&self, host: usize, id: Uuid) -> bool {
+    pub(crate) fn considers_live(&self, host: usize, id: RunId) -> bool {
         let is_live = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
         self.process(host).is_some_and(|p| {
             p.node

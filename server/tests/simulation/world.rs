@@ -10,6 +10,7 @@ use crate::host::{Host, Process};
 use hubbub_app::Server;
 use hubbub_broker::{Now, TurnContext};
 use hubbub_cluster::link::arbiter::DialError;
+use hubbub_shared::RunId;
 use hubbub_shared::clock;
 use hubbub_testkit::network::{Conditions, Network};
 use std::collections::BTreeMap;
@@ -17,7 +18,6 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use uuid::Uuid;
 
 /// Simulated time, in microseconds.
 pub(crate) type Time = u64;
@@ -40,7 +40,7 @@ pub(crate) enum Event {
     /// A server contacts a seed address, and retries after the given number of milliseconds.
     ContactSeed(SocketAddr, u64),
     /// A connection attempt failed.
-    DialFailed(Uuid, DialError),
+    DialFailed(RunId, DialError),
     /// The dialing side receives the handshake response.
     Accepted(u64),
     /// A server reads from a connection.

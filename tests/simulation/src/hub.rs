@@ -14,6 +14,7 @@ use hubbub_net::tls::TlsAcceptor;
 use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_server::app::{Instance, Resources};
 use hubbub_server::config::{self, Config, HostInfo};
+use hubbub_shared::RunId;
 use hubbub_shared::{Encoding, clock};
 use hubbub_store::{Reader, Replication, SqlExt};
 use hubbub_tests::client::http::{self, Response};
@@ -24,7 +25,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use uuid::Uuid;
 
 /// The address of every server and client.
 const ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7411);
@@ -77,7 +77,7 @@ impl Builder<'_> {
     pub fn start(self) -> Hub {
         let Builder { world, name, .. } = &self;
         let process = ProcessId(executor::next_id());
-        let id = Uuid::from_u128(process.0.into());
+        let id = RunId::from_u128(process.0.into());
         let dir = world.storage.path();
         let token = OperatorToken::create(dir).expect("failed to create the token");
         let database = Faulty::new(world.storage.open(name), &world.injector);

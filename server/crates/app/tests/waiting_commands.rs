@@ -303,7 +303,7 @@ fn call_peer(result: Result<Payload<'_>>) -> Responses<()> {
     let server = hubbub_test_app::inert_server(hubbub_test_app::config("alpha"));
     let addr = ([127, 0, 0, 1], 9).into();
     let member = Member {
-        id: uuid::Uuid::now_v7(),
+        id: hubbub_shared::RunId::generate(),
         generation: 0,
         name: "beta".into(),
         pid: 1,

@@ -2,12 +2,12 @@
 
 use hubbub_broker::Now;
 use hubbub_net::tls::TlsAcceptor;
+use hubbub_shared::RunId;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use uuid::Uuid;
 
 /// The minimum length of a secret. Sixteen random letters are enough to resist brute force.
 pub const MIN_SECRET_CHARS: usize = 16;
@@ -15,7 +15,7 @@ pub const MIN_SECRET_CHARS: usize = 16;
 /// The identity, addresses and settings of this server. [`crate::ClusterView`] describes each field.
 pub struct LocalServer {
     pub name: String,
-    pub id: Uuid,
+    pub id: RunId,
     pub started: Now,
     pub client_addr: SocketAddr,
     pub nats_addr: Option<SocketAddr>,

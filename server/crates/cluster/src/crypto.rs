@@ -7,12 +7,12 @@ use bytes::{Buf, TryGetError};
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use hkdf::Hkdf;
+use hubbub_shared::RunId;
 use parking_lot::RwLock;
 use sha2::Sha256;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
-use uuid::Uuid;
 
 /// The format version, which is the first byte of every encrypted message.
 pub const VERSION: u8 = 1;
@@ -91,7 +91,7 @@ pub struct KeyRing {
     cluster: String,
     keys: Arc<RwLock<Vec<ClusterKey>>>,
     /// The run IDs whose packets are accepted, or `None` to accept all.
-    admitted: Arc<RwLock<Option<HashSet<Uuid>>>>,
+    admitted: Arc<RwLock<Option<HashSet<RunId>>>>,
     has_secret: bool,
 }
 
@@ -128,7 +128,7 @@ impl KeyRing {
     }
 
     /// Replaces the set of admitted run IDs. Also replaces the keys, unless `secrets` is empty.
-    pub fn update(&self, secrets: &[String], admitted: HashSet<Uuid>) {
+    pub fn update(&self, secrets: &[String], admitted: HashSet<RunId>) {
         if !secrets.is_empty() {
             *self.keys.write() = secrets
                 .iter()
@@ -139,7 +139,7 @@ impl KeyRing {
     }
 
     /// Returns `true` if the server with this run ID may join the cluster.
-    pub fn admits(&self, run_id: Uuid) -> bool {
+    pub fn admits(&self, run_id: RunId) -> bool {
         self.admitted
             .read()
             .as_ref()
@@ -236,7 +236,7 @@ fn expand(hkdf: &Hkdf<Sha256>, info: &[&[u8]]) -> [u8; 32] {
 /// Identifies a gossip packet and its sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PacketHeader {
-    pub run_id: Uuid,
+    pub run_id: RunId,
     /// The sender's wall clock, in seconds since the timestamp in its run ID.
     pub seconds: u32,
     /// A counter that the sender increments for each packet.
@@ -246,18 +246,11 @@ pub struct PacketHeader {
 impl PacketHeader {
     fn parse(mut plaintext: &[u8]) -> Result<PacketHeader, TryGetError> {
         Ok(PacketHeader {
-            run_id: Uuid::from_u128(plaintext.try_get_u128()?),
+            run_id: RunId::from_u128(plaintext.try_get_u128()?),
             seconds: plaintext.try_get_u32()?,
             sequence: plaintext.try_get_u64()?,
         })
     }
-}
-
-/// Returns the timestamp of a run ID in milliseconds since the Unix epoch, or `None` if it is not a
-/// UUIDv7.
-pub fn started_ms(run_id: Uuid) -> Option<i64> {
-    let timestamp = (run_id.as_u128() >> 80) as i64; // 48 bits
-    (run_id.get_version_num() == 7).then_some(timestamp)
 }
 
 /// A sliding bitmap of the sequence numbers received from one sender.
@@ -303,7 +296,7 @@ impl ReplayWindow {
 /// sequence number, so clock jumps are harmless.
 #[derive(Default)]
 pub struct ReplayFilter {
-    windows: BTreeMap<Uuid, ReplayWindow>,
+    windows: BTreeMap<RunId, ReplayWindow>,
     /// A logical clock for LRU eviction, incremented for each packet.
     clock: u64,
 }
@@ -321,7 +314,7 @@ impl ReplayFilter {
             };
         }
 
-        let started = started_ms(header.run_id).ok_or(PacketError::ClockSkew)?;
+        let started = header.run_id.started_ms().ok_or(PacketError::ClockSkew)?;
         let sent_ms = started.saturating_add(i64::from(header.seconds) * 1000);
         if sent_ms.abs_diff(unix_ms) > MAX_CLOCK_SKEW_MS as u64 {
             return Err(PacketError::ClockSkew);
@@ -361,10 +354,11 @@ mod tests {
         )
     }
 
-    fn run_id(n: u64) -> Uuid {
+    fn run_id(n: u64) -> RunId {
         let mut random_bits = [0; 10];
         random_bits[2..].copy_from_slice(&n.to_be_bytes());
-        uuid::Builder::from_unix_timestamp_millis(NOW as u64, &random_bits).into_uuid()
+        let builder = uuid::Builder::from_unix_timestamp_millis(NOW as u64, &random_bits);
+        RunId::from_u128(builder.into_uuid().as_u128())
     }
 
     fn header(sequence: u64) -> PacketHeader {
@@ -451,7 +445,7 @@ mod tests {
         assert_eq!(
             filter.admit(
                 PacketHeader {
-                    run_id: Uuid::nil(),
+                    run_id: RunId::NIL,
                     ..header(1)
                 },
                 0

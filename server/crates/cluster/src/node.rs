@@ -12,10 +12,10 @@ use super::membership::{
     GossipConfig, GossipEffect, GossipTraffic, MemberEvent, MemberRef, Membership,
 };
 use hubbub_broker::Now;
+use hubbub_shared::RunId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use uuid::Uuid;
 
 /// If this server discovers within this time of starting that its name is taken, it shuts down.
 /// This applies only if the cluster has a secret.
@@ -35,7 +35,7 @@ pub enum NodeEffect {
     /// Send a gossip packet.
     Send { to: SocketAddr, packet: Vec<u8> },
     /// Connect to a peer and perform the handshake.
-    Dial { peer: Uuid, addr: SocketAddr },
+    Dial { peer: RunId, addr: SocketAddr },
     /// Send an `Adopt` frame, which selects this link to carry all traffic between the two servers.
     Adopt { link: u64 },
     /// Start routing traffic over a link.
@@ -43,7 +43,7 @@ pub enum NodeEffect {
     /// Close a link.
     Close { link: u64, reason: LinkCloseReason },
     /// The active link to a peer was lost.
-    LinkLost { peer: Uuid },
+    LinkLost { peer: RunId },
     /// A server joined the cluster.
     MemberUp(Member),
     /// A server left the cluster or was declared dead.
@@ -69,7 +69,7 @@ pub struct Node {
     arbiter: LinkArbiter,
     /// Members that were reported dead despite a working link, with their deadlines for refuting
     /// the report.
-    awaiting_refutation: BTreeMap<Uuid, (Member, Instant)>,
+    awaiting_refutation: BTreeMap<RunId, (Member, Instant)>,
     started: Instant,
     /// Whether peers authenticate with a secret. Without one, any local user could join under this
     /// server's name, so a name conflict must not shut the server down.
@@ -77,7 +77,7 @@ pub struct Node {
     /// The last reported conflict. Suppresses duplicate reports while the peer keeps redialing.
     last_conflict: Option<String>,
     /// Members that this server has been linked to at least once.
-    ever_linked: BTreeSet<Uuid>,
+    ever_linked: BTreeSet<RunId>,
     effects: VecDeque<NodeEffect>,
 }
 
@@ -171,7 +171,7 @@ impl Node {
     }
 
     /// Handles a failed [`NodeEffect::Dial`].
-    pub fn on_dial_failed(&mut self, now: Now, peer: Uuid, error: DialError) {
+    pub fn on_dial_failed(&mut self, now: Now, peer: RunId, error: DialError) {
         self.arbiter.on_dial_failed(now.instant, peer, error);
         self.drain_events(now);
     }
@@ -291,7 +291,7 @@ impl Node {
 
     /// If the member `id` was reported dead and has not refuted the report, removes it. Otherwise
     /// does nothing.
-    fn remove_if_reported_dead(&mut self, now: Now, id: Uuid) {
+    fn remove_if_reported_dead(&mut self, now: Now, id: RunId) {
         if let Some((member, _)) = self.awaiting_refutation.remove(&id) {
             self.remove_member(now, member, /* left */ false);
         }

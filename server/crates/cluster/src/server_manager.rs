@@ -38,7 +38,7 @@ pub enum Discovery {
 /// rest of the server reads.
 pub struct ServerManager {
     driver: Arc<NodeDriver>,
-    /// The run IDs (unique to each start of a server) of the peers that were registered at startup.
+    /// The run IDs of the peers that were registered at startup.
     expected_peers: Vec<String>,
     /// Whether `--join` or `--lan` is set, which implies that there is at least one peer.
     expects_remote_peers: bool,

@@ -12,6 +12,7 @@ use hubbub_auth::AccessControl;
 use hubbub_broker::{Broker, Client, Now, Observer, Owner, TurnContext, seconds};
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_services::Services;
+use hubbub_shared::RunId;
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
 use parking_lot::Mutex;
@@ -19,7 +20,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
-use uuid::Uuid;
 
 /// If startup timed out waiting for links, this server assumes for this long after its start that
 /// there may be peers that it has not discovered yet.
@@ -68,8 +68,8 @@ impl MemberStatus {
 pub struct ClusterView {
     /// This server's name.
     pub name: String,
-    /// This server's run ID, which is unique to each start.
-    pub id: Uuid,
+    /// This server's run ID.
+    pub id: RunId,
     /// The string that identifies this process in the `origin` field of its messages; see
     /// [`Member::origin`].
     pub origin: String,

@@ -19,7 +19,7 @@ impl Fixture {
     fn new() -> Fixture {
         let now = Now::read();
         let mut config = hubbub_test_app::config("alpha");
-        config.local.id = uuid::Uuid::nil();
+        config.local.id = hubbub_shared::RunId::NIL;
         let server = hubbub_test_app::inert_server(config);
         let addr = SocketAddr::from(([127, 0, 0, 1], 9));
         let open = |format| server.broker.clients.open(addr, None, format, now);

@@ -22,6 +22,7 @@ use hubbub_net::files::data_dir::Marker;
 use hubbub_net::listener::Listener;
 use hubbub_net::proxy_protocol::ProxyProtocol;
 use hubbub_net::tls::certificates::{self, TlsFiles};
+use hubbub_shared::RunId;
 use hubbub_shared::legacy::LegacyProtocol;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::run_file::{PID_FILE, RunFile};
@@ -32,7 +33,6 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use uuid::Uuid;
 
 /// A server whose listeners are bound but not yet accepting connections.
 pub(crate) struct BoundServer {
@@ -181,7 +181,7 @@ pub(crate) fn start(
     };
     let resources = Resources {
         name: name.clone(),
-        id: Uuid::now_v7(),
+        id: RunId::generate(),
         access: AccessControl::new(token, anonymous),
         database: database.database,
         marker: database.marker_dir.as_deref().map(Marker::new),
@@ -484,7 +484,7 @@ mod tests {
     /// Returns a run file for each pair of server name and cluster name.
     fn running(names: &[(&str, &str)]) -> Vec<RunFile> {
         let run_file = |(name, cluster): &(&str, &str)| RunFile {
-            id: uuid::Uuid::now_v7().to_string(),
+            id: hubbub_shared::RunId::generate().to_string(),
             cluster: (*cluster).into(),
             ready: ReadyInfo {
                 pid: 4711,

@@ -8,17 +8,17 @@ use hubbub_app::{Server, ServerConfig};
 use hubbub_auth::AccessControl;
 use hubbub_broker::Now;
 use hubbub_cluster::LocalServer;
+use hubbub_shared::RunId;
 use hubbub_store::Sqlite;
 use std::sync::Arc;
 use std::time::Duration;
-use uuid::Uuid;
 
 /// Returns the configuration of a server that admits anonymous clients and shares no database.
 pub fn config(name: &str) -> ServerConfig {
     ServerConfig {
         local: LocalServer {
             name: name.to_owned(),
-            id: Uuid::now_v7(),
+            id: RunId::generate(),
             started: Now::read(),
             client_addr: ([127, 0, 0, 1], 7411).into(),
             nats_addr: None,

@@ -20,6 +20,7 @@ use hubbub_cluster::{Load, Member};
 use hubbub_http::WebConfig;
 use hubbub_net::listener::Listener;
 use hubbub_server::protocols;
+use hubbub_shared::RunId;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
@@ -30,7 +31,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use uuid::Uuid;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// A reply to `hello` for mock servers.
@@ -154,7 +154,7 @@ impl Hub {
     pub fn set_peers(&self, addrs: &[&str], max_clients: u32) {
         let peer_status = |(n, addr): (usize, &&str)| MemberStatus {
             member: Member {
-                id: Uuid::now_v7(),
+                id: RunId::generate(),
                 generation: 0,
                 name: format!("server{n}"),
                 pid: 1,

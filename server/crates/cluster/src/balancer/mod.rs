@@ -9,9 +9,9 @@
 //! needlessly. No client is redirected more than once.
 
 use super::membership::member::Load;
+use hubbub_shared::RunId;
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use uuid::Uuid;
 
 /// The maximum number of addresses in a redirect: the best server and two fallbacks.
 pub(crate) const MAX_TARGETS: usize = 3;
@@ -41,8 +41,8 @@ const FULL_QUEUE_BYTES: f64 = (64 << 20) as f64;
 /// A peer's client address and latest load report.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct PeerLoad {
-    /// The run ID, which is unique to each start of a server.
-    pub id: Uuid,
+    /// The run ID.
+    pub id: RunId,
     /// The address that clients connect to.
     pub addr: SocketAddr,
     pub load: Load,
@@ -51,12 +51,12 @@ pub(crate) struct PeerLoad {
 /// Chooses the server for a client, accounting for redirects that load reports do not reflect yet.
 #[derive(Debug)]
 pub(crate) struct Balancer {
-    own_id: Uuid,
+    own_id: RunId,
     /// Whether new clients are being redirected. Redirecting starts when this server's score
     /// exceeds its fair share by the margin. It stops when the excess falls below half the margin.
     /// The gap between the two thresholds prevents flapping.
     is_redirecting: bool,
-    redirects: HashMap<Uuid, RedirectCount>,
+    redirects: HashMap<RunId, RedirectCount>,
 }
 
 /// The number of clients redirected to a server since its load report `report_seq`.
@@ -75,7 +75,7 @@ struct EligibleServer {
 
 impl Balancer {
     /// Creates a balancer for the server with the run ID `own_id`.
-    pub(crate) fn new(own_id: Uuid) -> Self {
+    pub(crate) fn new(own_id: RunId) -> Self {
         Balancer {
             own_id,
             is_redirecting: false,

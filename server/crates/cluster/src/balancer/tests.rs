@@ -5,7 +5,7 @@
 use super::*;
 use proptest::prelude::*;
 
-const OWN_ID: Uuid = Uuid::from_u128(0xa);
+const OWN_ID: RunId = RunId::from_u128(0xa);
 
 fn load(clients: u32) -> Load {
     Load {
@@ -19,7 +19,7 @@ fn load(clients: u32) -> Load {
 /// Returns server `n`, with the address `10.0.0.n:7411`.
 fn peer(n: u8, load: Load) -> PeerLoad {
     PeerLoad {
-        id: Uuid::from_u128(u128::from(n) << 8),
+        id: RunId::from_u128(u128::from(n) << 8),
         addr: SocketAddr::from(([10, 0, 0, n], 7411)),
         load,
     }
@@ -320,7 +320,7 @@ fn redirect_counts_are_bounded() {
 fn two_servers_break_ties_differently() {
     let peers = peers_with(&[10, 10, 10, 10]);
     let first = |own: u128| {
-        server_numbers(&Balancer::new(Uuid::from_u128(own << 8)).drain_targets(&peers))[0]
+        server_numbers(&Balancer::new(RunId::from_u128(own << 8)).drain_targets(&peers))[0]
     };
     let chosen: std::collections::HashSet<usize> = (0..8).map(first).collect();
     assert!(chosen.len() > 1, "{chosen:?}");

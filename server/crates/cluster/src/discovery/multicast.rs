@@ -56,10 +56,10 @@ pub(crate) fn interface_of(peer_addr: SocketAddr) -> Ipv4Addr {
 
 /// The wire format of a beacon.
 pub(crate) mod beacon {
+    use hubbub_shared::RunId;
     use hubbub_shared::names::ClientName;
     use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
     use std::net::{IpAddr, SocketAddr};
-    use uuid::Uuid;
 
     /// The prefix of every beacon. Its last byte is the format version.
     const MAGIC: &[u8; 7] = b"hubbub\x01";
@@ -73,8 +73,8 @@ pub(crate) mod beacon {
     pub(crate) struct Beacon {
         /// The cluster name.
         pub cluster: String,
-        /// The sender's run ID, which is unique to each start of a server.
-        pub id: Uuid,
+        /// The sender's run ID.
+        pub id: RunId,
         /// The bound address of the sender's peer port. The IP address may be unspecified.
         pub peer_addr: SocketAddr,
     }
@@ -92,7 +92,7 @@ pub(crate) mod beacon {
     }
 
     /// Encodes the plaintext of a beacon. `cluster` must be a valid name.
-    pub(crate) fn encode(cluster: &str, id: Uuid, peer_addr: SocketAddr) -> Vec<u8> {
+    pub(crate) fn encode(cluster: &str, id: RunId, peer_addr: SocketAddr) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(MAX_BEACON);
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(id.as_bytes());
@@ -131,7 +131,7 @@ pub(crate) mod beacon {
         let port = u16::from_be_bytes(*port);
         (port != 0 && !ip.is_multicast()).then(|| Beacon {
             cluster: cluster.as_str().to_owned(),
-            id: Uuid::from_bytes(*id),
+            id: RunId::from_u128(u128::from_be_bytes(*id)),
             peer_addr: SocketAddr::new(ip, port),
         })
     }
@@ -150,7 +150,7 @@ pub(crate) mod beacon {
                 port in 1..=u16::MAX,
             ) {
                 prop_assume!(!ip.is_multicast());
-                let id = Uuid::from_u128(id);
+                let id = RunId::from_u128(id);
                 let peer_addr = SocketAddr::new(ip, port);
                 let bytes = encode(&cluster, id, peer_addr);
                 prop_assert!(bytes.len() <= MAX_BEACON);
@@ -168,7 +168,7 @@ pub(crate) mod beacon {
         fn invalid_beacons_are_rejected() {
             let valid = encode(
                 "hubbub",
-                Uuid::from_u128(7),
+                RunId::from_u128(7),
                 SocketAddr::from(([192, 0, 2, 7], 7412)),
             );
             assert!(parse(&valid).is_some());
@@ -189,14 +189,14 @@ pub(crate) mod beacon {
                 None,
                 "cluster name too long"
             );
-            let no_port = encode("hubbub", Uuid::nil(), SocketAddr::from(([192, 0, 2, 7], 0)));
+            let no_port = encode("hubbub", RunId::NIL, SocketAddr::from(([192, 0, 2, 7], 0)));
             assert_eq!(parse(&no_port), None);
         }
 
         #[test]
         fn unspecified_address_resolves_to_datagram_source() {
             let seed_addr_of = |ip: [u8; 4]| {
-                let beacon = parse(&encode("hubbub", Uuid::nil(), SocketAddr::from((ip, 7412))));
+                let beacon = parse(&encode("hubbub", RunId::NIL, SocketAddr::from((ip, 7412))));
                 beacon
                     .expect("beacon is valid")
                     .seed_addr(IpAddr::from([192, 0, 2, 9]))
@@ -230,7 +230,7 @@ mod tests {
                 .set_read_timeout(Some(Duration::from_secs(20)))
                 .unwrap();
         }
-        let id = uuid::Uuid::now_v7();
+        let id = hubbub_shared::RunId::generate();
         let sent = beacon::encode("hubbub", id, "127.0.0.1:7412".parse().unwrap());
         first.send_to(&sent, GROUP).unwrap();
         for socket in [&first, &second] {

@@ -1,6 +1,6 @@
 //! Peer discovery through the database.
 //!
-//! Each server registers a row under its run ID, which is unique to each start of a server. It
+//! Each server registers a row under its run ID. It
 //! periodically reads the other servers' rows and the cluster secret.
 
 use super::db::peers::{self, PeerRow, RENEW_INTERVAL};
@@ -10,13 +10,13 @@ use crate::crypto::KeyRing;
 use crate::driver::NodeDriver;
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
+use hubbub_shared::RunId;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::Store;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use uuid::Uuid;
 
 /// Interval between registry reads. A packet from an unregistered server triggers an earlier read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ pub(crate) struct PeerRegistry {
     /// The other servers, as of the last read.
     peers: Vec<PeerRow>,
     /// When each run ID was last seen in the registry.
-    last_seen: HashMap<Uuid, Instant>,
+    last_seen: HashMap<RunId, Instant>,
     is_registered: bool,
 }
 
@@ -146,7 +146,7 @@ impl PeerRegistry {
         let now = clock::now();
         self.last_seen.extend(
             rows.iter()
-                .filter_map(|peer| Some((peer.id.parse::<Uuid>().ok()?, now))),
+                .filter_map(|peer| Some((peer.id.parse::<RunId>().ok()?, now))),
         );
         self.last_seen
             .retain(|_, at| now.duration_since(*at) < GRACE_PERIOD);
@@ -181,7 +181,7 @@ impl PeerRegistry {
 }
 
 /// Queues the deletion of a server's registration. Call it after the server has left the cluster.
-pub(crate) fn unregister(store: &Store, run_id: Uuid, name: String) {
+pub(crate) fn unregister(store: &Store, run_id: RunId, name: String) {
     drop(store.transact_without_fsync(move |sql| {
         redundancy::record_stop(sql, &name)?;
         peers::unregister(sql, &run_id.to_string())

@@ -7,6 +7,7 @@
 //! All functions in this module block.
 
 use hubbub_net::files;
+use hubbub_shared::RunId;
 use hubbub_shared::clock;
 use hubbub_shared::run_file::{MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile};
 use rustix::fs::{Mode, OFlags};
@@ -15,7 +16,6 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use uuid::Uuid;
 
 /// The file that is locked while a server chooses its name, ports and data directory. It is never
 /// removed.
@@ -199,7 +199,9 @@ impl RunFileEntry {
         let (id, rest) = file_name.split_once(RUN_FILE_SUFFIX)?;
         // The file is named after the server's run ID, a UUID. Accept only the canonical format, so
         // that each ID maps to one file.
-        let is_canonical = Uuid::parse_str(id).is_ok_and(|uuid| uuid.to_string() == id);
+        let is_canonical = id
+            .parse::<RunId>()
+            .is_ok_and(|run_id| run_id.to_string() == id);
         let temporary = rest.ends_with(files::TEMPORARY_SUFFIX);
         (is_canonical && (rest.is_empty() || temporary)).then(|| Self {
             file_name: file_name.into(),
@@ -258,7 +260,7 @@ mod tests {
 
     fn run_file(name: &str, cluster: &str) -> RunFile {
         RunFile {
-            id: Uuid::now_v7().to_string(),
+            id: RunId::generate().to_string(),
             cluster: cluster.into(),
             ready: ReadyInfo {
                 pid: std::process::id(),
@@ -352,7 +354,7 @@ mod tests {
         let guard = runtime_dir.lock().unwrap();
         let mut locked_files = Vec::new();
         let mut write_locked = |content: &[u8]| {
-            let path = dir.path().join(format!("{}.json", Uuid::now_v7()));
+            let path = dir.path().join(format!("{}.json", RunId::generate()));
             fs::write(&path, content).unwrap();
             let file = File::open(&path).unwrap();
             file.lock().unwrap();
@@ -367,8 +369,8 @@ mod tests {
         let link_target = dir.path().join("elsewhere");
         fs::write(&link_target, valid.to_json()).unwrap();
         symlink(&link_target, dir.path().join(format!("{}.json", valid.id))).unwrap();
-        fs::create_dir(dir.path().join(format!("{}.json", Uuid::now_v7()))).unwrap();
-        let fifo = dir.path().join(format!("{}.json", Uuid::now_v7()));
+        fs::create_dir(dir.path().join(format!("{}.json", RunId::generate()))).unwrap();
+        let fifo = dir.path().join(format!("{}.json", RunId::generate()));
         let node = rustix::fs::FileType::Fifo;
         rustix::fs::mknodat(rustix::fs::CWD, &fifo, node, Mode::RUSR, 0).unwrap();
         assert_eq!(names(&runtime_dir.running().unwrap()), [""; 0]);

@@ -24,6 +24,7 @@ use hubbub_broker::outbox::block::{Block, EncodedBlock};
 use hubbub_broker::{Broker, Now, Remote, SysEvent, TurnContext};
 use hubbub_net::rt::{self, Acceptor, DatagramSocket};
 use hubbub_net::writer::{PendingFlush, SocketWriter};
+use hubbub_shared::RunId;
 use hubbub_store::Store;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -32,7 +33,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use uuid::Uuid;
 
 /// The maximum size of a gossip packet, in bytes. Fits within common MTUs.
 const MAX_PACKET: usize = 1_400;
@@ -207,7 +207,7 @@ impl NodeDriver {
     ///
     /// Never completes for a server that uses a different database, such as a restored copy of this
     /// one.
-    pub async fn wait_until_registered(&self, run_id: Uuid) {
+    pub async fn wait_until_registered(&self, run_id: RunId) {
         loop {
             let refreshed = self.registry_refreshed.listen();
             if self.keys.admits(run_id) {
@@ -219,7 +219,7 @@ impl NodeDriver {
     }
 
     /// Reports a failed dial to the node.
-    pub fn on_dial_failed(self: &Arc<Self>, peer: Uuid, error: DialError) {
+    pub fn on_dial_failed(self: &Arc<Self>, peer: RunId, error: DialError) {
         self.with_node(|node, now| node.on_dial_failed(now, peer, error));
     }
 

@@ -22,6 +22,7 @@ use hubbub_broker::{Broker, Remote, Stream};
 use hubbub_net::rt::{self, Socket};
 use hubbub_net::supervisor::isolate_task;
 use hubbub_net::tcp::Tcp;
+use hubbub_shared::RunId;
 use hubbub_shared::clock;
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -31,7 +32,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use uuid::Uuid;
 
 /// Allows for several round trips on a slow network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,7 +46,7 @@ const MAX_BYTES_PER_TURN: usize = 4 << 20;
 
 /// Connects to the server at `addr`, performs the handshake and runs the link until it closes. `to`
 /// is the run ID that the server is expected to have; a restarted server has a different one.
-pub async fn dial(driver: Arc<NodeDriver>, to: Uuid, addr: SocketAddr) {
+pub async fn dial(driver: Arc<NodeDriver>, to: RunId, addr: SocketAddr) {
     match connect(&driver, to, addr).await {
         Ok(link) => run(driver, link, /* outbound */ true).await,
         Err(error) => driver.on_dial_failed(to, error),
@@ -81,7 +81,7 @@ struct Established {
 /// Connects to `addr`, and performs the handshake as the initiator.
 async fn connect(
     driver: &NodeDriver,
-    to: Uuid,
+    to: RunId,
     addr: SocketAddr,
 ) -> Result<Established, DialError> {
     let socket = match rt::timeout_at(clock::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {

@@ -2,7 +2,7 @@
 //!
 //! A member has two encodings. The full one is used for the sender and for membership updates. The
 //! short one, called the *key*, is used for the recipient and for the third server in an indirect
-//! probe. It holds only the run ID (unique to each start of a server), the generation (the number
+//! probe. It holds only the run ID, the generation (the number
 //! of times that the server has rejoined) and the address.
 //!
 //! Names, addresses and lengths are validated during decoding.
@@ -10,12 +10,12 @@
 use super::member::{MAX_VERSION_BYTES, Member};
 use bytes::{Buf, BufMut, TryGetError};
 use foca::{Header, Message, State};
+use hubbub_shared::RunId;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use uuid::Uuid;
 
 /// A member's identity in foca. Equality considers only the run ID, generation and address.
 #[derive(Debug, Clone)]
@@ -40,10 +40,10 @@ impl FocaId {
 
     /// Returns an identity for contacting an address whose member is not yet known.
     pub(super) fn placeholder(addr: SocketAddr) -> Self {
-        Self::from_key(Uuid::nil(), 0, addr)
+        Self::from_key(RunId::NIL, 0, addr)
     }
 
-    fn from_key(id: Uuid, generation: u16, addr: SocketAddr) -> Self {
+    fn from_key(id: RunId, generation: u16, addr: SocketAddr) -> Self {
         Self::new(Member {
             id,
             generation,
@@ -55,7 +55,7 @@ impl FocaId {
         })
     }
 
-    fn precedence(&self) -> (Uuid, u16) {
+    fn precedence(&self) -> (RunId, u16) {
         (self.member.id, self.member.generation)
     }
 }
@@ -110,7 +110,7 @@ pub(super) struct Codec {
     /// as addressed to this server.
     pub(super) local_addr: SocketAddr,
     /// This server's run ID.
-    pub(super) run_id: Uuid,
+    pub(super) run_id: RunId,
     /// Whether to reject members on other hosts.
     pub(super) loopback_only: bool,
     /// Set while this server is leaving, so that its own `Down` update is encoded as a graceful
@@ -198,7 +198,7 @@ impl Codec {
 
     fn get_full(&self, buf: &mut impl Buf) -> Result<FocaId, CodecError> {
         let flags = buf.try_get_u8()?;
-        let id = Uuid::from_u128(buf.try_get_u128()?);
+        let id = RunId::from_u128(buf.try_get_u128()?);
         let generation = buf.try_get_u16()?;
         let pid = buf.try_get_u32()?;
         let peer_ip = get_ip(buf, flags & V6_PEER != 0)?;
@@ -213,7 +213,7 @@ impl Codec {
         let version = get_text(buf, MAX_VERSION_BYTES)?;
 
         self.check_addr(peer_addr)?;
-        if id.is_nil() || ClientName::parse(&name).is_err() {
+        if id == RunId::NIL || ClientName::parse(&name).is_err() {
             return Err(CodecError("invalid server name or run ID"));
         }
         if !version.bytes().all(|b| b.is_ascii_graphic()) {
@@ -235,7 +235,7 @@ impl Codec {
             return Err(CodecError("packet is full"));
         }
         buf.put_slice(id.member.id.as_bytes());
-        if !id.member.id.is_nil() {
+        if id.member.id != RunId::NIL {
             buf.put_u16(id.member.generation);
             buf.put_u8(u8::from(id.addr.is_ipv6()));
             put_ip(buf, id.addr.ip());
@@ -245,8 +245,8 @@ impl Codec {
     }
 
     fn get_key(&self, buf: &mut impl Buf) -> Result<FocaId, CodecError> {
-        let id = Uuid::from_u128(buf.try_get_u128()?);
-        if id.is_nil() {
+        let id = RunId::from_u128(buf.try_get_u128()?);
+        if id == RunId::NIL {
             return Ok(FocaId::placeholder(self.local_addr));
         }
         let generation = buf.try_get_u16()?;
@@ -397,7 +397,7 @@ mod tests {
         let local_addr = SocketAddr::from(([10, 0, 0, 1], 7001));
         Codec {
             local_addr,
-            run_id: Uuid::from_u128(1),
+            run_id: RunId::from_u128(1),
             loopback_only: false,
             leaving: Arc::default(),
         }
@@ -406,7 +406,7 @@ mod tests {
     fn member(name: &str, peer: &str, client: &str) -> FocaId {
         let peer_addr = peer.parse().expect("valid address");
         let client_addr = client.parse().expect("valid address");
-        let id = Uuid::from_u128(7);
+        let id = RunId::from_u128(7);
         let version = "0.1.0".to_owned();
         let name = name.to_owned();
         FocaId::new(Member {

@@ -1,15 +1,15 @@
 //! The latest load report of each member. Reports are spread as custom broadcasts of foca, the
 //! gossip library.
 //!
-//! Members are identified by their run ID, which is unique to each start of a server.
+//! Members are identified by their run ID.
 
 use super::member::Load;
 use bytes::{Buf, BufMut};
 use foca::{BroadcastHandler, Invalidates};
+use hubbub_shared::RunId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use uuid::Uuid;
 
 /// The number of reports buffered from servers that are not yet members is limited to this value
 /// plus the number of members.
@@ -20,28 +20,28 @@ const MAX_ENCODED_LEN: usize = 128;
 
 #[derive(Default)]
 pub(super) struct LoadTable {
-    members: BTreeMap<Uuid, Load>,
+    members: BTreeMap<RunId, Load>,
     /// Reports that arrived before their sender became a known member.
-    pending: BTreeMap<Uuid, Load>,
+    pending: BTreeMap<RunId, Load>,
 }
 
 impl LoadTable {
-    pub(super) fn get(&self, run_id: Uuid) -> Load {
+    pub(super) fn get(&self, run_id: RunId) -> Load {
         self.members.get(&run_id).copied().unwrap_or_default()
     }
 
     /// Starts tracking a member, taking over its pending report if there is one.
-    pub(super) fn add_member(&mut self, run_id: Uuid) {
+    pub(super) fn add_member(&mut self, run_id: RunId) {
         let load = self.pending.remove(&run_id).unwrap_or_default();
         self.members.entry(run_id).or_insert(load);
     }
 
-    pub(super) fn remove_member(&mut self, run_id: Uuid) {
+    pub(super) fn remove_member(&mut self, run_id: RunId) {
         self.members.remove(&run_id);
     }
 
     /// Stores `load` unless it is outdated. Returns `true` if it was stored.
-    fn update(&mut self, run_id: Uuid, load: Load) -> bool {
+    fn update(&mut self, run_id: RunId, load: Load) -> bool {
         let capacity = self.members.len() + MAX_PENDING;
         let current = self.members.get_mut(&run_id);
         let current = current.or_else(|| self.pending.get_mut(&run_id));
@@ -60,7 +60,7 @@ impl LoadTable {
 }
 
 /// The broadcast key of a report. A newer report invalidates older ones from the same server.
-pub(super) struct LoadKey(Uuid);
+pub(super) struct LoadKey(RunId);
 
 impl Invalidates for LoadKey {
     fn invalidates(&self, other: &Self) -> bool {
@@ -91,7 +91,7 @@ impl<T> BroadcastHandler<T> for LoadHandler {
     }
 }
 
-pub(super) fn encode(run_id: Uuid, load: &Load) -> Vec<u8> {
+pub(super) fn encode(run_id: RunId, load: &Load) -> Vec<u8> {
     let mut out = Vec::with_capacity(ENCODED_LEN);
     out.put_slice(run_id.as_bytes());
     for number in [load.seq, load.clients, load.max_clients, load.channels] {
@@ -104,11 +104,11 @@ pub(super) fn encode(run_id: Uuid, load: &Load) -> Vec<u8> {
     out
 }
 
-fn decode(mut data: &[u8]) -> Option<(Uuid, Load)> {
+fn decode(mut data: &[u8]) -> Option<(RunId, Load)> {
     if !(ENCODED_LEN..=MAX_ENCODED_LEN).contains(&data.len()) {
         return None;
     }
-    let run_id = Uuid::from_u128(data.get_u128());
+    let run_id = RunId::from_u128(data.get_u128());
     let load = Load {
         seq: data.get_u32(),
         clients: data.get_u32(),
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn latest_report_wins_and_pending_reports_are_bounded() {
         let mut loads = LoadTable::default();
-        let run_id = Uuid::from_u128(7);
+        let run_id = RunId::from_u128(7);
         assert!(loads.update(
             run_id,
             Load {
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(loads.get(run_id).clients, 5);
         for n in 0..10_000 {
             assert!(loads.update(
-                Uuid::from_u128(1000 + n),
+                RunId::from_u128(1000 + n),
                 Load {
                     seq: 1,
                     ..Load::default()
@@ -173,8 +173,8 @@ mod tests {
             uptime_s: 7,
             draining: true,
         };
-        let bytes = encode(Uuid::from_u128(9), &load);
-        assert_eq!(decode(&bytes), Some((Uuid::from_u128(9), load)));
+        let bytes = encode(RunId::from_u128(9), &load);
+        assert_eq!(decode(&bytes), Some((RunId::from_u128(9), load)));
         assert_eq!(decode(&bytes[1..]), None);
         assert_eq!(decode(&[0; MAX_ENCODED_LEN + 1]), None);
     }

@@ -1,8 +1,8 @@
 //! The identity ([`Member`]) and load report ([`Load`]) that each server gossips.
 
+use hubbub_shared::RunId;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use uuid::Uuid;
 
 /// The maximum length of a version string. Enough for `10.20.30-nightly.20260501+abcdef`.
 pub(crate) const MAX_VERSION_BYTES: usize = 32;
@@ -12,7 +12,7 @@ pub(crate) const MAX_VERSION_BYTES: usize = 32;
 pub struct Member {
     /// The run ID, generated each time a server starts. It is a UUIDv7, so later processes have
     /// greater IDs.
-    pub id: Uuid,
+    pub id: RunId,
     /// How many times this process has rejoined after being declared dead.
     pub generation: u16,
     /// The server name, unique within the cluster ignoring case.
@@ -38,9 +38,8 @@ impl Member {
 }
 
 /// Formats an origin as described in [`Member::origin`].
-pub fn origin(name: &str, id: Uuid) -> String {
-    let digits = id.simple().to_string();
-    format!("{name}-{}", &digits[digits.len() - 6..])
+pub fn origin(name: &str, id: RunId) -> String {
+    format!("{name}-{:06x}", id.as_u128() & 0xff_ffff)
 }
 
 /// A server's load report, gossiped every few seconds.

@@ -25,12 +25,13 @@ mod types;
 
 use self::member::{Load, Member};
 use super::crypto::{
-    KeyRing, PACKET_HEADER_LEN, PacketError, PacketHeader, ReplayFilter, SEAL_OVERHEAD, started_ms,
+    KeyRing, PACKET_HEADER_LEN, PacketError, PacketHeader, ReplayFilter, SEAL_OVERHEAD,
 };
 use bytes::{Buf, BufMut};
 use codec::{Codec, FocaId};
 use foca::{BroadcastHandler as _, Codec as _, Config, Foca, PeriodicParams, Timer, TimerToken};
 use hubbub_broker::Now;
+use hubbub_shared::RunId;
 use loads::{LoadHandler, LoadTable};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -43,7 +44,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use timers::{BufferedRuntime, FocaNotice, TimerKind, Timers};
-use uuid::Uuid;
 
 pub use types::{GossipConfig, GossipEffect, GossipTraffic, MemberEvent, MemberRef, MemberState};
 
@@ -192,7 +192,7 @@ impl Membership {
             leaving,
             has_left: false,
             member_request_scheduled: false,
-            started_ms: started_ms(me.id).unwrap_or(now.unix_ms),
+            started_ms: me.id.started_ms().unwrap_or(now.unix_ms),
             me,
             load: Load::default(),
             last_load_broadcast: None,
@@ -402,7 +402,7 @@ impl Membership {
     /// Has no effect while this server is draining, because a draining server closes its own links.
     /// Suspecting a healthy member would stop other servers from redirecting clients to that
     /// member.
-    pub fn suspect(&mut self, now: Now, id: Uuid) {
+    pub fn suspect(&mut self, now: Now, id: RunId) {
         if self.load.draining {
             return;
         }
@@ -423,7 +423,7 @@ impl Membership {
 
     /// Declares a member dead without a suspicion phase, for example because its host refuses
     /// connections.
-    pub fn mark_dead(&mut self, now: Now, id: Uuid) {
+    pub fn mark_dead(&mut self, now: Now, id: RunId) {
         self.timers.compensate_for_lag(now.instant);
         let Some((identity, incarnation, _)) = self.find_live(id) else {
             return;
@@ -434,7 +434,7 @@ impl Membership {
         });
     }
 
-    fn find_live(&self, id: Uuid) -> Option<(FocaId, foca::Incarnation, foca::State)> {
+    fn find_live(&self, id: RunId) -> Option<(FocaId, foca::Incarnation, foca::State)> {
         let is_match = |m: &&foca::Member<FocaId>| !self.has_left && m.id().member.id == id;
         let member = self.foca.iter_members().find(is_match)?;
         Some((member.id().clone(), member.incarnation(), member.state()))

@@ -7,11 +7,11 @@
 use super::codec::FocaId;
 use super::member::Member;
 use super::{MemberEvent, MemberState};
+use hubbub_shared::RunId;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use uuid::Uuid;
 
 /// How long members stay listed after they die or leave.
 pub(super) const DEPARTED_RETENTION: Duration = Duration::from_secs(3600);
@@ -73,7 +73,7 @@ impl Roster {
 
     /// Removes the oldest departed member if its retention has expired or too many are listed, and
     /// returns its run ID.
-    pub(super) fn pop_expired(&mut self, now: Instant) -> Option<Uuid> {
+    pub(super) fn pop_expired(&mut self, now: Instant) -> Option<RunId> {
         let is_overfull = self.departed.len() > MAX_DEPARTED;
         self.departed
             .pop_front_if(|entry| is_overfull || now >= entry.since + DEPARTED_RETENTION)
@@ -84,7 +84,7 @@ impl Roster {
         self.live.get(&addr)
     }
 
-    pub(super) fn contains(&self, run_id: Uuid) -> bool {
+    pub(super) fn contains(&self, run_id: RunId) -> bool {
         self.iter().any(|entry| entry.member.id == run_id)
     }
 

@@ -6,6 +6,7 @@
 
 use super::tables::{ClientRow, ReplicatedTable};
 use hubbub_broker::{Owner, SysEvent};
+use hubbub_shared::RunId;
 use hubbub_shared::names::fold_case;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -43,7 +44,7 @@ impl DirectoryChange {
 /// The clients of all other servers, indexed by server and by name.
 #[derive(Default)]
 pub struct ClientDirectory {
-    servers: BTreeMap<Uuid, ServerClients>,
+    servers: BTreeMap<RunId, ServerClients>,
     by_name: NameIndex,
 }
 
@@ -52,7 +53,7 @@ type NameIndex = HashMap<Arc<str>, Vec<NameEntry>, foldhash::fast::RandomState>;
 /// Counts one owner's connections to one server under one client name. An owner is an account, or
 /// the IP address of an anonymous client.
 struct NameEntry {
-    server: Uuid,
+    server: RunId,
     owner: Owner,
     connections: usize,
 }
@@ -66,7 +67,7 @@ impl ClientDirectory {
     /// Inserts or updates a client. Returns a change only if the client is new or was renamed.
     pub fn set(
         &mut self,
-        server: Uuid,
+        server: RunId,
         server_name: &Arc<str>,
         id: &str,
         row: ClientRow,
@@ -108,21 +109,21 @@ impl ClientDirectory {
     }
 
     /// Removes a client and returns its row, if it was present.
-    pub fn remove_client(&mut self, server: Uuid, id: &str) -> Option<ClientRow> {
+    pub fn remove_client(&mut self, server: RunId, id: &str) -> Option<ClientRow> {
         let row = self.servers.get_mut(&server)?.clients.set(id, None).1?;
         unindex(&mut self.by_name, server, &row);
         Some(row)
     }
 
     /// Starts recording which clients the snapshot from `server` contains.
-    pub fn begin_snapshot(&mut self, server: Uuid) {
+    pub fn begin_snapshot(&mut self, server: RunId) {
         if let Some(table) = self.servers.get_mut(&server) {
             table.clients.begin_snapshot();
         }
     }
 
     /// Completes a snapshot, removing and returning the clients that it did not contain.
-    pub fn end_snapshot(&mut self, server: Uuid) -> Vec<(String, ClientRow)> {
+    pub fn end_snapshot(&mut self, server: RunId) -> Vec<(String, ClientRow)> {
         let Some(table) = self.servers.get_mut(&server) else {
             return Vec::new();
         };
@@ -134,7 +135,7 @@ impl ClientDirectory {
     }
 
     /// Removes a server and returns its clients.
-    pub fn remove_server(&mut self, server: Uuid) -> Vec<(String, ClientRow)> {
+    pub fn remove_server(&mut self, server: RunId) -> Vec<(String, ClientRow)> {
         // An empty snapshot removes all clients.
         self.begin_snapshot(server);
         let removed = self.end_snapshot(server);
@@ -147,7 +148,7 @@ impl ClientDirectory {
     ///
     /// If several owners use the name on one server, only the most recent is returned, as in
     /// [`hubbub_broker::ClientManager::find`].
-    pub fn servers_of(&self, name: &str) -> Vec<(Uuid, Arc<str>, Owner)> {
+    pub fn servers_of(&self, name: &str) -> Vec<(RunId, Arc<str>, Owner)> {
         let entries = self.by_name.get(&*fold_case(name)).into_iter().flatten();
         let owners = BTreeMap::from_iter(entries.map(|entry| (entry.server, &entry.owner)));
         let mut servers: Vec<_> = owners
@@ -161,14 +162,14 @@ impl ClientDirectory {
     }
 
     /// Returns the digest of a server's client table.
-    pub fn digest(&self, server: Uuid) -> u64 {
+    pub fn digest(&self, server: RunId) -> u64 {
         self.servers
             .get(&server)
             .map_or(0, |table| table.clients.digest())
     }
 }
 
-fn unindex(by_name: &mut NameIndex, server: Uuid, row: &ClientRow) {
+fn unindex(by_name: &mut NameIndex, server: RunId, row: &ClientRow) {
     let name = fold_case(&row.name);
     let owner = row.owner();
     let Some(entries) = by_name.get_mut(&*name) else {
@@ -205,8 +206,8 @@ mod tests {
     #[test]
     fn name_lookup_spans_servers_and_ignores_case() {
         let mut directory = ClientDirectory::default();
-        let alpha = Uuid::from_u128(1);
-        let beta = Uuid::from_u128(2);
+        let alpha = RunId::from_u128(1);
+        let beta = RunId::from_u128(2);
         let a: Arc<str> = "alpha".into();
         let b: Arc<str> = "beta".into();
         assert_eq!(
@@ -238,7 +239,7 @@ mod tests {
     #[test]
     fn name_stays_indexed_until_last_connection_closes() {
         let mut directory = ClientDirectory::default();
-        let alpha = Uuid::from_u128(1);
+        let alpha = RunId::from_u128(1);
         let name = Arc::from("alpha");
         let owners = |directory: &ClientDirectory| -> Vec<Owner> {
             directory
@@ -270,7 +271,7 @@ mod tests {
     #[test]
     fn snapshot_removes_only_missing_clients() {
         let mut directory = ClientDirectory::default();
-        let alpha = Uuid::from_u128(1);
+        let alpha = RunId::from_u128(1);
         let name = Arc::from("alpha");
         for (id, client) in [("1", "ann"), ("2", "bob"), ("3", "cyd")] {
             directory.set(alpha, &name, id, row(client));

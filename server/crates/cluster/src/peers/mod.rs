@@ -28,6 +28,7 @@ use hubbub_broker::{
 };
 use hubbub_net::rt;
 use hubbub_services::{Offer, RemoteServer, Services};
+use hubbub_shared::RunId;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{Pattern, validate_channel_name, validate_client_name};
 use hubbub_shared::protocol::limits::MAX_LINK_QUEUE_BYTES;
@@ -66,7 +67,7 @@ pub struct Peers {
     directory: Mutex<ClientDirectory>,
     /// Servers whose link was lost without a `Leaving` frame, and that have not reconnected or left
     /// since.
-    interrupted: Mutex<HashSet<Uuid>>,
+    interrupted: Mutex<HashSet<RunId>>,
     /// Notified when a peer first acknowledges a heartbeat, when a link is lost, and when the
     /// member list is updated.
     pub changed: Event,
@@ -120,8 +121,8 @@ impl Peers {
         self.list.read().clone()
     }
 
-    /// Returns the linked peer whose run ID (unique to each start of a server) is `server`.
-    pub fn get(&self, server: Uuid) -> Option<Arc<Peer>> {
+    /// Returns the linked peer whose run ID is `server`.
+    pub fn get(&self, server: RunId) -> Option<Arc<Peer>> {
         self.list
             .read()
             .iter()
@@ -263,7 +264,7 @@ impl Peers {
 
     /// Returns `true` if the link to a departed server ended without a `Leaving` frame, in which
     /// case messages may have been lost. Also removes the server from `interrupted`.
-    pub fn take_interrupted(&self, id: Uuid) -> bool {
+    pub fn take_interrupted(&self, id: RunId) -> bool {
         let left_cleanly = |peer: Arc<Peer>| peer.leaving_received.load(Ordering::Relaxed);
         self.interrupted.lock().remove(&id) || self.get(id).is_some_and(|peer| !left_cleanly(peer))
     }
@@ -272,7 +273,7 @@ impl Peers {
     pub fn remove_server(
         &self,
         broker: &Broker,
-        id: Uuid,
+        id: RunId,
         name: &str,
         reason: &str,
         turn: &mut TurnContext,

@@ -9,13 +9,13 @@ use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::membership::{
     GossipConfig, GossipEffect, MemberEvent, MemberState, Membership,
 };
+use hubbub_shared::RunId;
 use hubbub_shared::clock;
 use hubbub_testkit::network::{Conditions, Network};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use uuid::Uuid;
 
 /// The wall-clock start time of every simulation, as Unix time in milliseconds.
 pub(crate) const EPOCH_MS: i64 = 1_777_627_800_000;
@@ -98,8 +98,11 @@ impl SimCluster {
         let mut uuid_suffix = [0; 10];
         uuid_suffix[2..].copy_from_slice(&self.incarnations.to_be_bytes());
         let member = Member {
-            id: uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &uuid_suffix)
-                .into_uuid(),
+            id: RunId::from_u128(
+                uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &uuid_suffix)
+                    .into_uuid()
+                    .as_u128(),
+            ),
             generation: 0,
             name: format!("server-{server}"),
             pid: 1000 + self.incarnations as u32,
@@ -283,7 +286,7 @@ impl SimCluster {
     }
 
     /// Returns the server's run ID, which changes on every restart.
-    pub(crate) fn id(&self, server: usize) -> Uuid {
+    pub(crate) fn id(&self, server: usize) -> RunId {
         self.membership(server).me().id
     }
 

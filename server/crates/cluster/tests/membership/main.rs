@@ -472,7 +472,7 @@ fn members_beyond_limit_are_rejected() {
     );
     let me = cluster.membership(1).me().clone();
     let extra_members = (100..100 + MAX_MEMBERS).map(|n| {
-        let id = uuid::Uuid::from_u128(n as u128);
+        let id = hubbub_shared::RunId::from_u128(n as u128);
         Member {
             id,
             peer_addr: addr(n),

@@ -1,6 +1,6 @@
 //! The registry of running servers, and the secret with which they authenticate each other.
 //!
-//! Each server registers its run ID (a UUID unique to each start of a server) at startup. Peers
+//! Each server registers its run ID at startup. Peers
 //! admit a server only if they find that ID in their own database. A server that uses a restored
 //! copy of the database therefore cannot join, even though it has the secret.
 

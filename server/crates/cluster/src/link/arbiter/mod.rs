@@ -22,10 +22,10 @@
 
 use super::handshake::RejectCode;
 use crate::Member;
+use hubbub_shared::RunId;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use uuid::Uuid;
 
 /// How long the server with the higher ID waits to be dialed before it dials. Allows for several
 /// intercontinental round trips.
@@ -82,25 +82,25 @@ pub enum LinkCloseReason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ArbiterAction {
     /// Connect to a peer and perform the handshake.
-    Dial { peer: Uuid, addr: SocketAddr },
+    Dial { peer: RunId, addr: SocketAddr },
     /// Send an `Adopt` frame. Always followed by [`ArbiterAction::Activate`].
     Adopt { link: u64 },
     /// Start routing traffic over a link. No other link to the peer is active at this point.
-    Activate { link: u64, peer: Uuid },
+    Activate { link: u64, peer: RunId },
     /// Close a link.
     Close { link: u64, reason: LinkCloseReason },
     /// The active link to a peer was lost. Also emitted before a replacement is activated, because
     /// messages in flight may be lost.
-    Lost { peer: Uuid },
+    Lost { peer: RunId },
     /// The peer's process is dead: its address refuses connections or belongs to another process.
     /// Emitted once per outage.
-    Dead { peer: Uuid },
+    Dead { peer: RunId },
     /// The peer may be dead. Emitted once per outage.
-    Suspect { peer: Uuid },
+    Suspect { peer: RunId },
     /// The peer rejects this server for a reason that only an operator can resolve. Emitted again
     /// only if the reason changes.
     Conflict {
-        peer: Uuid,
+        peer: RunId,
         code: RejectCode,
         message: String,
     },
@@ -143,16 +143,16 @@ struct PeerState {
 /// Decides when to dial each peer and which link to use.
 #[derive(Debug)]
 pub struct LinkArbiter {
-    me: Uuid,
-    peers: BTreeMap<Uuid, PeerState>,
+    me: RunId,
+    peers: BTreeMap<RunId, PeerState>,
     /// Maps the ID of each open link to its peer's run ID.
-    links: BTreeMap<u64, Uuid>,
+    links: BTreeMap<u64, RunId>,
     actions: VecDeque<ArbiterAction>,
 }
 
 impl LinkArbiter {
     /// Creates an arbiter for the server with the run ID `me`.
-    pub fn new(me: Uuid) -> Self {
+    pub fn new(me: RunId) -> Self {
         LinkArbiter {
             me,
             peers: BTreeMap::new(),
@@ -162,7 +162,7 @@ impl LinkArbiter {
     }
 
     /// Returns `true` if this server, rather than `peer`, decides which link the two use.
-    fn is_decider(&self, peer: Uuid) -> bool {
+    fn is_decider(&self, peer: RunId) -> bool {
         self.me < peer
     }
 
@@ -201,7 +201,7 @@ impl LinkArbiter {
     }
 
     /// Closes all links to a peer and stops dialing it.
-    pub fn remove_peer(&mut self, id: Uuid) {
+    pub fn remove_peer(&mut self, id: RunId) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };
@@ -220,7 +220,7 @@ impl LinkArbiter {
     }
 
     /// Handles a completed handshake. `link` must be unique within this process.
-    pub fn on_handshake(&mut self, now: Instant, link: u64, id: Uuid, outbound: bool) {
+    pub fn on_handshake(&mut self, now: Instant, link: u64, id: RunId, outbound: bool) {
         if self.links.contains_key(&link) {
             return;
         }
@@ -279,7 +279,7 @@ impl LinkArbiter {
     }
 
     /// Activates `link` and closes all other links to the peer.
-    fn activate(&mut self, now: Instant, link: u64, id: Uuid) {
+    fn activate(&mut self, now: Instant, link: u64, id: RunId) {
         let is_decider = self.is_decider(id);
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
@@ -303,7 +303,7 @@ impl LinkArbiter {
     }
 
     /// Handles a failed [`ArbiterAction::Dial`].
-    pub fn on_dial_failed(&mut self, now: Instant, id: Uuid, error: DialError) {
+    pub fn on_dial_failed(&mut self, now: Instant, id: RunId, error: DialError) {
         let earliest = self.earliest_dial(now, id);
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
@@ -378,14 +378,14 @@ impl LinkArbiter {
     }
 
     /// Returns the earliest time at which this server may dial the peer.
-    fn earliest_dial(&self, now: Instant, id: Uuid) -> Instant {
+    fn earliest_dial(&self, now: Instant, id: RunId) -> Instant {
         match self.peers.get(&id) {
             Some(peer) if !self.is_decider(id) => peer.dial_not_before,
             _ => now,
         }
     }
 
-    fn report_suspect(&mut self, id: Uuid) {
+    fn report_suspect(&mut self, id: RunId) {
         if let Some(peer) = self.peers.get_mut(&id)
             && !std::mem::replace(&mut peer.reported_suspect, true)
         {
@@ -394,7 +394,7 @@ impl LinkArbiter {
     }
 
     /// Returns `true` if there is an active link to the peer.
-    pub fn is_linked(&self, id: Uuid) -> bool {
+    pub fn is_linked(&self, id: RunId) -> bool {
         self.peers
             .get(&id)
             .is_some_and(|peer| peer.active.is_some())
@@ -409,7 +409,7 @@ impl LinkArbiter {
     /// Processes expired timers. `jitter` is a random number between 0 and 1 that desynchronizes
     /// retries.
     pub fn handle_timeout(&mut self, now: Instant, jitter: f64) {
-        let due: Vec<Uuid> = self
+        let due: Vec<RunId> = self
             .peers
             .iter()
             .filter(|(_, p)| p.deadline().is_some_and(|d| d <= now))
@@ -437,7 +437,7 @@ impl LinkArbiter {
         }
     }
 
-    fn dial_if_due(&mut self, now: Instant, id: Uuid) {
+    fn dial_if_due(&mut self, now: Instant, id: RunId) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };
@@ -483,7 +483,7 @@ impl PeerState {
 
     /// Picks a delay between 50% and 100% of the backoff. The peer's ID is mixed in, so that peers
     /// that failed together are redialed at different times.
-    fn apply_jitter(&mut self, id: Uuid, jitter: f64) {
+    fn apply_jitter(&mut self, id: RunId, jitter: f64) {
         if let NextDial::Backoff {
             since,
             backoff,

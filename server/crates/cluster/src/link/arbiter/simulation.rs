@@ -23,11 +23,11 @@ const MAX_DETECTION_MS: u64 = 2_000;
 enum Event {
     Timeout {
         server: usize,
-        run_id: Uuid,
+        run_id: RunId,
     },
     MembershipChange {
         server: usize,
-        run_id: Uuid,
+        run_id: RunId,
         is_live: bool,
     },
     Syn {
@@ -55,7 +55,7 @@ enum Event {
 /// A TCP connection. Each array has one element per end, and index 0 is the end that dialed.
 struct Link {
     /// The server index and run ID at each end.
-    ends: [(usize, Uuid); 2],
+    ends: [(usize, RunId); 2],
     is_open: [bool; 2],
     is_broken: bool,
     /// The time of the latest scheduled delivery at each end, which keeps deliveries in order.
@@ -65,10 +65,10 @@ struct Link {
 struct Server {
     member: Member,
     arbiter: LinkArbiter,
-    active: BTreeMap<Uuid, u64>,
-    dialing: BTreeSet<Uuid>,
+    active: BTreeMap<RunId, u64>,
+    dialing: BTreeSet<RunId>,
     /// The peers reported as "dead" or "suspect" since their link was last activated.
-    reported: BTreeSet<(Uuid, &'static str)>,
+    reported: BTreeSet<(RunId, &'static str)>,
     timeout_at: Option<u64>,
 }
 
@@ -79,7 +79,7 @@ struct World {
     events: BTreeMap<(u64, u64), Event>,
     event_seq: u64,
     servers: Vec<Server>,
-    server_by_run_id: BTreeMap<Uuid, usize>,
+    server_by_run_id: BTreeMap<RunId, usize>,
     links: Vec<Link>,
     /// The pairs of servers that are currently partitioned.
     partitions: BTreeSet<(usize, usize)>,
@@ -123,7 +123,7 @@ impl World {
     }
 
     fn new_member(&mut self, server: usize) -> Member {
-        let id = Uuid::from_u128((u128::from(self.now) << 80) | (self.rng.u128(..) >> 60));
+        let id = RunId::from_u128((u128::from(self.now) << 80) | (self.rng.u128(..) >> 60));
         Member {
             id,
             generation: 0,
@@ -187,7 +187,7 @@ impl World {
         self.partitions.contains(&(a.min(b), a.max(b)))
     }
 
-    fn is_running(&self, (server, run_id): (usize, Uuid)) -> bool {
+    fn is_running(&self, (server, run_id): (usize, RunId)) -> bool {
         self.servers[server].member.id == run_id
     }
 
@@ -264,7 +264,7 @@ impl World {
         self.introduce(server);
     }
 
-    fn dial(&mut self, server: usize, peer: Uuid) {
+    fn dial(&mut self, server: usize, peer: RunId) {
         let to = self.server_by_run_id[&peer];
         let link = self.links.len();
         let ends = [(server, self.servers[server].member.id), (to, peer)];

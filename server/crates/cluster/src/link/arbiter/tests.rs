@@ -14,8 +14,8 @@ struct Fixture {
     arbiter: LinkArbiter,
 }
 
-fn id(server: u128) -> Uuid {
-    Uuid::from_u128(server)
+fn id(server: u128) -> RunId {
+    RunId::from_u128(server)
 }
 
 fn addr(server: u128) -> SocketAddr {

@@ -15,6 +15,7 @@
 use crate::Member;
 use crate::crypto::KeyRing;
 use crate::membership::member::MAX_VERSION_BYTES;
+use hubbub_shared::RunId;
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::names::ClientName;
 use serde::de::DeserializeOwned;
@@ -22,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use snow::{Builder, HandshakeState, StatelessTransportState};
 use std::io;
 use std::sync::Arc;
-use uuid::Uuid;
 
 /// A pattern with ephemeral keys on both ends and a pre-shared key. The hash is SHA-256 because
 /// gossip already uses it.
@@ -115,14 +115,14 @@ pub struct LinkSession {
 #[derive(Serialize, Deserialize)]
 struct Hello {
     from: Member,
-    to: Uuid,
+    to: RunId,
     protocol: [u16; 2],
     is_local: bool,
     tls: Option<Fingerprint>,
 }
 
 impl Hello {
-    fn new(config: HandshakeConfig, to: Uuid) -> Hello {
+    fn new(config: HandshakeConfig, to: RunId) -> Hello {
         Hello {
             from: config.me.clone(),
             to,
@@ -184,14 +184,14 @@ impl Hello {
 /// The dialing end of a handshake, waiting for the response.
 pub struct Initiator<'a> {
     config: HandshakeConfig<'a>,
-    to: Uuid,
+    to: RunId,
     noise: HandshakeState,
 }
 
 impl<'a> Initiator<'a> {
     /// Starts a handshake with the server whose run ID is `to`. Returns the initiator and the first
     /// message to send.
-    pub fn new(config: HandshakeConfig<'a>, to: Uuid) -> Result<(Self, Vec<u8>), HandshakeError> {
+    pub fn new(config: HandshakeConfig<'a>, to: RunId) -> Result<(Self, Vec<u8>), HandshakeError> {
         let key = config
             .keys
             .derive(KEY_LABEL)

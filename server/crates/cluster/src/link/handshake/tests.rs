@@ -13,7 +13,7 @@ struct Server {
 impl Server {
     fn new(name: &str, id: u128, cluster: &str, secrets: &[&str]) -> Self {
         let me = Member {
-            id: Uuid::from_u128(id),
+            id: RunId::from_u128(id),
             generation: 2,
             name: name.to_owned(),
             pid: 4711,
