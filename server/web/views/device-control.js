@@ -5,7 +5,7 @@
 
 import { formatRelative } from "../lib/format.js";
 import { h } from "../lib/tree.js";
-import { button, textButton } from "./delivery/controls.js";
+import { button, textButton } from "./controls.js";
 import { HINTS } from "./hints.js";
 
 /** The user is asked to log in again this long before the login expires. */

@@ -4,26 +4,18 @@
 /** @import { SettingsPanel } from "../core/store.js" */
 /** @import { Child } from "../lib/tree.js" */
 /** @import { Composer } from "./composer/composer.js" */
-/** @import { Options } from "./delivery/controls.js" */
+/** @import { Options } from "./controls.js" */
 
 import { isAnonymous } from "../core/names.js";
 import { findPerson, hasSessionToken } from "../core/people.js";
 import { $$, closeOnBackdropClick } from "../lib/dom.js";
 import { h } from "../lib/tree.js";
-import {
-  bind,
-  copyable,
-  form,
-  formError,
-  select,
-  submitButton,
-  textButton,
-} from "./delivery/controls.js";
+import { bind, copyable, form, formError, select, submitButton, textButton } from "./controls.js";
 import { rephrase } from "./delivery/descriptions.js";
-import { Task } from "./delivery/requests.js";
 import { DeviceControl } from "./device-control.js";
 import { Dialog } from "./dialog.js";
 import { HINTS } from "./hints.js";
+import { Task } from "./requests.js";
 import { renderShortcutHelp } from "./shortcuts.js";
 
 /** @type {Options} */

@@ -14,10 +14,10 @@ import { singleLine } from "../lib/text.js";
 import { h, icon } from "../lib/tree.js";
 import { Invitations, TEAM_INVITATION } from "./admin/invitation.js";
 import { ProviderForm } from "./admin/providers.js";
-import { button, buttonLink, hint, inline, line, status } from "./delivery/controls.js";
+import { button, buttonLink, hint, inline, line, status } from "./controls.js";
 import { describePaging } from "./delivery/descriptions.js";
-import { Task } from "./delivery/requests.js";
 import { HINTS } from "./hints.js";
+import { Task } from "./requests.js";
 
 /**
  * @typedef {object} Step

@@ -21,7 +21,7 @@ import { $, $$ } from "../lib/dom.js";
 import { formatNumber, formatRounded } from "../lib/format.js";
 import { singleLine, splitLastToken } from "../lib/text.js";
 import { classNames, h, icon, renderTree } from "../lib/tree.js";
-import { iconButton, textButton } from "./delivery/controls.js";
+import { iconButton, textButton } from "./controls.js";
 import { canBePaged, groupProblems } from "./delivery/descriptions.js";
 import { conversationIcon } from "./labels.js";
 import { OPEN_ALERT_ICON, PRIORITY_ICONS } from "./messages/message.js";

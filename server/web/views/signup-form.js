@@ -7,9 +7,9 @@ import { $ } from "../lib/dom.js";
 import { formatList } from "../lib/format.js";
 import { searchForm, singleLine } from "../lib/text.js";
 import { createElement, h, mount, renderTree } from "../lib/tree.js";
-import { bind, button, buttonLink, form, formError, submitButton } from "./delivery/controls.js";
-import { Task } from "./delivery/requests.js";
+import { bind, button, buttonLink, form, formError, submitButton } from "./controls.js";
 import { HINTS } from "./hints.js";
+import { Task } from "./requests.js";
 
 /** The hub's rule for names. Patterns are compiled with the `v` flag, which needs these escapes. */
 const NAME_PATTERN = String.raw`\w[\w.\-\[\]\{\}^\|]*`;

@@ -2,7 +2,7 @@
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { InviteArgs, InviteInfo } from "../../core/protocol.js" */
-/** @import { Options } from "../delivery/controls.js" */
+/** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
 
 import { invitationUrl } from "../../core/names.js";
@@ -21,10 +21,10 @@ import {
   select,
   status,
   submitButton,
-} from "../delivery/controls.js";
+} from "../controls.js";
 import { channelItem, offerChannels, Picker } from "../delivery/pickers.js";
-import { freshness, Query, Task } from "../delivery/requests.js";
 import { HINTS } from "../hints.js";
+import { freshness, Query, Task } from "../requests.js";
 
 /** The light margin that scanners need around a QR code, in modules (ISO/IEC 18004). */
 const QUIET_ZONE = 4;

@@ -6,7 +6,7 @@
 
 import { adminTabOf, adminUrl } from "../../core/names.js";
 import { h } from "../../lib/tree.js";
-import { line } from "../delivery/controls.js";
+import { line } from "../controls.js";
 import { invitationSection } from "./invitation.js";
 import { peopleSection } from "./people.js";
 import { providersSection } from "./providers.js";

@@ -2,8 +2,8 @@
 
 /** @import { ReadonlyState } from "../../core/app.js" */
 /** @import { AccountInfo } from "../../core/protocol.js" */
-/** @import { Options } from "../delivery/controls.js" */
-/** @import { Prompt } from "../delivery/requests.js" */
+/** @import { Options } from "../controls.js" */
+/** @import { Prompt } from "../requests.js" */
 /** @import { Section } from "./page.js" */
 
 import { adminUrl, channelTitle, contactsUrl } from "../../core/names.js";
@@ -35,10 +35,10 @@ import {
   status,
   submitButton,
   textButton,
-} from "../delivery/controls.js";
+} from "../controls.js";
 import { canBePaged, describeMethods, rephrase } from "../delivery/descriptions.js";
-import { FieldError, Task } from "../delivery/requests.js";
 import { HINTS } from "../hints.js";
+import { FieldError, Task } from "../requests.js";
 import { findField, Table } from "./table.js";
 
 /** @type {Options} */

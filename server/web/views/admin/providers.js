@@ -3,7 +3,7 @@
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { ProviderInfo } from "../../core/protocol.js" */
 /** @import { Child } from "../../lib/tree.js" */
-/** @import { Options } from "../delivery/controls.js" */
+/** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
 
 import { capitalize, formatMoment } from "../../lib/format.js";
@@ -23,11 +23,11 @@ import {
   soft,
   status,
   submitButton,
-} from "../delivery/controls.js";
+} from "../controls.js";
 import { rephrase } from "../delivery/descriptions.js";
 import { TargetFields } from "../delivery/pickers.js";
-import { FieldError, freshness, Query, renderTestResults, Task } from "../delivery/requests.js";
 import { HINTS } from "../hints.js";
+import { FieldError, freshness, Query, renderTestResults, Task } from "../requests.js";
 
 /** @typedef {ProviderInfo["kind"]} Kind */
 /** @typedef {"server" | "security" | "user" | "key" | "secret" | "from" | "to"} Field */

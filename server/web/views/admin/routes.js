@@ -23,13 +23,13 @@ import {
   section,
   status,
   submitButton,
-} from "../delivery/controls.js";
+} from "../controls.js";
 import { describeConditions } from "../delivery/descriptions.js";
 import { renderFacts, timedFact } from "../delivery/parts.js";
 import { channelLine, OUTSIDE_KINDS, Picker, TargetFields } from "../delivery/pickers.js";
 import { RecordList } from "../delivery/record-list.js";
-import { renderTestResults, Task } from "../delivery/requests.js";
 import { HINTS } from "../hints.js";
+import { renderTestResults, Task } from "../requests.js";
 
 const MAX_TEXT_LENGTH = 500;
 

@@ -2,7 +2,7 @@
 
 /** @import { ReadonlyState } from "../../core/app.js" */
 /** @import { Ban, Rule } from "../../core/protocol.js" */
-/** @import { Options } from "../delivery/controls.js" */
+/** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
 
 import { displayName, fullName } from "../../core/people.js";
@@ -21,11 +21,11 @@ import {
   status,
   submitButton,
   textButton,
-} from "../delivery/controls.js";
+} from "../controls.js";
 import { describeChannels } from "../delivery/descriptions.js";
 import { channelLine, Picker } from "../delivery/pickers.js";
-import { FieldError, Task } from "../delivery/requests.js";
 import { HINTS } from "../hints.js";
+import { FieldError, Task } from "../requests.js";
 import { Table } from "./table.js";
 
 /** What each access means for each kind of subject. @type {Record<string, Record<string, string>>} */

@@ -21,7 +21,7 @@ import {
   pluralize,
 } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
-import { line, listingNote, problem, section, soft, status } from "../delivery/controls.js";
+import { line, listingNote, problem, section, soft, status } from "../controls.js";
 import { renderSparkline } from "./sparkline.js";
 import { findField, Table } from "./table.js";
 

@@ -1,12 +1,12 @@
 // The tables of the admin area. A row asks its questions, and shows its forms and errors, below itself.
 
 /** @import { Child } from "../../lib/tree.js" */
-/** @import { Prompt, Work } from "../delivery/requests.js" */
+/** @import { Prompt, Work } from "../requests.js" */
 
 import { formatNumber } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
-import { input, line, textButton } from "../delivery/controls.js";
-import { Task } from "../delivery/requests.js";
+import { input, line, textButton } from "../controls.js";
+import { Task } from "../requests.js";
 
 /**
  * `name` stands in the name column, and `actions` at the end.

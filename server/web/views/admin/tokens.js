@@ -2,7 +2,7 @@
 
 /** @import { AccountInfo, TokenInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
-/** @import { Options } from "../delivery/controls.js" */
+/** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
 
 import { displayName, foldName } from "../../core/people.js";
@@ -24,10 +24,10 @@ import {
   status,
   submitButton,
   textButton,
-} from "../delivery/controls.js";
+} from "../controls.js";
 import { rephrase } from "../delivery/descriptions.js";
-import { Task } from "../delivery/requests.js";
 import { HINTS } from "../hints.js";
+import { Task } from "../requests.js";
 import { isProgram, lastSeen } from "./people.js";
 import { accountOptions, describePermission, PermissionFields } from "./rules.js";
 import { findField, Table } from "./table.js";

@@ -15,7 +15,7 @@ import { $, query } from "../../lib/dom.js";
 import { formatNumber, pluralize } from "../../lib/format.js";
 import { searchForm, singleLine } from "../../lib/text.js";
 import { h, icon, renderTree } from "../../lib/tree.js";
-import { textButton } from "../delivery/controls.js";
+import { textButton } from "../controls.js";
 import { renderSection } from "../delivery/parts.js";
 import { channelIcon, renderLabel } from "../labels.js";
 

@@ -7,11 +7,11 @@ import { describeRetention, TEAM_RETENTION } from "../../core/channels.js";
 import { channelKey, kindOf, nameOf } from "../../core/names.js";
 import { hasOnlyNameCharacters } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
-import { bind, form, formError, submitButton, textButton } from "../delivery/controls.js";
-import { Task } from "../delivery/requests.js";
+import { bind, form, formError, submitButton, textButton } from "../controls.js";
 import { Dialog } from "../dialog.js";
 import { HINTS } from "../hints.js";
 import { channelIcon } from "../labels.js";
+import { Task } from "../requests.js";
 import { PeoplePicker } from "./people-picker.js";
 
 /** @typedef {{ name: string, isPrivate: boolean }} Draft */

@@ -5,7 +5,7 @@
 import { foldName, fullName } from "../../core/people.js";
 import { searchForm } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
-import { bind } from "../delivery/controls.js";
+import { bind } from "../controls.js";
 import { personLabel } from "../labels.js";
 
 const MAX_ROWS = 200;

@@ -3,7 +3,7 @@
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { Script } from "../../core/controllers/scripts.js" */
 /** @import { ChannelMessageEvent, MembersReply } from "../../core/protocol.js" */
-/** @import { Options } from "../delivery/controls.js" */
+/** @import { Options } from "../controls.js" */
 
 import { adminUrl } from "../../core/names.js";
 import { $$ } from "../../lib/dom.js";
@@ -21,12 +21,12 @@ import {
   segments,
   status,
   submitButton,
-} from "../delivery/controls.js";
+} from "../controls.js";
 import { canBePaged, describeMethods } from "../delivery/descriptions.js";
-import { Query, Task } from "../delivery/requests.js";
 import { DeviceControl } from "../device-control.js";
 import { Dialog } from "../dialog.js";
 import { HINTS } from "../hints.js";
+import { Query, Task } from "../requests.js";
 import { canNotifyFromPage } from "../settings.js";
 import { describeSenders } from "./senders.js";
 

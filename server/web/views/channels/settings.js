@@ -1,7 +1,7 @@
 // The page of a channel's settings: its topic, its retention and its members.
 
 /** @import { ChannelInfo, MembersReply } from "../../core/protocol.js" */
-/** @import { Options } from "../delivery/controls.js" */
+/** @import { Options } from "../controls.js" */
 /** @import { Page } from "../delivery/pane.js" */
 
 import { describeRetention, isShorter, parseRetention } from "../../core/channels.js";
@@ -23,11 +23,11 @@ import {
   soft,
   status,
   submitButton,
-} from "../delivery/controls.js";
+} from "../controls.js";
 import { noticeView } from "../delivery/editor.js";
 import { offerPeople, Picker, personItem } from "../delivery/pickers.js";
-import { freshness, Query, Task } from "../delivery/requests.js";
 import { HINTS } from "../hints.js";
+import { freshness, Query, Task } from "../requests.js";
 
 /** Spelled as the hub prints them. */
 const PERIODS = ["forever", "1year", "6months", "30days", "7days"];

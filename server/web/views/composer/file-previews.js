@@ -3,7 +3,7 @@
 import { $ } from "../../lib/dom.js";
 import { formatBytes } from "../../lib/format.js";
 import { h, icon, renderTree } from "../../lib/tree.js";
-import { iconButton } from "../delivery/controls.js";
+import { iconButton } from "../controls.js";
 import { announce } from "../notifications.js";
 
 /** @typedef {{ file: File, thumbnailUrl: string | null }} PendingFile */

@@ -19,12 +19,12 @@ import {
 import { MAX_PAYLOAD_LENGTH } from "../../lib/sanitize.js";
 import { joinLines, singleLine, truncate } from "../../lib/text.js";
 import { h, icon } from "../../lib/tree.js";
+import { button, textButton } from "../controls.js";
 import { PRIORITY_ICONS } from "../messages/message.js";
-import { button, textButton } from "./controls.js";
+import { Task } from "../requests.js";
 import { ALERT_BADGES, describePaging, timelineOf } from "./descriptions.js";
 import { channelLink, renderBadge, renderFacts, renderSection, timedFact } from "./parts.js";
 import { RecordList } from "./record-list.js";
-import { Task } from "./requests.js";
 import { SilenceForm } from "./silences.js";
 
 /** @typedef {DeepReadonly<AlertInfo>} Alert */

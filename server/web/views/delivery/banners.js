@@ -9,8 +9,8 @@ import { $ } from "../../lib/dom.js";
 import { formatMoment, pluralize } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
 import { h, icon, renderTree } from "../../lib/tree.js";
-import { button, inline } from "./controls.js";
-import { Task } from "./requests.js";
+import { button, inline } from "../controls.js";
+import { Task } from "../requests.js";
 
 const MAX_SILENCES = 3;
 const MAX_REASON_LENGTH = 200;

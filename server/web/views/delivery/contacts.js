@@ -3,7 +3,7 @@
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { ContactInfo } from "../../core/protocol.js" */
 /** @import { Child } from "../../lib/tree.js" */
-/** @import { Options } from "./controls.js" */
+/** @import { Options } from "../controls.js" */
 /** @import { Page } from "./pane.js" */
 
 import { adminUrl, contactsUrl } from "../../core/names.js";
@@ -13,8 +13,6 @@ import { isNewHub } from "../../core/setup.js";
 import { capitalize, formatMoment, formatNumber } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
 import { h, icon } from "../../lib/tree.js";
-import { DeviceControl } from "../device-control.js";
-import { HINTS } from "../hints.js";
 import {
   button,
   durations,
@@ -36,7 +34,10 @@ import {
   status,
   submitButton,
   textButton,
-} from "./controls.js";
+} from "../controls.js";
+import { DeviceControl } from "../device-control.js";
+import { HINTS } from "../hints.js";
+import { Query, Task } from "../requests.js";
 import {
   canBePaged,
   describeConditions,
@@ -46,7 +47,6 @@ import {
 } from "./descriptions.js";
 import { noticeView } from "./editor.js";
 import { OUTSIDE_KINDS, TargetFields, targetName } from "./pickers.js";
-import { Query, Task } from "./requests.js";
 
 /** @typedef {Readonly<ContactInfo>} Contact */
 

@@ -2,12 +2,12 @@
 
 /** @import { Child } from "../../lib/tree.js" */
 /** @import { PageView } from "./pane.js" */
-/** @import { Task } from "./requests.js" */
+/** @import { Task } from "../requests.js" */
 
 import { foldName } from "../../core/people.js";
 import { h } from "../../lib/tree.js";
+import { buttonLink, form, hint, input, line, status } from "../controls.js";
 import { HINTS } from "../hints.js";
-import { buttonLink, form, hint, input, line, status } from "./controls.js";
 
 /**
  * Returns what is wrong with the name of a new policy or rotation, if anything.

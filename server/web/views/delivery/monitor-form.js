@@ -3,13 +3,12 @@
 /** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
 /** @import { MonitorArgs, MonitorInfo, MonitorReply, OncallReply } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
-/** @import { Options } from "./controls.js" */
+/** @import { Options } from "../controls.js" */
 
 import { displayName } from "../../core/people.js";
 import { localZone, parseSimpleCron, simpleCron } from "../../core/schedules.js";
 import { formatInterval, formatList, formatMoment } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
-import { HINTS } from "../hints.js";
 import {
   button,
   durations,
@@ -23,9 +22,10 @@ import {
   status,
   submitButton,
   zoneSelect,
-} from "./controls.js";
+} from "../controls.js";
+import { HINTS } from "../hints.js";
+import { FieldError, freshness, Query, Task } from "../requests.js";
 import { describeRecipient, PRIORITY_OPTIONS, WEEKDAYS } from "./descriptions.js";
-import { FieldError, freshness, Query, Task } from "./requests.js";
 
 const INTERVAL_MINUTES = [1, 5, 15, 30, 60, 360, 720, 1440, 7 * 1440];
 const GRACE_MINUTES = [1, 5, 15, 30, 60, 360, 1440];

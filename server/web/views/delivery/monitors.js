@@ -19,7 +19,6 @@ import {
   pluralize,
 } from "../../lib/format.js";
 import { h, icon } from "../../lib/tree.js";
-import { HINTS } from "../hints.js";
 import {
   button,
   buttonLink,
@@ -32,10 +31,11 @@ import {
   small,
   soft,
   textButton,
-} from "./controls.js";
+} from "../controls.js";
+import { HINTS } from "../hints.js";
+import { freshness, Query, Task } from "../requests.js";
 import { describePaging, describeSchedule } from "./descriptions.js";
 import { argumentsOf, MonitorForm, renderCoverage } from "./monitor-form.js";
-import { freshness, Query, Task } from "./requests.js";
 import { SilenceForm } from "./silences.js";
 
 /** @typedef {DeepReadonly<MonitorInfo>} Monitor */

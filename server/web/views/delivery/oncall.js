@@ -18,7 +18,6 @@ import {
   pluralize,
 } from "../../lib/format.js";
 import { h, icon } from "../../lib/tree.js";
-import { HINTS } from "../hints.js";
 import {
   button,
   buttonLink,
@@ -29,7 +28,9 @@ import {
   small,
   soft,
   status,
-} from "./controls.js";
+} from "../controls.js";
+import { HINTS } from "../hints.js";
+import { Task } from "../requests.js";
 import {
   describeConditions,
   describeDelay,
@@ -43,7 +44,6 @@ import {
   rotationOf,
 } from "./descriptions.js";
 import { channelItem } from "./pickers.js";
-import { Task } from "./requests.js";
 import { mayOverride, ShiftForm, ShiftTimeline, troubleOf } from "./shifts.js";
 
 /** The consequences that a problem lists. Any further ones are counted. */

@@ -2,16 +2,16 @@
 
 /** @import { ReadonlyState } from "../../core/app.js" */
 /** @import { Child } from "../../lib/tree.js" */
-/** @import { Options } from "./controls.js" */
+/** @import { Options } from "../controls.js" */
 
 import { kindOf } from "../../core/names.js";
 import { displayName, foldName } from "../../core/people.js";
 import { searchForm } from "../../lib/text.js";
 import { createElement, h, icon } from "../../lib/tree.js";
+import { hint, iconButton, input, line, segments, status } from "../controls.js";
 import { HINTS } from "../hints.js";
 import { renderLabel } from "../labels.js";
 import { Listbox } from "../listbox.js";
-import { hint, iconButton, input, line, segments, status } from "./controls.js";
 import { canBePaged, describeChannels } from "./descriptions.js";
 
 /**

@@ -3,7 +3,7 @@
 /** @import { ReadonlyState } from "../../core/app.js" */
 /** @import { PolicyArgs, PolicyInfo, PolicyReply, RecipientInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
-/** @import { Options } from "./controls.js" */
+/** @import { Options } from "../controls.js" */
 /** @import { Page } from "./pane.js" */
 /** @import { Item } from "./pickers.js" */
 
@@ -12,7 +12,6 @@ import { displayName } from "../../core/people.js";
 import { groupChannels, hoursArguments, parseHours, toLocalInput } from "../../core/schedules.js";
 import { capitalize, formatInterval, formatList, formatTime, pluralize } from "../../lib/format.js";
 import { h, icon } from "../../lib/tree.js";
-import { HINTS } from "../hints.js";
 import {
   button,
   buttonLink,
@@ -32,7 +31,9 @@ import {
   soft,
   status,
   textButton,
-} from "./controls.js";
+} from "../controls.js";
+import { HINTS } from "../hints.js";
+import { FieldError, freshness, Query, Task } from "../requests.js";
 import {
   configuredSteps,
   describeEdits,
@@ -57,7 +58,6 @@ import {
   personItem,
   TargetFields,
 } from "./pickers.js";
-import { FieldError, freshness, Query, Task } from "./requests.js";
 
 /**
  * @typedef {object} StepDraft

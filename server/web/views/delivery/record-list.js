@@ -9,7 +9,7 @@
 import { $ } from "../../lib/dom.js";
 import { errorMessage, formatNumber } from "../../lib/format.js";
 import { classNames, h } from "../../lib/tree.js";
-import { button } from "./controls.js";
+import { button } from "../controls.js";
 import { renderBadge } from "./parts.js";
 
 /**

@@ -2,14 +2,13 @@
 
 /** @import { RotationInfo, RotationReply } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
-/** @import { Options } from "./controls.js" */
+/** @import { Options } from "../controls.js" */
 /** @import { Page } from "./pane.js" */
 
 import { displayName } from "../../core/people.js";
 import { DAYS, hoursArguments, localZone, parseHours } from "../../core/schedules.js";
 import { capitalize, formatMoment, formatPeriod } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
-import { HINTS } from "../hints.js";
 import {
   button,
   durations,
@@ -26,7 +25,9 @@ import {
   soft,
   status,
   zoneSelect,
-} from "./controls.js";
+} from "../controls.js";
+import { HINTS } from "../hints.js";
+import { FieldError, freshness, Query, Task } from "../requests.js";
 import {
   describeMethods,
   describeShiftLength,
@@ -36,7 +37,6 @@ import {
 } from "./descriptions.js";
 import { checkName, editorView, nameLine, noticeView } from "./editor.js";
 import { offerPeople, Picker, personItem } from "./pickers.js";
-import { FieldError, freshness, Query, Task } from "./requests.js";
 
 const DEFAULT_TIME = "09:00";
 const WEEK_S = 7 * 86_400;

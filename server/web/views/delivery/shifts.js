@@ -4,7 +4,7 @@
 /** @import { RotationInfo, RotationReply, ShiftInfo } from "../../core/protocol.js" */
 /** @import { Child } from "../../lib/tree.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
-/** @import { Options } from "./controls.js" */
+/** @import { Options } from "../controls.js" */
 
 import { rotationUrl } from "../../core/names.js";
 import { displayName, isOwnAccount } from "../../core/people.js";
@@ -18,7 +18,6 @@ import {
 } from "../../core/schedules.js";
 import { formatDays, formatMoment, formatPeriod } from "../../lib/format.js";
 import { classNames, h, icon } from "../../lib/tree.js";
-import { HINTS } from "../hints.js";
 import {
   button,
   buttonLink,
@@ -38,9 +37,10 @@ import {
   status,
   submitButton,
   textButton,
-} from "./controls.js";
+} from "../controls.js";
+import { HINTS } from "../hints.js";
+import { freshness, Query, Task } from "../requests.js";
 import { describeShiftLength, obstaclePredicate, rephrase, rotationOf } from "./descriptions.js";
-import { freshness, Query, Task } from "./requests.js";
 
 /** @typedef {DeepReadonly<RotationInfo>} Rotation */
 /** @typedef {DeepReadonly<ShiftInfo>} Shift */

@@ -13,9 +13,9 @@ import {
   segments,
   select,
   submitButton,
-} from "./controls.js";
+} from "../controls.js";
+import { Task } from "../requests.js";
 import { channelLine, Picker } from "./pickers.js";
-import { Task } from "./requests.js";
 
 const MINUTES = [30, 60, 120, 240, 480, 1440];
 /** Only admins may silence for longer than a day. */

@@ -11,7 +11,7 @@ import { link } from "../../lib/markdown.js";
 import { isAllowedActionUrl } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
 import { createElement, h, mount } from "../../lib/tree.js";
-import { button } from "../delivery/controls.js";
+import { button } from "../controls.js";
 
 /** The longest copied value that is displayed beside the button. Longer ones need confirmation. */
 const MAX_INLINE_COPY_LENGTH = 100;

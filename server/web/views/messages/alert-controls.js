@@ -9,10 +9,10 @@ import { pluralize } from "../../lib/format.js";
 import { Priority } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
 import { h, mount } from "../../lib/tree.js";
-import { button } from "../delivery/controls.js";
+import { button } from "../controls.js";
 import { ALERT_BADGES, PRIORITY_OPTIONS } from "../delivery/descriptions.js";
 import { renderBadge } from "../delivery/parts.js";
-import { Task } from "../delivery/requests.js";
+import { Task } from "../requests.js";
 
 const MAX_COMMENT_LENGTH = 300;
 

@@ -7,7 +7,7 @@ import { formatBytes } from "../../lib/format.js";
 import { link } from "../../lib/markdown.js";
 import { uploadPath } from "../../lib/sanitize.js";
 import { createElement, h, icon, renderTree } from "../../lib/tree.js";
-import { textButton } from "../delivery/controls.js";
+import { textButton } from "../controls.js";
 
 /**
  * Large enough for a photo from a phone. Larger images are displayed as links, because a small file

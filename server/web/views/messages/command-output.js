@@ -8,7 +8,7 @@ import { formatDateTime, formatInterval } from "../../lib/format.js";
 import { isObject, MAX_PAYLOAD_LENGTH, sanitizePayload } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
 import { classNames, h } from "../../lib/tree.js";
-import { copyable } from "../delivery/controls.js";
+import { copyable } from "../controls.js";
 
 const MAX_ROWS = 100;
 const MAX_COLUMNS = 16;

@@ -9,7 +9,7 @@ import { isDirectChannel } from "../../core/names.js";
 import { $$, onEscape } from "../../lib/dom.js";
 import { errorMessage } from "../../lib/format.js";
 import { createElement, h, icon, mount } from "../../lib/tree.js";
-import { button, form, submitButton } from "../delivery/controls.js";
+import { button, form, submitButton } from "../controls.js";
 
 /** @typedef {DeepReadonly<Message>} Target */
 

@@ -26,7 +26,7 @@ import {
 import { MAX_PAYLOAD_LENGTH, Priority } from "../../lib/sanitize.js";
 import { applyCarriageReturns, singleLine, truncate } from "../../lib/text.js";
 import { classNames, h, icon } from "../../lib/tree.js";
-import { textButton } from "../delivery/controls.js";
+import { textButton } from "../controls.js";
 import { renderActionButtons } from "./action-buttons.js";
 import { renderAlertControls } from "./alert-controls.js";
 import { renderAttachment, renderPayloadImage } from "./attachment.js";

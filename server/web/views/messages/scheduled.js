@@ -8,7 +8,7 @@ import { formatDate, formatTime } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
 import { h, icon } from "../../lib/tree.js";
-import { textButton } from "../delivery/controls.js";
+import { textButton } from "../controls.js";
 
 /** @typedef {ReadonlyState["scheduled"][number]} ScheduledMessage */
 

@@ -1,13 +1,13 @@
 // The layout and the form controls that views share. A control reads and writes one field of a
 // draft, which is an object that holds the user's input until the form is submitted.
 
-/** @import { HoursDraft } from "../../core/schedules.js" */
-/** @import { Child, Props } from "../../lib/tree.js" */
+/** @import { HoursDraft } from "../core/schedules.js" */
+/** @import { Child, Props } from "../lib/tree.js" */
 
-import { DAYS, localZone } from "../../core/schedules.js";
-import { formatInterval } from "../../lib/format.js";
-import { h, icon } from "../../lib/tree.js";
-import { describePriority } from "./descriptions.js";
+import { DAYS, localZone } from "../core/schedules.js";
+import { formatInterval } from "../lib/format.js";
+import { h, icon } from "../lib/tree.js";
+import { describePriority } from "./delivery/descriptions.js";
 
 /** @typedef {[value: string, label: string][]} Options */
 

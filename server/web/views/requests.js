@@ -1,13 +1,13 @@
 // The state of the requests that a page makes: commands of the user, and previews of their effect.
 
-/** @import { TestResult } from "../../core/protocol.js" */
-/** @import { Child } from "../../lib/tree.js" */
+/** @import { TestResult } from "../core/protocol.js" */
+/** @import { Child } from "../lib/tree.js" */
 
-import { errorMessage } from "../../lib/format.js";
-import { singleLine } from "../../lib/text.js";
-import { h } from "../../lib/tree.js";
+import { errorMessage } from "../lib/format.js";
+import { singleLine } from "../lib/text.js";
+import { h } from "../lib/tree.js";
 import { button, problem, status } from "./controls.js";
-import { rephrase } from "./descriptions.js";
+import { rephrase } from "./delivery/descriptions.js";
 
 /** @typedef {() => Promise<Child | void>} Work Resolves to the result to display. */
 /** @typedef {{ question: string, consequence: string, answer: string, refusal?: string }} Prompt */
