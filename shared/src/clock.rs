@@ -6,6 +6,7 @@
 
 #![allow(clippy::disallowed_methods)]
 
+use crate::timestamp::Timestamp;
 use std::cell::Cell;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -63,11 +64,11 @@ pub fn wall() -> SystemTime {
         .map_or_else(SystemTime::now, |reading| reading.wall)
 }
 
-/// Reads the wall clock, in milliseconds since the Unix epoch. Earlier times are returned as 0.
+/// Reads the wall clock, with millisecond precision. A time before the Unix epoch is returned as the
+/// epoch.
 #[inline]
-pub fn unix_ms() -> i64 {
-    let since_epoch = wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
+pub fn timestamp() -> Timestamp {
+    Timestamp::EPOCH + wall().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Reads the wall clock, in the system's time zone.
@@ -81,6 +82,7 @@ mod tests {
 
     #[test]
     fn scopes_nest_and_end_on_panic() {
+        let unix_ms = || timestamp().unix_ms();
         let start = Instant::now();
         let at = |seconds| Reading {
             monotonic: start + Duration::from_secs(seconds),

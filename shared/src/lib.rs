@@ -23,6 +23,7 @@ mod retention;
 pub mod run_file;
 mod run_id;
 pub mod tenant;
+mod timestamp;
 pub mod token_bucket;
 mod topic;
 
@@ -32,6 +33,7 @@ pub use protocol::command::{Command, CommandSpec, Op};
 pub use protocol::error::{Code, DenialReason, ProtocolError};
 pub use retention::Retention;
 pub use run_id::RunId;
+pub use timestamp::Timestamp;
 pub use topic::Topic;
 
 /// The default address that the server listens on and clients connect to.

@@ -1,5 +1,6 @@
 //! Identifies one start of a server.
 
+use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -36,11 +37,10 @@ impl RunId {
         self.0.as_bytes()
     }
 
-    /// Returns the time of the start in milliseconds since the Unix epoch, or `None` if the ID is
-    /// not a UUIDv7.
-    pub fn started_ms(self) -> Option<i64> {
-        let timestamp = (self.as_u128() >> 80) as i64; // 48 bits
-        (self.0.get_version_num() == 7).then_some(timestamp)
+    /// Returns the time of the start, or `None` if the ID is not a UUIDv7.
+    pub fn started_at(self) -> Option<Timestamp> {
+        let at = Timestamp::from_unix_ms((self.as_u128() >> 80) as i64); // 48 bits
+        (self.0.get_version_num() == 7).then_some(at)
     }
 }
 

@@ -4,6 +4,7 @@
 //! annex A.1. The whole state is the time at which the bucket is full again, which that text calls
 //! the *theoretical arrival time*. So a bucket needs no timer, and fits into a database column.
 
+use crate::timestamp::Timestamp;
 use std::time::{Duration, Instant};
 
 /// The size of a [`TokenBucket`], and how fast it refills.
@@ -64,7 +65,7 @@ impl<T: Time> TokenBucket<T> {
     }
 }
 
-/// A point in time: an [`Instant`], or an `i64` of milliseconds since the Unix epoch.
+/// A point in time: an [`Instant`] or a [`Timestamp`].
 pub trait Time: Copy + Ord {
     /// Returns the time that is `duration` later.
     fn plus(self, duration: Duration) -> Self;
@@ -82,13 +83,13 @@ impl Time for Instant {
     }
 }
 
-impl Time for i64 {
+impl Time for Timestamp {
     fn plus(self, duration: Duration) -> Self {
-        self + duration.as_millis() as i64
+        self + duration
     }
 
     fn saturating_since(self, earlier: Self) -> Duration {
-        Duration::from_millis((self - earlier).max(0) as u64)
+        self.since(earlier)
     }
 }
 
@@ -101,28 +102,35 @@ mod tests {
         interval: Duration::from_millis(100),
     };
 
+    fn at(ms: i64) -> Timestamp {
+        Timestamp::from_unix_ms(ms)
+    }
+
     #[test]
     fn burst_is_followed_by_one_token_per_interval() {
-        let mut bucket = TokenBucket::new(0_i64);
-        let mut now = 1_000;
+        let mut bucket = TokenBucket::new(at(0));
+        let mut now = at(1_000);
         let times = [(); 5].map(|()| {
             now = now.plus(bucket.time_until_token(RATE, now));
             bucket.take(RATE, now);
             now
         });
-        assert_eq!(times, [1_000, 1_000, 1_000, 1_100, 1_200]);
-        let used = [1_200, 1_299, 1_300, 9_000].map(|now| bucket.used(RATE, now));
+        assert_eq!(times, [1_000, 1_000, 1_000, 1_100, 1_200].map(at));
+        let used = [1_200, 1_299, 1_300, 9_000].map(|ms| bucket.used(RATE, at(ms)));
         assert_eq!(used, [3, 3, 2, 0]);
     }
 
     #[test]
     fn only_saturating_take_avoids_debt() {
-        let mut indebted = TokenBucket::new(0_i64);
+        let mut indebted = TokenBucket::new(at(0));
         let mut saturated = indebted;
         for _ in 0..10 {
-            indebted.take(RATE, 0);
-            saturated.saturating_take(RATE, 0);
+            indebted.take(RATE, at(0));
+            saturated.saturating_take(RATE, at(0));
         }
-        assert_eq!([indebted.used(RATE, 0), saturated.used(RATE, 0)], [10, 3]);
+        assert_eq!(
+            [indebted.used(RATE, at(0)), saturated.used(RATE, at(0))],
+            [10, 3]
+        );
     }
 }

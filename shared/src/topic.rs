@@ -1,5 +1,7 @@
 //! Channel topics.
 
+use crate::timestamp::Timestamp;
+
 /// The description of a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
@@ -7,6 +9,6 @@ pub struct Topic {
     pub text: String,
     /// The name of the client that set the topic.
     pub by: String,
-    /// When the topic was set, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    /// When the topic was set.
+    pub at: Timestamp,
 }

@@ -16,6 +16,7 @@ use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::link::handshake::{
     Decryptor, Encryptor, HandshakeConfig, Initiator, Responder, take_message,
 };
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::{
     Decoded, Decoder, Encoding, MessageRef, Payload, PublishPrefix, Utf8Window,
 };
@@ -118,7 +119,7 @@ fn encode(bencher: Bencher, encoding: Encoding) {
         from: "bob",
         seq: Seq::new(123_456),
         id: Some(MessageId {
-            hlc: Hlc::at(1_777_627_800_123),
+            hlc: Hlc::at(Timestamp::from_unix_ms(1_777_627_800_123)),
             server: 7,
         }),
         origin: "alpha-3f2a9c",

@@ -127,8 +127,8 @@ fn idle_subscription_resumes_without_loss() {
         let mut busy = client.subscribe(["busy.*"]).await.unwrap();
         // Message IDs from different servers are ordered only to the millisecond, so wait until the
         // clock has advanced.
-        let start = busy.start_cursor().unwrap().id.unix_ms();
-        wait_until(|| clock::unix_ms() > start).await;
+        let start = busy.start_cursor().unwrap().id.timestamp();
+        wait_until(|| clock::timestamp() > start).await;
         hub.publish("busy.a", "1");
         assert_eq!(next_deliveries(&mut busy, 1).await, ["busy.a: 1"]);
         let mut events = client.events();

@@ -5,9 +5,10 @@ use super::find::{IN_MEMORY_ERROR, database_dir};
 use super::owner::act_as_owner;
 use crate::config::{ServerSelector, StoreConfig};
 use anyhow::{Context, bail};
-use hubbub_broker::Timestamp;
+use hubbub_broker::Rfc3339;
 use hubbub_cluster::discovery::db::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
 use hubbub_net::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database};
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::escape::hex;
 use hubbub_store::{CheckReport, Database, Durability, Postgres, Sqlite, SqliteReader};
 use serde_json::json;
@@ -27,11 +28,11 @@ pub fn check_database(
     let db_dir = sqlite_dir(selector, store, "check it with pg_amcheck")?;
     let report = hubbub_store::check(&db_dir)?;
     if json {
-        let time = |ms: Option<i64>| ms.map(|ms| Timestamp::from_unix_ms(ms).to_string());
+        let time = |at: Option<Timestamp>| at.map(|at| Rfc3339::new(at).to_string());
         let report = json!({
             "data_dir": db_dir, "channels": report.channels,
             "messages": report.messages, "bytes": report.bytes,
-            "oldest": time(report.oldest_ms), "newest": time(report.newest_ms),
+            "oldest": time(report.oldest), "newest": time(report.newest),
             "corruption": report.corruption, "inconsistencies": report.inconsistencies,
         });
         writeln!(out, "{report}")?;
@@ -52,9 +53,9 @@ fn print_report(db_dir: &Path, report: &CheckReport, out: &mut impl Write) -> io
         "channels  {}\nmessages  {} ({} bytes)",
         report.channels, report.messages, report.bytes
     )?;
-    for (name, time) in [("oldest", report.oldest_ms), ("newest", report.newest_ms)] {
-        if let Some(ms) = time {
-            writeln!(out, "{name}    {}", Timestamp::from_unix_ms(ms))?;
+    for (name, time) in [("oldest", report.oldest), ("newest", report.newest)] {
+        if let Some(at) = time {
+            writeln!(out, "{name}    {}", Rfc3339::new(at))?;
         }
     }
     for finding in &report.inconsistencies {

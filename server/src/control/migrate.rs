@@ -113,7 +113,7 @@ pub fn migrate_from(
     if let Some(mut old_sqlite) = old_sqlite {
         old_sqlite.finish()?;
         drop(old_sqlite);
-        let backup = db_dir.join(format!("hubbub.db.before-{}", clock::unix_ms()));
+        let backup = db_dir.join(format!("hubbub.db.before-{}", clock::timestamp().unix_ms()));
         fs::rename(&path, &backup).with_context(write_context)?;
         writeln!(out, "renamed the previous file to {}", backup.display())?;
     }

@@ -107,7 +107,7 @@ impl World {
         let mut uuid_suffix = [0; 10];
         self.rng.fill(&mut uuid_suffix);
         let id = RunId::from_u128(
-            uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &uuid_suffix)
+            uuid::Builder::from_unix_timestamp_millis(now.wall.unix_ms() as u64, &uuid_suffix)
                 .into_uuid()
                 .as_u128(),
         );

@@ -10,8 +10,7 @@ use crate::host::{Host, Process};
 use hubbub_app::Server;
 use hubbub_broker::{Now, TurnContext};
 use hubbub_cluster::link::arbiter::DialError;
-use hubbub_shared::RunId;
-use hubbub_shared::clock;
+use hubbub_shared::{RunId, Timestamp, clock};
 use hubbub_testkit::network::{Conditions, Network};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -24,8 +23,8 @@ pub(crate) type Time = u64;
 pub(crate) const MS: Time = 1_000;
 pub(crate) const SEC: Time = 1_000_000;
 
-/// The wall-clock start time of every simulation, as Unix time in milliseconds.
-pub(crate) const EPOCH_MS: i64 = 1_777_627_800_000;
+/// The wall-clock start time of every simulation.
+pub(crate) const EPOCH: Timestamp = Timestamp::from_unix_ms(1_777_627_800_000);
 
 /// The server process that an event belongs to, as `(host index, incarnation)`, or `None` for
 /// network events. Every start of a server gets a new incarnation number.
@@ -145,7 +144,7 @@ impl World {
         let skew = self.hosts[host].clock_skew_ms;
         Now {
             instant: self.instant(self.time),
-            unix_ms: EPOCH_MS + (self.time / MS) as i64 + skew,
+            wall: EPOCH.add_ms((self.time / MS) as i64 + skew),
         }
     }
 
@@ -154,7 +153,7 @@ impl World {
         let now = self.now(host);
         clock::set(clock::Reading {
             monotonic: now.instant,
-            wall: UNIX_EPOCH + Duration::from_millis(now.unix_ms as u64),
+            wall: UNIX_EPOCH + Duration::from_millis(now.wall.unix_ms() as u64),
         });
         TurnContext::new(now)
     }

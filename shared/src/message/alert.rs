@@ -5,6 +5,7 @@
 use crate::message::headers::Headers;
 use crate::names::quote;
 use crate::protocol::error::ProtocolError;
+use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,9 +52,9 @@ pub const MAIL_ID_MARK: &str = ".hubbub@";
 /// The priority of an alert whose message has no `priority` header.
 pub const DEFAULT_ALERT_PRIORITY: u8 = 4;
 
-/// Members of an alert group, each with the time at which it started to fire, in milliseconds since
-/// the Unix epoch. An unknown time is 0.
-pub type Members = BTreeMap<String, i64>;
+/// Members of an alert group, each with the time at which it started to fire. An unknown time is
+/// [`Timestamp::EPOCH`].
+pub type Members = BTreeMap<String, Timestamp>;
 
 /// The members of an alert group, as one sender such as an Alertmanager reports them.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -66,8 +67,9 @@ pub struct GroupReport {
     pub omitted: u32,
     /// The members that have stopped firing.
     pub resolved: Members,
-    /// When the last of `resolved` stopped, in milliseconds since the Unix epoch, or 0.
-    pub ended_ms: i64,
+    /// When the last of `resolved` stopped, or [`Timestamp::EPOCH`].
+    #[serde(rename = "ended_ms")]
+    pub ended_at: Timestamp,
 }
 
 /// The state of an alert.

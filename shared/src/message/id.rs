@@ -8,6 +8,7 @@
 
 use super::counter::counter;
 use crate::protocol::error::ProtocolError;
+use crate::timestamp::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 use std::str::FromStr;
@@ -35,18 +36,18 @@ counter! {
 }
 
 impl Hlc {
-    /// Returns the first clock value of the given Unix millisecond, clamped to the representable
-    /// range.
+    /// Returns the first clock value of the given time, clamped to the representable range.
     #[inline]
-    pub const fn at(unix_ms: i64) -> Hlc {
+    pub const fn at(at: Timestamp) -> Hlc {
+        let unix_ms = at.unix_ms();
         let ms = if unix_ms < 0 { 0 } else { unix_ms as u64 };
         Hlc((if ms < MAX_MS { ms } else { MAX_MS - 1 }) << COUNTER_BITS)
     }
 
-    /// Returns the value's Unix time in milliseconds.
+    /// Returns the value's time.
     #[inline]
-    pub const fn unix_ms(self) -> i64 {
-        (self.0 >> COUNTER_BITS) as i64
+    pub const fn timestamp(self) -> Timestamp {
+        Timestamp::from_unix_ms((self.0 >> COUNTER_BITS) as i64)
     }
 }
 
@@ -104,10 +105,10 @@ impl MessageId {
         (self.server == MessageId::DURABLE).then_some(Position::from_hlc(self.hlc))
     }
 
-    /// Returns the least id of the given Unix millisecond.
-    pub const fn first_at(unix_ms: i64) -> MessageId {
+    /// Returns the least id of the given time.
+    pub const fn first_at(at: Timestamp) -> MessageId {
         MessageId {
-            hlc: Hlc::at(unix_ms),
+            hlc: Hlc::at(at),
             server: 0,
         }
     }
@@ -120,16 +121,16 @@ impl MessageId {
         }
     }
 
-    /// Returns the greatest id before the given Unix millisecond.
-    pub const fn last_before(unix_ms: i64) -> MessageId {
-        MessageId::last_with(Hlc::at(unix_ms).saturating_sub(1))
+    /// Returns the greatest id before the given time.
+    pub const fn last_before(at: Timestamp) -> MessageId {
+        MessageId::last_with(Hlc::at(at).saturating_sub(1))
     }
 
-    /// Returns the id's Unix time in milliseconds. Under heavy load, it may be slightly later than
-    /// the message's timestamp.
+    /// Returns the id's time. Under heavy load, it may be slightly later than the message's
+    /// timestamp.
     #[inline]
-    pub const fn unix_ms(self) -> i64 {
-        self.hlc.unix_ms()
+    pub const fn timestamp(self) -> Timestamp {
+        self.hlc.timestamp()
     }
 
     /// Returns the id of the message that comes `n` messages after this one in the same batch.
@@ -234,15 +235,16 @@ mod tests {
 
     #[test]
     fn id_encodes_timestamp() {
+        let at = Timestamp::from_unix_ms(1_797_532_800_000);
         let id = MessageId {
-            hlc: Hlc::at(1_797_532_800_000) + 1,
+            hlc: Hlc::at(at) + 1,
             server: 7,
         };
         assert_eq!(
-            (id.to_string().as_str(), id.unix_ms()),
-            ("Ve5QRQ800H39", 1_797_532_800_000)
+            (id.to_string().as_str(), id.timestamp()),
+            ("Ve5QRQ800H39", at)
         );
-        assert_eq!(Hlc::at(-1), Hlc::ZERO);
+        assert_eq!(Hlc::at(Timestamp::from_unix_ms(-1)), Hlc::ZERO);
     }
 
     #[test]

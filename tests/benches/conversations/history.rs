@@ -1,11 +1,11 @@
 //! Generates the history of a busy hub, and writes it directly to the database.
 
 use anyhow::Result;
-use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::{Retention, Timestamp};
 use hubbub_store::messages::channels;
-use hubbub_store::{Database, Durability, Payload, Record, WriteIntent, now_ms};
+use hubbub_store::{Database, Durability, Payload, Record, WriteIntent, now};
 
 /// The number of channels that the reader follows.
 pub(crate) const CHANNELS: usize = 100;
@@ -21,7 +21,7 @@ const MESSAGES_PER_COMMIT: usize = 10_000;
 
 /// The ids of the stored messages.
 pub(crate) struct History {
-    start_ms: i64,
+    start: Timestamp,
     messages: usize,
 }
 
@@ -29,7 +29,7 @@ impl History {
     /// Stores a year of messages, in durable channels.
     pub(crate) fn load(database: &mut dyn Database, messages: usize) -> Result<History> {
         let history = History {
-            start_ms: now_ms(&mut *database.reader()?)? - DURATION_MS,
+            start: now(&mut *database.reader()?)?.sub_ms(DURATION_MS),
             messages,
         };
         let names = (0..CHANNELS).map(channel).chain([QUIET_CHANNEL.to_owned()]);
@@ -66,7 +66,7 @@ impl History {
                     hlc: id.hlc,
                     server: Some(id.server),
                     origin: &origin,
-                    at_ms: id.unix_ms(),
+                    at: id.timestamp(),
                     from: &from,
                     payload: Payload::Text(&text),
                     ..Record::default()
@@ -86,7 +86,7 @@ impl History {
     /// Returns the id of message `n`.
     pub(crate) fn id(&self, n: usize) -> MessageId {
         let offset_ms = DURATION_MS / self.messages as i64 * n as i64;
-        MessageId::first_at(self.start_ms + offset_ms)
+        MessageId::first_at(self.start.add_ms(offset_ms))
     }
 
     /// Returns 4 to 20 words, of which `word0` is the most frequent. Every message has either

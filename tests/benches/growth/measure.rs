@@ -228,7 +228,7 @@ impl Session<'_> {
 
     fn publish_to_existing_channels(&mut self) -> Result<()> {
         let stride = self.seeded.channels / BUSY_CHANNELS;
-        let since = MessageId::first_at(seed::now_ms() - 1);
+        let since = MessageId::first_at(seed::now().sub_ms(1));
         let ordinary = select(DATA, false, BUSY_CHANNELS, stride);
         let cost = self.publish_and_settle(&ordinary, BUSY_MESSAGES)?;
         self.values.insert(Metric::PublishOrdinary, cost);

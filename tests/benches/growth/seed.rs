@@ -1,9 +1,9 @@
 //! Grows a database through the store's own write path, which is much faster than publishing.
 
 use anyhow::Result;
-use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
+use hubbub_shared::{Retention, Timestamp};
 use hubbub_store::messages::{channels, search};
 use hubbub_store::{BatchSize, Database, Durability, Payload, Record, WriteIntent};
 use hubbub_tests::Storage;
@@ -56,10 +56,9 @@ pub(crate) fn payload(n: usize) -> String {
     format!("temperature {} in room{}", n % 40, n % 997)
 }
 
-/// Returns the current time, in milliseconds since the Unix epoch.
-pub(crate) fn now_ms() -> i64 {
+pub(crate) fn now() -> Timestamp {
     let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    elapsed.as_millis() as i64
+    Timestamp::EPOCH + elapsed
 }
 
 /// Adds messages until there are `channels` [`DATA`] channels and at least `messages` messages.
@@ -150,7 +149,7 @@ impl Seeder {
     }
 
     fn next_hlc(&mut self) -> Hlc {
-        self.last_hlc = Hlc::at(now_ms()).max(self.last_hlc + 1);
+        self.last_hlc = Hlc::at(now()).max(self.last_hlc + 1);
         self.last_hlc
     }
 
@@ -193,7 +192,7 @@ impl Seeder {
             let text = payload(n);
             let mut record = Record {
                 hlc: *hlc,
-                at_ms: hlc.unix_ms(),
+                at: hlc.timestamp(),
                 from: "sensor",
                 payload: Payload::Text(&text),
                 ..Record::default()
@@ -209,7 +208,7 @@ impl Seeder {
         }
         for name in names {
             let counters = &self.counters[name];
-            transaction.update_counters(name, counters.last_seq, counters.published, now_ms())?;
+            transaction.update_counters(name, counters.last_seq, counters.published, now())?;
         }
         transaction.commit()?;
 

@@ -1,6 +1,7 @@
 //! Full-text search and the index of mentions.
 
 use crate::conversations::fixture::{Team, publish, text, texts};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::messages::search::{self, Phrases, SearchMatches, SearchQuery};
 use hubbub_store::messages::{channels, retention};
@@ -123,7 +124,7 @@ fn results_do_not_depend_on_what_is_indexed(storage: &Storage) {
     }
 
     model.reader.set_expiry(Expiry {
-        now_ms: START_MS * 2,
+        now: Timestamp::from_unix_ms(START_MS * 2),
         max_age_ms: 1,
     });
     assert_eq!(model.find("common", None, None, &|_| true), []);
@@ -336,7 +337,7 @@ fn staged_messages_are_found_before_and_after_the_merge() {
 
     let late = Stored {
         id: MessageId {
-            hlc: Hlc::at(START_MS) + 1,
+            hlc: Hlc::at(Timestamp::from_unix_ms(START_MS)) + 1,
             server: 9,
         },
         channel: "other",
@@ -386,7 +387,7 @@ impl Stored {
         let words = words.into_iter().filter(|(is_used, _)| *is_used);
         Stored {
             id: MessageId {
-                hlc: Hlc::at(START_MS + n / 4 * 60_000),
+                hlc: Hlc::at(Timestamp::from_unix_ms(START_MS + n / 4 * 60_000)),
                 server,
             },
             channel,
@@ -400,7 +401,7 @@ impl Stored {
             hlc: self.id.hlc,
             server: Some(self.id.server),
             origin: "alpha-1",
-            at_ms: self.id.unix_ms(),
+            at: self.id.timestamp(),
             from: self.from,
             payload: Payload::Text(&self.text),
             ..Record::default()

@@ -3,6 +3,7 @@
 use hubbub_app::context::usage::{self, StoredResource};
 use hubbub_app::paging::{alerts, monitors};
 use hubbub_app::schedules;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::tenant::Tenant;
@@ -147,7 +148,7 @@ fn timer_is_replaced_and_canceled_by_key(storage: &Storage) {
     let database = &mut *storage.open("alpha");
     let timer = |metadata, due_ms| NewJob {
         key: Some("watchdog"),
-        due_ms: Some(due_ms),
+        due_at: Some(Timestamp::from_unix_ms(due_ms)),
         ..job(metadata)
     };
     let id = queue_with(database, &[timer("first", 1)]);
@@ -157,7 +158,10 @@ fn timer_is_replaced_and_canceled_by_key(storage: &Storage) {
     assert_eq!(claim(database, id, 1, HOUR), []);
     commit(database, |sql| {
         assert_eq!(queue::ack(sql, &[firing])?, [false]);
-        assert_eq!(summary(&queue::list(sql, id, (0, 0), 9)?), [("second", 0)]);
+        assert_eq!(
+            summary(&queue::list(sql, id, (Timestamp::EPOCH, 0), 9)?),
+            [("second", 0)]
+        );
         assert!(queue::cancel(sql, id, "watchdog")?);
         assert_eq!(queue::get(sql, id, "watchdog")?, None);
         Ok(())
@@ -182,7 +186,10 @@ fn jobs_are_deleted_with_owner_channel_or_queue(storage: &Storage) {
     commit(database, |sql| {
         queue::delete_by_owner(sql, "ann")?;
         hubbub_app::channels::db::delete(sql, "ops")?;
-        assert_eq!(summary(&queue::list(sql, id, (0, 0), 9)?), [("c", 0)]);
+        assert_eq!(
+            summary(&queue::list(sql, id, (Timestamp::EPOCH, 0), 9)?),
+            [("c", 0)]
+        );
 
         assert!(queue::delete(sql, id)?);
         queue::enqueue(sql, id, &jobs)?;
@@ -296,7 +303,7 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
             used(sql, StoredResource::Schedules("ann"))?,
             (2 * bytes, 2 * bytes)
         );
-        opened[1].resolved_ms = Some(1);
+        opened[1].resolved_at = Some(Timestamp::from_unix_ms(1));
         alerts::db::update(sql, &opened[1])?;
         assert_eq!(used(sql, StoredResource::Alerts(Some(ann)))?, (0, 1));
 

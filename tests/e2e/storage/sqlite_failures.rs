@@ -1,6 +1,7 @@
 //! Tests how the SQLite backend handles a killed process, a failing or full disk, and a corrupt
 //! file.
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
 use hubbub_store::messages::history;
@@ -12,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-const NOW_MS: i64 = 1_797_532_800_000;
+const NOW: Timestamp = Timestamp::from_unix_ms(1_797_532_800_000);
 
 fn open(dir: &Path) -> Sqlite {
     Sqlite::open(dir).unwrap()
@@ -20,11 +21,11 @@ fn open(dir: &Path) -> Sqlite {
 
 /// Appends one message to `ops` and returns its HLC value and sequence number.
 fn append(database: &mut Sqlite, durability: Durability, text: &str) -> Result<(u64, u64), Error> {
-    let hlc = database.last_hlc().max(Hlc::at(NOW_MS)) + 1;
+    let hlc = database.last_hlc().max(Hlc::at(NOW)) + 1;
     let mut transaction = database.begin(durability, &[])?;
     let record = Record {
         hlc,
-        at_ms: NOW_MS,
+        at: NOW,
         from: "ann",
         payload: Payload::Text(text),
         ..Record::default()

@@ -1,6 +1,7 @@
 //! Tests SQLite's staging table, which buffers messages before they are merged into the main table.
 //! Staged messages must behave like merged ones and reduce write amplification.
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::messages::history::{self, HistoryQuery};
@@ -10,21 +11,21 @@ use hubbub_store::{
     Sqlite, Transaction, check,
 };
 
-const NOW_MS: i64 = 1_797_532_800_000;
+const NOW: Timestamp = Timestamp::from_unix_ms(1_797_532_800_000);
 /// A payload of 100 bytes.
 const TEXT: &str = "01234567890123456789012345678901234567890123456789\
                     01234567890123456789012345678901234567890123456789";
 
 /// Returns the `n`th message across all channels, with sequence number `seq`.
 fn record(n: u64, seq: u64) -> Record<'static> {
-    let at_ms = NOW_MS + 100 * n as i64;
-    let hlc = Hlc::at(at_ms);
+    let at = NOW.add_ms(100 * n as i64);
+    let hlc = Hlc::at(at);
     let payload = Payload::Text(TEXT);
     Record {
         hlc,
         seq: Seq::new(seq),
         origin: "alpha-1",
-        at_ms,
+        at,
         from: "sensor",
         payload,
         ..Record::default()
@@ -65,7 +66,7 @@ fn save_in_batch(
         .unwrap();
     if !is_staged {
         transaction
-            .update_counters(channel, record.seq, record.seq.get(), NOW_MS)
+            .update_counters(channel, record.seq, record.seq.get(), NOW)
             .unwrap();
         transaction.save(channel, &record).unwrap();
         retention::trim(transaction, channel, (max_messages, 4 << 20), size).unwrap();
@@ -152,7 +153,7 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     while database
         .clean(
             Expiry {
-                now_ms: NOW_MS + 60_000,
+                now: NOW.add_ms(60_000),
                 max_age_ms: 1_000,
             },
             None,
@@ -423,7 +424,7 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
         }
         if flush % 5 == 4 {
             let expiry = Expiry {
-                now_ms: record(first, 0).at_ms,
+                now: record(first, 0).at,
                 max_age_ms: 30 * 86_400_000,
             };
             while database

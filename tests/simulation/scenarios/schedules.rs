@@ -214,7 +214,7 @@ fn large_schedules_due_simultaneously_are_paced(world: &World) {
     let mut subscriber = f.subscriber("ops");
     let times = [(); 3].map(|()| {
         subscriber.message();
-        clock::unix_ms()
+        clock::timestamp().unix_ms()
     });
     assert!(
         times.windows(2).all(|pair| pair[1] - pair[0] >= 100),

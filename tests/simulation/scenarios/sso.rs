@@ -98,7 +98,7 @@ impl Provider {
             "iss": self.issuer,
             "aud": "hubbub",
             "sub": subject,
-            "exp": clock::unix_ms() / 1000 + 600,
+            "exp": clock::timestamp().unix_ms() / 1000 + 600,
             "nonce": login.query["nonce"],
         })
     }
@@ -240,7 +240,7 @@ fn invalid_id_tokens_are_refused(world: &World) {
     add_admin(&hub);
     let login = Login::start(&hub);
     let valid = provider.claims(&login, "1");
-    let now_s = clock::unix_ms() / 1000;
+    let now_s = clock::timestamp().unix_ms() / 1000;
 
     for (claim, value, reason) in [
         ("aud", json!("other"), "InvalidAudience"),

@@ -1,8 +1,8 @@
 //! Fault injection for a real database.
 
-use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
@@ -39,8 +39,8 @@ pub(crate) struct Injector {
     /// The milliseconds that were skipped while the hub was available, and by which its liveness
     /// stamp must advance before a server next reads it.
     pub skipped_ms: i64,
-    /// The connection that sets PostgreSQL's clock, and the Unix milliseconds that it last set.
-    postgres_clock: Option<(Box<dyn Reader>, i64)>,
+    /// The connection that sets PostgreSQL's clock, and the time that it last set.
+    postgres_clock: Option<(Box<dyn Reader>, Timestamp)>,
 }
 
 impl Injector {
@@ -66,7 +66,12 @@ impl Injector {
             disk: None,
             commits: 0,
             skipped_ms: 0,
-            postgres_clock: is_postgres.then(|| (database.reader().expect("failed to connect"), 0)),
+            postgres_clock: is_postgres.then(|| {
+                (
+                    database.reader().expect("failed to connect"),
+                    Timestamp::EPOCH,
+                )
+            }),
         }
     }
 
@@ -74,11 +79,11 @@ impl Injector {
         if self.fault == Some(DatabaseFault::Down) {
             return Err(injected(ErrorKind::Unavailable));
         }
-        if let Some((connection, now_ms)) = &mut self.postgres_clock
-            && *now_ms != clock::unix_ms()
+        if let Some((connection, now)) = &mut self.postgres_clock
+            && *now != clock::timestamp()
         {
-            *now_ms = clock::unix_ms();
-            connection.query_rows("SELECT setval('virtual_clock', $1)", &[&*now_ms])?;
+            *now = clock::timestamp();
+            connection.query_rows("SELECT setval('virtual_clock', $1)", &[&*now])?;
         }
         Ok(())
     }
@@ -249,13 +254,13 @@ impl Transaction for Faulty<dyn Transaction + '_> {
         fn init_durable_seq(channel: &str, seq: Seq) -> ();
         fn save(channel: &str, record: &Record<'_>) -> ();
         fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64), size: BatchSize) -> bool;
-        fn update_counters(channel: &str, last_seq: Seq, published: u64, now_ms: i64) -> ();
+        fn update_counters(channel: &str, last_seq: Seq, published: u64, now: Timestamp) -> ();
         fn channel_state(name: &str) -> ChannelState;
         fn flush_channel(name: &str) -> ();
         fn reset_channel(name: &str) -> ();
         fn evict_channel(name: &str) -> Hlc;
         fn find_dedup_records(channel: &str, prefix: &str, numbers: Range<u64>) -> Vec<DedupRecord>;
-        fn save_dedup_record(channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> ();
+        fn save_dedup_record(channel: &str, prefix: &str, record: &DedupRecord, now: Timestamp) -> ();
         fn groups_version() -> i64;
         fn sessions_version() -> i64;
         fn enqueue_for_groups(groups: &[QueueId], jobs: &[NewJob<'_>]) -> ();

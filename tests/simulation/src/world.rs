@@ -5,6 +5,7 @@ use crate::executor::{self, ProcessId};
 use crate::logger::FailureReport;
 use crate::mesh::Mesh;
 use crate::{Builder, DatabaseFault, SECOND, dump, receiver};
+use hubbub_shared::Timestamp;
 use hubbub_shared::clock::{self, Reading};
 use hubbub_store::{DiskSpace, Reader, SqlExt};
 use hubbub_tests::{Backend, Storage};
@@ -140,10 +141,8 @@ impl World {
         let remaining = || end.saturating_duration_since(clock::now());
         while !remaining().is_zero() {
             self.advance(remaining().min(round));
-            let since_ms = clock::unix_ms() - POLL_ROUND.as_millis() as i64;
-            let idle = self
-                .idle_time(since_ms)
-                .min(remaining().saturating_sub(round));
+            let since = clock::timestamp() - POLL_ROUND;
+            let idle = self.idle_time(since).min(remaining().saturating_sub(round));
 
             let mut injector = self.injector.lock();
             if injector.fault.is_none()
@@ -208,10 +207,10 @@ impl World {
         self.mesh.heal();
     }
 
-    /// Returns the time until a job needs a server. Jobs that were already due at `since_ms` do not
+    /// Returns the time until a job needs a server. Jobs that were already due at `since` do not
     /// count, because they wait for something else, such as a worker. The retry of a page counts two
     /// seconds longer, because a server on which it has failed leaves it to the others first.
-    fn idle_time(&self, since_ms: i64) -> Duration {
+    fn idle_time(&self, since: Timestamp) -> Duration {
         let select = "SELECT min(at_ms) FROM (
                 SELECT CASE WHEN is_leased THEN 0 ELSE due_ms END AS at_ms FROM job WHERE due_ms > $1
                 UNION ALL SELECT due_ms FROM job
@@ -220,10 +219,8 @@ impl World {
                 UNION ALL SELECT error_ms + 60000 FROM destination
                     WHERE paused_until_ms > $1 AND error_ms + 60000 > $1
             ) AS events";
-        let row = self.reader.borrow_mut().query_one(select, &[&since_ms]);
-        let next_ms: Option<i64> = row.expect("failed to read the jobs");
-        next_ms.map_or(Duration::MAX, |at_ms| {
-            Duration::from_millis((at_ms - clock::unix_ms()).try_into().unwrap_or(0))
-        })
+        let row = self.reader.borrow_mut().query_one(select, &[&since]);
+        let next: Option<Timestamp> = row.expect("failed to read the jobs");
+        next.map_or(Duration::MAX, |at| at.since(clock::timestamp()))
     }
 }

@@ -228,7 +228,7 @@ fn watch_signals() -> Result<Receiver<()>, Failure> {
 }
 
 fn now() -> i64 {
-    clock::unix_ms()
+    clock::timestamp().unix_ms()
 }
 
 fn identity(session: &ChatSession) -> SessionIdentity {

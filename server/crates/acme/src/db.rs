@@ -3,9 +3,10 @@
 //! Each certificate has a queue of its own for its timer, so a server never claims the renewal of
 //! a certificate for which it is not configured.
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use hubbub_store::queue::{self, ClaimLimits, Lease, NewJob};
-use hubbub_store::{Error, Sql, SqlExt, lock_hub, now_ms};
+use hubbub_store::{Error, Sql, SqlExt, lock_hub, now};
 use std::time::Duration;
 
 const TIMER_KEY: &str = "renewal";
@@ -67,7 +68,7 @@ pub fn idle_time(sql: &mut dyn Sql, name: &str) -> Result<Duration, Error> {
     };
     match queue::get(sql, queue, TIMER_KEY)? {
         Some(timer) if !timer.is_leased => {
-            Ok(time_until(sql, timer.due_ms)?.max(time_until_allowed(sql, name)?))
+            Ok(time_until(sql, timer.due_at)?.max(time_until_allowed(sql, name)?))
         }
         _ => Ok(Duration::ZERO),
     }
@@ -77,16 +78,16 @@ pub fn idle_time(sql: &mut dyn Sql, name: &str) -> Result<Duration, Error> {
 pub fn time_until_allowed(sql: &mut dyn Sql, name: &str) -> Result<Duration, Error> {
     let select = "SELECT allowed_ms FROM certificate WHERE name = $1";
     match sql.query_opt(select, &[&name])? {
-        Some(allowed_ms) => time_until(sql, allowed_ms),
+        Some(allowed_at) => time_until(sql, allowed_at),
         None => Ok(Duration::ZERO),
     }
 }
 
 /// Allows no further order for at least `delay`, unless the current one succeeds.
 pub fn hold(sql: &mut dyn Sql, name: &str, delay: Duration) -> Result<(), Error> {
-    let until_ms = now_ms(sql)? + delay.as_millis() as i64;
+    let until = now(sql)? + delay;
     let update = "UPDATE certificate SET allowed_ms = $2 WHERE name = $1 AND allowed_ms < $2";
-    sql.execute(update, &[&name, &until_ms]).map(drop)
+    sql.execute(update, &[&name, &until]).map(drop)
 }
 
 /// Leases the renewal timer if an order is due and allowed, and counts it toward the rate limit.
@@ -109,10 +110,10 @@ pub fn claim(
     };
 
     let select = "SELECT account_key, allowed_ms FROM certificate WHERE name = $1";
-    let (account_key, allowed_ms) = sql.query_one(select, &[&name])?;
-    let allowed_ms = count_order(allowed_ms, now_ms(sql)?);
+    let (account_key, allowed_at) = sql.query_one(select, &[&name])?;
+    let allowed_at = count_order(allowed_at, now(sql)?);
     let update = "UPDATE certificate SET allowed_ms = $2 WHERE name = $1";
-    sql.execute(update, &[&name, &allowed_ms])?;
+    sql.execute(update, &[&name, &allowed_at])?;
     Ok(Some(Renewal {
         lease: timer.lease,
         attempts: timer.attempts,
@@ -122,11 +123,11 @@ pub fn claim(
 
 /// Takes a token for an order, and returns the new `allowed_ms`: the time from which the bucket has
 /// a token.
-fn count_order(allowed_ms: i64, now_ms: i64) -> i64 {
-    let tolerance_ms = (ORDER_RATE.interval * (ORDER_RATE.burst - 1)).as_millis() as i64;
-    let mut bucket = TokenBucket::new(allowed_ms + tolerance_ms);
-    bucket.take(ORDER_RATE, now_ms);
-    bucket.full_at - tolerance_ms
+fn count_order(allowed_at: Timestamp, now: Timestamp) -> Timestamp {
+    let tolerance = ORDER_RATE.interval * (ORDER_RATE.burst - 1);
+    let mut bucket = TokenBucket::new(allowed_at + tolerance);
+    bucket.take(ORDER_RATE, now);
+    bucket.full_at - tolerance
 }
 
 /// Stores the response to an HTTP-01 challenge, in place of the previous one.
@@ -184,14 +185,14 @@ pub fn current_error(sql: &mut dyn Sql) -> Result<Option<String>, Error> {
     sql.query_opt(select, &[&ABANDONED_MS])
 }
 
-fn time_until(sql: &mut dyn Sql, at_ms: i64) -> Result<Duration, Error> {
-    Ok(Duration::from_millis((at_ms - now_ms(sql)?).max(0) as u64))
+fn time_until(sql: &mut dyn Sql, at: Timestamp) -> Result<Duration, Error> {
+    Ok(at.since(now(sql)?))
 }
 
 fn set_timer(sql: &mut dyn Sql, name: &str, delay: Duration) -> Result<(), Error> {
     let timer = NewJob {
         key: Some(TIMER_KEY),
-        due_ms: Some(now_ms(sql)? + delay.as_millis() as i64),
+        due_at: Some(now(sql)? + delay),
         ..NewJob::default()
     };
     queue::set_timer(sql, &queue_name(name), timer)

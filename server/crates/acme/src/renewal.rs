@@ -7,7 +7,7 @@ use crate::client::AuthorityClient;
 use crate::db::{self, Renewal};
 use crate::{AcmeConfig, POLL_INTERVAL, order};
 use anyhow::Context;
-use hubbub_broker::Timestamp;
+use hubbub_broker::Rfc3339;
 use hubbub_net::rt;
 use hubbub_net::tls::certificates::pem_validity;
 use hubbub_shared::clock;
@@ -89,9 +89,7 @@ async fn renew(config: &AcmeConfig, store: &Store, renewal: Renewal) {
             .await;
 
             let delay = backoff(renewal.attempts).max(limit);
-            let after = |delay: Duration| {
-                Timestamp::from_unix_ms(clock::unix_ms() + delay.as_millis() as i64)
-            };
+            let after = |delay: Duration| Rfc3339::new(clock::timestamp() + delay);
             let restart = if limit.is_zero() {
                 "restart the server to try at once".to_owned()
             } else {

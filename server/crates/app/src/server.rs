@@ -58,7 +58,7 @@ pub(super) async fn ping(call: Arc<OwnedCall>) -> Result<Reply> {
     call.until(|client| client.pending_commands() == 0).await?;
     Ok(Reply::Pong(PongReply {
         pong: true,
-        server_time: Now::read().timestamp().to_string(),
+        server_time: Now::read().rfc3339().to_string(),
     }))
 }
 

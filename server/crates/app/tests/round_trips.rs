@@ -6,6 +6,7 @@ use hubbub_app::chat::db::mailboxes;
 use hubbub_auth::records::Role;
 use hubbub_broker::quota::{Tenant, Tier};
 use hubbub_broker::{AccountId, Credential, Principal};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::{account_key, direct_channel, other_participant};
@@ -118,14 +119,15 @@ proptest! {
         prop_assert_eq!(will.to_bytes(), bytes.as_slice());
         prop_assert_eq!((&will.headers, &will.reply), (&message.headers, &message.reply));
 
-        let sender = mailboxes::OfflineEnvelope { from: "ann".into(), at_ms: 0, stored: None };
+        let at = Timestamp::EPOCH;
+        let sender = mailboxes::OfflineEnvelope { from: "ann".into(), at, stored: None };
         let job = Job {
             lease: Lease { job: 1, fence: 1 },
             key: None,
             owner: None,
             channel: None,
-            created_ms: 0,
-            due_ms: 0,
+            created_at: Timestamp::EPOCH,
+            due_at: Timestamp::EPOCH,
             is_leased: false,
             attempts: 0,
             metadata: envelope::encode(&sender, message.item()),

@@ -6,6 +6,7 @@
 
 use hubbub_app::chat::db::mailboxes;
 use hubbub_app::schedules::timers;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Item;
 use hubbub_store::queue::{Job, Lease, envelope};
@@ -38,8 +39,8 @@ fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
             key: None,
             owner: None,
             channel: None,
-            created_ms: 0,
-            due_ms: 0,
+            created_at: Timestamp::EPOCH,
+            due_at: Timestamp::EPOCH,
             is_leased: false,
             attempts: 0,
             metadata: format!("{{{fields}{suffix}}}"),

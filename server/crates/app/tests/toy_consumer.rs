@@ -59,7 +59,13 @@ fn task_publishes_and_reads_history_in_both_directions() {
     let server = start();
     let name = ClientName::parse("task").unwrap();
     let login = server.access.login(Principal::Anonymous);
-    let caller = Caller::deferred(name, login.into(), &server.access, 0).unwrap();
+    let caller = Caller::deferred(
+        name,
+        login.into(),
+        &server.access,
+        hubbub_shared::Timestamp::EPOCH,
+    )
+    .unwrap();
     let publish = |channel: &str, message: &ItemBuf<'_>| {
         let mut turn = server.writer.turn();
         let message = server.authorize_message(&caller, channel, message, turn.now)?;
@@ -93,8 +99,8 @@ fn task_publishes_and_reads_history_in_both_directions() {
 #[test]
 fn paging_includes_messages_with_equal_hlc() {
     let store = start().store.clone();
-    let at_ms = clock::unix_ms();
-    let first_hlc = Hlc::at(clock::unix_ms());
+    let at = clock::timestamp();
+    let first_hlc = Hlc::at(clock::timestamp());
     // Three of these IDs have the same hybrid logical clock (HLC) value and differ only in
     // `server`.
     let ids = [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId {
@@ -112,7 +118,7 @@ fn paging_includes_messages_with_equal_hlc() {
                     hlc,
                     server,
                     origin,
-                    at_ms,
+                    at,
                     ..Record::default()
                 },
                 None,

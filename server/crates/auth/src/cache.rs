@@ -6,6 +6,7 @@ use super::records::{Account, AclChanges, Ban, EVERYONE, Invitation, PrivateChan
 use super::reserved_names::ReservedNames;
 use super::rules;
 use hubbub_broker::{AccountId, Principal};
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -17,13 +18,13 @@ use std::ops::Bound;
 pub struct AclCache {
     pub(super) version: i64,
     /// The names of all accounts, including deleted ones, with the time of their last deletion.
-    pub(super) account_names: HashMap<String, Option<i64>>,
+    pub(super) account_names: HashMap<String, Option<Timestamp>>,
     pub(super) reserved: ReservedNames,
     accounts: BTreeMap<String, Account>,
     tokens: BTreeMap<String, Token>,
     /// The ids of the tokens of each account.
     tokens_by_account: HashMap<String, BTreeSet<String>>,
-    tokens_by_expiry: BTreeSet<(i64, String)>,
+    tokens_by_expiry: BTreeSet<(Timestamp, String)>,
     /// The rules of each account and of `everyone`, in order of precedence.
     pub(super) rules: HashMap<String, Vec<Rule>>,
     /// The rules that follow a member's own. See [`rules::for_members`].
@@ -55,9 +56,9 @@ impl AclCache {
     /// Applies the changes that lead to `version`.
     pub fn apply(&mut self, version: i64, changes: AclChanges) {
         self.version = version;
-        for (name, deleted_ms) in changes.names {
+        for (name, deleted_at) in changes.names {
             self.reserved.insert(&name);
-            self.account_names.insert(name, deleted_ms);
+            self.account_names.insert(name, deleted_at);
         }
         for (name, account) in changes.accounts {
             let old = self.accounts.get(&name);
@@ -92,8 +93,8 @@ impl AclCache {
     fn set_token(&mut self, id: String, token: Option<Token>) {
         if let Some(old) = self.tokens.remove(&id) {
             self.token_ids_mut(&old.account).remove(&id);
-            if let Some(at_ms) = old.expires_ms {
-                self.tokens_by_expiry.remove(&(at_ms, id.clone()));
+            if let Some(at) = old.expires_at {
+                self.tokens_by_expiry.remove(&(at, id.clone()));
             }
         }
 
@@ -101,8 +102,8 @@ impl AclCache {
             return;
         };
         self.token_ids_mut(&token.account).insert(id.clone());
-        if let Some(at_ms) = token.expires_ms {
-            self.tokens_by_expiry.insert((at_ms, id.clone()));
+        if let Some(at) = token.expires_at {
+            self.tokens_by_expiry.insert((at, id.clone()));
         }
         self.tokens.insert(id, token);
     }
@@ -183,13 +184,13 @@ impl AclCache {
         }
     }
 
-    /// Returns when an account of this name was last deleted, in milliseconds since the Unix epoch.
-    pub fn deleted_ms(&self, name: &str) -> Option<i64> {
+    /// Returns when an account of this name was last deleted.
+    pub fn deleted_at(&self, name: &str) -> Option<Timestamp> {
         *self.account_names.get(&*fold_case(name))?
     }
 
-    /// Returns when any account was last deleted, in milliseconds since the Unix epoch.
-    pub fn last_deleted_ms(&self) -> Option<i64> {
+    /// Returns when any account was last deleted.
+    pub fn last_deleted_at(&self) -> Option<Timestamp> {
         self.account_names.values().flatten().copied().max()
     }
 
@@ -216,11 +217,11 @@ impl AclCache {
     }
 
     /// Summarizes the tokens of an account, for its quotas.
-    pub fn token_usage(&self, account: &str, now_ms: i64) -> TokenUsage {
+    pub fn token_usage(&self, account: &str, now: Timestamp) -> TokenUsage {
         let tokens = || self.tokens_of(account);
         let (usable, mut inactive): (Vec<_>, Vec<_>) =
-            tokens().partition(|(_, token)| token.is_active(now_ms));
-        inactive.sort_by_key(|(_, token)| token.created_ms);
+            tokens().partition(|(_, token)| token.is_active(now));
+        inactive.sort_by_key(|(_, token)| token.created_at);
         TokenUsage {
             usable: usable.len(),
             bytes: tokens().map(|(_, token)| token.memory_size()).sum(),
@@ -228,12 +229,12 @@ impl AclCache {
         }
     }
 
-    /// Returns when the next token expires after `now_ms`, in milliseconds since the Unix epoch.
-    pub fn next_expiry(&self, now_ms: i64) -> Option<i64> {
+    /// Returns when the next token expires after `now`.
+    pub fn next_expiry(&self, now: Timestamp) -> Option<Timestamp> {
         self.tokens_by_expiry
-            .range((now_ms + 1, String::new())..)
+            .range((now.add_ms(1), String::new())..)
             .next()
-            .map(|(at_ms, _)| *at_ms)
+            .map(|(at, _)| *at)
     }
 
     /// Returns the rules of an account or of `everyone`, in order of precedence.
@@ -293,7 +294,7 @@ impl AclCache {
     /// name remains reserved.
     ///
     /// Call [`AclCache::cascade`] to delete the account's tokens as well.
-    pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut AclChanges) {
+    pub fn delete_account(&self, name: &str, now: Timestamp, changes: &mut AclChanges) {
         let key: String = fold_case(name).into();
         for rule in self.rules_of(name) {
             changes.set_rule(name, &rule.subject, None);
@@ -310,7 +311,7 @@ impl AclCache {
                 }
             }
         }
-        changes.names.insert(key.clone(), Some(now_ms));
+        changes.names.insert(key.clone(), Some(now));
         changes.accounts.insert(key, None);
     }
 }

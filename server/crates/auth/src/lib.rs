@@ -31,6 +31,7 @@ pub use visibility::Visibility;
 use event_listener::Event;
 use hubbub_broker::quota::TenantLimits;
 use hubbub_broker::{Client, Login, Principal, PrivateChannels};
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{
     ClientName, has_prefix, is_dead_letter_channel, is_system_channel, quote, strip_hash,
 };
@@ -641,14 +642,14 @@ impl AccessControl {
         grantee: &str,
         permission: Permission,
         subject: &Subject,
-        now_ms: i64,
+        now: Timestamp,
     ) -> (bool, String) {
         let cache = self.cache();
         let login = cache
             .password_principal(grantee)
             .map(|principal| self.login(principal));
         let login = login.as_ref();
-        if let Err(error) = cache.check_not_banned(grantee, now_ms) {
+        if let Err(error) = cache.check_not_banned(grantee, now) {
             return (false, error.message.into_owned());
         }
         if subject.kind == SubjectKind::Channel && is_system_channel(&subject.pattern) {
@@ -782,12 +783,12 @@ impl AccessControl {
     }
 
     /// Checks that an address is not banned.
-    pub fn check_address(&self, addr: IpAddr, now_ms: i64) -> Result<(), ProtocolError> {
+    pub fn check_address(&self, addr: IpAddr, now: Timestamp) -> Result<(), ProtocolError> {
         if self.is_open() || is_localhost(addr) {
             return Ok(());
         }
         self.cache()
-            .check_not_banned(&addr.to_canonical().to_string(), now_ms)
+            .check_not_banned(&addr.to_canonical().to_string(), now)
     }
 }
 
@@ -827,9 +828,9 @@ impl AclCache {
         self.token_of(principal)?.restrictions.as_deref()
     }
 
-    pub fn check_not_banned(&self, target: &str, now_ms: i64) -> Result<(), ProtocolError> {
+    pub fn check_not_banned(&self, target: &str, now: Timestamp) -> Result<(), ProtocolError> {
         match self.ban(target) {
-            Some(Ban { until_ms, reason }) if until_ms.is_none_or(|until| until > now_ms) => {
+            Some(Ban { until, reason }) if until.is_none_or(|until| until > now) => {
                 let separator = if reason.is_empty() { "" } else { ": " };
                 not_allowed(format!("{target} is banned{separator}{reason}"))
             }

@@ -6,6 +6,7 @@
 use super::records::{AclChanges, Invitation, Role};
 use super::{AccessControl, AclCache, not_allowed, secrets};
 use hubbub_broker::{Credential, Login, Principal};
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
@@ -113,14 +114,12 @@ impl AccessControl {
 
     /// Returns the id and the contents of the invitation with this secret, unless it has expired or
     /// its issuer is banned.
-    pub fn find_invitation(&self, secret: &str, now_ms: i64) -> Option<(String, Invitation)> {
+    pub fn find_invitation(&self, secret: &str, now: Timestamp) -> Option<(String, Invitation)> {
         let (id, _) = secrets::token_id_and_hash(secret.trim());
         let invitation = self.cache().invitation(&id)?.clone();
         let is_usable = secrets::constant_time_eq(&invitation.token, secret.trim())
-            && invitation.expires_ms > now_ms
-            && self
-                .check_not_revoked(&invitation.issued_by, now_ms)
-                .is_ok();
+            && invitation.expires_at > now
+            && self.check_not_revoked(&invitation.issued_by, now).is_ok();
         is_usable.then_some((id, invitation))
     }
 
@@ -140,12 +139,12 @@ impl AccessControl {
     pub fn check_not_revoked(
         &self,
         principal: &Principal,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<(), ProtocolError> {
         let cache = self.cache();
         cache.check_credential_exists(principal)?;
         match principal.account() {
-            Some(id) => cache.check_not_banned(&id.name, now_ms),
+            Some(id) => cache.check_not_banned(&id.name, now),
             None => Ok(()),
         }
     }
@@ -157,10 +156,10 @@ impl AccessControl {
         principal: &Principal,
         permissions: &[Permission],
         channel: &str,
-        now_ms: i64,
+        now: Timestamp,
     ) -> bool {
         let login = self.login(principal.clone());
-        self.check_not_revoked(principal, now_ms).is_ok()
+        self.check_not_revoked(principal, now).is_ok()
             && permissions
                 .iter()
                 .all(|permission| self.may(Some(&login), *permission, channel))
@@ -175,16 +174,16 @@ impl AccessControl {
         &self,
         login: &Login,
         addr: Option<IpAddr>,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<(), ProtocolError> {
         if let Some(addr) = addr {
-            self.check_address(addr, now_ms)?;
+            self.check_address(addr, now)?;
         }
-        self.check_not_revoked(&login.principal, now_ms)?;
+        self.check_not_revoked(&login.principal, now)?;
 
         match self.cache().token_of(&login.principal) {
             Some(token) if token.logged_out => not_allowed("your token was revoked"),
-            Some(token) if !token.is_active(now_ms) => not_allowed("your token has expired"),
+            Some(token) if !token.is_active(now) => not_allowed("your token has expired"),
             _ => Ok(()),
         }
     }

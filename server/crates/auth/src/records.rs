@@ -3,6 +3,7 @@
 
 use super::AclCache;
 use hubbub_broker::{AccountId, Credential, Principal};
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,11 +55,10 @@ pub struct Account {
     /// Identifies the current password, so that changing it revokes older logins. It is 0 at first,
     /// and random after a change.
     pub password_version: u64,
-    /// When an earlier account with this name was deleted, in milliseconds since the Unix epoch.
+    /// When an earlier account with this name was deleted.
     /// Client certificates issued before then are rejected.
-    pub name_reused_ms: Option<i64>,
-    /// The creation time in milliseconds since the Unix epoch.
-    pub created_ms: i64,
+    pub name_reused_at: Option<Timestamp>,
+    pub created_at: Timestamp,
     /// The name that clients show, in any script.
     pub display_name: Option<String>,
     /// For an account of single sign-on, the person's identity at the provider: `ISSUER#SUBJECT`.
@@ -93,8 +93,7 @@ pub struct Token {
     pub hash: String,
     /// A description that is shown in token lists.
     pub label: String,
-    /// The expiry time, in milliseconds since the Unix epoch.
-    pub expires_ms: Option<i64>,
+    pub expires_at: Option<Timestamp>,
     /// The rules that restrict the token to a subset of its account's permissions, if any.
     pub restrictions: Option<Vec<Rule>>,
     /// The [`AccountId::serial`] of the account.
@@ -106,8 +105,7 @@ pub struct Token {
     /// The token no longer authenticates. However, the messages that were scheduled with it remain
     /// valid until the password changes.
     pub logged_out: bool,
-    /// The creation time, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
+    pub created_at: Timestamp,
 }
 
 impl Token {
@@ -130,10 +128,9 @@ impl Token {
         size_of::<Token>() + self.hash.len() + self.label.len() + rules.sum::<usize>()
     }
 
-    /// Returns `true` if the token is neither logged out nor expired at `now_ms`, in milliseconds
-    /// since the Unix epoch.
-    pub fn is_active(&self, now_ms: i64) -> bool {
-        !self.logged_out && self.expires_ms.is_none_or(|at_ms| at_ms > now_ms)
+    /// Returns `true` if the token is neither logged out nor expired at `now`.
+    pub fn is_active(&self, now: Timestamp) -> bool {
+        !self.logged_out && self.expires_at.is_none_or(|at| at > now)
     }
 
     /// Returns `true` if the token is restricted to rules that let it read nothing.
@@ -164,8 +161,8 @@ impl Token {
 /// The ban of an account or an address.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Ban {
-    /// The expiry time in milliseconds since the Unix epoch, or `None` if the ban is indefinite.
-    pub until_ms: Option<i64>,
+    /// The expiry time, or `None` if the ban is indefinite.
+    pub until: Option<Timestamp>,
     /// The reason, which is shown to banned clients.
     pub reason: String,
 }
@@ -184,10 +181,8 @@ pub struct Invitation {
     pub channels: Vec<String>,
     /// The admin or the operator. The invitation is revoked together with this principal.
     pub issued_by: Principal,
-    /// The creation time, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
-    /// The expiry time, in milliseconds since the Unix epoch.
-    pub expires_ms: i64,
+    pub created_at: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 /// The accounts that may use a private channel. Their names are case-folded.
@@ -208,9 +203,8 @@ impl PrivateChannel {
 /// Rows to insert or replace, by key. `None` deletes a row. Names in keys are case-folded.
 #[derive(Debug, Clone, Default)]
 pub struct AclChanges {
-    /// Names to reserve, with the time at which their account was last deleted, in milliseconds
-    /// since the Unix epoch.
-    pub names: BTreeMap<String, Option<i64>>,
+    /// Names to reserve, with the time at which their account was last deleted.
+    pub names: BTreeMap<String, Option<Timestamp>>,
     /// Accounts, by name.
     pub accounts: BTreeMap<String, Option<Account>>,
     /// Tokens, by id.

@@ -57,17 +57,17 @@ pub use routing::matcher::PatternTree;
 pub use routing::private::PrivateChannels;
 pub use routing::remote::{Interest, Remote};
 pub use sys_event::SysEvent;
-pub use time::{Now, Timestamp, seconds};
+pub use time::{Now, Rfc3339, seconds};
 pub use turn::{DirtyOutboxes, ENTRY_COST, MAX_WORK, NANOS_PER_WORK_UNIT, TurnContext};
 
 use dedup::DedupCache;
 use groups::Groups;
-use hubbub_shared::clock;
 use hubbub_shared::encoding::{DirectRef, Outgoing, Payload};
 use hubbub_shared::protocol::access::{PING_KEY_PREFIX, TOKEN_PREFIX};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::protocol::reply::ClientInfo;
+use hubbub_shared::{Timestamp, clock};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -335,9 +335,9 @@ impl Broker {
         self.channels.history.clock.lock().is_steady(now)
     }
 
-    /// Returns a channel's expiry cutoff, in milliseconds since the Unix epoch: older messages have
-    /// expired. Returns `i64::MIN` if there is no age limit or expiry is paused.
-    pub fn expired_before(&self, channel: &str, now: Now) -> i64 {
+    /// Returns a channel's expiry cutoff: older messages have expired. Returns [`Timestamp::MIN`]
+    /// if there is no age limit or expiry is paused.
+    pub fn expired_before(&self, channel: &str, now: Now) -> Timestamp {
         let default = Some(self.limits.history_age_s as u64);
         let seconds = self
             .channels
@@ -345,8 +345,8 @@ impl Broker {
             .map_or(default, |retention| retention.seconds);
         let age_ms = seconds.and_then(|seconds| i64::try_from(seconds.saturating_mul(1000)).ok());
         match age_ms {
-            Some(ms) if self.may_expire(now) => now.unix_ms - ms,
-            _ => i64::MIN,
+            Some(ms) if self.may_expire(now) => now.wall.sub_ms(ms),
+            _ => Timestamp::MIN,
         }
     }
 

@@ -8,7 +8,7 @@ use crate::client::pending::PendingCommand;
 use crate::commit::CommitStatus;
 use crate::dedup::IdempotencyKeys;
 use crate::outbox::buffers::ReceiveBuffer;
-use crate::time::Timestamp;
+use crate::time::Rfc3339;
 pub use hubbub_shared::message::Item;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
@@ -43,7 +43,7 @@ pub struct CommitInfo {
     pub first_seq: Seq,
     pub first_id: MessageId,
     /// When the server accepted the batch.
-    pub at: Timestamp,
+    pub at: Rfc3339,
     /// The position of the preceding durable message in the global order across all channels.
     pub previous_position: Position,
 }
@@ -93,7 +93,7 @@ pub struct MessageBatch<'a> {
     /// The publisher's name.
     pub from: &'a str,
     /// When the server accepted the batch.
-    pub at: &'a Timestamp,
+    pub at: &'a Rfc3339,
     /// The sequence number of the first message.
     pub first_seq: Seq,
     /// The ID of the first message. The remaining IDs are consecutive.

@@ -4,7 +4,7 @@
 //! [`Now`]. This also lets tests control time.
 
 use arrayvec::ArrayString;
-use hubbub_shared::clock;
+use hubbub_shared::{Timestamp, clock};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 pub struct Now {
     /// The monotonic clock, for durations.
     pub instant: Instant,
-    /// The wall clock, in milliseconds since the Unix epoch.
-    pub unix_ms: i64,
+    /// The wall clock.
+    pub wall: Timestamp,
 }
 
 impl Now {
@@ -22,7 +22,7 @@ impl Now {
     pub fn read() -> Now {
         Now {
             instant: clock::now(),
-            unix_ms: clock::unix_ms(),
+            wall: clock::timestamp(),
         }
     }
 
@@ -31,8 +31,8 @@ impl Now {
         self.instant.saturating_duration_since(earlier.instant)
     }
 
-    pub fn timestamp(&self) -> Timestamp {
-        Timestamp::from_unix_ms(self.unix_ms)
+    pub fn rfc3339(&self) -> Rfc3339 {
+        Rfc3339::new(self.wall)
     }
 }
 
@@ -43,9 +43,9 @@ pub fn seconds(duration: Duration) -> f64 {
 
 /// A preformatted RFC 3339 timestamp, such as `2026-05-01T09:30:00.123Z`.
 #[derive(Debug, Clone, Copy)]
-pub struct Timestamp {
+pub struct Rfc3339 {
     text: ArrayString<24>,
-    unix_ms: i64,
+    at: Timestamp,
 }
 
 thread_local! {
@@ -55,8 +55,9 @@ thread_local! {
         const { Cell::new((i64::MIN, ArrayString::new_const())) };
 }
 
-impl Timestamp {
-    pub fn from_unix_ms(unix_ms: i64) -> Timestamp {
+impl Rfc3339 {
+    pub fn new(at: Timestamp) -> Rfc3339 {
+        let unix_ms = at.unix_ms();
         let second = unix_ms.div_euclid(1000);
         let ms = unix_ms.rem_euclid(1000);
         let (cached_second, mut text) = CACHED_SECOND.get();
@@ -72,7 +73,7 @@ impl Timestamp {
             let _ = text.try_push(char::from(b'0' + digit as u8));
         }
         let _ = text.try_push('Z');
-        Timestamp { text, unix_ms }
+        Rfc3339 { text, at }
     }
 
     #[inline]
@@ -80,12 +81,12 @@ impl Timestamp {
         &self.text
     }
 
-    pub fn unix_ms(&self) -> i64 {
-        self.unix_ms
+    pub fn at(&self) -> Timestamp {
+        self.at
     }
 }
 
-impl std::fmt::Display for Timestamp {
+impl std::fmt::Display for Rfc3339 {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.as_str())
     }
@@ -98,19 +99,19 @@ mod tests {
     #[test]
     fn timestamps_are_utc_with_milliseconds() {
         assert_eq!(
-            Timestamp::from_unix_ms(0).as_str(),
+            Rfc3339::new(Timestamp::from_unix_ms(0)).as_str(),
             "1970-01-01T00:00:00.000Z"
         );
         assert_eq!(
-            Timestamp::from_unix_ms(1_777_627_800_123).as_str(),
+            Rfc3339::new(Timestamp::from_unix_ms(1_777_627_800_123)).as_str(),
             "2026-05-01T09:30:00.123Z"
         );
         assert_eq!(
-            Timestamp::from_unix_ms(1_777_627_800_007).as_str(),
+            Rfc3339::new(Timestamp::from_unix_ms(1_777_627_800_007)).as_str(),
             "2026-05-01T09:30:00.007Z"
         );
         assert_eq!(
-            Timestamp::from_unix_ms(-1).as_str(),
+            Rfc3339::new(Timestamp::from_unix_ms(-1)).as_str(),
             "1969-12-31T23:59:59.999Z"
         );
     }

@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::outbox::PushResult;
 use crate::outbox::block::{Block, EncodedBlock};
 use crate::routing::remote::Remote;
-use crate::time::{Now, Timestamp};
+use crate::time::{Now, Rfc3339};
 use hubbub_shared::clock;
 use std::sync::Arc;
 use std::time::Instant;
@@ -47,7 +47,7 @@ pub struct TurnContext {
     /// The time at which the turn started.
     pub now: Now,
     /// `now`, formatted for the wire.
-    pub timestamp: Timestamp,
+    pub timestamp: Rfc3339,
     /// Whether any receiver's outbox is more than half full, which calls for backpressure.
     pub congested: bool,
     /// Number of durable queues that take the batch being published. The caller sets it to the
@@ -75,7 +75,7 @@ impl TurnContext {
     pub fn new(now: Now) -> Self {
         TurnContext {
             now,
-            timestamp: now.timestamp(),
+            timestamp: now.rfc3339(),
             congested: false,
             matched_queues: 0,
             work: 0,

@@ -7,7 +7,7 @@ use bytes::{Buf, TryGetError};
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use hkdf::Hkdf;
-use hubbub_shared::RunId;
+use hubbub_shared::{RunId, Timestamp};
 use parking_lot::RwLock;
 use sha2::Sha256;
 use std::collections::{BTreeMap, HashSet};
@@ -303,7 +303,7 @@ pub struct ReplayFilter {
 
 impl ReplayFilter {
     /// Records a packet, or fails if it is a replay or its sender's clock is skewed.
-    pub fn admit(&mut self, header: PacketHeader, unix_ms: i64) -> Result<(), PacketError> {
+    pub fn admit(&mut self, header: PacketHeader, now: Timestamp) -> Result<(), PacketError> {
         self.clock += 1;
         if let Some(window) = self.windows.get_mut(&header.run_id) {
             window.last_used = self.clock;
@@ -314,9 +314,9 @@ impl ReplayFilter {
             };
         }
 
-        let started = header.run_id.started_ms().ok_or(PacketError::ClockSkew)?;
-        let sent_ms = started.saturating_add(i64::from(header.seconds) * 1000);
-        if sent_ms.abs_diff(unix_ms) > MAX_CLOCK_SKEW_MS as u64 {
+        let started_at = header.run_id.started_at().ok_or(PacketError::ClockSkew)?;
+        let sent_at = started_at.add_ms(i64::from(header.seconds) * 1000);
+        if sent_at.ms_since(now).unsigned_abs() > MAX_CLOCK_SKEW_MS as u64 {
             return Err(PacketError::ClockSkew);
         }
 
@@ -345,7 +345,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    const NOW: i64 = 1_777_627_800_000;
+    const NOW: Timestamp = Timestamp::from_unix_ms(1_777_627_800_000);
 
     fn ring(secrets: &[&str]) -> KeyRing {
         KeyRing::new(
@@ -357,7 +357,7 @@ mod tests {
     fn run_id(n: u64) -> RunId {
         let mut random_bits = [0; 10];
         random_bits[2..].copy_from_slice(&n.to_be_bytes());
-        let builder = uuid::Builder::from_unix_timestamp_millis(NOW as u64, &random_bits);
+        let builder = uuid::Builder::from_unix_timestamp_millis(NOW.unix_ms() as u64, &random_bits);
         RunId::from_u128(builder.into_uuid().as_u128())
     }
 
@@ -433,22 +433,22 @@ mod tests {
     fn first_packet_requires_synchronized_clock() {
         let mut filter = ReplayFilter::default();
         assert_eq!(
-            filter.admit(header(1), NOW + 3_000 + MAX_CLOCK_SKEW_MS + 1),
+            filter.admit(header(1), NOW.add_ms(3_000 + MAX_CLOCK_SKEW_MS + 1)),
             Err(PacketError::ClockSkew)
         );
         assert_eq!(
-            filter.admit(header(1), NOW + 3_000 - MAX_CLOCK_SKEW_MS),
+            filter.admit(header(1), NOW.add_ms(3_000 - MAX_CLOCK_SKEW_MS)),
             Ok(())
         );
         // Clock jumps no longer matter once the sender is known.
-        assert_eq!(filter.admit(header(2), NOW + 86_400_000), Ok(()));
+        assert_eq!(filter.admit(header(2), NOW.add_ms(86_400_000)), Ok(()));
         assert_eq!(
             filter.admit(
                 PacketHeader {
                     run_id: RunId::NIL,
                     ..header(1)
                 },
-                0
+                Timestamp::EPOCH
             ),
             Err(PacketError::ClockSkew)
         );

@@ -5,7 +5,7 @@
 //! that a server on a promoted copy of the database cannot fence the servers of the original.
 
 use crate::crypto::{KeyRing, MAX_CLOCK_SKEW_MS};
-use hubbub_shared::clock;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Timeline;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -25,7 +25,8 @@ pub fn ask(keys: &KeyRing, peer: SocketAddr) -> Option<Timeline> {
     let socket = socket.ok()?;
     socket.connect(peer).ok()?;
     socket.set_read_timeout(Some(TIMEOUT)).ok()?;
-    let question = keys.seal_with_random_nonce(QUESTION_AAD, &clock::unix_ms().to_be_bytes())?;
+    let now = clock::timestamp().unix_ms().to_be_bytes();
+    let question = keys.seal_with_random_nonce(QUESTION_AAD, &now)?;
     socket.send(&question).ok()?;
     let mut answer = [0; 256];
     let length = socket.recv(&mut answer).ok()?;
@@ -34,8 +35,9 @@ pub fn ask(keys: &KeyRing, peer: SocketAddr) -> Option<Timeline> {
 
 /// Returns the answer to `packet`, if that is a recent question.
 pub(crate) fn answer(keys: &KeyRing, packet: &[u8], timeline: Timeline) -> Option<Vec<u8>> {
-    let asked_ms = i64::from_be_bytes(keys.open_message(QUESTION_AAD, packet)?.try_into().ok()?);
-    if asked_ms.abs_diff(clock::unix_ms()) > MAX_CLOCK_SKEW_MS as u64 {
+    let question = keys.open_message(QUESTION_AAD, packet)?;
+    let asked_at = Timestamp::from_unix_ms(i64::from_be_bytes(question.try_into().ok()?));
+    if asked_at.ms_since(clock::timestamp()).unsigned_abs() > MAX_CLOCK_SKEW_MS as u64 {
         return None;
     }
     keys.seal_with_random_nonce(packet, &serde_json::to_vec(&timeline).ok()?)

@@ -737,7 +737,7 @@ impl LiveSession {
         let Some((channel, message)) = entry.message.as_deref() else {
             return false;
         };
-        if !entry.delivery.is_dup && MessageAttributes::of(message).expires_ms <= turn.now.unix_ms {
+        if !entry.delivery.is_dup && MessageAttributes::of(message).expires_at <= turn.now.wall {
             return false;
         }
         // Inboxes are not subject to ACLs.

@@ -210,7 +210,7 @@ impl NatsSession {
             supports_headers: self.options.headers,
             no_responders: self.options.no_responders && is_sole_responder,
             has_subscribers: !is_sole_responder,
-            started: self.server.cluster.started.timestamp().to_string(),
+            started: self.server.cluster.started.rfc3339().to_string(),
         })
     }
 

@@ -17,8 +17,8 @@ use hubbub_broker::outbox::{Chunk, NextWrite, Outbox};
 use hubbub_broker::{
     Broker, Client, CloseReason, DirtyOutboxes, MAX_WORK, Now, Remote, Stream, TurnContext,
 };
-use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::{Timestamp, clock};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -183,10 +183,10 @@ impl SocketWriter {
         let mut turn = TurnContext::new(Now::read());
         if self.is_overloaded() {
             let work = self.cycle_work.load(Ordering::Relaxed);
-            let cycle_expired =
-                turn.now.unix_ms - self.cycle_start_ms.load(Ordering::Relaxed) > MAX_CYCLE_MS;
+            let start = Timestamp::from_unix_ms(self.cycle_start_ms.load(Ordering::Relaxed));
+            let cycle_expired = turn.now.wall.ms_since(start) > MAX_CYCLE_MS;
             if cycle_expired {
-                self.begin_cycle(turn.now.unix_ms);
+                self.begin_cycle(turn.now.wall);
             } else {
                 turn.limit_work(CYCLE_BUDGET.saturating_sub(work).max(MIN_TURN_BUDGET));
             }
@@ -229,9 +229,9 @@ impl SocketWriter {
         self.cycle_work.load(Ordering::Relaxed) > CYCLE_BUDGET - MAX_WORK
     }
 
-    fn begin_cycle(&self, now_ms: i64) {
+    fn begin_cycle(&self, now: Timestamp) {
         self.cycle_work.store(0, Ordering::Relaxed);
-        self.cycle_start_ms.store(now_ms, Ordering::Relaxed);
+        self.cycle_start_ms.store(now.unix_ms(), Ordering::Relaxed);
     }
 
     /// Ends a turn and schedules its output for the next flush cycle.
@@ -285,7 +285,7 @@ impl SocketWriter {
         loop {
             let (DirtyOutboxes { clients, peers }, started) =
                 poll_fn(|context| queue.poll_take(context)).await;
-            self.begin_cycle(clock::unix_ms());
+            self.begin_cycle(clock::timestamp());
 
             // Flush to other servers first, since those messages have an extra hop ahead of them.
             for peer in &peers {

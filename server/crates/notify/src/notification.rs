@@ -1,5 +1,6 @@
 //! The content of a delivery, and its rendering as plain text.
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::terminal::strip_sequences;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
@@ -40,8 +41,8 @@ pub struct OutboundMessage {
     pub channel: Option<String>,
     /// The publisher's name.
     pub from: String,
-    /// The publish time, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    /// The publish time.
+    pub at: Timestamp,
     /// The payload and headers. For an alert, these are from the message that opened it.
     pub message: ItemBuf<'static>,
     pub kind: OutboundKind,

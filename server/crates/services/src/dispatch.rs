@@ -60,7 +60,7 @@ impl ServiceDispatcher {
         pending: &Pending,
         turn: &TurnContext,
     ) -> Result<(), ProtocolError> {
-        (self.authorizer)(client, permission, &pending.service, turn.now.unix_ms)
+        (self.authorizer)(client, permission, &pending.service, turn.now.wall)
     }
 
     /// Routes an unanswered request to another provider, or fails it if the caller is no longer

@@ -18,13 +18,13 @@ use dispatch::{ServiceDispatcher, builtins, find_builtin, reply};
 use event_listener::Event;
 use hubbub_broker::quota::memory;
 use hubbub_broker::{Broker, Client, NANOS_PER_WORK_UNIT, Observer, TurnContext, check_size};
-use hubbub_shared::clock;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::names::{is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT_BYTES};
 use hubbub_shared::protocol::reply::{ClientInfo, ServiceInfo};
+use hubbub_shared::{Timestamp, clock};
 use parking_lot::{Mutex, MutexGuard};
 use pending::{Pending, PendingReplies, ReplyTo};
 use pool::{JobHandle, ServiceResult, WorkerPool};
@@ -75,10 +75,10 @@ pub struct NewRequest<'a> {
     pub idempotency_key: Option<&'a str>,
 }
 
-/// Checks a client's permission on the named service. The last argument is the current time in Unix
-/// milliseconds. Calling a service requires `Write`, and providing it requires `Read`.
+/// Checks a client's permission on the named service. The last argument is the current time.
+/// Calling a service requires `Write`, and providing it requires `Read`.
 pub type Authorizer =
-    Box<dyn Fn(&Client, Permission, &str, i64) -> Result<(), ProtocolError> + Send>;
+    Box<dyn Fn(&Client, Permission, &str, Timestamp) -> Result<(), ProtocolError> + Send>;
 
 /// The service registry and request router of one server.
 pub struct Services {

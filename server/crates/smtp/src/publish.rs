@@ -253,9 +253,7 @@ impl Smtp {
         server.writer.input_gate.wait().await;
         let mut turn = server.writer.turn();
         if let Some(login) = &caller.login {
-            server
-                .access
-                .validate_login(login, None, turn.now.unix_ms)?;
+            server.access.validate_login(login, None, turn.now.wall)?;
         }
         let result = work(&mut turn);
         turn.finish().await;

@@ -156,7 +156,7 @@ fn copy_channel(
             name,
             channel.last_seq,
             channel.published,
-            channel.created_ms,
+            channel.created_at,
         )?;
         if next_page_after.is_none() {
             channels::copy(reader, &mut *transaction, name)?;

@@ -12,6 +12,7 @@
 
 use super::lock_hub;
 use crate::{Error, Param, Reader, Sql, SqlExt};
+use hubbub_shared::Timestamp;
 use serde::de::DeserializeOwned;
 
 /// The number of recent versions whose deletions stay in the log. On a busy hub, that is estimated
@@ -73,8 +74,8 @@ pub struct FeedVersion {
     feed: &'static str,
     pub number: i64,
     etag: i64,
-    /// The database time at which the version was allocated, in milliseconds since the Unix epoch.
-    pub now_ms: i64,
+    /// The database time at which the version was allocated.
+    pub now: Timestamp,
 }
 
 /// Allocates the next version of a feed. Other writers block until the transaction ends.
@@ -88,12 +89,12 @@ pub fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<FeedVersion, Err
         ON CONFLICT (name) DO UPDATE
         SET version = feed.version + 1, etag = $2
         RETURNING version, now_ms()";
-    let (number, now_ms) = sql.query_one(upsert, &[&feed, &etag])?;
+    let (number, now) = sql.query_one(upsert, &[&feed, &etag])?;
     Ok(FeedVersion {
         feed,
         number,
         etag,
-        now_ms,
+        now,
     })
 }
 
@@ -145,7 +146,7 @@ impl FeedVersion {
     pub fn log_deletions(
         self,
         sql: &mut dyn Sql,
-        keys: &[(impl AsRef<str>, i64)],
+        keys: &[(impl AsRef<str>, Timestamp)],
     ) -> Result<(), Error> {
         if keys.is_empty() {
             return Ok(());
@@ -154,12 +155,12 @@ impl FeedVersion {
             VALUES ($1, $2, $3, $4)
             ON CONFLICT (feed, key) DO UPDATE
             SET version = excluded.version, deleted_ms = excluded.deleted_ms";
-        let rows = keys.iter().map(|(key, at_ms)| {
+        let rows = keys.iter().map(|(key, at)| {
             vec![
                 Param::Text(self.feed),
                 Param::Text(key.as_ref()),
                 Param::Int(self.number),
-                Param::Int(*at_ms),
+                Param::Int(at.unix_ms()),
             ]
         });
         sql.execute_many(upsert, &rows.collect::<Vec<_>>())?;

@@ -7,16 +7,17 @@
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let dir = tempfile::tempdir()?;
+//! use hubbub_shared::Timestamp;
 //! use hubbub_shared::message::{Seq, id::Hlc};
 //! use messages::history;
 //! use hubbub_store::{Database, Durability, Payload, HlcRange, Record, Sqlite};
 //!
-//! let now_ms = 1_797_532_800_000;
+//! let now = Timestamp::from_unix_ms(1_797_532_800_000);
 //! let mut database = Sqlite::open(dir.path())?;
 //! let mut transaction = database.begin(Durability::Sync, &[])?;
-//! let hlc = Hlc::at(now_ms);
+//! let hlc = Hlc::at(now);
 //! let payload = Payload::Text("hello");
-//! let record = Record { hlc, at_ms: now_ms, from: "ann", payload, ..Record::default() };
+//! let record = Record { hlc, at: now, from: "ann", payload, ..Record::default() };
 //! let seq = transaction.append("ops", Seq::ZERO, &record)?;
 //! transaction.commit()?;
 //!
@@ -50,7 +51,7 @@ pub use hubbub_shared::encoding::Payload;
 pub use messages::retention::{Budget, ChannelPredicate, Expiry};
 pub use page::{Page, count_fitting};
 pub use postgres::{Postgres, PostgresUrl, Timeline, TimelineFence};
-pub use queries::{PAGE_ROWS, first_accepted, lock_hub, now_ms, prefix_end};
+pub use queries::{PAGE_ROWS, first_accepted, lock_hub, now, prefix_end};
 pub use sql::{FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check, make_room};
 pub use threads::{
@@ -62,9 +63,9 @@ pub use traits::{
     Urgency, Watch, WriteIntent, snapshot,
 };
 
-use hubbub_shared::Retention;
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::message::{Item, Seq};
+use hubbub_shared::{Retention, Timestamp};
 
 /// A borrowed message, as stored in the history.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -78,8 +79,8 @@ pub struct Record<'a> {
     pub origin: &'a str,
     /// The number of the server that accepted the message. When writing, `None` means this server.
     pub server: Option<u16>,
-    /// The publish time, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    /// The publish time.
+    pub at: Timestamp,
     /// The publisher's name.
     pub from: &'a str,
     pub payload: Payload<'a>,
@@ -120,8 +121,8 @@ impl<'a> Record<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct ChannelRow<'a> {
     pub name: &'a str,
-    /// The time at which the channel was first used, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
+    /// The time at which the channel was first used.
+    pub created_at: Timestamp,
     /// The last sequence number. Sequence numbers are never reused, even after the channel is
     /// deleted.
     pub last_seq: Seq,

@@ -1,6 +1,7 @@
 //! Pages of stored messages, and the mapping between messages and columns.
 
 use crate::{Error, FromRow, Payload, Record, Row};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
 
@@ -109,7 +110,7 @@ pub(crate) struct StoredMessage {
     is_live: bool,
     seq: Seq,
     origin: String,
-    at_ms: i64,
+    at: Timestamp,
     sender: String,
     is_json: bool,
     payload: String,
@@ -125,7 +126,7 @@ impl StoredMessage {
             server: Some(self.id.server),
             seq: self.seq,
             origin: &self.origin,
-            at_ms: self.at_ms,
+            at: self.at,
             from: &self.sender,
             payload: from_columns(self.is_json, &self.payload, self.payload_bytes.as_deref()),
             headers: self.headers.as_deref(),
@@ -163,7 +164,7 @@ impl FromRow for StoredMessage {
             id: MessageId::from_row(row)?,
             seq: row.take("seq")?,
             origin: row.take("origin_name")?,
-            at_ms: row.take("at_ms")?,
+            at: row.take("at_ms")?,
             sender: row.take("sender")?,
             is_json: row.take("is_json")?,
             payload: row.take("payload")?,

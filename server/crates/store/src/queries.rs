@@ -1,6 +1,7 @@
 //! Queries and helpers that the modules of all tables share.
 
 use crate::{Error, Sql, SqlExt};
+use hubbub_shared::Timestamp;
 
 /// The number of rows that [`first_accepted`] reads at a time, which bounds its memory use.
 pub const PAGE_ROWS: usize = 10_000;
@@ -11,8 +12,8 @@ pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
         .map(drop)
 }
 
-/// Returns the database clock, in milliseconds since the Unix epoch.
-pub fn now_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
+/// Returns the database clock.
+pub fn now(sql: &mut dyn Sql) -> Result<Timestamp, Error> {
     sql.query_one("SELECT now_ms()", &[])
 }
 

@@ -24,6 +24,7 @@
 //! record by the names of its columns, with [`FromRow`].
 
 use crate::Error;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::principal::Principal;
@@ -154,7 +155,8 @@ pub enum Param<'a> {
     Texts(&'a [String]),
 }
 
-/// Converts a value to a statement parameter. A [`Duration`] becomes milliseconds.
+/// Converts a value to a statement parameter. A [`Duration`] becomes milliseconds, and a
+/// [`Timestamp`] milliseconds since the Unix epoch.
 pub trait ToParam {
     /// Borrows the value as a parameter.
     fn to_param(&self) -> Param<'_>;
@@ -185,6 +187,7 @@ to_param! {
     Seq => |seq| saturating_int(seq.get());
     Hlc => |hlc| saturating_int(hlc.get());
     Position => |position| saturating_int(position.get());
+    Timestamp => |at| Param::Int(at.unix_ms());
     Duration => |duration| Param::Int(millis(*duration));
     str => |text| Param::Text(text);
     String => |text| Param::Text(text);
@@ -341,6 +344,7 @@ from_value! {
     Seq => SqlValue::Int(number) => number.try_into().ok().map(Seq::new);
     Hlc => SqlValue::Int(number) => number.try_into().ok().map(Hlc::new);
     Position => SqlValue::Int(number) => number.try_into().ok().map(Position::new);
+    Timestamp => SqlValue::Int(number) => Some(Timestamp::from_unix_ms(number));
     bool => SqlValue::Int(number) => Some(number != 0);
     String => SqlValue::Text(text) => Some(text);
     Vec<u8> => SqlValue::Bytes(bytes) => Some(bytes);

@@ -4,6 +4,7 @@ use crate::queue::{NewJob, QueueId};
 use crate::{
     Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql, TimelineFence,
 };
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::sync::Arc;
@@ -220,7 +221,7 @@ pub trait Transaction: Sql {
         channel: &str,
         last_seq: Seq,
         published: u64,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<(), Error>;
     /// Returns a channel's state and locks it until this transaction ends.
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error>;
@@ -250,7 +251,7 @@ pub trait Transaction: Sql {
         channel: &str,
         prefix: &str,
         record: &DedupRecord,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<(), Error>;
     /// Returns the version of the consumer groups, as of the start of the transaction or later.
     fn groups_version(&mut self) -> Result<i64, Error>;

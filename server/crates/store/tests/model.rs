@@ -5,7 +5,7 @@
 
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, Position};
-use hubbub_shared::{Retention, Topic};
+use hubbub_shared::{Retention, Timestamp, Topic};
 use hubbub_store::messages::channels::{self, StoredMetadata};
 use hubbub_store::messages::history::{self, HistoryQuery};
 use hubbub_store::messages::retention;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 const CHANNELS: [&str; 4] = ["ops", "builds.512", "alerts.disk", "größe"];
 /// An arbitrary start time. A hybrid logical clock (HLC) value is such a time shifted left by 13
 /// bits.
-const NOW_MS: i64 = 1_797_532_800_000;
+const NOW: Timestamp = Timestamp::from_unix_ms(1_797_532_800_000);
 
 /// A random operation. Channels are indexes into [`CHANNELS`].
 #[derive(Debug, Clone)]
@@ -121,7 +121,7 @@ impl Message {
             } else {
                 "alpha-1"
             },
-            at_ms: (self.hlc >> 13) as i64,
+            at: Timestamp::from_unix_ms((self.hlc >> 13) as i64),
             from: "ann",
             payload: if self.is_json {
                 Payload::Json(&self.text)
@@ -235,7 +235,7 @@ impl Model {
                         CHANNELS[channel],
                         Seq::new(state.last_seq),
                         state.published,
-                        0,
+                        Timestamp::EPOCH,
                     )
                     .unwrap();
             }
@@ -276,7 +276,7 @@ impl Model {
                 let topic = Some(Topic {
                     text: topic.clone(),
                     by: "bob".to_owned(),
-                    at_ms: NOW_MS,
+                    at: NOW,
                 });
                 let metadata = StoredMetadata {
                     is_permanent: true,
@@ -315,12 +315,12 @@ impl Model {
     }
 
     /// Models [`Database::clean`].
-    fn clean(&mut self, now_ms: i64) {
+    fn clean(&mut self, now: Timestamp) {
         for state in self.channels.values_mut() {
             let Some(Retention { seconds, bytes }) = state.retention else {
                 continue;
             };
-            let oldest = seconds.map_or(0, |seconds| (now_ms as u64 - seconds * 1000) << 13);
+            let oldest = seconds.map_or(0, |seconds| (now.unix_ms() as u64 - seconds * 1000) << 13);
             state.messages.retain(|message| message.hlc >= oldest);
             while bytes.is_some_and(|max_bytes| state.bytes() > max_bytes) {
                 state.messages.remove(0);
@@ -421,12 +421,12 @@ fn messages(page: &hubbub_store::Page) -> Vec<Message> {
         .collect()
 }
 
-fn clean(database: &mut Sqlite, now_ms: i64, limit: usize) {
+fn clean(database: &mut Sqlite, now: Timestamp, limit: usize) {
     let mut budget = Some(hubbub_store::Budget::UNLIMITED);
     while database
         .clean(
             hubbub_store::Expiry {
-                now_ms,
+                now,
                 max_age_ms: i64::MAX,
             },
             budget.take(),
@@ -445,7 +445,7 @@ fn run(steps: Vec<Step>) {
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut reader = database.reader().unwrap();
     let mut model = Model::default();
-    let mut hlc = (NOW_MS as u64) << 13;
+    let mut hlc = (NOW.unix_ms() as u64) << 13;
     let server = database.server();
 
     let mut steps = steps.into_iter().peekable();
@@ -458,9 +458,9 @@ fn run(steps: Vec<Step>) {
                 assert_eq!(database.server(), server);
             }
             Step::Clean { limit } => {
-                let now_ms = (hlc >> 13) as i64;
-                clean(&mut database, now_ms, limit);
-                model.clean(now_ms);
+                let now = Timestamp::from_unix_ms((hlc >> 13) as i64);
+                clean(&mut database, now, limit);
+                model.clean(now);
             }
             Step::Commit | Step::RollBack => {}
             first => {
@@ -499,9 +499,9 @@ fn run(steps: Vec<Step>) {
         model.compare(&database, &mut *reader);
     }
 
-    let now_ms = (hlc >> 13) as i64;
-    clean(&mut database, now_ms, 100);
-    model.clean(now_ms);
+    let now = Timestamp::from_unix_ms((hlc >> 13) as i64);
+    clean(&mut database, now, 100);
+    model.clean(now);
     model.compare(&database, &mut *reader);
     let report = check(dir.path()).unwrap();
     assert_eq!(

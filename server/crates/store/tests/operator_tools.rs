@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_store::messages::history;
@@ -10,19 +11,19 @@ use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite, Sqli
 use rusqlite::types::Value;
 use std::path::Path;
 
-const NOW_MS: i64 = 1_797_532_800_000;
+const NOW: Timestamp = Timestamp::from_unix_ms(1_797_532_800_000);
 
 /// Creates a database with three messages in two channels. Sequence numbers start at 42.
 fn create_database(dir: &Path) -> Sqlite {
     let mut database = Sqlite::open(dir).unwrap();
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
     for (n, channel) in ["ops", "dev", "ops"].into_iter().enumerate() {
-        let at_ms = NOW_MS + 7 * n as i64;
+        let at = NOW.add_ms(7 * n as i64);
         let payload = [Payload::Text("it's up"), Payload::Json("[1]")][n % 2];
         let record = Record {
-            hlc: Hlc::at(at_ms) + n as u64,
+            hlc: Hlc::at(at) + n as u64,
             origin: "alpha-1",
-            at_ms,
+            at,
             from: "ann",
             payload,
             headers: (n == 0).then_some(r#"{"a":"b"}"#),
@@ -56,7 +57,7 @@ fn history_view_is_readable_without_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let database = create_database(dir.path());
     let path = dir.path().join("hubbub.db");
-    let hlcs = [Hlc::at(NOW_MS), Hlc::at(NOW_MS + 14) + 2];
+    let hlcs = [Hlc::at(NOW), Hlc::at(NOW.add_ms(14)) + 2];
     let [first, last] = hlcs.map(|hlc| MessageId {
         hlc,
         server: database.server(),
@@ -136,8 +137,8 @@ fn check_reports_contents_of_open_database() {
         (2, 3, 7 + 3 + 9 + 3 + 3 + 7 + 3)
     );
     assert_eq!(
-        (report.oldest_ms, report.newest_ms),
-        (Some(NOW_MS), Some(NOW_MS + 14))
+        (report.oldest, report.newest),
+        (Some(NOW), Some(NOW.add_ms(14)))
     );
     assert_eq!(
         (report.corruption, report.inconsistencies),

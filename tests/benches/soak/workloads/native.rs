@@ -7,6 +7,7 @@ use crate::worker::{Role, Worker};
 use futures::executor::block_on;
 use futures::{FutureExt, Stream, StreamExt};
 use hubbub_client::{ConsumerConfig, Delivery, Message, MessageId, Since};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
 use hubbub_tests::{Client, Encoding};
 use serde_json::json;
@@ -129,7 +130,7 @@ fn audit_history(
 ) {
     worker.pause(4_000);
     let cutoff = (SystemTime::now() - AUDIT_DELAY).duration_since(UNIX_EPOCH);
-    let cutoff = Hlc::at(cutoff.expect("the clock is set").as_millis() as i64);
+    let cutoff = Hlc::at(Timestamp::EPOCH + cutoff.expect("the clock is set"));
     let mut client = worker.client(Encoding::Json, &tokens.ann);
     let reply = client.call_json(json!({"op": "history", "channel": channel, "after": *after}));
     for message in array(&reply.json()["messages"]) {

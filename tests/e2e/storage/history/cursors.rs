@@ -1,6 +1,7 @@
 //! Resuming from a cursor never skips a durable message, and reports a gap if messages are no
 //! longer available.
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_tests::{Client, Encoding, Hub, Storage, on_every_store, wait};
@@ -18,7 +19,7 @@ on_every_store!(
 );
 
 /// One year in units of the hybrid logical clock.
-const YEAR: u64 = Hlc::at(365 * 86_400_000).get();
+const YEAR: u64 = Hlc::at(Timestamp::from_unix_ms(365 * 86_400_000)).get();
 
 fn start(storage: &Storage, name: &str) -> Hub {
     let mut hub = storage.hub_named(name).run_dir(&storage.path().join("run"));

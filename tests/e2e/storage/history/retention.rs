@@ -1,6 +1,7 @@
 //! Replay, expiry and eviction of stored messages, on both SQLite and PostgreSQL.
 
 use hubbub_app::history::stored::read_before;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::messages::channels::sequence_watermark;
@@ -28,19 +29,19 @@ on_every_store!(
     message_committed_during_a_read_does_not_look_expired,
 );
 
-const NOW_MS: i64 = 1_797_532_800_000;
+const NOW: Timestamp = Timestamp::from_unix_ms(1_797_532_800_000);
 
 /// Returns a message with the sequence number `seq`, timestamped `seq` milliseconds after
-/// [`NOW_MS`].
+/// [`NOW`].
 fn record(seq: u64) -> Record<'static> {
-    let at_ms = NOW_MS + seq as i64;
-    let hlc = Hlc::at(at_ms);
+    let at = NOW.add_ms(seq as i64);
+    let hlc = Hlc::at(at);
     Record {
         hlc,
         seq: Seq::new(seq),
         origin: "alpha-1",
         server: Some(7),
-        at_ms,
+        at,
         payload: Payload::Text("x"),
         ..Record::default()
     }
@@ -233,7 +234,7 @@ fn clean(database: &mut dyn Database, expiry: Expiry, mut budget: Option<Budget>
 fn messages_expire_by_their_timestamps(storage: &Storage) {
     const DAY_MS: i64 = 86_400_000;
     let mut database = storage.open("alpha");
-    let at = |day: i64| NOW_MS + day * DAY_MS;
+    let at = |day: i64| NOW.add_ms(day * DAY_MS);
     // Each pair holds the day encoded in a message's ID and the day of its timestamp. The first and
     // fourth messages were accepted by servers whose clocks were ahead.
     let days = [(0, 365), (1, 1), (5, 5), (365, 365), (366, 2), (367, 6)];
@@ -249,7 +250,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
                 channel.to_owned(),
                 Record {
                     hlc,
-                    at_ms: at(day),
+                    at: at(day),
                     server,
                     ..record(seq)
                 },
@@ -272,7 +273,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
         (380, &[], &[1, 4]),
     ] {
         let expiry = Expiry {
-            now_ms: at(day),
+            now: at(day),
             max_age_ms: 10 * DAY_MS,
         };
         let expected = [("recent", recent), ("durable", durable), ("forever", all)];
@@ -316,7 +317,7 @@ fn one_cleanup_expires_hundreds_of_channels(storage: &Storage) {
     let message = |seq| (format!("c{}", seq % 300), record(seq));
     save(&mut *database, &(0..1_500).map(message).collect::<Vec<_>>());
     let expiry = |seq: i64| Expiry {
-        now_ms: NOW_MS + seq + 1,
+        now: NOW.add_ms(seq + 1),
         max_age_ms: 1,
     };
     let stored = || {
@@ -408,7 +409,7 @@ fn empty_channels_are_evicted_near_channel_limit(storage: &Storage) {
     clean(
         &mut *database,
         Expiry {
-            now_ms: NOW_MS + 7,
+            now: NOW.add_ms(7),
             max_age_ms: 1,
         },
         None,
@@ -435,14 +436,15 @@ fn empty_channels_are_evicted_near_channel_limit(storage: &Storage) {
 fn reused_channel_is_evicted_once_its_tombstone_has_expired(storage: &Storage) {
     let mut database = storage.open("alpha");
     save(&mut *database, &[("reused".into(), record(1))]);
+    let now_ms = NOW.unix_ms();
     storage.sql(&format!(
         "UPDATE channel
-        SET version = 1, deleted_version = 1, created_ms = {NOW_MS}, deleted_ms = {NOW_MS}"
+        SET version = 1, deleted_version = 1, created_ms = {now_ms}, deleted_ms = {now_ms}"
     ));
 
     let mut sweep = |day: i64| {
         let expiry = Expiry {
-            now_ms: NOW_MS + day * 86_400_000,
+            now: NOW.add_ms(day * 86_400_000),
             max_age_ms: 1,
         };
         let budget = Budget {
@@ -471,7 +473,7 @@ fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) 
 
     let mut sweep = |day: i64, channels| {
         let expiry = Expiry {
-            now_ms: NOW_MS + day * 86_400_000,
+            now: NOW.add_ms(day * 86_400_000),
             ..Expiry::NEVER
         };
         clean(

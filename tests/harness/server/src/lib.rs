@@ -20,11 +20,11 @@ use hubbub_cluster::{Load, Member};
 use hubbub_http::WebConfig;
 use hubbub_net::listener::Listener;
 use hubbub_server::protocols;
-use hubbub_shared::RunId;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::{RunId, Timestamp};
 use std::future::{Future, pending};
 use std::net::Shutdown;
 use std::path::Path;
@@ -120,7 +120,7 @@ impl Hub {
             let items = [Item::new(Payload::Json(json))];
             let first_id = MessageId {
                 server: 7,
-                ..broker.channels.history.next_id(turn.now.unix_ms, 1)
+                ..broker.channels.history.next_id(turn.now.wall, 1)
             };
             let messages = MessageBatch {
                 channel,
@@ -212,8 +212,8 @@ impl Hub {
             password: None,
             serial: 0,
             password_version: 0,
-            name_reused_ms: None,
-            created_ms: 0,
+            name_reused_at: None,
+            created_at: Timestamp::EPOCH,
             display_name: None,
             oidc_id: None,
         };
@@ -223,12 +223,12 @@ impl Hub {
             account: name.to_owned(),
             hash,
             label: String::new(),
-            expires_ms: None,
+            expires_at: None,
             restrictions: None,
             serial: 0,
             issued_by: account.password_principal(),
             logged_out: false,
-            created_ms: 0,
+            created_at: Timestamp::EPOCH,
         };
         self.change_acl(|changes| {
             changes.names.insert(name.to_owned(), None);

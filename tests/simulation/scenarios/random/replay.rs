@@ -44,8 +44,8 @@ async fn publish(run: &Run, channel: &str, number: u32) -> Option<()> {
     let data = format!("{channel} {number}");
     let mut command =
         json!({"op": "publish", "channel": channel, "data": data, "once": format!("k{number}")});
-    let started_ms = clock::unix_ms();
-    while clock::unix_ms().abs_diff(started_ms) < RETRY_WINDOW_MS {
+    let started_at = clock::timestamp();
+    while clock::timestamp().ms_since(started_at).unsigned_abs() < RETRY_WINDOW_MS {
         if let Some(mut connection) = Connection::open(run).await
             && connection.call_json(command.clone()).await.is_some()
         {

@@ -199,7 +199,7 @@ pub(super) fn local_time(at: &str) -> String {
     let Ok(time) = at.parse::<Timestamp>() else {
         return at.to_owned();
     };
-    let days = (time.as_millisecond() - clock::unix_ms()) / 86_400_000;
+    let days = (time.as_millisecond() - clock::timestamp().unix_ms()) / 86_400_000;
     let year = if days.abs() > 180 { " %Y" } else { "" };
     let format = format!("%a %-d %b{year} %H:%M %Z");
     time.to_zoned_datetime(TimeZone::system())

@@ -76,7 +76,7 @@ pub(crate) async fn export(
         let last_time = page.messages.last().and_then(to_millis);
         first_time = first_time.or_else(|| page.messages.first().and_then(to_millis));
         let fraction = first_time.zip(last_time).map(|(first_time, last_time)| {
-            (last_time - first_time) / (clock::unix_ms() as f64 - first_time).max(1.0)
+            (last_time - first_time) / (clock::timestamp().unix_ms() as f64 - first_time).max(1.0)
         });
         progress.tick(count, fraction);
         // `until` is the cursor for the next page, and is absent on the last page.

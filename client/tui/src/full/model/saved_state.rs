@@ -334,6 +334,7 @@ fn collect_within_limits(names: impl Iterator<Item = String>) -> Vec<String> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use hubbub_shared::Timestamp;
     use proptest::prelude::*;
     use std::os::unix::fs::PermissionsExt;
 
@@ -348,7 +349,12 @@ mod tests {
             notify_all: vec!["ops".into()],
             markers: channels
                 .iter()
-                .map(|name| (name.to_string(), MessageId::last_before(7)))
+                .map(|name| {
+                    (
+                        name.to_string(),
+                        MessageId::last_before(Timestamp::from_unix_ms(7)),
+                    )
+                })
                 .collect(),
             account: Some("ann".into()),
             active: Some("@bob".into()),

@@ -27,7 +27,7 @@ impl Server {
     pub fn admit(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         client.set_direct_allowed(self.access.has_any_permission(None, None));
         self.reassign_tenant(client, turn.now.instant);
-        if let Err(error) = self.access.check_address(client.ip(), turn.now.unix_ms) {
+        if let Err(error) = self.access.check_address(client.ip(), turn.now.wall) {
             self.broker.close(client, CloseReason::Error(error), turn);
         }
     }

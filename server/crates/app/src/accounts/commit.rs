@@ -7,6 +7,7 @@ use hubbub_auth::records::{Account, AclChanges};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::{Client, Credential, Principal};
 use hubbub_net::logging::audit::Actor;
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::{Done, Reply};
@@ -157,7 +158,7 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
     for (id, new) in &changes.tokens {
         let change = match (cache.token(id), new) {
             (_, Some(new)) if new.logged_out => format!("{} logged out", new.account),
-            (None, Some(new)) => format!("created for {}{}", new.account, until(new.expires_ms)),
+            (None, Some(new)) => format!("created for {}{}", new.account, until(new.expires_at)),
             (Some(old), None) => format!("revoked for {}", old.account),
             _ => continue,
         };
@@ -169,7 +170,7 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
     }
     for (target, new) in &changes.bans {
         let change = match new {
-            Some(ban) => format!("banned{}", until(ban.until_ms)),
+            Some(ban) => format!("banned{}", until(ban.until)),
             None => "deleted".to_owned(),
         };
         actor.log(&format!("ban/{target}"), &change);
@@ -179,7 +180,7 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
         let new_account = accounts.find(|key| cache.account(key).is_none());
         let change = match (cache.invitation(id), new, new_account) {
             (None, Some(new), _) => {
-                let expiry = format_time(new.expires_ms);
+                let expiry = format_time(new.expires_at);
                 format!("created, limit {} until {expiry}", new.max_uses)
             }
             (Some(_), _, Some(account)) => format!("used by {account}"),
@@ -201,6 +202,6 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
 }
 
 /// Returns ` until TIME`, or an empty string if there is no expiry.
-fn until(expiry_ms: Option<i64>) -> String {
-    expiry_ms.map_or(String::new(), |ms| format!(" until {}", format_time(ms)))
+fn until(expiry_at: Option<Timestamp>) -> String {
+    expiry_at.map_or(String::new(), |at| format!(" until {}", format_time(at)))
 }

@@ -28,11 +28,11 @@ impl Server {
     pub fn enforce_acl(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let Server { broker, access, .. } = self;
         let login = client.login();
-        let now_ms = turn.now.unix_ms;
+        let now = turn.now.wall;
         turn.consume_budget(AUTHORIZATION_COST);
         let validity = match &login {
-            Some(login) => access.validate_login(login, Some(client.ip()), now_ms),
-            None => access.check_address(client.ip(), now_ms),
+            Some(login) => access.validate_login(login, Some(client.ip()), now),
+            None => access.check_address(client.ip(), now),
         };
         if let Err(error) = validity {
             return broker.close(client, CloseReason::Error(error), turn);

@@ -14,7 +14,6 @@ use crate::context::{
 use hubbub_auth::records::{Account, AclChanges, Invitation, Role};
 use hubbub_auth::{constant_time_eq, random_secret, resembles_official, token_id_and_hash};
 use hubbub_net::rt;
-use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, Pattern, fold_case, is_system_channel, quote};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
@@ -24,6 +23,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::people::{InviteInfo, InvitedReply, InvitesReply, QrReply};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::{Timestamp, clock};
 use qrcode::{Color, QrCode};
 use std::sync::Arc;
 
@@ -61,11 +61,10 @@ pub(crate) async fn invite(call: Arc<OwnedCall>) -> Result<Reply> {
 async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let defaults = &call.server.accounts.invitation_defaults;
-    let now_ms = clock::unix_ms();
+    let now = clock::timestamp();
     let max_uses = parse_uses(command)?;
-    let expires_ms = parse_expiry(command, "expires", now_ms)?
-        .unwrap_or(now_ms + DEFAULT_INVITATION_TTL.as_millis() as i64);
-    if expires_ms - now_ms > MAX_LIFETIME_DAYS * 86_400_000 {
+    let expires_at = parse_expiry(command, "expires", now)?.unwrap_or(now + DEFAULT_INVITATION_TTL);
+    if expires_at.ms_since(now) > MAX_LIFETIME_DAYS * 86_400_000 {
         return Err(ProtocolError::bad_argument(format!(
             "an invitation must expire within {MAX_LIFETIME_DAYS} days"
         )));
@@ -92,8 +91,8 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         label: short_text(command, "label", "a label")?.unwrap_or_default(),
         channels,
         issued_by: call.caller.principal().clone(),
-        created_ms: now_ms,
-        expires_ms,
+        created_at: now,
+        expires_at,
     };
     let reply = Reply::Invite(Box::new(describe(&call.server, &id, &invitation)));
 
@@ -101,7 +100,7 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         require_admin_account(&call.server)?;
         let (pending, expired): (Vec<_>, Vec<_>) = cache
             .invitations()
-            .partition(|(_, other)| other.expires_ms > now_ms);
+            .partition(|(_, other)| other.expires_at > now);
         if pending.len() >= MAX_INVITATIONS {
             let message = format!("there are {MAX_INVITATIONS} open invitations; delete some");
             return Err(ProtocolError::new(Code::TooMany, message));
@@ -135,9 +134,9 @@ pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {
     let cache = call.server.access.cache();
     let mut pending: Vec<_> = cache
         .invitations()
-        .filter(|(_, invitation)| invitation.expires_ms > call.turn.now.unix_ms)
+        .filter(|(_, invitation)| invitation.expires_at > call.turn.now.wall)
         .collect();
-    pending.sort_by_key(|(_, invitation)| invitation.created_ms);
+    pending.sort_by_key(|(_, invitation)| invitation.created_at);
 
     let invites = pending
         .into_iter()
@@ -150,9 +149,9 @@ pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {
 pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
     let server = &call.server;
     let command = &call.command();
-    let now_ms = clock::unix_ms();
+    let now = clock::timestamp();
     let token = command.required("token")?.into_owned();
-    let found = find(server, &token, now_ms);
+    let found = find(server, &token, now);
     let grant = server
         .accounts
         .passwords
@@ -170,7 +169,7 @@ pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
         display_name: display_name::parse(&command.text("display_name")?.unwrap_or_default())?,
         token,
         name,
-        now_ms,
+        now,
     };
     server.check_not_system_name(signup.name.as_str())?;
     if let Some(display_name) = &signup.display_name {
@@ -217,7 +216,7 @@ struct Signup {
     token: String,
     name: ClientName,
     display_name: Option<String>,
-    now_ms: i64,
+    now: Timestamp,
 }
 
 impl Signup {
@@ -226,7 +225,7 @@ impl Signup {
         let name = self.name.as_str();
         let access = &server.access;
         let cache = access.cache();
-        let (role, channels) = match find(server, &self.token, self.now_ms)? {
+        let (role, channels) = match find(server, &self.token, self.now)? {
             Grant::FirstAdmin => (
                 Role::Admin,
                 server.accounts.invitation_defaults.channels.clone(),
@@ -259,7 +258,7 @@ impl Signup {
             role,
             password: Some(password_hash.to_owned()),
             display_name: self.display_name.clone(),
-            ..new_account(&cache, name, self.now_ms)?
+            ..new_account(&cache, name, self.now)?
         };
         let key = String::from(fold_case(name));
         for channel in &channels {
@@ -276,8 +275,8 @@ impl Signup {
 }
 
 /// Looks up a sign-up token. Fails with `invalid-token` if it is unknown, used up or expired.
-fn find(server: &Server, token: &str, now_ms: i64) -> Result<Grant> {
-    if let Some((id, invitation)) = server.access.find_invitation(token, now_ms) {
+fn find(server: &Server, token: &str, now: Timestamp) -> Result<Grant> {
+    if let Some((id, invitation)) = server.access.find_invitation(token, now) {
         return Ok(Grant::Member(id, invitation));
     }
     let message = match server.setup_token() {
@@ -327,7 +326,7 @@ fn describe(server: &Server, id: &str, invitation: &Invitation) -> InviteInfo {
         label: invitation.label.clone(),
         channels: invitation.channels.clone(),
         created_by: issuer.map(|issuer| issuer.name.to_string()),
-        expires_at: format_time(invitation.expires_ms),
+        expires_at: format_time(invitation.expires_at),
     }
 }
 

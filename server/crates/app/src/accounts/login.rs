@@ -7,6 +7,7 @@ use hubbub_broker::{
     ANONYMOUS_PREFIX, Client, Credential, Login, Now, Principal, Stream, TurnContext, random_name,
 };
 use hubbub_net::logging::audit;
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::{HelloReply, Reply};
@@ -92,7 +93,7 @@ impl Server {
     /// connection in. Returns `None` if the token is unknown, revoked or expired.
     pub fn token_caller(&self, client: &Arc<Client>, token: &str, now: Now) -> Option<Caller> {
         let login = self.authenticate_token(token, now)?;
-        self.access.validate_login(&login, None, now.unix_ms).ok()?;
+        self.access.validate_login(&login, None, now.wall).ok()?;
         audit::login_succeeded("token");
 
         let tenant = self.tenant(Some(&login), client.ip());
@@ -108,11 +109,11 @@ impl Server {
     fn authenticate_token(&self, secret: &str, now: Now) -> Option<Login> {
         let login = self.access.authenticate_token(secret);
         match &login {
-            Some(login) if self.access.validate_login(login, None, now.unix_ms).is_ok() => {
+            Some(login) if self.access.validate_login(login, None, now.wall).is_ok() => {
                 if let Some(id) = login.principal.token() {
                     self.accounts
                         .acl
-                        .record_use(id, now.unix_ms, || self.secret_name(id));
+                        .record_use(id, now.wall, || self.secret_name(id));
                 }
             }
             _ => self.accounts.acl.record_rejection(secret),
@@ -211,10 +212,10 @@ impl Server {
         };
         // If the account's name was reused, reject certificates that were issued to the earlier
         // account.
-        let issued_ms = 1000 * not_before_s as i64;
+        let issued_at = Timestamp::from_unix_ms(1000 * not_before_s as i64);
         let account = self.access.cache().account(&name).cloned();
         let account =
-            account.filter(|account| account.name_reused_ms.is_none_or(|ms| ms < issued_ms));
+            account.filter(|account| account.name_reused_at.is_none_or(|at| at < issued_at));
         let Some(account) = account else {
             let message = "the certificate names no account, or predates the deletion of an \
                            account of this name";
@@ -259,7 +260,7 @@ impl Server {
         login: Login,
         turn: &mut TurnContext,
     ) -> Result<()> {
-        self.access.validate_login(&login, None, turn.now.unix_ms)?;
+        self.access.validate_login(&login, None, turn.now.wall)?;
         let previous = client.principal();
         let principal = login.principal.clone();
         self.assign_tenant(client, Some(&login), turn.now.instant)?;

@@ -36,7 +36,6 @@ use hubbub_auth::{
 use hubbub_broker::quota::memory;
 use hubbub_broker::{ANONYMOUS_PREFIX, Credential, Principal};
 use hubbub_net::rt;
-use hubbub_shared::clock;
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
 };
@@ -52,6 +51,7 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::reply::{
     AccessReply, AccountInfo, BanInfo, DecisionReply, Reply, RuleInfo, TokenInfo, TokenReply,
 };
+use hubbub_shared::{Timestamp, clock};
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -59,14 +59,17 @@ use std::sync::Arc;
 /// Maximum password length in bytes. Hashing is not noticeably slower at this length.
 const MAX_PASSWORD_BYTES: usize = 1_000;
 
-/// Parses an optional argument as a future time or a duration from now, into milliseconds since the
-/// Unix epoch.
-pub(super) fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option<i64>> {
+/// Parses an optional argument as a future time or a duration from now.
+pub(super) fn parse_expiry(
+    command: &Command<'_>,
+    name: &str,
+    now: Timestamp,
+) -> Result<Option<Timestamp>> {
     let Some(text) = command.text(name)? else {
         return Ok(None);
     };
-    match parse_time(&text, now_ms, 1) {
-        Some(at_ms) if at_ms > now_ms => Ok(Some(at_ms)),
+    match parse_time(&text, now, 1) {
+        Some(at) if at > now => Ok(Some(at)),
         _ => Err(ProtocolError::bad_argument(format!(
             "{name} must be a future time or a duration such as 90d, not {}",
             quote(&text)
@@ -168,7 +171,7 @@ pub(super) fn parse_account_name(name: &str) -> Result<ClientName> {
 
 pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
-    let now_ms = clock::unix_ms();
+    let now = clock::timestamp();
     let name = parse_account_name(&command.required("name")?)?.to_string();
 
     let action = command.choice("action", &["add", "change", "delete"])?;
@@ -181,7 +184,7 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
                     format!("{name} is the only admin; make another account an admin first");
                 return Err(ProtocolError::new(Code::NotAllowed, message));
             }
-            cache.delete_account(&name, now_ms, changes);
+            cache.delete_account(&name, now, changes);
             Ok(())
         });
         return commit.await;
@@ -199,11 +202,11 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
     let commit = call.change_or_preview_acl(summary, move |call, cache, changes| {
         let mut account = if is_new {
             // Remove any rules or ban that a corrupt database has left under this name.
-            cache.delete_account(&name, now_ms, changes);
+            cache.delete_account(&name, now, changes);
             let key = fold_case(&name).into();
-            changes.names.insert(key, cache.deleted_ms(&name));
+            changes.names.insert(key, cache.deleted_at(&name));
             cache.release_display_name(&name, changes);
-            new_account(cache, &name, now_ms)?
+            new_account(cache, &name, now)?
         } else {
             find_account(cache, &name)?.clone()
         };
@@ -239,7 +242,7 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
     commit.await
 }
 
-pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
+pub(super) fn new_account(cache: &AclCache, name: &str, now: Timestamp) -> Result<Account> {
     let normalize = |name: &str| {
         name.trim_matches(|c: char| c.is_ascii_punctuation())
             .to_ascii_lowercase()
@@ -259,8 +262,8 @@ pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<A
         password: None,
         serial: fastrand::u64(1..),
         password_version: 0,
-        name_reused_ms: cache.deleted_ms(name),
-        created_ms: now_ms,
+        name_reused_at: cache.deleted_at(name),
+        created_at: now,
         display_name: None,
         oidc_id: None,
     })
@@ -333,7 +336,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
     authorize_token_management(&call, &name)?;
     let server = &call.server;
     let command = &call.command();
-    let now_ms = clock::unix_ms();
+    let now = clock::timestamp();
     let account = find_account(&server.access.cache(), &name)?.clone();
     let principal = call.caller.principal();
     let own_token = server.access.cache().token_of(principal).cloned();
@@ -355,22 +358,22 @@ async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
         account: account.name.clone(),
         hash,
         label: short_text(command, "label", "a label")?.unwrap_or_default(),
-        expires_ms: parse_expiry(command, "expires", now_ms)?,
+        expires_at: parse_expiry(command, "expires", now)?,
         restrictions,
         serial: account.serial,
         issued_by: principal.clone(),
         logged_out: false,
-        created_ms: now_ms,
+        created_at: now,
     };
     if account.oidc_id.is_some() && !token.is_write_only() {
-        let latest_ms = now_ms + MAX_SSO_TOKEN_TTL.as_millis() as i64;
-        token.expires_ms = Some(token.expires_ms.unwrap_or(latest_ms).min(latest_ms));
+        let latest = now + MAX_SSO_TOKEN_TTL;
+        token.expires_at = Some(token.expires_at.unwrap_or(latest).min(latest));
     }
     let reply = Reply::Token(TokenReply {
         token: secret,
         id: id.clone(),
         account: account.name,
-        expires_at: token.expires_ms.map(format_time),
+        expires_at: token.expires_at.map(format_time),
     });
 
     let limited_namespace = (!call.is_admin()).then(|| principal.namespace());
@@ -420,7 +423,7 @@ pub(super) fn add_token(
     changes: &mut AclChanges,
 ) -> Result<()> {
     let name = &token.account;
-    let usage = cache.token_usage(name, token.created_ms);
+    let usage = cache.token_usage(name, token.created_at);
     if usage.usable >= MAX_TOKENS {
         let message = format!("{name} already has {MAX_TOKENS} tokens; delete unused ones");
         return Err(ProtocolError::new(Code::TooMany, message));
@@ -571,8 +574,8 @@ pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let subject: Subject = command.required("subject")?.parse()?;
     let grantee = grantee.as_deref().unwrap_or(EVERYONE);
-    let now_ms = clock::unix_ms();
-    let (allowed, reason) = server.access.explain(grantee, permission, &subject, now_ms);
+    let now = clock::timestamp();
+    let (allowed, reason) = server.access.explain(grantee, permission, &subject, now);
     Ok(Reply::Decision(DecisionReply { allowed, reason }))
 }
 
@@ -599,7 +602,7 @@ async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply>
 fn build_list(
     access: &hubbub_auth::AccessControl,
     account: Option<&str>,
-    last_used: &HashMap<String, i64>,
+    last_used: &HashMap<String, Timestamp>,
     authors: Option<&BTreeMap<String, String>>,
 ) -> AccessReply {
     let is_included =
@@ -625,22 +628,22 @@ fn build_list(
             account: token.account.clone(),
             label: token.label.clone(),
             restrictions: token.restrictions.clone(),
-            expires_at: token.expires_ms.map(format_time),
+            expires_at: token.expires_at.map(format_time),
             used_at: last_used.get(id).copied().map(format_time),
             by: authors
                 .and(token.issued_by.account())
                 .map(|issuer| issuer.name.to_string()),
         });
     }
-    let now_ms = clock::unix_ms();
-    for (target, Ban { until_ms, reason }) in cache.bans() {
-        if !is_included(target) || cache.check_not_banned(target, now_ms).is_ok() {
+    let now = clock::timestamp();
+    for (target, Ban { until, reason }) in cache.bans() {
+        if !is_included(target) || cache.check_not_banned(target, now).is_ok() {
             continue;
         }
         reply.bans.push(BanInfo {
             target: target.to_owned(),
             by: author(format!("ban/{target}")),
-            until: until_ms.map(format_time),
+            until: until.map(format_time),
             reason: reason.clone(),
         });
     }
@@ -686,12 +689,12 @@ pub(super) async fn ban(call: Arc<OwnedCall>) -> Result<Reply> {
     }
 
     let reason = short_text(&call.command(), "reason", "a reason")?.unwrap_or_default();
-    let until_ms = parse_expiry(&call.command(), "for", clock::unix_ms())?;
-    let summary = match until_ms {
-        Some(at_ms) => format!("banned {target} until {}", format_time(at_ms)),
+    let until = parse_expiry(&call.command(), "for", clock::timestamp())?;
+    let summary = match until {
+        Some(at) => format!("banned {target} until {}", format_time(at)),
         None => format!("banned {target} indefinitely"),
     };
-    let ban = Some(Ban { until_ms, reason });
+    let ban = Some(Ban { until, reason });
     let commit = call.change_or_preview_acl(summary, move |_, cache, changes| {
         // Only addresses and accounts can be banned, because an anonymous client could
         // reconnect under another name.

@@ -422,7 +422,7 @@ impl RelyingParty {
         let claims = decode(token, keys, Some(client_id))?;
         check_issuer(claims["iss"].as_str().unwrap_or_default(), &self.config)?;
 
-        let now_s = clock::unix_ms() as f64 / 1000.0;
+        let now_s = clock::timestamp().unix_ms() as f64 / 1000.0;
         let time = |claim| claims.get(claim).and_then(Value::as_f64);
         if time("exp").is_none_or(|at_s| at_s + CLOCK_SKEW_S < now_s)
             || time("nbf").is_some_and(|at_s| at_s - CLOCK_SKEW_S > now_s)

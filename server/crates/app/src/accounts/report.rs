@@ -141,7 +141,7 @@ impl Report {
         }
         let mut open = Vec::new();
         for (id, invitation) in change.before.cache().invitations() {
-            if invitation.expires_ms > change.now_ms && !changes.invitations.contains_key(id) {
+            if invitation.expires_at > change.now && !changes.invitations.contains_key(id) {
                 open.push(id.to_owned());
             }
         }
@@ -196,7 +196,7 @@ fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(A
 /// Lists the account's devices, tokens and contact methods that a new password revokes, and those
 /// that keep working.
 fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
-    let Comparison { table, now_ms, .. } = change;
+    let Comparison { table, now, .. } = change;
     let cache = change.before.cache();
     let mut ended = Vec::new();
     let mut kept = Vec::new();
@@ -212,7 +212,7 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
     }
     let mut sessions = 0;
     let tokens = cache.tokens_of(key);
-    for (id, token) in tokens.filter(|(_, token)| token.is_active(*now_ms)) {
+    for (id, token) in tokens.filter(|(_, token)| token.is_active(*now)) {
         let name = token.describe(id);
         if token.is_session() {
             sessions += 1;
@@ -252,7 +252,7 @@ fn added_by(
     };
 
     let mut tokens = Vec::new();
-    for (id, it) in cache.tokens().filter(|(_, it)| it.is_active(change.now_ms)) {
+    for (id, it) in cache.tokens().filter(|(_, it)| it.is_active(change.now)) {
         let by = it.issued_by.without_credential();
         if is_listed(&by, it.issued_by.token(), Some(&it.account)) {
             tokens.push(format!(

@@ -19,6 +19,7 @@ use crate::paging::{alerts, silences};
 use hubbub_auth::records::{AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::Principal;
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::limits::MAX_MEMBER_SILENCE;
@@ -123,8 +124,8 @@ pub(super) struct Comparison<'a> {
     pub table: Arc<DeliveryTable>,
     pub changes: &'a AclChanges,
     pub author: &'a Principal,
-    /// The database time, in milliseconds since the Unix epoch.
-    pub now_ms: i64,
+    /// The database time.
+    pub now: Timestamp,
 }
 
 impl<'a> Comparison<'a> {
@@ -140,7 +141,7 @@ impl<'a> Comparison<'a> {
             table: delivery.current_table(sql)?,
             changes,
             author,
-            now_ms: hubbub_store::now_ms(sql)?,
+            now: hubbub_store::now(sql)?,
         })
     }
 
@@ -170,7 +171,7 @@ impl<'a> Comparison<'a> {
             audit_entries.push((format!("contact/{}", contact.id), "deleted".to_owned()));
         }
         for (key, rotation) in &self.table.rotations {
-            for it in rotation.overrides(self.now_ms) {
+            for it in rotation.overrides(self.now) {
                 if self.removes_at(&fold_case(&it.person.name), it.period.start) {
                     let rotations = &mut Arc::make_mut(&mut table).rotations;
                     if let Some(new) = rotations.get_mut(key) {
@@ -186,8 +187,8 @@ impl<'a> Comparison<'a> {
         // A logout matters only if it removes a device.
         if !self.table.is_empty() && (self.changes.affects_acl() || !audit_entries.is_empty()) {
             let observations = Observations::load(sql, self.after())?;
-            let before = Forecast::new(&self.table, self.before, &observations, self.now_ms);
-            let after = Forecast::new(&table, self.after(), &observations, self.now_ms);
+            let before = Forecast::new(&self.table, self.before, &observations, self.now);
+            let after = Forecast::new(&table, self.after(), &observations, self.now);
             let gaps = after.reductions(&before).take(MAX_AUDITED_GAPS);
             audit_entries
                 .extend(gaps.map(|gap| (format!("policy/{}", gap.policy), gap.to_string())));
@@ -200,11 +201,11 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns `true` if the account with this case-folded name is deleted, or banned until after
-    /// `at_ms`.
-    fn removes_at(&self, key: &str, at_ms: i64) -> bool {
+    /// `at`.
+    fn removes_at(&self, key: &str, at: Timestamp) -> bool {
         let ban = self.changes.bans.get(key).and_then(Option::as_ref);
         matches!(self.changes.accounts.get(key), Some(None))
-            || ban.is_some_and(|ban| ban.until_ms.is_none_or(|until_ms| until_ms > at_ms))
+            || ban.is_some_and(|ban| ban.until.is_none_or(|until| until > at))
     }
 
     /// Iterates over the contact methods to delete: all those of a deleted account, and each device
@@ -233,16 +234,15 @@ impl<'a> Comparison<'a> {
         permissions: &[Permission],
         channel: &str,
     ) -> bool {
-        let allows = |access: &AccessControl| {
-            access.still_allows(principal, permissions, channel, self.now_ms)
-        };
+        let allows =
+            |access: &AccessControl| access.still_allows(principal, permissions, channel, self.now);
         allows(self.before) && !allows(self.after())
     }
 
     /// Returns `true` if the author of a silence loses the admin role, and its pattern or its
     /// remaining duration requires that role.
     fn needs_lost_role(&self, author: &Principal, silence: &Silence) -> bool {
-        let remaining_ms = silence.until_ms - silence.since_ms.max(self.now_ms);
+        let remaining_ms = silence.until.ms_since(silence.since.max(self.now));
         let is_admin = |access: &AccessControl| {
             let cache = access.cache();
             let account = author.account().and_then(|id| cache.account(&id.name));
@@ -278,7 +278,7 @@ impl<'a> Comparison<'a> {
         };
 
         let mut resumed = Vec::new();
-        for (pattern, silence) in self.table.silences(self.now_ms) {
+        for (pattern, silence) in self.table.silences(self.now) {
             let principal = silence.principal.clone();
             let permissions = silence_permissions(pattern);
             let is_demoted = self.needs_lost_role(&principal, silence);

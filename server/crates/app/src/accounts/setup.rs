@@ -24,8 +24,9 @@ impl Server {
             return None;
         }
         // A used link remains in old logs, and must not work again when the last account is deleted.
-        let deleted_ms = self.access.cache().last_deleted_ms().unwrap_or_default();
-        let secret = digest(&[self.accounts.setup_key.as_deref()?, &deleted_ms.to_string()]);
+        let deleted_at = self.access.cache().last_deleted_at().unwrap_or_default();
+        let deleted_at = deleted_at.unix_ms().to_string();
+        let secret = digest(&[self.accounts.setup_key.as_deref()?, &deleted_at]);
         Some(format!("setup_{secret}"))
     }
 }

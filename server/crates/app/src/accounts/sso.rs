@@ -12,16 +12,17 @@ use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{AclCache, new_token, token_id_and_hash};
 use hubbub_broker::Client;
 use hubbub_net::logging::audit::{self, Actor};
-use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_SSO_TOKEN_TTL;
 use hubbub_shared::protocol::reply::{Reply, TokenReply};
+use hubbub_shared::{Timestamp, clock};
 use std::sync::Arc;
+use std::time::Duration;
 use unicode_normalization::UnicodeNormalization;
 
-/// The lifetime of a login, in milliseconds.
-const LOGIN_MS: i64 = 86_400_000;
+/// The lifetime of a login.
+const LOGIN_TTL: Duration = Duration::from_secs(86_400);
 /// Maximum length of a name from the provider. It leaves room for a number of six digits.
 const MAX_NAME_CHARS: usize = 26;
 /// The claims from which an account gets its name, best first.
@@ -88,10 +89,10 @@ async fn log_in(
     redirect_uri: String,
 ) -> Result<Reply> {
     let OwnedCall { server, client, .. } = &*call;
-    let lifetime_ms = if response.stay_logged_in {
-        MAX_SSO_TOKEN_TTL.as_millis() as i64
+    let lifetime = if response.stay_logged_in {
+        MAX_SSO_TOKEN_TTL
     } else {
-        LOGIN_MS
+        LOGIN_TTL
     };
     let identify = server.ask_provider(client, move |party| {
         party.identify(&response, &redirect_uri)
@@ -119,8 +120,8 @@ async fn log_in(
         return Err(refusal);
     }
 
-    let now_ms = clock::unix_ms();
-    let expires_ms = now_ms + lifetime_ms;
+    let now = clock::timestamp();
+    let expires_at = now + lifetime;
     let secret = new_token()?;
     let (id, hash) = token_id_and_hash(&secret);
     let limited_namespace = person
@@ -129,18 +130,18 @@ async fn log_in(
         .map(|account| account.password_principal().namespace());
     let token_id = id.clone();
     let commit = call.change_acl_as(actor, move |call, cache, changes| {
-        let account = person.plan(&call.server, now_ms, changes)?;
+        let account = person.plan(&call.server, now, changes)?;
         let token = Token {
             account: account.name.clone(),
             hash: hash.clone(),
             label: "single sign-on".to_owned(),
-            expires_ms: Some(expires_ms),
+            expires_at: Some(expires_at),
             restrictions: None,
             serial: account.serial,
             // This makes it a session, like the token that a password is exchanged for.
             issued_by: account.password_principal(),
             logged_out: false,
-            created_ms: now_ms,
+            created_at: now,
         };
         add_token(cache, &token_id, token, changes)
     });
@@ -152,7 +153,7 @@ async fn log_in(
         token: secret,
         id,
         account: token.ok_or_else(revoked)?.account,
-        expires_at: Some(format_time(expires_ms)),
+        expires_at: Some(format_time(expires_at)),
     }))
 }
 
@@ -276,14 +277,14 @@ impl Person {
     }
 
     /// Returns the person's account, and records its creation or its new role.
-    fn plan(&self, server: &Server, now_ms: i64, changes: &mut AclChanges) -> Result<Account> {
+    fn plan(&self, server: &Server, now: Timestamp, changes: &mut AclChanges) -> Result<Account> {
         let cache = server.access.cache();
         let existing = self.account(&cache);
         let mut account = match existing {
             Some(account) => account.clone(),
-            None => self.plan_new(server, now_ms, changes)?,
+            None => self.plan_new(server, now, changes)?,
         };
-        cache.check_not_banned(&account.name, now_ms)?;
+        cache.check_not_banned(&account.name, now)?;
 
         account.role = self.role(server, &account)?;
         if account.role != Role::Admin && cache.accounts().next().is_none() {
@@ -299,7 +300,12 @@ impl Person {
 
     /// Returns a member whose name neither is nor resembles that of a present or former account, and
     /// records its name and its first conversations.
-    fn plan_new(&self, server: &Server, now_ms: i64, changes: &mut AclChanges) -> Result<Account> {
+    fn plan_new(
+        &self,
+        server: &Server,
+        now: Timestamp,
+        changes: &mut AclChanges,
+    ) -> Result<Account> {
         let cache = server.access.cache();
         let is_distinct = |name: &str| cache.check_not_confusable(name, None).is_ok();
         let names = self.names.clone()?;
@@ -307,7 +313,7 @@ impl Person {
             .iter()
             .filter(|name| server.access.check_name(name, None).is_ok())
             .filter(|name| is_distinct(name.as_str()))
-            .find_map(|name| new_account(&cache, name.as_str(), now_ms).ok())
+            .find_map(|name| new_account(&cache, name.as_str(), now).ok())
             .ok_or_else(|| ProtocolError::new(Code::NameTaken, "found no free name; try again"))?;
 
         let namesake = names.first().and_then(|it| cache.account(it.as_str()));

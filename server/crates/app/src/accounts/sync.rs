@@ -9,8 +9,8 @@ use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::{Follower, RefreshTrigger, SYNC_TIMEOUT};
 use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
-use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Store;
 use hubbub_store::{Error, Transaction};
 use parking_lot::Mutex;
@@ -52,8 +52,8 @@ pub struct AclSync {
 /// [`token_id_and_hash`] derives from them.
 #[derive(Default)]
 struct SecretUses {
-    /// The last-used times, in Unix milliseconds.
-    recent: HashMap<String, i64>,
+    /// The last-used times.
+    recent: HashMap<String, Timestamp>,
     unsaved: Vec<SecretUse>,
     rejected: HashSet<String>,
 }
@@ -157,12 +157,12 @@ impl AclSync {
 
     /// Records a use of the token or ping key with this ID, unless one was recorded recently. `name`
     /// returns [`SecretUse::name`].
-    pub fn record_use(&self, id: &str, at_ms: i64, name: impl FnOnce() -> Option<SecretName>) {
+    pub fn record_use(&self, id: &str, at: Timestamp, name: impl FnOnce() -> Option<SecretName>) {
         let mut uses = self.uses.lock();
         if !uses.recent.contains_key(id) {
             let (id, name) = (id.to_owned(), name());
-            uses.recent.insert(id.clone(), at_ms);
-            uses.unsaved.push(SecretUse { id, at_ms, name });
+            uses.recent.insert(id.clone(), at);
+            uses.unsaved.push(SecretUse { id, at, name });
         }
     }
 
@@ -191,9 +191,9 @@ impl AclSync {
     /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
     pub fn save_uses(&self) {
         let mut uses = self.uses.lock();
-        let now_ms = clock::unix_ms();
+        let now = clock::timestamp();
         uses.recent
-            .retain(|_, at_ms| (now_ms - *at_ms).abs() < USE_INTERVAL_MS);
+            .retain(|_, at| now.ms_since(*at).abs() < USE_INTERVAL_MS);
         let unsaved = std::mem::take(&mut uses.unsaved);
         if !unsaved.is_empty() {
             drop(
@@ -209,15 +209,15 @@ impl AclSync {
         &self,
         tenant_id: u64,
         account: Option<String>,
-    ) -> HashMap<String, i64> {
+    ) -> HashMap<String, Timestamp> {
         let stored = self.store.query(tenant_id, move |sql| {
             acl::token_uses(sql, account.as_deref())
         });
         let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
         let mut uses = stored.and_then(Result::ok).unwrap_or_default();
-        for (id, at_ms) in &self.uses.lock().recent {
+        for (id, at) in &self.uses.lock().recent {
             let latest = uses.entry(id.clone()).or_default();
-            *latest = (*latest).max(*at_ms);
+            *latest = (*latest).max(*at);
         }
         uses
     }

@@ -49,9 +49,9 @@ async fn enforce_acls(server: Arc<Server>) {
         let changed = server.access.changed.listen();
         let mut turn = server.writer.turn();
         let waiters = Arc::new(server.accounts.acl.take_enforcement_waiters());
-        let now_ms = turn.now.unix_ms;
-        let has_expired = next_expiry.is_some_and(|at_ms| at_ms <= now_ms);
-        next_expiry = server.access.cache().next_expiry(now_ms);
+        let now = turn.now.wall;
+        let has_expired = next_expiry.is_some_and(|at| at <= now);
+        next_expiry = server.access.cache().next_expiry(now);
         if has_expired || acl_version != Some(server.access.acl_version(None)) {
             acl_version = Some(server.access.acl_version(None));
             rt::spawn(scheduler::delete_revoked(server.clone(), waiters.clone()));
@@ -64,9 +64,7 @@ async fn enforce_acls(server: Arc<Server>) {
         // have dropped `waiters`.
         drop(waiters);
         turn.finish().await;
-        let remaining = next_expiry.map_or(MAX_SLEEP, |at_ms| {
-            Duration::from_millis(u64::try_from(at_ms - clock::unix_ms()).unwrap_or_default())
-        });
+        let remaining = next_expiry.map_or(MAX_SLEEP, |at| at.since(clock::timestamp()));
         rt::timeout_at(clock::now() + remaining.min(MAX_SLEEP), changed).await;
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! The `state` column is 0 during the upload, 1 once it is complete, and 2 after deletion.
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::{Error, FromRow, Param, Row, Sql, SqlExt, ToParam};
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ pub struct StoredAttachment {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EvictionCandidate {
     /// The sort key: creation time and id.
-    pub cursor: (i64, i64),
+    pub cursor: (Timestamp, i64),
     /// The bytes counted toward quotas.
     pub charged: usize,
 }
@@ -116,7 +117,11 @@ pub(crate) fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
 ///
 /// Returns the new creation time, or `None` if the attachment was deleted or is missing a chunk.
 /// Chunks are committed without an fsync, so a database crash can lose the latest ones.
-pub(crate) fn complete(sql: &mut dyn Sql, id: i64, size: usize) -> Result<Option<i64>, Error> {
+pub(crate) fn complete(
+    sql: &mut dyn Sql,
+    id: i64,
+    size: usize,
+) -> Result<Option<Timestamp>, Error> {
     let update = "UPDATE attachment
         SET state = 1, size = $2, created_ms = now_ms()
         WHERE id = $1 AND state = 0
@@ -164,7 +169,7 @@ pub(crate) fn read_chunk(
 pub(crate) fn oldest_by_owner(
     sql: &mut dyn Sql,
     tenant: Tenant,
-    after: (i64, i64),
+    after: (Timestamp, i64),
 ) -> Result<Vec<EvictionCandidate>, Error> {
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
@@ -176,7 +181,7 @@ pub(crate) fn oldest_by_owner(
 pub(crate) fn oldest_by_other_owners(
     sql: &mut dyn Sql,
     tenant: Tenant,
-    after: (i64, i64),
+    after: (Timestamp, i64),
 ) -> Result<Vec<EvictionCandidate>, Error> {
     let select = "SELECT created_ms, id, charged
         FROM attachment

@@ -9,10 +9,10 @@ use hubbub_auth::random_secret;
 use hubbub_broker::quota::{self, Tenant};
 use hubbub_broker::{ClockMonitor, Now};
 use hubbub_net::rt;
-use hubbub_shared::clock;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_ATTACHMENT_BYTES, MAX_INCOMPLETE_UPLOAD_BYTES};
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Store;
 use hubbub_store::messages::retention::purge_attachments;
 use hubbub_store::{Error, Sql};
@@ -227,14 +227,14 @@ impl Attachments {
             let read = self.store.query(Tenant::default().id, |sql| {
                 let expired = db::expired(sql, RETENTION_MS, UPLOAD_IDLE_TIMEOUT_MS)?;
                 let needs_purge = db::needs_purge(sql)?;
-                Ok((expired, needs_purge, hubbub_store::now_ms(sql)?))
+                Ok((expired, needs_purge, hubbub_store::now(sql)?))
             });
-            if let Ok((mut expired, needs_purge, now_ms)) = read.await {
+            if let Ok((mut expired, needs_purge, wall)) = read.await {
                 // Expiry uses the database's clock, which may be on another machine. Expire nothing
                 // if that clock has jumped recently.
                 let now = Now {
                     instant: clock::now(),
-                    unix_ms: now_ms,
+                    wall,
                 };
                 let clock = clock.get_or_insert_with(|| ClockMonitor::new(now));
                 if !clock.is_steady(now) {
@@ -335,10 +335,10 @@ impl Upload {
             Ok(db::complete(sql, id, size)?.ok_or_else(upload_deleted_error)?)
         });
         self.size = size;
-        let expires_ms = complete.await? + RETENTION_MS;
+        let expires_at = complete.await?.add_ms(RETENTION_MS);
         Ok(Attachment {
             size: Some(size as u64),
-            expires: u64::try_from(expires_ms / 1000).ok(),
+            expires: u64::try_from(expires_at.unix_ms() / 1000).ok(),
             ..self.description.clone()
         })
     }
@@ -509,7 +509,7 @@ fn select_victims(sql: &mut dyn Sql, usage: FileUsage, size: usize) -> Result<Ve
     let mut freed = 0;
     let page_queries = [db::oldest_by_owner, db::oldest_by_other_owners];
     for next_page in &page_queries[..if tenant.is_limited() { 1 } else { 2 }] {
-        let mut after = (i64::MIN, 0);
+        let mut after = (Timestamp::MIN, 0);
         while !fits(freed) {
             let page = next_page(sql, tenant, after)?;
             let Some(last) = page.last() else {

@@ -34,7 +34,8 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
         ))
     })?;
 
-    let max_hlc = Hlc::at(server.broker.channels.history.clock_ms(clock::unix_ms()) + 1);
+    let now = server.broker.channels.history.clock_at(clock::timestamp());
+    let max_hlc = Hlc::at(now.add_ms(1));
     for message in &messages {
         validate_imported(message, max_hlc)?;
     }

@@ -14,7 +14,7 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{ChannelInfo, ChannelsReply, Reply};
-use hubbub_shared::{Retention, clock};
+use hubbub_shared::{Retention, Timestamp, clock};
 use hubbub_store::Store;
 use hubbub_store::messages::channels::{self, ChannelSummary};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -205,7 +205,7 @@ impl ChannelQuery {
             topic: topic.map(|topic| topic.text).unwrap_or_default(),
             subscribers: subscriber_count(broker, name, turn),
             messages: channel.message_count(),
-            ..self.new_row(name, channel.created_ms, retention)
+            ..self.new_row(name, channel.created_at, retention)
         }
     }
 
@@ -214,15 +214,20 @@ impl ChannelQuery {
         self.accepts(&channel.name).then(|| ChannelInfo {
             topic: channel.topic,
             messages: channel.messages,
-            ..self.new_row(&channel.name, channel.created_ms, channel.retention)
+            ..self.new_row(&channel.name, channel.created_at, channel.retention)
         })
     }
 
     /// Returns a row without a topic or counts. Only a durable channel has a `retention`.
-    fn new_row(&self, name: &str, created_ms: i64, retention: Option<Retention>) -> ChannelInfo {
+    fn new_row(
+        &self,
+        name: &str,
+        created_at: Timestamp,
+        retention: Option<Retention>,
+    ) -> ChannelInfo {
         ChannelInfo {
             name: name.to_owned(),
-            created_at: format_time(created_ms),
+            created_at: format_time(created_at),
             durable: retention.is_some(),
             retention: retention.map_or_else(|| self.default_retention.clone(), retention::format),
             ..ChannelInfo::default()

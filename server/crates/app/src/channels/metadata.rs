@@ -24,7 +24,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
 use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
-use hubbub_shared::{Retention, Topic};
+use hubbub_shared::{Retention, Timestamp, Topic};
 use hubbub_store::Sql;
 use hubbub_store::messages::channels::{
     self, StoredChannel, StoredMetadata, TEAM_DISK_SHARE, parent_share,
@@ -143,7 +143,7 @@ async fn read_topic(call: &Arc<OwnedCall>, channel: String) -> Result<Reply> {
     Ok(Reply::Topic(TopicReply {
         channel,
         set_by: topic.as_ref().map(|topic| topic.by.clone()),
-        set_at: topic.as_ref().map(|topic| format_time(topic.at_ms)),
+        set_at: topic.as_ref().map(|topic| format_time(topic.at)),
         topic: topic.map(|topic| topic.text).unwrap_or_default(),
     }))
 }
@@ -286,7 +286,7 @@ impl Server {
             update,
             privileges,
             author: caller.map_or_else(|| HUB_SENDER.to_owned(), |caller| caller.actor().name),
-            now_ms: now.unix_ms,
+            now: now.wall,
             tenant,
             reservation: self.reserve_channel(charged, name, now),
             permanent_count: channels.metadata.permanent_count(),
@@ -335,7 +335,7 @@ struct UpdatePlan {
     update: ChannelUpdate,
     privileges: ChannelPrivileges,
     author: String,
-    now_ms: i64,
+    now: Timestamp,
     tenant: Tenant,
     /// The quota reserved for the channel, or the error from reserving it. The quota is held until
     /// the metadata cache has charged the channel to its tenant. The error is ignored if the
@@ -449,7 +449,7 @@ impl UpdatePlan {
             metadata.topic = (!text.is_empty()).then(|| Topic {
                 text,
                 by: self.author.clone(),
-                at_ms: self.now_ms,
+                at: self.now,
             });
         }
 

@@ -16,7 +16,6 @@ use crate::queues::parse_consumer_config;
 use hubbub_broker::groups::GroupKey;
 use hubbub_broker::{Client, ClientSubscription, ENTRY_COST, Now, ReadStart, TurnContext};
 use hubbub_cluster::rpc::Procedure;
-use hubbub_shared::clock;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, quote};
@@ -25,6 +24,7 @@ use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::protocol::reply::{Reply, SubscribedReply};
+use hubbub_shared::{Timestamp, clock};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -166,7 +166,7 @@ pub(super) async fn subscribe(call: Arc<OwnedCall>) -> Result<Reply> {
     let group = command.text("group")?;
     let group = group.as_deref().map(parse_group_name).transpose()?;
     let consumer_config = parse_consumer_config(command, group.is_some())?;
-    let since = parse_replay_start(command, clock::unix_ms())?;
+    let since = parse_replay_start(command, clock::timestamp())?;
     let subscription = |pattern: &Pattern| ClientSubscription {
         group: group.clone(),
         consumer_config,
@@ -246,7 +246,7 @@ pub(crate) fn sync_peers(
 }
 
 /// Parses the `since` argument of `subscribe`.
-fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<ReplayStart>> {
+fn parse_replay_start(command: &Command<'_>, now: Timestamp) -> Result<Option<ReplayStart>> {
     if command.value("since").is_none() {
         return Ok(None);
     }
@@ -256,9 +256,9 @@ fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<Repla
     {
         return Ok(Some(ReplayStart::AfterClientCursor(cursor)));
     }
-    match parse_since(command, "since", now_ms)? {
+    match parse_since(command, "since", now)? {
         ReadStart::AfterId(id) => Ok(Some(ReplayStart::AfterClientCursor(id.into()))),
-        ReadStart::Time(at_ms) => Ok(Some(ReplayStart::At(at_ms))),
+        ReadStart::Time(at) => Ok(Some(ReplayStart::At(at))),
         _ => Err(ProtocolError::bad_argument(
             "since must be a message id, a time or an age here, because seq differs between \
              servers",
@@ -277,7 +277,13 @@ pub(super) fn subscribe_reply(call: &OwnedCall, subscriptions: &[ClientSubscript
     let mut position = None;
     if client.format().has_ids {
         let tail = server.broker.channels.tail.lock();
-        id = Some(server.broker.channels.history.next_id(clock::unix_ms(), 1));
+        id = Some(
+            server
+                .broker
+                .channels
+                .history
+                .next_id(clock::timestamp(), 1),
+        );
         position = Some(MessageId::durable(tail.position_of(client)));
     }
     Reply::Subscribed(SubscribedReply {

@@ -13,10 +13,9 @@ use crate::publish::parse_headers;
 use crate::publish::single::SingleMessage;
 use hubbub_auth::{account_key, digest};
 use hubbub_broker::dedup::IdempotencyKeys;
-use hubbub_broker::{Client, Item, Now, Timestamp, check_size};
+use hubbub_broker::{Client, Item, Now, Rfc3339, check_size};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
-use hubbub_shared::clock;
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{DirectRef, Payload, PayloadBuf};
 use hubbub_shared::message::Headers;
@@ -27,6 +26,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_shared::protocol::limits::MAX_RECIPIENTS;
 use hubbub_shared::protocol::reply::{MsgReply, Reply};
+use hubbub_shared::{Timestamp, clock};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -82,8 +82,9 @@ pub(crate) struct Forwarded {
     from_id: String,
     /// The origin of the sender's server.
     origin: String,
-    /// The send time, in milliseconds since the Unix epoch.
-    at_ms: i64,
+    /// The send time.
+    #[serde(rename = "at_ms")]
+    at: Timestamp,
 }
 
 /// The result of delivering a direct message on one server.
@@ -275,13 +276,13 @@ fn routed_copy(call: &OwnedCall, direct: &OutgoingDirect) -> Option<DirectMessag
 
     let id = match key {
         Some(key) => digest(&[key]),
-        None => broker.channels.history.next_id(now.unix_ms, 1).to_string(),
+        None => broker.channels.history.next_id(now.wall, 1).to_string(),
     };
     Some(DirectMessage {
         to,
         from: call.caller.name.to_string(),
         notification_id: format!("msg_{id}"),
-        at_ms: now.unix_ms,
+        at: now.wall,
         payload: direct.payload.clone(),
         is_confidential: call.caller.principal().account().is_some(),
         stored: None,
@@ -309,7 +310,7 @@ async fn send_to_connections(
         from: call.caller.name.to_string(),
         from_id: client.id.to_string(),
         origin: broker.origin.clone(),
-        at_ms: clock::unix_ms(),
+        at: clock::timestamp(),
     };
     let mut local = None;
     if !user.local.is_empty() {
@@ -375,7 +376,7 @@ fn deliver(
     is_first_contact: impl Fn(&Client) -> bool,
 ) -> Result<Delivered> {
     let direct = &message.direct;
-    let at = Timestamp::from_unix_ms(message.at_ms);
+    let at = Rfc3339::new(message.at);
     let event = DirectRef {
         from: &message.from,
         origin: &message.origin,

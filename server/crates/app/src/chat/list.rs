@@ -33,7 +33,7 @@ pub(crate) async fn conversations(call: Arc<OwnedCall>) -> Result<Reply> {
         None | Some(Value::Json("null")) => Vec::new(),
         Some(Value::Text(raw) | Value::Json(raw)) => {
             let history = &call.server.broker.channels.history;
-            parse_markers(raw, history.next_id(clock::unix_ms(), 1))?
+            parse_markers(raw, history.next_id(clock::timestamp(), 1))?
         }
     };
     reply(call, only, markers).await

@@ -9,7 +9,7 @@
 use super::db::mailboxes::{self, OfflineEnvelope};
 use event_listener::Event;
 use futures::future::{Either, select};
-use hubbub_broker::{AccountId, Broker, Client, Timestamp, TurnContext};
+use hubbub_broker::{AccountId, Broker, Client, Rfc3339, TurnContext};
 use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
@@ -228,7 +228,7 @@ fn send_one(
             return true;
         }
     };
-    let at = Timestamp::from_unix_ms(envelope.at_ms);
+    let at = Rfc3339::new(envelope.at);
     let direct = DirectRef {
         from: &envelope.from,
         origin: &broker.origin,

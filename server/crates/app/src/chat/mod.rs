@@ -28,10 +28,11 @@ use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS};
 use hubbub_shared::protocol::reply::Reply;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// How far a read marker may be ahead of this server's clock, in milliseconds. A marker further
-/// ahead would hide messages that have yet to be sent.
-const MAX_MARKER_LEAD_MS: i64 = 10_000;
+/// How far a read marker may be ahead of this server's clock. A marker further ahead would hide
+/// messages that have yet to be sent.
+const MAX_MARKER_LEAD: Duration = Duration::from_secs(10);
 
 pub(super) async fn conversation(call: Arc<OwnedCall>) -> Result<Reply> {
     let account = fold_case(&require_account(&call)?.name);
@@ -101,8 +102,8 @@ pub(super) async fn read(call: Arc<OwnedCall>) -> Result<Reply> {
     let account = fold_case(&require_account(&call)?.name);
     let channel = Pattern::parse(&call.command().required("channel")?)?.to_string();
     let history = &call.server.broker.channels.history;
-    let read =
-        parse_marker(&call, "message_id")?.unwrap_or_else(|| history.next_id(clock::unix_ms(), 1));
+    let read = parse_marker(&call, "message_id")?
+        .unwrap_or_else(|| history.next_id(clock::timestamp(), 1));
 
     let key = account.clone();
     let name = channel.clone();
@@ -154,14 +155,14 @@ fn parse_id(command: &Command<'_>, name: &str) -> Result<Option<MessageId>> {
 }
 
 fn parse_marker(call: &OwnedCall, name: &str) -> Result<Option<MessageId>> {
-    let now_ms = call
+    let now = call
         .server
         .broker
         .channels
         .history
-        .clock_ms(clock::unix_ms());
+        .clock_at(clock::timestamp());
     match parse_id(&call.command(), name)? {
-        Some(id) if id.unix_ms() > now_ms + MAX_MARKER_LEAD_MS => Err(ProtocolError::bad_argument(
+        Some(id) if id.timestamp() > now + MAX_MARKER_LEAD => Err(ProtocolError::bad_argument(
             format!("{id} lies in the future; pass the id of a message that you have received"),
         )),
         marker => Ok(marker),

@@ -64,7 +64,7 @@ pub(crate) async fn store(
     let capacity = broker.limits.max_memory / MEMORY_DIVISOR;
     let envelope = OfflineEnvelope {
         from: caller.name.to_string(),
-        at_ms: now.unix_ms,
+        at: now.wall,
         stored: direct.stored.clone(),
     };
     let key = match &direct.stored {

@@ -161,7 +161,7 @@ pub(super) fn ip(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn connected(call: Call<'_>) -> Result<Outcome> {
     let since = call.caller.client()?.connected;
     Ok(Outcome::Reply(Reply::Connected(ConnectedReply {
-        connected_at: format_time(since.unix_ms),
+        connected_at: format_time(since.wall),
         duration_s: seconds(call.turn.now.since(since)),
     })))
 }

@@ -27,7 +27,7 @@ use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
 use hubbub_broker::outbox::format;
 use hubbub_broker::quota::{Quotas, RateLimiter};
 use hubbub_broker::{
-    Broker, ChannelPolicy, Client, CloseReason, CommitStatus, Login, Now, Principal, Timestamp,
+    Broker, ChannelPolicy, Client, CloseReason, CommitStatus, Login, Now, Principal, Rfc3339,
     TurnContext, random_name,
 };
 use hubbub_cluster::rpc::{Procedure, Rpc};
@@ -37,7 +37,6 @@ use hubbub_net::logging::audit::Actor;
 use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
 use hubbub_services::{Authorizer, Services};
-use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::{ClientName, Pattern, quote};
@@ -46,6 +45,7 @@ use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{Limits, MAX_COMMAND_CHANNELS};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::{Timestamp, duration};
 use hubbub_store::Database;
 use hubbub_store::messages::retention::policy::RetentionPolicy;
 use hubbub_store::{Store, run_store_callbacks};
@@ -422,9 +422,9 @@ impl Caller {
         name: ClientName,
         login: Arc<Login>,
         access: &AccessControl,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<Caller> {
-        access.check_not_revoked(&login.principal, now_ms)?;
+        access.check_not_revoked(&login.principal, now)?;
         let name = match access.check_name(&name, Some(&login)) {
             Ok(_) => name,
             Err(error) => default_name(&login.principal).ok_or(error)?,
@@ -578,16 +578,15 @@ pub(super) fn no_such_channel(name: &str) -> ProtocolError {
     ProtocolError::new(Code::NoSuchChannel, message)
 }
 
-/// Parses an RFC 3339 time, or a duration relative to `now_ms`, into milliseconds since the Unix
-/// epoch.
+/// Parses an RFC 3339 time, or a duration relative to `now`.
 ///
-/// `sign` is 1 to add a duration to `now_ms`, and -1 to subtract it.
-pub(super) fn parse_time(text: &str, now_ms: i64, sign: i64) -> Option<i64> {
+/// `sign` is 1 to add a duration to `now`, and -1 to subtract it.
+pub(super) fn parse_time(text: &str, now: Timestamp, sign: i64) -> Option<Timestamp> {
     if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
-        return Some(time.timestamp_millis());
+        return Some(Timestamp::from_unix_ms(time.timestamp_millis()));
     }
     let offset = duration::parse(text).ok()?;
-    Some(now_ms.saturating_add(sign * i64::try_from(offset.as_millis()).unwrap_or(i64::MAX)))
+    Some(now.add_ms(sign * i64::try_from(offset.as_millis()).unwrap_or(i64::MAX)))
 }
 
 /// Trims a short stored string, such as a topic, and checks its length. `field` names it in the
@@ -608,9 +607,9 @@ pub(crate) fn short_text(command: &Command<'_>, name: &str, field: &str) -> Resu
     text.map(|it| validate_short_text(&it, field)).transpose()
 }
 
-/// Formats milliseconds since the Unix epoch as an RFC 3339 time.
-pub(crate) fn format_time(unix_ms: i64) -> String {
-    Timestamp::from_unix_ms(unix_ms).to_string()
+/// Formats a time as RFC 3339.
+pub(crate) fn format_time(at: Timestamp) -> String {
+    Rfc3339::new(at).to_string()
 }
 
 /// Returns an argument that may be text or any JSON value.
@@ -692,14 +691,14 @@ pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
 /// Returns a callback that re-authorizes pending requests. The caller or the provider may have lost
 /// a permission or its login since the request was sent.
 fn service_authorizer(access: Arc<AccessControl>) -> Authorizer {
-    Box::new(move |client, permission, service, now_ms| {
+    Box::new(move |client, permission, service, now| {
         if access.is_open() {
             return Ok(());
         }
         let login = client.login();
-        access.check_address(client.ip(), now_ms)?;
+        access.check_address(client.ip(), now)?;
         if let Some(login) = &login {
-            access.check_not_revoked(&login.principal, now_ms)?;
+            access.check_not_revoked(&login.principal, now)?;
         }
         access.authorize(
             login.as_deref(),

@@ -337,7 +337,7 @@ impl OwnedCall {
     pub(crate) fn reauthorize(&self) -> Result<()> {
         if let Some(login) = self.login() {
             let access = &self.server.access;
-            access.validate_login(login, None, clock::unix_ms())?;
+            access.validate_login(login, None, clock::timestamp())?;
         }
         super::check_permissions(&self.server, &self.caller, &self.command())
     }

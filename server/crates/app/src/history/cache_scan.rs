@@ -72,7 +72,7 @@ impl CacheScan {
             backlog: ScanBacklog::new(),
             max_backlog: max_channels.min(affordable.max(PAGE_MESSAGES)),
             visited: Vec::new(),
-            complete_until: broker.channels.history.next_id(turn.now.unix_ms, 1).hlc,
+            complete_until: broker.channels.history.next_id(turn.now.wall, 1).hlc,
             is_current: true,
             page: HistoryPage::default(),
             is_page_planned: false,

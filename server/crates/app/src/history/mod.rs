@@ -12,9 +12,8 @@ use self::reader::MergedPage;
 use crate::context::lists::truncate_rows;
 use crate::context::{OwnedCall, Result, Server, no_such_channel, parse_time};
 use cache_scan::{CacheScan, PAGE_CHANNELS};
-use hubbub_broker::{ReadStart, Timestamp};
+use hubbub_broker::{ReadStart, Rfc3339};
 use hubbub_cluster::rpc::Procedure;
-use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
@@ -24,6 +23,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{HistoryReply, Reply};
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Reader;
 use hubbub_store::read_error;
 use page::{HistoryPage, latest_cached, message_bytes, resume_hlc};
@@ -77,7 +77,7 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
     let limit = command
         .number("limit")?
         .map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-    let since = parse_since(command, "since", clock::unix_ms())?;
+    let since = parse_since(command, "since", clock::timestamp())?;
     let name = command.required("channel")?;
     if is_inbox(&name) {
         let message = "inboxes have no history";
@@ -147,16 +147,16 @@ async fn latest(
 
 /// Returns the first `limit` messages of a channel after a given id or time.
 async fn page_after(call: &OwnedCall, channel: &str, limit: usize) -> Result<HistoryReply> {
-    let since = parse_since(&call.command(), "after", clock::unix_ms())?;
+    let since = parse_since(&call.command(), "after", clock::timestamp())?;
     // The time within a message id can be ahead of the wall clock, so also filter by the message's
     // timestamp.
     let not_before = match since {
-        ReadStart::Time(at_ms) => Timestamp::from_unix_ms(at_ms),
-        _ => Timestamp::from_unix_ms(0),
+        ReadStart::Time(at) => Rfc3339::new(at),
+        _ => Rfc3339::new(Timestamp::EPOCH),
     };
     let after = match since {
         ReadStart::AfterId(id) => id,
-        ReadStart::Time(at_ms) => MessageId::last_before(at_ms),
+        ReadStart::Time(at) => MessageId::last_before(at),
         ReadStart::Start | ReadStart::AfterSeq(Seq::ZERO) => MessageId::default(),
         ReadStart::AfterSeq(_) => {
             let message =
@@ -208,7 +208,7 @@ async fn cached_after(server: &Server, patterns: Vec<Pattern>, id: MessageId) ->
 /// depends on all newer ones.
 async fn page_before(call: &Arc<OwnedCall>, channel: String, limit: usize) -> Result<HistoryReply> {
     let server = &call.server;
-    let before = parse_before(&call.command(), clock::unix_ms())?;
+    let before = parse_before(&call.command(), clock::timestamp())?;
     server.require_shared_database()?;
     let sync = &server.chat.conversations;
     let flushed = sync.flush_channels(vec![channel.clone()]).await;
@@ -232,7 +232,7 @@ async fn page_before(call: &Arc<OwnedCall>, channel: String, limit: usize) -> Re
 }
 
 /// Parses a `since` or `after` argument.
-pub(crate) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<ReadStart> {
+pub(crate) fn parse_since(command: &Command<'_>, name: &str, now: Timestamp) -> Result<ReadStart> {
     let Ok(text) = command.text(name) else {
         return Ok(command
             .number(name)?
@@ -248,8 +248,8 @@ pub(crate) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Res
     if let Ok(id) = text.parse() {
         return Ok(ReadStart::AfterId(id));
     }
-    if let Some(at_ms) = parse_time(&text, now_ms, -1) {
-        return Ok(ReadStart::Time(at_ms));
+    if let Some(at) = parse_time(&text, now, -1) {
+        return Ok(ReadStart::Time(at));
     }
     let expected =
         "must be a message id or seq, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
@@ -259,7 +259,7 @@ pub(crate) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Res
     )))
 }
 
-fn parse_before(command: &Command<'_>, now_ms: i64) -> Result<MessageId> {
+fn parse_before(command: &Command<'_>, now: Timestamp) -> Result<MessageId> {
     if command.has("after") || command.has("since") {
         let message = "before cannot be combined with after or since";
         return Err(ProtocolError::bad_argument(message));
@@ -267,10 +267,10 @@ fn parse_before(command: &Command<'_>, now_ms: i64) -> Result<MessageId> {
     if command.text("before").ok().flatten().as_deref() == Some("now") {
         return Ok(END);
     }
-    match parse_since(command, "before", now_ms)? {
+    match parse_since(command, "before", now)? {
         ReadStart::Start => Ok(END),
         ReadStart::AfterId(id) => Ok(id),
-        ReadStart::Time(at_ms) => Ok(MessageId::first_at(at_ms)),
+        ReadStart::Time(at) => Ok(MessageId::first_at(at)),
         ReadStart::AfterSeq(_) => Err(ProtocolError::bad_argument(
             "before must be now, a message id, a time or an age, because seq differs between servers",
         )),

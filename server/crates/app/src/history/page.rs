@@ -171,7 +171,7 @@ pub(crate) fn to_messages<'a>(
     let mut expired = None;
     let mut bytes = 0;
     let message = |(seq, record): (Seq, CachedRecord<'_>)| {
-        if record.at_ms < expired_before {
+        if record.at < expired_before {
             expired = Some(record.hlc);
             return None;
         }

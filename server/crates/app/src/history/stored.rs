@@ -102,7 +102,7 @@ pub fn read_latest(
     }
     let after = match since {
         ReadStart::Start | ReadStart::AfterSeq(_) => Hlc::ZERO,
-        ReadStart::Time(at_ms) => MessageId::last_before(at_ms).hlc,
+        ReadStart::Time(at) => MessageId::last_before(at).hlc,
         ReadStart::AfterId(id) => id.hlc,
     };
     let range = HlcRange {
@@ -115,7 +115,7 @@ pub fn read_latest(
     let mut truncated = page.has_more() && page.len() < limit;
     let selected = page
         .iter()
-        .filter(|(_, record)| since.includes(record.seq, record.hlc, record.at_ms));
+        .filter(|(_, record)| since.includes(record.seq, record.hlc, record.at));
     let mut messages = to_messages(selected, server);
 
     if let Some(window) = window {

@@ -6,7 +6,7 @@
 //! [`hubbub_broker::channel::tail`].
 
 use hubbub_broker::quota::Tenant;
-use hubbub_broker::{Broker, CloseReason, MessageBatch, Timestamp, TurnContext};
+use hubbub_broker::{Broker, CloseReason, MessageBatch, Rfc3339, TurnContext};
 use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
@@ -111,7 +111,7 @@ async fn deliver_page(
         .filter(|(_, record)| record.origin == &**origin)
         .collect();
     let is_same_batch = |(channel, a): &(&str, Record<'_>), (other, b): &(&str, Record<'_>)| {
-        (channel, a.from, a.at_ms, a.seq + 1, a.hlc + 1) == (other, b.from, b.at_ms, b.seq, b.hlc)
+        (channel, a.from, a.at, a.seq + 1, a.hlc + 1) == (other, b.from, b.at, b.seq, b.hlc)
     };
     for mut remaining in messages.chunk_by(is_same_batch) {
         while let Some((channel, first)) = remaining.first() {
@@ -132,7 +132,7 @@ async fn deliver_page(
                 channel,
                 origin,
                 from: first.from,
-                at: &Timestamp::from_unix_ms(first.at_ms),
+                at: &Rfc3339::new(first.at),
                 first_seq: first.seq,
                 first_id: MessageId::durable(position),
                 items: &items,

@@ -73,8 +73,8 @@ fn retained_info(
     RetainedInfo {
         channel: row.channel,
         bytes: row.bytes,
-        at: format_time(row.updated_ms),
-        expires_at: row.expires_ms.map(format_time),
+        at: format_time(row.updated_at),
+        expires_at: row.expires_at.map(format_time),
         data: data.filter(|json| json.get().len() <= max_bytes),
         headers,
     }
@@ -119,7 +119,9 @@ fn session_info(row: sessions::SessionRow) -> SessionInfo {
         name: row.identity.name,
         subscriptions: row.subscriptions.len() as u64,
         queued: row.queued,
-        expires_at: row.disconnected_ms.map(|ms| format_time(ms + expiry_ms)),
+        expires_at: row
+            .disconnected_at
+            .map(|at| format_time(at.add_ms(expiry_ms))),
     }
 }
 

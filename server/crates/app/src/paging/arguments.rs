@@ -4,7 +4,6 @@ use super::time::{Filter, Zone, parse_next_time};
 use crate::context::{OwnedCall, Result};
 use hubbub_auth::records::Account;
 use hubbub_broker::AccountId;
-use hubbub_shared::duration;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::parse_priority;
 use hubbub_shared::names::{is_system_channel, quote, validate_channel_name};
@@ -12,6 +11,7 @@ use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ALERT_TIME;
+use hubbub_shared::{Timestamp, duration};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -48,19 +48,28 @@ pub(super) fn parse_seconds(
     )))
 }
 
-/// Parses an optional time in `zone` into milliseconds since the Unix epoch. The default is `now_ms`.
-pub(super) fn time(command: &Command<'_>, name: &str, zone: &Zone, now_ms: i64) -> Result<i64> {
+/// Parses an optional time in `zone`. The default is `now`.
+pub(super) fn time(
+    command: &Command<'_>,
+    name: &str,
+    zone: &Zone,
+    now: Timestamp,
+) -> Result<Timestamp> {
     let text = command.text(name)?;
-    text.map_or(Ok(now_ms), |text| parse_next_time(&text, zone, now_ms))
+    text.map_or(Ok(now), |text| parse_next_time(&text, zone, now))
 }
 
-/// Parses the optional length `for`, and returns the Unix time at which a period from `start_ms` ends.
-pub(super) fn end_ms(command: &Command<'_>, zone: &Zone, start_ms: i64) -> Result<Option<i64>> {
+/// Parses the optional length `for`, and returns the time at which a period from `start` ends.
+pub(super) fn end(
+    command: &Command<'_>,
+    zone: &Zone,
+    start: Timestamp,
+) -> Result<Option<Timestamp>> {
     let Some(length) = command.text("for")? else {
         return Ok(None);
     };
     let seconds = parse_seconds("for", &length, Duration::from_secs(1)..=MAX_ALERT_TIME)?;
-    Ok(Some(zone.add(start_ms, &length, seconds)))
+    Ok(Some(zone.add(start, &length, seconds)))
 }
 
 /// Applies the arguments `priority`, `hours` and `tz` to `old`. This may read files.

@@ -16,6 +16,7 @@ use super::{alerts, lists};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_net::rt;
 use hubbub_notify::{Target, new_signing_secret};
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
@@ -29,8 +30,8 @@ pub(super) struct Draft<'a> {
     pub call: &'a OwnedCall,
     /// The table with the changes so far.
     pub table: DeliveryTable,
-    /// The database time, in milliseconds since the Unix epoch.
-    pub now_ms: i64,
+    /// The database time.
+    pub now: Timestamp,
     pub is_dry_run: bool,
     /// The signing secrets of the new webhooks, each with its masked target. Only the reply shows them.
     pub new_secrets: Vec<(String, String)>,
@@ -47,7 +48,7 @@ pub(super) struct Changed<T> {
     pub table: DeliveryTable,
     pub forecast: Forecast,
     pub observations: Observations,
-    pub now_ms: i64,
+    pub now: Timestamp,
     /// How the change reduces coverage.
     pub warning: Option<String>,
 }
@@ -72,13 +73,13 @@ pub(super) async fn change<T: Send + 'static>(
         lock_hub(sql)?;
         // A revocation may have committed while this transaction waited for the lock.
         call.reauthorize()?;
-        let now_ms = hubbub_store::now_ms(sql)?;
+        let now = hubbub_store::now(sql)?;
         let table = call.server.delivery.current_table(sql)?;
         let mut draft = Draft {
             sql,
             call,
             table: DeliveryTable::clone(&table),
-            now_ms,
+            now,
             is_dry_run,
             new_secrets: Vec::new(),
             wakeups: Wakeups::default(),
@@ -95,10 +96,10 @@ pub(super) async fn change<T: Send + 'static>(
         let observations = Observations::load(draft.sql, &call.server.access)?;
         let tables = (table, draft.table);
         let effects = (draft.audit_entries, draft.wakeups);
-        Ok((value, tables, observations, now_ms, effects))
+        Ok((value, tables, observations, now, effects))
     });
 
-    let (value, (old_table, table), observations, now_ms, effects) = write.await?;
+    let (value, (old_table, table), observations, now, effects) = write.await?;
     let (audit_entries, mut wakeups) = effects;
     for (object, change) in &audit_entries {
         call.audit(object, change);
@@ -114,18 +115,18 @@ pub(super) async fn change<T: Send + 'static>(
     let call = call.clone();
     let compare = rt::unblock(move || {
         let access = &call.server.access;
-        let before = Forecast::new(&old_table, access, &observations, now_ms);
-        let forecast = Forecast::new(&table, access, &observations, now_ms);
+        let before = Forecast::new(&old_table, access, &observations, now);
+        let forecast = Forecast::new(&table, access, &observations, now);
         let reduction = reduction_warning(access, call.caller.login.clone(), &before, &forecast);
         let mut warnings = Vec::from_iter(reduction);
-        warnings.extend(policy_warnings(&old_table, &table, &forecast, now_ms));
+        warnings.extend(policy_warnings(&old_table, &table, &forecast, now));
         Changed {
             value,
             warning: lists::warning(&warnings),
             table,
             forecast,
             observations,
-            now_ms,
+            now,
         }
     });
     Ok(compare.await)

@@ -1,7 +1,8 @@
 //! Helpers for building the replies of this module.
 
 use crate::context::{Caller, Result};
-use hubbub_broker::{Principal, Timestamp};
+use hubbub_broker::{Principal, Rfc3339};
+use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::DEFAULT_LIST_ROWS;
 use hubbub_shared::protocol::reply::Done;
@@ -30,9 +31,9 @@ pub(super) fn truncate<T: Serialize>(rows: &mut Vec<T>, max_bytes: usize) -> boo
     is_truncated
 }
 
-/// Formats milliseconds since the Unix epoch as RFC 3339.
-pub(super) fn time(unix_ms: i64) -> String {
-    Timestamp::from_unix_ms(unix_ms).to_string()
+/// Formats a time as RFC 3339.
+pub(super) fn time(at: Timestamp) -> String {
+    Rfc3339::new(at).to_string()
 }
 
 /// Returns the account name in a principal, if it has one.

@@ -146,9 +146,9 @@ async fn keep_stamping(server: Arc<Server>) {
 }
 
 fn set_available(server: &Server, is_available: bool) {
-    let since_ms = &server.delivery.available_since_ms;
+    let since_ms = &server.delivery.available_since;
     if is_available {
-        since_ms.fetch_min(clock::unix_ms(), Ordering::Relaxed);
+        since_ms.fetch_min(clock::timestamp().unix_ms(), Ordering::Relaxed);
     } else {
         since_ms.store(i64::MAX, Ordering::Relaxed);
     }

@@ -1,15 +1,16 @@
 //! Time zones, weekly hours, and the times that people enter.
 //!
-//! A *Unix time* is in milliseconds since the Unix epoch. A [`LocalTime`] is a wall-clock time, in
-//! which every day has 24 hours.
+//! A [`Timestamp`] is the same in all zones. A [`LocalTime`] is what the clocks of one zone show,
+//! and each of its days has 24 hours.
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::duration::whole_months;
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::protocol::error::ProtocolError;
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
-use jiff::{Span, Timestamp, ZonedDateTime};
+use jiff::{Span, ZonedDateTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
@@ -77,44 +78,44 @@ impl Zone {
         &self.name
     }
 
-    /// Returns a Unix time as a date and time in this zone, or `None` after the year 9999.
-    pub(crate) fn at(&self, unix_ms: i64) -> Option<ZonedDateTime> {
-        let at = Timestamp::from_millisecond(unix_ms).ok()?;
+    /// Returns `at` as a date and time in this zone, or `None` after the year 9999.
+    pub(crate) fn at(&self, at: Timestamp) -> Option<ZonedDateTime> {
+        let at = jiff::Timestamp::from_millisecond(at.unix_ms()).ok()?;
         Some(at.to_zoned_datetime(self.rules.clone()))
     }
 
-    /// Formats a Unix time for people, as in `Tue 2 Jan at 09:00 CET`.
-    pub fn readable(&self, unix_ms: i64) -> String {
-        let local = self.at(unix_ms).unwrap_or_default();
+    /// Formats a time for people, as in `Tue 2 Jan at 09:00 CET`.
+    pub fn readable(&self, at: Timestamp) -> String {
+        let local = self.at(at).unwrap_or_default();
         local.strftime("%a %-d %b at %H:%M %Z").to_string()
     }
 
-    /// Returns what the zone's clocks show at a Unix time.
-    pub fn to_local(&self, unix_ms: i64) -> LocalTime {
-        let offset =
-            Timestamp::from_millisecond(unix_ms).map(|at| self.rules.to_offset(at).seconds());
-        LocalTime(unix_ms + i64::from(offset.unwrap_or(0)) * 1000)
+    /// Returns what the zone's clocks show at a point in time.
+    pub fn to_local(&self, at: Timestamp) -> LocalTime {
+        let offset = jiff::Timestamp::from_millisecond(at.unix_ms())
+            .map(|at| self.rules.to_offset(at).seconds());
+        LocalTime(at.unix_ms() + i64::from(offset.unwrap_or(0)) * 1000)
     }
 
-    /// Returns the Unix time at which the zone's clocks first show `local`. A time that they skip
+    /// Returns the time at which the zone's clocks first show `local`. A time that they skip
     /// moves forward by the length of the gap, as in RFC 5545, section 3.3.5.
-    pub fn to_unix_ms(&self, local: LocalTime) -> i64 {
+    pub fn to_timestamp(&self, local: LocalTime) -> Timestamp {
         let at = self.rules.to_timestamp(local.to_datetime());
-        at.map_or(local.0, Timestamp::as_millisecond)
+        at.map_or(Timestamp::from_unix_ms(local.0), from_jiff)
     }
 
-    /// Returns the Unix time that is `length` after `start_ms`. Its days, weeks and months are those
+    /// Returns the time that is `length` after `start`. Its days, weeks and months are those
     /// of the zone's calendar. `seconds` is `length` as [`hubbub_shared::duration`] parses it.
-    pub fn add(&self, start_ms: i64, length: &str, seconds: u64) -> i64 {
+    pub fn add(&self, start: Timestamp, length: &str, seconds: u64) -> Timestamp {
         let span = match whole_months(seconds) {
             Some(months) => Span::new().try_months(months as i64),
             None => length.parse(),
         };
-        match (self.at(start_ms), span) {
+        match (self.at(start), span) {
             (Some(start), Ok(span)) if let Ok(end) = start.checked_add(span) => {
-                end.timestamp().as_millisecond()
+                from_jiff(end.timestamp())
             }
-            _ => start_ms + seconds as i64 * 1000,
+            _ => start.add_ms(seconds as i64 * 1000),
         }
     }
 }
@@ -135,7 +136,7 @@ impl From<Zone> for String {
 
 impl LocalTime {
     fn to_datetime(self) -> DateTime {
-        Offset::UTC.to_datetime(Timestamp::from_millisecond(self.0).unwrap_or_default())
+        Offset::UTC.to_datetime(jiff::Timestamp::from_millisecond(self.0).unwrap_or_default())
     }
 
     /// Returns the same time of day `count` months later, on the same day or else the month's last.
@@ -143,7 +144,7 @@ impl LocalTime {
         let span = Span::new().try_months(count);
         let later = span.and_then(|span| self.to_datetime().checked_add(span));
         let at = later.and_then(|later| Offset::UTC.to_timestamp(later));
-        LocalTime(at.unwrap_or(Timestamp::MAX).as_millisecond())
+        LocalTime(at.unwrap_or(jiff::Timestamp::MAX).as_millisecond())
     }
 
     /// Returns the number of whole months since the year 0.
@@ -184,8 +185,8 @@ impl TimeSpec {
                 .then_some(TimeSpec::Once(local))
         };
 
-        let spec = if let Ok(at) = text.parse::<Timestamp>() {
-            once(zone.to_local(at.as_millisecond()))
+        let spec = if let Ok(at) = text.parse::<jiff::Timestamp>() {
+            once(zone.to_local(from_jiff(at)))
         } else if let Ok(datetime) = text.parse::<DateTime>() {
             let at = Offset::UTC.to_timestamp(datetime).ok();
             at.and_then(|at| once(LocalTime(at.as_millisecond())))
@@ -247,16 +248,20 @@ impl fmt::Display for TimeSpec {
     }
 }
 
-/// Parses a [`TimeSpec`] into the Unix time of its first occurrence in or after the minute of
-/// `now_ms`. Fails with `bad-argument`.
-pub(crate) fn parse_next_time(text: &str, zone: &Zone, now_ms: i64) -> Result<i64, ProtocolError> {
+/// Parses a [`TimeSpec`] into the time of its first occurrence in or after the minute of
+/// `now`. Fails with `bad-argument`.
+pub(crate) fn parse_next_time(
+    text: &str,
+    zone: &Zone,
+    now: Timestamp,
+) -> Result<Timestamp, ProtocolError> {
     let spec = TimeSpec::parse(text, zone)?;
     // Local time is ambiguous when clocks are set back.
-    if let Ok(at) = text.parse::<Timestamp>() {
-        return Ok(at.as_millisecond());
+    if let Ok(at) = text.parse::<jiff::Timestamp>() {
+        return Ok(from_jiff(at));
     }
-    let end = LocalTime(zone.to_local(now_ms).0 + spec.period_ms() - MINUTE_MS);
-    Ok(zone.to_unix_ms(spec.previous(end)))
+    let end = LocalTime(zone.to_local(now).0 + spec.period_ms() - MINUTE_MS);
+    Ok(zone.to_timestamp(spec.previous(end)))
 }
 
 /// A period of local time on some days of the week. It may span midnight, and then belongs to the
@@ -300,23 +305,25 @@ impl Hours {
         TimeSpec::Daily(self.start * MINUTE_MS)
     }
 
-    /// Returns whether `at_ms` is inside the hours, and the Unix times between which that stays so.
-    pub fn period_at(&self, zone: &Zone, at_ms: i64) -> (bool, Range<i64>) {
-        let today = zone.to_local(at_ms).0.div_euclid(DAY_MS);
+    /// Returns whether `at` is inside the hours, and the times between which that stays so.
+    pub fn period_at(&self, zone: &Zone, at: Timestamp) -> (bool, Range<Timestamp>) {
+        let today = zone.to_local(at).0.div_euclid(DAY_MS);
 
         // The starts and ends of the periods alternate. Periods that touch are joined.
         let mut bounds = Vec::new();
         for period in (today - 8..=today + 8).filter_map(|day| self.on_day(day)) {
-            let start_ms = zone.to_unix_ms(period.start);
-            if bounds.pop_if(|end_ms| *end_ms >= start_ms).is_none() {
-                bounds.push(start_ms);
+            let start = zone.to_timestamp(period.start);
+            if bounds.pop_if(|end| *end >= start).is_none() {
+                bounds.push(start);
             }
-            bounds.push(zone.to_unix_ms(period.end).max(start_ms));
+            bounds.push(zone.to_timestamp(period.end).max(start));
         }
-        let index = bounds.partition_point(|bound_ms| *bound_ms <= at_ms);
-        let start_ms = index.checked_sub(1).map_or(i64::MIN, |index| bounds[index]);
-        let end_ms = *bounds.get(index).unwrap_or(&i64::MAX);
-        (index % 2 == 1, start_ms..end_ms)
+        let index = bounds.partition_point(|bound| *bound <= at);
+        let start = index
+            .checked_sub(1)
+            .map_or(Timestamp::MIN, |index| bounds[index]);
+        let end = *bounds.get(index).unwrap_or(&Timestamp::MAX);
+        (index % 2 == 1, start..end)
     }
 
     /// Returns `true` if any part of `period` is inside the hours.
@@ -379,20 +386,20 @@ impl Filter {
         self.hours.is_some()
     }
 
-    /// Returns whether `at_ms` is inside the filter's hours, and the Unix time at which that changes.
-    pub fn is_open(&self, at_ms: i64) -> (bool, i64) {
+    /// Returns whether `at` is inside the filter's hours, and the time at which that changes.
+    pub fn is_open(&self, at: Timestamp) -> (bool, Timestamp) {
         let Some((hours, zone)) = &self.hours else {
-            return (true, i64::MAX);
+            return (true, Timestamp::MAX);
         };
-        let (is_inside, period) = hours.period_at(zone, at_ms);
+        let (is_inside, period) = hours.period_at(zone, at);
         (is_inside, period.end)
     }
 
-    /// Returns the Unix time until which quiet hours hold back a notification with this priority.
+    /// Returns the time until which quiet hours hold back a notification with this priority.
     /// They never hold back priority 5.
-    pub fn quiet_until(&self, priority: u8, at_ms: i64) -> Option<i64> {
-        let (is_open, until_ms) = self.is_open(at_ms);
-        (!is_open && priority < 5).then_some(until_ms)
+    pub fn quiet_until(&self, priority: u8, at: Timestamp) -> Option<Timestamp> {
+        let (is_open, until) = self.is_open(at);
+        (!is_open && priority < 5).then_some(until)
     }
 
     /// Returns the conditions in their canonical form.
@@ -429,6 +436,10 @@ impl From<Filter> for Conditions {
     }
 }
 
+fn from_jiff(at: jiff::Timestamp) -> Timestamp {
+    Timestamp::from_unix_ms(at.as_millisecond())
+}
+
 /// Parses `H` or `H:MM` into the minute of the day, up to and including `24:00`.
 fn parse_minute(text: &str) -> Option<i64> {
     let (hour, minute) = text.trim().split_once(':').unwrap_or((text.trim(), "0"));
@@ -463,8 +474,8 @@ mod tests {
         Zone::get(Some("europe/berlin")).expect("a known zone")
     }
 
-    fn unix_ms(text: &str) -> i64 {
-        text.parse::<Timestamp>().expect("a time").as_millisecond()
+    fn at(text: &str) -> Timestamp {
+        from_jiff(text.parse().expect("a time"))
     }
 
     #[test]
@@ -508,18 +519,18 @@ mod tests {
                 hours: Some((Hours::parse(hours).expect("valid hours"), berlin())),
             };
             assert_eq!(
-                filter.quiet_until(4, unix_ms(now)),
-                expected.map(unix_ms),
+                filter.quiet_until(4, at(now)),
+                expected.map(at),
                 "{hours} {now}"
             );
-            assert_eq!(filter.quiet_until(5, unix_ms(now)), None);
+            assert_eq!(filter.quiet_until(5, at(now)), None);
         }
     }
 
     #[test]
     fn entered_time_is_its_next_occurrence() {
         // 14:20:30 on a Tuesday in Berlin.
-        let now_ms = unix_ms("2027-01-12T13:20:30Z");
+        let now = at("2027-01-12T13:20:30Z");
         for (text, expected) in [
             ("14:20", "2027-01-12T13:20:00Z"),
             ("14:19", "2027-01-13T13:19:00Z"),
@@ -530,8 +541,8 @@ mod tests {
             ("2027-10-31T01:30:00Z", "2027-10-31T01:30:00Z"),
         ] {
             assert_eq!(
-                parse_next_time(text, &berlin(), now_ms),
-                Ok(unix_ms(expected)),
+                parse_next_time(text, &berlin(), now),
+                Ok(at(expected)),
                 "{text}"
             );
         }

@@ -207,7 +207,7 @@ impl WriteOp for DurableBatch {
         let mut previous_position = transaction.last_position()?;
         let last_hlc = transaction.channel_last_hlc(name)?;
         history.observe(previous_position.hlc().max(last_hlc));
-        let reserved = history.next_id(clock::unix_ms(), batch.messages.len());
+        let reserved = history.next_id(clock::timestamp(), batch.messages.len());
         let first_position = Position::from_hlc(reserved.hlc);
         self.first_id = MessageId::durable(first_position);
         // A database failover may have lost messages that were already delivered. Do not reuse
@@ -367,9 +367,9 @@ impl WriteOp for InDoubtCommit {
             let select = "SELECT 1 FROM message JOIN channel ON channel.id = message.channel
                 WHERE server = 0 AND hlc = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
             let position = first.published.first_id.hlc;
-            let at_ms = op.batch.at.unix_ms();
+            let at = op.batch.at.at();
             let name = &*op.batch.channel.name;
-            if !transaction.exists(select, &[&position, &name, &at_ms, &op.from.as_str()])? {
+            if !transaction.exists(select, &[&position, &name, &at, &op.from.as_str()])? {
                 op.segments.clear();
             }
         }

@@ -97,8 +97,8 @@ impl EffectContext {
         let newer = acl::load_if_changed(sql, &self.access)?;
         let access = newer.as_ref().unwrap_or(&self.access);
         let login = access.login(author.clone());
-        let now_ms = hubbub_store::now_ms(sql)?;
-        Ok(access.check_not_revoked(author, now_ms).is_err()
+        let now = hubbub_store::now(sql)?;
+        Ok(access.check_not_revoked(author, now).is_err()
             || ack_denial(sql, access, Some(&login), &alert)?.is_some())
     }
 }
@@ -300,7 +300,7 @@ impl BatchEffects {
         let items: Vec<_> = std::iter::zip(&records, &published)
             .map(|(record, new)| new.as_ref().map_or(record.item.clone(), ItemBuf::item))
             .collect();
-        let packed = RecordBuffer::pack(first.from, &items, first_id, first.at_ms);
+        let packed = RecordBuffer::pack(first.from, &items, first_id, first.at);
         Ok(Some(packed))
     }
 

@@ -68,7 +68,7 @@ impl EnqueueJobs {
         let history = &broker.channels.history;
         EnqueueJobs {
             origin,
-            first_job_id: history.next_id(self.batch.at.unix_ms(), self.batch.messages.len()),
+            first_job_id: history.next_id(self.batch.at.at(), self.batch.messages.len()),
             ..self
         }
     }
@@ -100,7 +100,7 @@ impl EnqueueJobs {
                     id: self.first_job_id.offset_by(index),
                     origin: self.origin(broker).to_owned(),
                     seq: self.published.first_seq + index as u64,
-                    at_ms: record.at_ms,
+                    at: record.at,
                     from: record.from.to_owned(),
                     failure: None,
                 };

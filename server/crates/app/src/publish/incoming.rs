@@ -12,8 +12,7 @@ use super::submission::Submission;
 use crate::paging::monitors::state::Source;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{
-    AcceptedBatch, Broker, Channel, DeliveryScope, Item, Principal, Publisher, Timestamp,
-    TurnContext,
+    AcceptedBatch, Broker, Channel, DeliveryScope, Item, Principal, Publisher, Rfc3339, TurnContext,
 };
 use hubbub_net::logging::audit::Actor;
 use hubbub_shared::clock;
@@ -73,7 +72,7 @@ impl WriteOp for PublishIncoming {
     fn write(&mut self, transaction: &mut dyn Transaction, broker: &Broker) -> Result<(), Error> {
         let channels = &self.channels;
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
-        let at = Timestamp::from_unix_ms(clock::unix_ms());
+        let at = Rfc3339::new(clock::timestamp());
         self.batches.clear();
         let mut add_batch = |name: &str, record: Record<'_>| {
             let channel = channels.iter().find(|channel| *channel.name == *name);

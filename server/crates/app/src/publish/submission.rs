@@ -8,7 +8,7 @@ use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::quota::memory;
 use hubbub_broker::{
     Broker, Channel, Client, Item, PendingCommand, PublishOutcome, Publisher, RecordBuffer,
-    Timestamp, TurnContext,
+    Rfc3339, TurnContext,
 };
 use hubbub_shared::encoding::{Outgoing, PublishedRef};
 use hubbub_shared::message::id::MessageId;
@@ -91,7 +91,7 @@ pub(super) struct Submission {
     pub channel: Arc<Channel>,
     pub messages: RecordBuffer,
     pub keys: Vec<IdempotencyKeys<'static>>,
-    pub at: Timestamp,
+    pub at: Rfc3339,
     /// The lease on a job that this publish completes. The same transaction acknowledges the job.
     pub job: Option<Lease>,
     /// The publisher's connection, if it has one.
@@ -116,12 +116,12 @@ impl Submission {
         publisher: &Publisher<'_>,
         items: &[Item<'_>],
         acks: Vec<PendingAck>,
-        at: Timestamp,
+        at: Rfc3339,
     ) -> Submission {
         let keys = publisher.idempotency_keys.iter();
         Submission {
             channel: channel.clone(),
-            messages: RecordBuffer::pack(publisher.name, items, MessageId::default(), at.unix_ms()),
+            messages: RecordBuffer::pack(publisher.name, items, MessageId::default(), at.at()),
             keys: keys.map(IdempotencyKeys::to_owned).collect(),
             at,
             job: None,
@@ -234,7 +234,7 @@ impl Submission {
                 hlc: first.first_id.hlc,
                 server: Some(first.first_id.server),
             };
-            sql.save_dedup_record(&self.channel.name, &keys.prefix, &stored, self.at.unix_ms())?;
+            sql.save_dedup_record(&self.channel.name, &keys.prefix, &stored, self.at.at())?;
         }
         Ok(())
     }

@@ -34,14 +34,14 @@ pub(crate) async fn advance(
     let next = page.resume_after().filter(|hlc| *hlc < until);
 
     let mut jobs = Vec::new();
-    let now_ms = clock::unix_ms();
+    let now = clock::timestamp();
     for (channel, record) in page.iter() {
         let envelope = Envelope::new(&record);
         if envelope.id.hlc <= until && private.matches(&pattern, channel) {
             let mut job = GroupJob::encode(channel, &envelope, record.item());
             // Backdate the job so that history is delivered before messages published after the
             // group was created.
-            job.due_ms = Some(envelope.at_ms.min(now_ms));
+            job.due_at = Some(envelope.at.min(now));
             jobs.push(job);
         }
     }

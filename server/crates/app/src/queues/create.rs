@@ -217,19 +217,19 @@ impl CreateGroups {
             });
         }
 
-        let now_ms = call
+        let now = call
             .server
             .broker
             .channels
             .history
-            .clock_ms(clock::unix_ms());
+            .clock_at(clock::timestamp());
         let mut backfills = Vec::new();
         for (pattern, name) in absent {
-            let row = db::create(sql, name, pattern.as_str(), owner, Hlc::at(now_ms))?;
+            let row = db::create(sql, name, pattern.as_str(), owner, Hlc::at(now))?;
             if let Some(after) = self.backfill_after {
                 // Extend the backfill past the present, to cover messages that other servers accept
                 // before they have loaded the group.
-                let until = Hlc::at(now_ms + BACKFILL_DELAY.as_millis() as i64);
+                let until = Hlc::at(now + BACKFILL_DELAY);
                 backfills.push(db::add_backfill(sql, &row, after, until)?);
             }
             rows.push(row);

@@ -6,6 +6,7 @@
 //! Servers cache the groups. Every change updates [`version`] under [`hubbub_store::lock_hub`], so a
 //! single read shows whether the cache is current.
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::principal::Principal;
 use hubbub_store::queue::{self, Lease, QueueId};
@@ -193,7 +194,7 @@ pub(crate) fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64)
 }
 
 /// A job's sort key within its queue: the due time and the id.
-pub(crate) type JobOrder = (i64, i64);
+pub(crate) type JobOrder = (Timestamp, i64);
 
 /// Returns up to `limit` of a group's jobs that sort before `before`, in descending order. Each is
 /// given as its sort key and its size in bytes.

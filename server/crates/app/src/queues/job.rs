@@ -1,5 +1,6 @@
 //! Encodes channel messages as consumer group jobs, keyed by message ID.
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Item, Seq};
@@ -18,8 +19,9 @@ pub struct Envelope {
     pub origin: String,
     /// The sequence number, which is consecutive for each channel and `origin`.
     pub seq: Seq,
-    /// Publish time, in Unix milliseconds.
-    pub at_ms: i64,
+    /// Publish time.
+    #[serde(rename = "at_ms")]
+    pub at: Timestamp,
     /// The publisher's name.
     pub from: String,
     /// Set when the job is dead-lettered.
@@ -137,19 +139,19 @@ impl Envelope {
             id: record.id(),
             origin: record.origin.to_owned(),
             seq: record.seq,
-            at_ms: record.at_ms,
+            at: record.at,
             from: record.from.to_owned(),
             failure: None,
         }
     }
 
     /// Creates an envelope for a notification, which needs no origin or sequence number.
-    pub fn unsequenced(id: MessageId, at_ms: i64, from: &str) -> Envelope {
+    pub fn unsequenced(id: MessageId, at: Timestamp, from: &str) -> Envelope {
         Envelope {
             id,
             origin: String::new(),
             seq: Seq::ZERO,
-            at_ms,
+            at,
             from: from.to_owned(),
             failure: None,
         }
@@ -162,8 +164,8 @@ pub struct GroupJob {
     channel: String,
     metadata: String,
     payload: Vec<u8>,
-    /// See [`NewJob::due_ms`].
-    pub due_ms: Option<i64>,
+    /// See [`NewJob::due_at`].
+    pub due_at: Option<Timestamp>,
 }
 
 impl GroupJob {
@@ -179,7 +181,7 @@ impl GroupJob {
             channel: channel.to_owned(),
             payload: item.payload.as_bytes().into(),
             metadata: envelope::encode(envelope, item),
-            due_ms: None,
+            due_at: None,
         }
     }
 
@@ -198,7 +200,7 @@ impl GroupJob {
             key: Some(&self.key),
             owner: None,
             channel: Some(&self.channel),
-            due_ms: self.due_ms,
+            due_at: self.due_at,
             priority: 0,
             metadata: &self.metadata,
             payload: &self.payload,

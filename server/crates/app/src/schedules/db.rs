@@ -1,5 +1,6 @@
 //! Scheduled messages, stored as timers in the durable [`queue`] and indexed by id and by sender.
 
+use hubbub_shared::Timestamp;
 use hubbub_store::queue::{self, Job, NewJob, QueueId};
 use hubbub_store::{Error, FromRow, Row, Sql, SqlExt};
 
@@ -10,7 +11,7 @@ pub const QUEUE: &str = "schedules";
 #[derive(Debug, Clone)]
 pub struct ScheduleSummary {
     /// The due time and the job's id, which [`summaries`] sorts by.
-    pub cursor: (i64, i64),
+    pub cursor: (Timestamp, i64),
     /// The channel to publish to.
     pub channel: String,
     /// The job's [`NewJob::bytes`].
@@ -57,7 +58,7 @@ pub fn has_other_owners(sql: &mut dyn Sql, channel: &str, owner: &str) -> Result
 pub fn summaries(
     sql: &mut dyn Sql,
     queue: QueueId,
-    after: (i64, i64),
+    after: (Timestamp, i64),
     limit: usize,
 ) -> Result<Vec<ScheduleSummary>, Error> {
     let select =

@@ -15,14 +15,14 @@ use super::publish::parse_message;
 use super::publish::submission::PublishFuture;
 use hubbub_auth::AccessControl;
 use hubbub_broker::quota::{Tenant, network};
-use hubbub_broker::{ANONYMOUS_PREFIX, Principal, Timestamp, TurnContext, check_size};
+use hubbub_broker::{ANONYMOUS_PREFIX, Principal, Rfc3339, TurnContext, check_size};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
 use hubbub_shared::protocol::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
-use hubbub_shared::{clock, datetime, duration};
+use hubbub_shared::{Timestamp, clock, datetime, duration};
 use hubbub_store::queue::Lease;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,14 +31,13 @@ use timers::{Schedule, ScheduleEnvelope, ScheduleSender, scoped_key};
 /// When a scheduled message is to be published.
 #[derive(Debug, Clone, Copy)]
 pub struct DueTime {
-    /// The time in milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    pub at: Timestamp,
     /// The delay from now, if the time was given as a duration.
     delay: Option<Duration>,
 }
 
 pub(super) async fn schedule(call: Arc<OwnedCall>) -> Result<Reply> {
-    let due = parse_due(&call.command().required("at")?, clock::unix_ms())?;
+    let due = parse_due(&call.command().required("at")?, clock::timestamp())?;
     store_schedule(call, due, false).await
 }
 
@@ -55,12 +54,12 @@ pub fn schedule_notification(call: Call<'_>, due: DueTime) -> Result<Outcome> {
 
 async fn store_schedule(
     call: Arc<OwnedCall>,
-    DueTime { at_ms, delay }: DueTime,
+    DueTime { at, delay }: DueTime,
     adds_sequence_header: bool,
 ) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
     let command = &call.command();
-    let now_ms = clock::unix_ms();
+    let now = clock::timestamp();
     let channel = &call.channel()?;
     if is_inbox(channel) {
         let message =
@@ -68,9 +67,9 @@ async fn store_schedule(
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     call.authorize(Permission::Write, channel)?;
-    check_token_outlives(caller.principal(), at_ms, &server.access)?;
+    check_token_outlives(caller.principal(), at, &server.access)?;
 
-    let id = server.broker.channels.history.next_id(now_ms, 1);
+    let id = server.broker.channels.history.next_id(now, 1);
     let key = command.text("key")?.map(String::from);
     if let Some(key) = &key {
         check_key(key)?;
@@ -92,22 +91,22 @@ async fn store_schedule(
     let envelope = ScheduleEnvelope {
         id,
         key,
-        at_ms,
-        created_ms: now_ms,
+        at,
+        created_at: now,
         from: caller.name.to_string(),
         sender: sender.clone(),
     };
     let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
     let schedules = &server.schedules;
-    let (id, at_ms) = schedules.put(schedule, delay, call.tenant()).await?;
+    let (id, at) = schedules.put(schedule, delay, call.tenant()).await?;
     // The sender may have been revoked during the commit. The cleanup after that revocation
     // would have missed this schedule, so check again.
     if let Err(error) = check_not_revoked(&sender, &server.access) {
         schedules.delete_by_senders(&[sender]).await?;
         return Err(error);
     }
-    let at = format_time(at_ms);
+    let at = format_time(at);
     let in_memory = server.store.is_in_memory;
     Ok(Reply::Schedule(ScheduleReply { id, at, in_memory }))
 }
@@ -116,49 +115,53 @@ async fn store_schedule(
 ///
 /// # Errors
 /// `bad-argument` if the text is not a time, or the time is past or too far ahead.
-pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
+pub fn parse_due(text: &str, now: Timestamp) -> Result<DueTime> {
     let invalid = |message: String| Err(ProtocolError::bad_argument(message));
-    let due_ms = parse_time(text, now_ms, 1)
-        .or_else(|| text.parse::<i64>().ok()?.checked_mul(1000))
+    let due_at = parse_time(text, now, 1)
         .or_else(|| {
-            Some(
-                datetime::parse(text, &clock::local())
-                    .ok()?
-                    .timestamp_millis(),
-            )
+            let seconds = text.parse::<i64>().ok()?;
+            seconds.checked_mul(1000).map(Timestamp::from_unix_ms)
+        })
+        .or_else(|| {
+            let time = datetime::parse(text, &clock::local()).ok()?;
+            Some(Timestamp::from_unix_ms(time.timestamp_millis()))
         });
-    let Some(due_ms) = due_ms else {
+    let Some(due_at) = due_at else {
         return invalid(format!(
             "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m, not \
              {}",
             quote(text)
         ));
     };
-    if due_ms < now_ms {
-        let now = format_time(now_ms);
+    if due_at < now {
+        let now = format_time(now);
         return invalid(format!("{text} is in the past; the current time is {now}"));
     }
-    if due_ms - now_ms > MAX_SCHEDULE_AHEAD.as_millis() as i64 {
+    if due_at.since(now) > MAX_SCHEDULE_AHEAD {
         return invalid("a message can be scheduled at most a year ahead".to_owned());
     }
     Ok(DueTime {
-        at_ms: due_ms,
+        at: due_at,
         delay: duration::parse(text).ok(),
     })
 }
 
-/// Checks that a principal's token will still be valid at `due_ms`. Session tokens, which a
+/// Checks that a principal's token will still be valid at `due_at`. Session tokens, which a
 /// password login creates, are exempt, because a schedule remains valid after its session expires.
-fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessControl) -> Result<()> {
+fn check_token_outlives(
+    principal: &Principal,
+    due_at: Timestamp,
+    access: &AccessControl,
+) -> Result<()> {
     let cache = access.cache();
     let token = cache.token_of(principal).filter(|it| !it.is_session());
-    let expiry = token.and_then(|token| token.expires_ms);
-    let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) else {
+    let expiry = token.and_then(|token| token.expires_at);
+    let Some(expires_at) = expiry.filter(|at| *at <= due_at) else {
         return Ok(());
     };
     let message = format!(
         "your token expires at {}; schedule an earlier time, or use a token that lasts longer",
-        Timestamp::from_unix_ms(expires_ms)
+        Rfc3339::new(expires_at)
     );
     Err(ProtocolError::new(Code::NotAllowed, message))
 }
@@ -220,7 +223,7 @@ async fn list(
     /// The page size in bytes. Converting a page to rows takes a millisecond or two.
     const PAGE_BYTES: usize = 256 << 10;
     let mut list = SchedulesReply::default();
-    let mut cursor = Some((i64::MIN, 0));
+    let mut cursor = Some((Timestamp::MIN, 0));
     while let Some(after) = cursor
         && !list.truncated
     {
@@ -259,13 +262,13 @@ fn to_row(schedule: Schedule, server: &Server) -> Option<ScheduleInfo> {
     Some(ScheduleInfo {
         id: envelope.id,
         key: envelope.key,
-        at: format_time(envelope.at_ms),
+        at: format_time(envelope.at),
         channel: schedule.channel,
         from,
         data: schedule.message.payload.get().to_json()?,
         headers: schedule.message.headers,
         reply: schedule.message.reply.map(Into::into),
-        created_at: format_time(envelope.created_ms),
+        created_at: format_time(envelope.created_at),
         server: server.broker.name.clone(),
     })
 }
@@ -407,7 +410,7 @@ impl Server {
         check_not_revoked(sender, access)?;
         let login = access.login(sender.principal());
         let from = ClientName::parse(from)?;
-        let caller = Caller::deferred(from, login.into(), access, turn.now.unix_ms)?;
+        let caller = Caller::deferred(from, login.into(), access, turn.now.wall)?;
         turn.record_command();
         let mut message =
             self.authorize_message(&caller, &schedule.channel, &schedule.message, turn.now)?;
@@ -439,9 +442,9 @@ impl Server {
 }
 
 fn check_not_revoked(sender: &ScheduleSender, access: &AccessControl) -> Result<()> {
-    let now_ms = clock::unix_ms();
+    let now = clock::timestamp();
     match sender {
-        ScheduleSender::Address(ip) => access.check_address(*ip, now_ms),
-        ScheduleSender::Principal(principal) => access.check_not_revoked(principal, now_ms),
+        ScheduleSender::Address(ip) => access.check_address(*ip, now),
+        ScheduleSender::Principal(principal) => access.check_not_revoked(principal, now),
     }
 }

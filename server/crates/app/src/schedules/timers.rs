@@ -6,6 +6,7 @@ use super::db;
 use crate::context::usage::{self, StoredResource};
 use hubbub_broker::Principal;
 use hubbub_broker::quota::{Tenant, exceeded, memory, network};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -32,9 +33,9 @@ pub struct Schedule {
     pub owner: Option<String>,
     /// The channel to publish to. Deleting it deletes the schedule.
     pub channel: String,
-    /// Due time by the database clock, in Unix milliseconds. Once a server has claimed the timer,
-    /// this is the time at which that claim expires.
-    pub due_ms: i64,
+    /// Due time by the database clock. Once a server has claimed the timer, this is the time at
+    /// which that claim expires.
+    pub due_at: Timestamp,
     pub value: ScheduleEnvelope,
     pub message: ItemBuf<'static>,
 }
@@ -47,11 +48,12 @@ pub struct ScheduleEnvelope {
     /// The key chosen by the sender, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Requested publish time, in Unix milliseconds. Unlike the timer's due time, it does not
-    /// change when publishing is attempted or retried.
-    pub at_ms: i64,
-    /// Creation time, in Unix milliseconds.
-    pub created_ms: i64,
+    /// Requested publish time. Unlike the timer's due time, it does not change when publishing is
+    /// attempted or retried.
+    #[serde(rename = "at_ms")]
+    pub at: Timestamp,
+    #[serde(rename = "created_ms")]
+    pub created_at: Timestamp,
     /// The sender's display name.
     pub from: String,
     pub sender: ScheduleSender,
@@ -105,7 +107,7 @@ impl Schedule {
             key: scoped_key(scope, channel, &key),
             owner: envelope.sender.owner(),
             channel: channel.to_owned(),
-            due_ms: envelope.at_ms,
+            due_at: envelope.at,
             value: envelope,
             message: message.into_owned(),
         }
@@ -120,7 +122,7 @@ impl Schedule {
             key: job.key.unwrap_or_default(),
             owner: job.owner,
             channel: job.channel.unwrap_or_default(),
-            due_ms: job.due_ms,
+            due_at: job.due_at,
         })
     }
 
@@ -141,7 +143,7 @@ impl Schedule {
             key: Some(&self.key),
             owner: self.owner.as_deref(),
             channel: Some(&self.channel),
-            due_ms: Some(self.due_ms),
+            due_at: Some(self.due_at),
             priority: 0,
             metadata: &envelope::encode(&self.value, self.message.item()),
             payload: self.message.payload.get().as_bytes(),
@@ -186,7 +188,7 @@ impl Schedules {
         mut new_schedule: Schedule,
         delay: Option<Duration>,
         tenant: Tenant,
-    ) -> Result<(MessageId, i64), ProtocolError> {
+    ) -> Result<(MessageId, Timestamp), ProtocolError> {
         let payload = new_schedule.message.payload.get();
         if !self.store.has_capacity(payload.len()) {
             return Err(memory::exhausted_error());
@@ -194,8 +196,8 @@ impl Schedules {
         let transaction = self.timers.transact(move |sql, queue| {
             hubbub_store::lock_hub(sql)?;
             if let Some(delay) = delay {
-                new_schedule.due_ms = hubbub_store::now_ms(sql)? + delay.as_millis() as i64;
-                new_schedule.value.at_ms = new_schedule.due_ms;
+                new_schedule.due_at = hubbub_store::now(sql)? + delay;
+                new_schedule.value.at = new_schedule.due_at;
             }
 
             let owner = new_schedule.owner.as_deref();
@@ -215,7 +217,7 @@ impl Schedules {
             check_quota(bytes, tenant_bytes, total_bytes, tenant)?;
 
             new_schedule.write(sql, queue)?;
-            Ok((new_schedule.value.id, new_schedule.due_ms))
+            Ok((new_schedule.value.id, new_schedule.due_at))
         });
         transaction.await
     }
@@ -263,11 +265,11 @@ impl Schedules {
     /// `max_bytes`.
     pub async fn page(
         &self,
-        cursor: (i64, i64),
+        cursor: (Timestamp, i64),
         filter: impl Fn(&str) -> bool + Send + 'static,
         max_bytes: usize,
         tenant: Tenant,
-    ) -> Result<(Vec<Schedule>, Option<(i64, i64)>), ProtocolError> {
+    ) -> Result<(Vec<Schedule>, Option<(Timestamp, i64)>), ProtocolError> {
         let read = move |sql: &mut dyn Sql, queue| {
             let summaries = db::summaries(sql, queue, cursor, PAGE_SIZE)?;
             let mut next = summaries.get(PAGE_SIZE - 1).map(|last| last.cursor);

@@ -19,7 +19,6 @@ use crate::routing::remote::{self, Interest, Remote, RemoteInterests};
 use crate::time::Now;
 use crate::turn::TurnContext;
 use dashmap::DashMap;
-use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{
@@ -28,6 +27,7 @@ use hubbub_shared::names::{
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_PERMANENT_CHANNELS};
+use hubbub_shared::{Retention, Timestamp};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -93,8 +93,7 @@ impl SubscriberSet {
 #[derive(Debug)]
 pub struct RestoredChannel<'a> {
     pub name: &'a str,
-    /// The creation time, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
+    pub created_at: Timestamp,
     pub last_seq: Seq,
     /// Total number of messages ever published to the channel.
     pub messages: u64,
@@ -211,7 +210,7 @@ impl ChannelManager {
         let entry = self.by_name.entry(name.clone()).or_insert_with(|| {
             is_new = true;
             let base = Seq::new(self.seq_watermark(&name).load(Ordering::Acquire));
-            let mut channel = Channel::new(name, now.unix_ms, base, 0);
+            let mut channel = Channel::new(name, now.wall, base, 0);
             // The map entry is locked here. A concurrent `set_metadata` has therefore either
             // updated the cache already, or will find this channel afterwards.
             channel.clamp_epoch(self.metadata_version.load(Ordering::Acquire));
@@ -258,7 +257,7 @@ impl ChannelManager {
             .inbox_watermark
             .fetch_add(messages as u64, Ordering::AcqRel);
         let base = Seq::new(base);
-        let channel = Channel::unregistered(validate_channel_name(name)?.into(), now.unix_ms, base);
+        let channel = Channel::unregistered(validate_channel_name(name)?.into(), now.wall, base);
         if let Some(interests) = self.remote.get(bare) {
             channel.set_remote(interests.clone());
         }
@@ -294,7 +293,7 @@ impl ChannelManager {
         }
 
         let name: Arc<str> = row.name.into();
-        let channel = Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages);
+        let channel = Channel::new(name.clone(), row.created_at, row.last_seq, row.messages);
         let channel = Arc::new(channel);
         channel.clamp_epoch(self.metadata_version.load(Ordering::Acquire));
         // A new channel cannot have been removed.
@@ -385,7 +384,7 @@ impl ChannelManager {
             return Some(receivers);
         }
         // Wildcard subscribers must receive the batch even if the channel cannot be created.
-        Channel::unregistered(batch.channel.into(), turn.now.unix_ms, Seq::ZERO)
+        Channel::unregistered(batch.channel.into(), turn.now.wall, Seq::ZERO)
             .deliver_numbered(&batch, &publisher, audience, &self.matcher, turn)
             .ok()
     }

@@ -26,6 +26,7 @@ use crate::routing::matcher::{Matcher, PatternMatches, PatternNode};
 use crate::routing::remote::{self, Interest, RemoteInterests};
 use crate::routing::subscribers::Subscribers;
 use crate::turn::TurnContext;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::{Hlc, Position};
 use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 use hubbub_shared::names::is_inbox;
@@ -54,8 +55,7 @@ const UNKNOWN_VERSION: u64 = u64::MAX;
 /// A named channel and its local state.
 pub struct Channel {
     pub name: Arc<str>,
-    /// The creation time, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
+    pub created_at: Timestamp,
     /// Sequence numbers start after this value. It is at least the last sequence number of any
     /// removed channel, so a recreated channel never reuses one.
     base_seq: Seq,
@@ -139,7 +139,12 @@ pub struct ChannelRemoved;
 impl Channel {
     /// Creates a channel. `restored_messages` is the number of messages published to it before the
     /// server last started.
-    pub fn new(name: Arc<str>, created_ms: i64, base_seq: Seq, restored_messages: u64) -> Self {
+    pub fn new(
+        name: Arc<str>,
+        created_at: Timestamp,
+        base_seq: Seq,
+        restored_messages: u64,
+    ) -> Self {
         let history_index = HistoryIndex::starting_after(base_seq);
         let state = ChannelInner {
             seq: base_seq,
@@ -149,7 +154,7 @@ impl Channel {
         };
         Channel {
             name,
-            created_ms,
+            created_at,
             base_seq,
             restored_messages,
             eviction_key: 0,
@@ -167,10 +172,10 @@ impl Channel {
     }
 
     /// Creates a temporary channel that serves one batch and is not in the channel table.
-    pub fn unregistered(name: Arc<str>, now_ms: i64, base_seq: Seq) -> Self {
+    pub fn unregistered(name: Arc<str>, now: Timestamp, base_seq: Seq) -> Self {
         Channel {
             is_removed: AtomicBool::new(true),
-            ..Channel::new(name, now_ms, base_seq, 0)
+            ..Channel::new(name, now, base_seq, 0)
         }
     }
 
@@ -211,7 +216,7 @@ impl Channel {
 
         // Index the channel before matching it. A replay that subscribes in between then finds the
         // batch in the history.
-        let first_id = history.next_id(turn.now.unix_ms, items.len());
+        let first_id = history.next_id(turn.now.wall, items.len());
         let last_hlc = first_id.hlc + (items.len() as u64).saturating_sub(1);
         if ActivityIndex::is_stale(state.activity_key, last_hlc)
             && !items.is_empty()
@@ -257,7 +262,7 @@ impl Channel {
         if history.limits.messages > 0 && !is_inbox(&self.name) {
             state.unsaved_hlc = last_hlc;
             let mut log = history.log.lock();
-            let first = (first_seq, first_id.hlc, turn.timestamp.unix_ms());
+            let first = (first_seq, first_id.hlc, turn.timestamp.at());
             let index = &mut state.history_index;
             let first_offset = index.append(&mut log, publisher, items, first, history.limits);
             if !std::mem::replace(&mut index.is_registered, true) {

@@ -258,7 +258,8 @@ impl TailState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Item, Timestamp};
+    use crate::{Item, Rfc3339};
+    use hubbub_shared::Timestamp;
     use hubbub_shared::encoding::Payload;
     use hubbub_shared::message::Seq;
 
@@ -274,7 +275,7 @@ mod tests {
             channel: "ops",
             origin: "hub-1",
             from: "ann",
-            at: &Timestamp::from_unix_ms(0),
+            at: &Rfc3339::new(Timestamp::EPOCH),
             first_seq: Seq::new(1),
             first_id: MessageId::durable(Position::new(first)),
             items: &items,

@@ -13,7 +13,7 @@ use crate::outbox::format::Format;
 use crate::outbox::pipe::Pipe;
 use crate::outbox::stream::Stream;
 use crate::quota::{Quota, QuotaPermit, RateLimiter, Resource, Tenant};
-use crate::time::{Now, Timestamp, seconds};
+use crate::time::{Now, Rfc3339, seconds};
 use crate::turn::TurnContext;
 use crossbeam_utils::atomic::AtomicCell;
 use event_listener::{Event, EventListener};
@@ -794,7 +794,7 @@ impl Client {
             account,
             ip,
             port: self.addr.port(),
-            connected_at: Timestamp::from_unix_ms(self.connected.unix_ms).to_string(),
+            connected_at: Rfc3339::new(self.connected.wall).to_string(),
             duration_s: seconds(now.since(self.connected)),
             connections: None,
             server: server.to_owned(),

@@ -4,6 +4,7 @@
 //! so that a publish rarely has to update the index.
 
 use crate::channel::Channel;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 
 /// A channel's last message is at most this much later than its key, as a difference of hybrid
 /// logical clock (HLC) values.
-const RESOLUTION: u64 = Hlc::at(8_000).get();
+const RESOLUTION: u64 = Hlc::at(Timestamp::from_unix_ms(8_000)).get();
 
 /// The channels that have had messages since the server started. Each key is the HLC value of one
 /// of the channel's last messages.

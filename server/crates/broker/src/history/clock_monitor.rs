@@ -25,7 +25,7 @@ impl ClockMonitor {
 
     /// Returns `true` if the wall clock has not jumped within the last hour.
     pub fn is_steady(&mut self, now: Now) -> bool {
-        let jump_ms = now.unix_ms - self.last.unix_ms - now.since(self.last).as_millis() as i64;
+        let jump_ms = now.wall.ms_since(self.last.wall) - now.since(self.last).as_millis() as i64;
         self.last = now;
         if jump_ms.abs() > TOLERANCE_MS {
             log::warn!(
@@ -47,7 +47,7 @@ mod tests {
         let start = Now::read();
         let at = |elapsed_s: u64, ahead_s: i64| Now {
             instant: start.instant + Duration::from_secs(elapsed_s),
-            unix_ms: start.unix_ms + 1000 * (elapsed_s as i64 + ahead_s),
+            wall: start.wall.add_ms(1000 * (elapsed_s as i64 + ahead_s)),
         };
         let mut monitor = ClockMonitor::new(start);
 

@@ -8,6 +8,7 @@ use super::record::{RawRecord, RecordParts};
 use super::record_buffer::RecordBuffer;
 use super::{HistoryLimits, ReadStart};
 use crate::message::{Item, Publisher};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
 use std::sync::Arc;
@@ -69,7 +70,7 @@ impl HistoryIndex {
         log: &mut Log,
         publisher: &Publisher<'_>,
         items: &[Item<'_>],
-        (first_seq, first_hlc, at_ms): (Seq, Hlc, i64),
+        (first_seq, first_hlc, at): (Seq, Hlc, Timestamp),
         limits: HistoryLimits,
     ) -> LogOffset {
         let mut first = LogOffset::default();
@@ -82,11 +83,11 @@ impl HistoryIndex {
             let mut shared = publisher
                 .receive_buffer
                 .and_then(|received| received.share(item.payload.as_bytes()));
-            let mut parts = RecordParts::new(hlc, at_ms, publisher.name, item, shared.is_some());
+            let mut parts = RecordParts::new(hlc, at, publisher.name, item, shared.is_some());
             let bytes =
                 parts.content_len() + shared.as_ref().map_or(0, |shared| shared.bytes.len());
             if bytes > limits.bytes {
-                (parts, shared) = (RecordParts::placeholder(hlc, at_ms), None);
+                (parts, shared) = (RecordParts::placeholder(hlc, at), None);
             } else {
                 self.bytes_since_checkpoint += bytes;
             }
@@ -244,7 +245,7 @@ fn take_newest<'a>(
     }
     for record in records {
         content_len += record.content_len();
-        if !since.includes(seq, record.hlc(), record.at_ms()) {
+        if !since.includes(seq, record.hlc(), record.at()) {
             return (selected, StopReason::Complete);
         }
         if content_len > limits.bytes || selected.len() == limits.messages {

@@ -30,7 +30,6 @@ use crate::history::clock_monitor::ClockMonitor;
 use crate::quota::memory;
 use crate::time::Now;
 use futures::task::AtomicWaker;
-use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::direct::is_direct_channel;
@@ -38,6 +37,7 @@ use hubbub_shared::names::{HUB_ALERTS, Pattern, is_dead_letter_channel, is_inbox
 use hubbub_shared::protocol::limits::{
     CONSUMER_GROUP_TTL, Limits, MAX_DEAD_LETTER_BYTES, MAX_DIRECT_HISTORY_BYTES,
 };
+use hubbub_shared::{Retention, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -67,19 +67,19 @@ pub enum ReadStart {
     Start,
     /// After the message with this sequence number.
     AfterSeq(Seq),
-    /// At this time, in milliseconds since the Unix epoch.
-    Time(i64),
+    /// At this time.
+    Time(Timestamp),
     /// After the message with this id.
     AfterId(MessageId),
 }
 
 impl ReadStart {
     /// Returns `true` if a message lies at or after this starting point.
-    pub fn includes(self, seq: Seq, hlc: Hlc, at_ms: i64) -> bool {
+    pub fn includes(self, seq: Seq, hlc: Hlc, at: Timestamp) -> bool {
         match self {
             Self::Start => true,
             Self::AfterSeq(after) => seq > after,
-            Self::Time(from) => at_ms >= from,
+            Self::Time(from) => at >= from,
             Self::AfterId(id) => hlc > id.hlc,
         }
     }
@@ -188,8 +188,8 @@ impl History {
 
     /// Allocates `messages` consecutive IDs and returns the first.
     #[inline]
-    pub fn next_id(&self, at_ms: i64, messages: usize) -> MessageId {
-        let earliest = Hlc::at(at_ms);
+    pub fn next_id(&self, at: Timestamp, messages: usize) -> MessageId {
+        let earliest = Hlc::at(at);
         let first_after = |last| earliest.max(Hlc::new(last) + 1);
         let advance = |last| (first_after(last) + messages as u64 - 1).get();
         let last = self
@@ -205,10 +205,10 @@ impl History {
         Hlc::new(self.last_hlc.fetch_max(hlc.get(), Ordering::Relaxed))
     }
 
-    /// Returns the HLC's time in milliseconds since the Unix epoch, or `now_ms` if that is later.
+    /// Returns the HLC's time, or `now` if that is later.
     /// This server has seen no message ID with a later time.
-    pub fn clock_ms(&self, now_ms: i64) -> i64 {
-        now_ms.max(Hlc::new(self.last_hlc.load(Ordering::Relaxed)).unix_ms())
+    pub fn clock_at(&self, now: Timestamp) -> Timestamp {
+        now.max(Hlc::new(self.last_hlc.load(Ordering::Relaxed)).timestamp())
     }
 
     /// Returns this server's number in message IDs.

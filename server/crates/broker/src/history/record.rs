@@ -6,6 +6,7 @@
 
 use crate::message::Item;
 use crate::outbox::buffers::SharedSlice;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::Hlc;
 
@@ -15,8 +16,8 @@ use hubbub_shared::message::id::Hlc;
 pub struct CachedRecord<'a> {
     /// The hybrid logical clock value of the message's ID (see [`hubbub_shared::message::id`]).
     pub hlc: Hlc,
-    /// When the message was accepted, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    /// When the message was accepted.
+    pub at: Timestamp,
     /// The publisher's name.
     pub from: &'a str,
     pub item: Item<'a>,
@@ -66,7 +67,7 @@ impl<'a> RecordParts<'a> {
     #[inline]
     pub fn new(
         hlc: Hlc,
-        at_ms: i64,
+        at: Timestamp,
         from: &'a str,
         item: &'a Item<'_>,
         is_shared: bool,
@@ -89,16 +90,16 @@ impl<'a> RecordParts<'a> {
             .fold(0u128, |packed, part| packed << 32 | part.len() as u128);
         let mut header = [0; HEADER_LEN];
         header[HLC_OFFSET..TIMESTAMP_OFFSET].copy_from_slice(&hlc.get().to_le_bytes());
-        header[TIMESTAMP_OFFSET..LENGTHS_OFFSET].copy_from_slice(&at_ms.to_le_bytes());
+        header[TIMESTAMP_OFFSET..LENGTHS_OFFSET].copy_from_slice(&at.unix_ms().to_le_bytes());
         header[LENGTHS_OFFSET..FLAGS_OFFSET].copy_from_slice(&lengths.to_le_bytes());
         header[FLAGS_OFFSET] = kind | if is_shared { IS_SHARED } else { 0 };
         RecordParts { header, parts }
     }
 
     /// Prepares a placeholder for a message that is too large to cache.
-    pub fn placeholder(hlc: Hlc, at_ms: i64) -> RecordParts<'static> {
+    pub fn placeholder(hlc: Hlc, at: Timestamp) -> RecordParts<'static> {
         let item = Item::new(Payload::Text(""));
-        let mut record = RecordParts::new(hlc, at_ms, "", &item, false);
+        let mut record = RecordParts::new(hlc, at, "", &item, false);
         record.header[FLAGS_OFFSET] = IS_PLACEHOLDER;
         RecordParts {
             header: record.header,
@@ -159,10 +160,11 @@ impl<'a> RawRecord<'a> {
         Hlc::new(u64::from_le_bytes(header_field(self.bytes, HLC_OFFSET)))
     }
 
-    /// Returns when the message was accepted, in milliseconds since the Unix epoch.
+    /// Returns when the message was accepted.
     #[inline]
-    pub fn at_ms(self) -> i64 {
-        i64::from_le_bytes(header_field(self.bytes, TIMESTAMP_OFFSET))
+    pub fn at(self) -> Timestamp {
+        let bytes = header_field(self.bytes, TIMESTAMP_OFFSET);
+        Timestamp::from_unix_ms(i64::from_le_bytes(bytes))
     }
 
     pub fn is_placeholder(self) -> bool {
@@ -195,7 +197,7 @@ impl<'a> RawRecord<'a> {
         };
         CachedRecord {
             hlc: self.hlc(),
-            at_ms: self.at_ms(),
+            at: self.at(),
             from,
             item,
         }

@@ -4,6 +4,7 @@
 use super::record::{self, CachedRecord, RawRecord, RecordParts};
 use crate::message::Item;
 use crate::outbox::buffers::SharedSlice;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
 
@@ -25,14 +26,14 @@ pub struct RecordBuffer {
 
 impl RecordBuffer {
     /// Serializes a batch of messages.
-    pub fn pack(from: &str, items: &[Item<'_>], first: MessageId, at_ms: i64) -> RecordBuffer {
+    pub fn pack(from: &str, items: &[Item<'_>], first: MessageId, at: Timestamp) -> RecordBuffer {
         let mut buffer = RecordBuffer {
             count: items.len(),
             last_seq: Seq::new(items.len() as u64),
             ..RecordBuffer::default()
         };
         for (n, item) in items.iter().enumerate() {
-            let parts = RecordParts::new(first.offset_by(n).hlc, at_ms, from, item, false);
+            let parts = RecordParts::new(first.offset_by(n).hlc, at, from, item, false);
             buffer.content_len += parts.content_len();
             buffer.bytes.reserve(parts.len());
             parts.append_to(&mut buffer.bytes);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{ChannelManager, DeliveryScope, Item, Now, Publisher, TurnContext};
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
@@ -69,10 +70,15 @@ fn read_returns_newest_messages_with_sequence_numbers() {
         ["d"]
     );
     assert_eq!(
-        texts(&read(&channels, "ops", ReadStart::Time(0), 9)),
+        texts(&read(
+            &channels,
+            "ops",
+            ReadStart::Time(Timestamp::EPOCH),
+            9
+        )),
         ["b", "c", "d"]
     );
-    assert!(read(&channels, "ops", ReadStart::Time(i64::MAX), 9).is_empty());
+    assert!(read(&channels, "ops", ReadStart::Time(Timestamp::MAX), 9).is_empty());
     let buffer = channels.find("ops").expect("channel exists").read_history(
         ReadStart::Start,
         9,

@@ -10,9 +10,8 @@ use crate::crypto::KeyRing;
 use crate::driver::NodeDriver;
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
-use hubbub_shared::RunId;
-use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::{RunId, Timestamp, clock};
 use hubbub_store::Store;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -56,7 +55,7 @@ impl PeerRegistry {
             id: member.id.to_string(),
             name: member.name.clone(),
             address: member.peer_addr.to_string(),
-            renewed_ms: 0,
+            renewed_at: Timestamp::EPOCH,
         };
         // A random placeholder, replaced by the first read.
         let keys = KeyRing::new(cluster, &[hubbub_auth::new_token()?]);
@@ -165,7 +164,7 @@ impl PeerRegistry {
         for peer in &self.peers {
             let has_renewed = previous
                 .iter()
-                .any(|old| old.id == peer.id && old.renewed_ms != peer.renewed_ms);
+                .any(|old| old.id == peer.id && old.renewed_at != peer.renewed_at);
             if has_renewed
                 && let Ok(id) = peer.id.parse()
                 && driver.view.peers.get(id).is_none()

@@ -8,6 +8,7 @@ use hubbub_broker as broker;
 use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::{Audience, Interest, Item};
 use hubbub_services::{Offer, RemoteRequest};
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::message::Seq;
@@ -98,8 +99,8 @@ pub struct RemoteBatch<'a> {
     pub channel: &'a str,
     /// The publisher's name.
     pub from: &'a str,
-    /// The publish time, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    /// The publish time.
+    pub at: Timestamp,
     /// The sequence number of the first message.
     pub first_seq: Seq,
     /// The ID of the first message.
@@ -322,7 +323,7 @@ pub fn encode_batch(batch: &broker::MessageBatch<'_>, audience: Audience<'_>, ou
         }
         encode_short_str(batch.channel, out);
         encode_short_str(batch.from, out);
-        out.extend_from_slice(&batch.at.unix_ms().to_be_bytes());
+        out.extend_from_slice(&batch.at.at().unix_ms().to_be_bytes());
         out.extend_from_slice(&batch.first_seq.get().to_be_bytes());
         out.extend_from_slice(&batch.first_id.hlc.get().to_be_bytes());
         out.extend_from_slice(&batch.first_id.server.to_be_bytes());
@@ -397,7 +398,7 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
         .collect::<Result<_, _>>()?;
     let channel = reader.channel()?;
     let from = validate_sender(reader.short_str()?).map_err(|_| "invalid name")?;
-    let at_ms = i64::from_be_bytes(reader.array()?);
+    let at = Timestamp::from_unix_ms(i64::from_be_bytes(reader.array()?));
     let first_seq = Seq::new(u64::from_be_bytes(reader.array()?));
     let hlc = Hlc::new(u64::from_be_bytes(reader.array()?));
     let server = u16::from_be_bytes(reader.array()?);
@@ -453,7 +454,7 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
         groups,
         channel,
         from,
-        at_ms,
+        at,
         first_seq,
         first_id,
         items,

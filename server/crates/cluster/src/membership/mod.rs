@@ -31,7 +31,7 @@ use bytes::{Buf, BufMut};
 use codec::{Codec, FocaId};
 use foca::{BroadcastHandler as _, Codec as _, Config, Foca, PeriodicParams, Timer, TimerToken};
 use hubbub_broker::Now;
-use hubbub_shared::RunId;
+use hubbub_shared::{RunId, Timestamp};
 use loads::{LoadHandler, LoadTable};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -93,7 +93,7 @@ pub struct Membership {
     has_left: bool,
     member_request_scheduled: bool,
     me: Arc<Member>,
-    started_ms: i64,
+    started_at: Timestamp,
     load: Load,
     last_load_broadcast: Option<Instant>,
     load_broadcast_scheduled: bool,
@@ -192,7 +192,7 @@ impl Membership {
             leaving,
             has_left: false,
             member_request_scheduled: false,
-            started_ms: me.id.started_ms().unwrap_or(now.unix_ms),
+            started_at: me.id.started_at().unwrap_or(now.wall),
             me,
             load: Load::default(),
             last_load_broadcast: None,
@@ -267,7 +267,7 @@ impl Membership {
         if header.run_id == self.me.id {
             return Err(PacketError::FromSelf);
         }
-        self.replay_filter.admit(header, now.unix_ms)?;
+        self.replay_filter.admit(header, now.wall)?;
 
         self.timers.compensate_for_lag(now.instant);
         if self.foca.iter_membership_state().len() >= MAX_MEMBERS

@@ -131,8 +131,8 @@ impl Membership {
         };
         self.sequence += 1;
         // Use the wall clock, since the monotonic clock stops while the host is suspended.
-        let seconds = now.unix_ms.saturating_sub(self.started_ms) / 1000;
-        let seconds = u32::try_from(seconds.max(0)).unwrap_or(u32::MAX);
+        let seconds = now.wall.since(self.started_at).as_secs();
+        let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
         let header = PacketHeader {
             run_id: self.me.id,
             seconds,

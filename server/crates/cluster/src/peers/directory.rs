@@ -192,13 +192,14 @@ fn unindex(by_name: &mut NameIndex, server: RunId, row: &ClientRow) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::Timestamp;
 
     fn row(name: &str) -> ClientRow {
         ClientRow {
             name: name.into(),
             ip: [127, 0, 0, 1].into(),
             port: 1,
-            since_ms: 0,
+            since: Timestamp::EPOCH,
             account: None,
         }
     }

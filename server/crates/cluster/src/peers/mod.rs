@@ -23,8 +23,8 @@ use event_listener::Event;
 use hubbub_broker::dedup::PublishReceipt;
 use hubbub_broker::outbox::block::{Block, EncodedBlock};
 use hubbub_broker::{
-    Audience, Broker, Client, Interest, MessageBatch, Now, PublishOutcome, Remote, SysEvent,
-    Timestamp, TurnContext, seconds,
+    Audience, Broker, Client, Interest, MessageBatch, Now, PublishOutcome, Remote, Rfc3339,
+    SysEvent, TurnContext, seconds,
 };
 use hubbub_net::rt;
 use hubbub_services::{Offer, RemoteServer, Services};
@@ -617,7 +617,7 @@ impl LocalTables {
         Control::Heartbeat {
             digests,
             sent_us,
-            id_clock: broker.channels.history.next_id(now.unix_ms, 1).hlc,
+            id_clock: broker.channels.history.next_id(now.wall, 1).hlc,
         }
     }
 
@@ -695,7 +695,7 @@ pub fn client_row(client: &Client) -> ClientRow {
         name: client.name().to_string(),
         ip: client.ip(),
         port: client.addr.port(),
-        since_ms: client.connected.unix_ms,
+        since: client.connected.wall,
         account: client.account().as_deref().map(str::to_owned),
     }
 }
@@ -748,7 +748,7 @@ fn deliver_range(
     range: Range<usize>,
     turn: &mut TurnContext,
 ) -> u64 {
-    let at = Timestamp::from_unix_ms(batch.at_ms);
+    let at = Rfc3339::new(batch.at);
     // Durable messages are numbered by the database, so their origin is the database rather than
     // the peer.
     let origin = match broker.channels.tail.origin() {
@@ -799,8 +799,7 @@ fn publish_client_closed(
     let Ok(client_id) = Uuid::parse_str(id) else {
         return;
     };
-    let duration =
-        Duration::from_millis(turn.now.unix_ms.saturating_sub(row.since_ms).max(0) as u64);
+    let duration = turn.now.wall.since(row.since);
     let event = SysEvent::ClientClosed {
         client_id,
         name: &row.name,

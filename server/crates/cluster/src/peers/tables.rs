@@ -6,6 +6,7 @@
 
 use hubbub_broker::{Interest, Owner};
 use hubbub_services::Offer;
+use hubbub_shared::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 
@@ -15,8 +16,9 @@ pub struct ClientRow {
     pub name: String,
     pub ip: std::net::IpAddr,
     pub port: u16,
-    /// The connection time, in milliseconds since the Unix epoch.
-    pub since_ms: i64,
+    /// The connection time.
+    #[serde(rename = "since_ms")]
+    pub since: Timestamp,
     /// The authenticated account, or `None` for an anonymous client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
@@ -67,7 +69,7 @@ impl TableRow for Offer {
 impl TableRow for ClientRow {
     fn digest(&self, hasher: &mut Fnv) {
         hasher.write_str(&self.name);
-        hasher.write_u64(self.since_ms as u64);
+        hasher.write_u64(self.since.unix_ms() as u64);
         if let Some(account) = &self.account {
             hasher.write_str(account);
         }

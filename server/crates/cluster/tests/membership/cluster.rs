@@ -9,16 +9,15 @@ use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::membership::{
     GossipConfig, GossipEffect, MemberEvent, MemberState, Membership,
 };
-use hubbub_shared::RunId;
-use hubbub_shared::clock;
+use hubbub_shared::{RunId, Timestamp, clock};
 use hubbub_testkit::network::{Conditions, Network};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The wall-clock start time of every simulation, as Unix time in milliseconds.
-pub(crate) const EPOCH_MS: i64 = 1_777_627_800_000;
+/// The wall-clock start time of every simulation.
+pub(crate) const EPOCH: Timestamp = Timestamp::from_unix_ms(1_777_627_800_000);
 
 /// A simulated server, which keeps its address across restarts.
 pub(crate) struct SimServer {
@@ -99,7 +98,7 @@ impl SimCluster {
         uuid_suffix[2..].copy_from_slice(&self.incarnations.to_be_bytes());
         let member = Member {
             id: RunId::from_u128(
-                uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &uuid_suffix)
+                uuid::Builder::from_unix_timestamp_millis(now.wall.unix_ms() as u64, &uuid_suffix)
                     .into_uuid()
                     .as_u128(),
             ),
@@ -354,7 +353,7 @@ impl SimCluster {
             .map_or(0, |node| node.clock_skew_ms);
         Now {
             instant: self.start + self.time,
-            unix_ms: EPOCH_MS + self.time.as_millis() as i64 + skew,
+            wall: (EPOCH + self.time).add_ms(skew),
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::error::HttpError;
 use hubbub_app::{Caller, Server};
-use hubbub_broker::Timestamp;
+use hubbub_broker::Rfc3339;
+use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::reply::{StatsReply, StoreInfo};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -152,9 +153,8 @@ pub(crate) fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, Ht
     let mut arguments =
         json!({"action": "create", "of": account, "label": request.label.unwrap_or_default()});
     if let Some(seconds) = request.expires.filter(|seconds| *seconds != 0) {
-        arguments["expires"] = Timestamp::from_unix_ms(seconds.saturating_mul(1000))
-            .to_string()
-            .into();
+        let expires_at = Timestamp::from_unix_ms(seconds.saturating_mul(1000));
+        arguments["expires"] = Rfc3339::new(expires_at).to_string().into();
     }
     Ok(arguments.to_string())
 }

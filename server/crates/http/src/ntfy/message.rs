@@ -56,7 +56,7 @@ impl<'a> JsonEvent<'a> {
     pub(super) fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> Self {
         JsonEvent {
             id: cursor,
-            time: clock::unix_ms() / 1000,
+            time: clock::timestamp().unix_ms() / 1000,
             content: Content {
                 event: name,
                 topic: topics,
@@ -201,13 +201,13 @@ pub(crate) fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 /// Returns the id of the message that `reply` confirms, and when it was or will be published, in
 /// Unix seconds.
 fn id_and_time(reply: &HttpReply) -> (MessageId, i64) {
-    let now_ms = clock::unix_ms();
+    let now = clock::timestamp();
     match reply {
         // The clock that generates ids may run ahead of the system clock.
-        HttpReply::Published(reply) => (reply.id, reply.id.unix_ms().min(now_ms) / 1000),
+        HttpReply::Published(reply) => (reply.id, reply.id.timestamp().min(now).unix_ms() / 1000),
         HttpReply::Scheduled(reply) => (reply.id, unix_seconds(&reply.at)),
         // A scheduled message was canceled, and nothing was published.
-        HttpReply::Json(_) => (MessageId::last_before(now_ms), now_ms / 1000),
+        HttpReply::Json(_) => (MessageId::last_before(now), now.unix_ms() / 1000),
     }
 }
 

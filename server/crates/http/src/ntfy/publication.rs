@@ -385,7 +385,7 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
                 "a delayed message must be stored, so it cannot use Cache: no",
             ));
         }
-        let due = parse_due(&at, clock::unix_ms());
+        let due = parse_due(&at, clock::timestamp());
         publication.due = Some(due.map_err(|error| HttpError::new(40004, error.message))?);
     }
 

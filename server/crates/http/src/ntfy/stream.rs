@@ -25,7 +25,7 @@ use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::reply::{Reply, SchedulesReply};
-use hubbub_shared::{Op, clock, duration};
+use hubbub_shared::{Op, Timestamp, clock, duration};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -223,7 +223,7 @@ impl StreamRequest {
         }
         server.authorize_subscribe(client, &subscriptions)?;
         let is_poll = request.is_enabled(&["x-poll", "poll", "po"]);
-        let since = parse_since(request, is_poll, clock::unix_ms(), &server.broker)?;
+        let since = parse_since(request, is_poll, clock::timestamp(), &server.broker)?;
         Ok(StreamRequest {
             kind,
             topics: topics.to_owned(),
@@ -291,7 +291,7 @@ impl StreamRequest {
         let start = match self.since {
             NtfySince::Replay(start) => Some(start),
             NtfySince::Now => None,
-            NtfySince::Latest => Some(ReplayStart::At(turn.now.unix_ms)),
+            NtfySince::Latest => Some(ReplayStart::At(turn.now.wall)),
         };
         client.begin_stream(&self.kind.format);
         let scheduled_lease = client.reserve_memory(self.scheduled.capacity())?;
@@ -379,15 +379,15 @@ enum NtfySince {
 fn parse_since(
     request: &HttpRequest<'_>,
     is_poll: bool,
-    now_ms: i64,
+    now: Timestamp,
     broker: &Broker,
 ) -> Result<NtfySince, HttpError> {
-    let everything = NtfySince::Replay(ReplayStart::At(0));
+    let everything = NtfySince::Replay(ReplayStart::At(Timestamp::EPOCH));
     let text = request.parameter(&["x-since", "since", "si", "last-event-id"]);
     let Some(text) = text else {
         return Ok(if is_poll { everything } else { NtfySince::Now });
     };
-    let at = |ms: i64| NtfySince::Replay(ReplayStart::At(ms));
+    let at = |time: Timestamp| NtfySince::Replay(ReplayStart::At(time));
     Ok(match &*text {
         "none" => NtfySince::Now,
         "latest" => NtfySince::Latest,
@@ -395,12 +395,15 @@ fn parse_since(
         // A short number is a Unix time. The length check is needed because a message id could also
         // consist only of digits.
         text if text.bytes().all(|byte| byte.is_ascii_digit()) && text.len() < 12 => {
-            at(text.parse::<i64>().unwrap_or_default().saturating_mul(1000))
+            let seconds = text.parse::<i64>().unwrap_or_default();
+            at(Timestamp::from_unix_ms(seconds.saturating_mul(1000)))
         }
         text => match (text.parse::<MessageId>(), duration::parse(text)) {
             // An id more than a minute in the future was not issued by this hub. It probably comes
             // from a server that the client used before, so replay everything.
-            (Ok(id), _) if id.unix_ms() > broker.channels.history.clock_ms(now_ms) + 60_000 => {
+            (Ok(id), _)
+                if id.timestamp() > broker.channels.history.clock_at(now).add_ms(60_000) =>
+            {
                 everything
             }
             (Ok(id), _) => NtfySince::Replay(ReplayStart::AfterClientCursor(id.into())),
@@ -408,9 +411,7 @@ fn parse_since(
             _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
                 everything
             }
-            (_, Ok(age)) => {
-                at(now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)))
-            }
+            (_, Ok(age)) => at(now - age),
             _ => {
                 let message = "since must be all, none, a message id, a Unix time in seconds, or a \
                                duration such as 10m";
@@ -489,7 +490,7 @@ impl Protocol for NtfyStream {
             .broker
             .channels
             .history
-            .next_id(turn.now.unix_ms, 1);
+            .next_id(turn.now.wall, 1);
         let StreamRequest { kind, topics, .. } = &self.request;
         let event = JsonEvent::with_cursor(id, "keepalive", topics);
         turn.write(&self.client, 0, |out| (kind.push_event)(event, out));

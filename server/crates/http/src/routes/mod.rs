@@ -654,7 +654,7 @@ impl HttpSession {
         body: &mut RequestBody,
     ) -> Result<Upload, HttpError> {
         if let Some(due) = &publication.due
-            && due.at_ms >= clock::unix_ms() + RETENTION_MS
+            && due.at >= clock::timestamp().add_ms(RETENTION_MS)
         {
             let message = "the attachment would expire before the message is published; \
                            attachments expire after 7 days";

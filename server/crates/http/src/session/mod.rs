@@ -327,7 +327,7 @@ impl HttpSession {
             server.broker.notify_client_updated(&self.client, turn);
             self.caller.refresh();
         }
-        server.access.check_address(addr, turn.now.unix_ms)?;
+        server.access.check_address(addr, turn.now.wall)?;
         Ok(())
     }
 

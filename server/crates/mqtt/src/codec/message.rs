@@ -11,11 +11,11 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_app::interop::translate::{HeadersBuilder, TOPICS, original_header_name};
 use hubbub_broker::outbox::format::ZeroCopyEncoder;
 use hubbub_broker::{Format, Item};
-use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::headers::MQTT_ATTEMPTS;
 use hubbub_shared::message::{Headers, ItemBuf, Seq, TRANSIENT_SEQ, unpack};
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::{Timestamp, clock};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -50,12 +50,12 @@ fn qos_without_properties(headers: &str) -> Option<u8> {
     Some(qos as u8)
 }
 
-/// Converts a client's message to a hub message. The expiry interval is ignored if `now_ms` is
+/// Converts a client's message to a hub message. The expiry interval is ignored if `now` is
 /// `None`.
 #[inline]
 pub(crate) fn to_hub_message<'a>(
     incoming: &decode::ApplicationMessage<'a>,
-    now_ms: Option<i64>,
+    now: Option<Timestamp>,
 ) -> Result<ItemBuf<'a>, ProtocolError> {
     let properties = &incoming.properties;
     if properties.0.iter().all(|(id, _)| *id == TOPIC_ALIAS) && !incoming.retain {
@@ -98,18 +98,27 @@ pub(crate) fn to_hub_message<'a>(
     }
 
     let mut message = ItemBuf::from_bytes(incoming.payload, headers.headers, reply);
-    if let Some(now_ms) = now_ms {
-        set_expiry(&mut message, properties.number(MESSAGE_EXPIRY), now_ms);
+    if let Some(now) = now {
+        set_expiry(&mut message, properties.number(MESSAGE_EXPIRY), now);
     }
     Ok(message)
 }
 
-/// Sets a message to expire `seconds` after `now_ms`. As in Mosquitto, 0 means never.
-pub(crate) fn set_expiry(message: &mut ItemBuf<'_>, seconds: Option<u32>, now_ms: i64) {
+/// Sets a message to expire `seconds` after `now`. As in Mosquitto, 0 means never.
+pub(crate) fn set_expiry(message: &mut ItemBuf<'_>, seconds: Option<u32>, now: Timestamp) {
     if let Some(seconds @ 1..) = seconds {
-        let at_ms = now_ms + 1000 * i64::from(seconds);
-        message.headers.append(EXPIRES_HEADER, &at_ms.to_string());
+        let at = now.add_ms(1000 * i64::from(seconds));
+        message
+            .headers
+            .append(EXPIRES_HEADER, &at.unix_ms().to_string());
     }
+}
+
+/// Parses the value of [`EXPIRES_HEADER`]. An invalid one means never.
+fn parse_expiry(value: &str) -> Timestamp {
+    value
+        .parse()
+        .map_or(Timestamp::MAX, Timestamp::from_unix_ms)
 }
 
 /// Marks a message as a redelivery and records its number of failed attempts.
@@ -125,8 +134,8 @@ pub struct MessageAttributes {
     pub qos: u8,
     /// Whether the publisher set the retain flag.
     pub retain: bool,
-    /// The expiry time in milliseconds since the Unix epoch, or `i64::MAX` for none.
-    pub expires_ms: i64,
+    /// The expiry time, or [`Timestamp::MAX`] for none.
+    pub expires_at: Timestamp,
     /// The number of failed attempts, if this is a redelivery.
     pub attempts: Option<u8>,
 }
@@ -144,7 +153,7 @@ impl MessageAttributes {
         let mut attrs = MessageAttributes {
             qos: 2,
             retain: false,
-            expires_ms: i64::MAX,
+            expires_at: Timestamp::MAX,
             attempts: None,
         };
         let Some(headers) = headers else {
@@ -155,7 +164,7 @@ impl MessageAttributes {
             None => Headers::trusted(Some(headers)).for_each(|name, value| match name {
                 QOS_HEADER => attrs.qos = value.parse().unwrap_or(2),
                 RETAIN_HEADER => attrs.retain = true,
-                EXPIRES_HEADER => attrs.expires_ms = value.parse().unwrap_or(i64::MAX),
+                EXPIRES_HEADER => attrs.expires_at = parse_expiry(&value),
                 MQTT_ATTEMPTS => attrs.attempts = value.parse().ok(),
                 _ => {}
             }),
@@ -253,8 +262,7 @@ fn push_property(name: &str, value: &str, out: &mut Vec<u8>) {
         (CONTENT_TYPE_HEADER, _) => out.extend(text_property(CONTENT_TYPE, value)),
         (UTF8_HEADER, _) => out.extend([PAYLOAD_FORMAT, u8::from(value == "1")]),
         (EXPIRES_HEADER, _) => {
-            let at_ms = value.parse().unwrap_or(i64::MAX);
-            let remaining_ms = at_ms.saturating_sub(clock::unix_ms()).max(0) as u64;
+            let remaining_ms = parse_expiry(value).ms_since(clock::timestamp()).max(0) as u64;
             let seconds = remaining_ms.div_ceil(1000).try_into().unwrap_or(u32::MAX);
             out.extend(u32_property(MESSAGE_EXPIRY, seconds));
         }

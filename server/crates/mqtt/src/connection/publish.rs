@@ -274,7 +274,7 @@ fn convert<'b>(
     server: &Server,
     turn: &TurnContext,
 ) -> Result<ItemBuf<'b>, ProtocolError> {
-    let message = message::to_hub_message(incoming, Some(turn.now.unix_ms))?;
+    let message = message::to_hub_message(incoming, Some(turn.now.wall))?;
     let limits = &server.broker.limits;
     check_size(message.payload.get(), message.headers.as_json(), limits)?;
     Ok(message)

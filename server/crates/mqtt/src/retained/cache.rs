@@ -5,8 +5,8 @@ use super::index::{ChannelMap, index_bytes};
 use crate::codec::message::MessageAttributes;
 use hubbub_app::mqtt::db::retained::Retained;
 use hubbub_broker::quota::Tenant;
-use hubbub_shared::clock;
 use hubbub_shared::message::ItemBuf;
+use hubbub_shared::{Timestamp, clock};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,8 +16,8 @@ const OVERHEAD_BYTES: usize = 128;
 
 pub(crate) struct RetainedMessage {
     pub content: ItemBuf<'static>,
-    /// The expiry time in milliseconds since the Unix epoch, or `i64::MAX` for none.
-    pub expires_ms: i64,
+    /// The expiry time, or [`Timestamp::MAX`] for none.
+    pub expires_at: Timestamp,
     pub(super) owner: Tenant,
     /// When this server accepted the message or read it from the database.
     pub(super) seen_at: Instant,
@@ -27,7 +27,7 @@ impl RetainedMessage {
     /// Wraps a message that is charged to `owner`.
     pub(super) fn new(content: ItemBuf<'static>, owner: Tenant) -> Arc<RetainedMessage> {
         Arc::new(RetainedMessage {
-            expires_ms: MessageAttributes::of(&content).expires_ms,
+            expires_at: MessageAttributes::of(&content).expires_at,
             content,
             owner,
             seen_at: clock::now(),
@@ -41,7 +41,7 @@ impl RetainedMessage {
     pub(super) fn to_row(&self) -> Retained {
         Retained {
             owner: self.owner,
-            expires_ms: Some(self.expires_ms).filter(|at_ms| *at_ms < i64::MAX),
+            expires_at: Some(self.expires_at).filter(|at| *at < Timestamp::MAX),
             message: self.content.clone(),
         }
     }
@@ -63,7 +63,7 @@ pub(super) struct BufferedUpdate {
     pub at: Instant,
     /// A lower bound for the timestamp with which the update is saved, on the database's clock. It
     /// orders the update after those that this server has already saved for the channel.
-    pub not_before_ms: i64,
+    pub not_before: Timestamp,
 }
 
 /// The retained messages by channel, with their unsaved updates.
@@ -73,11 +73,11 @@ pub(super) struct RetainedCache {
     pub messages: ChannelMap<Arc<RetainedMessage>>,
     /// The bytes of `messages` charged to each tenant.
     pub usage: TenantBytes,
-    /// The database time of the previous save, in milliseconds since the Unix epoch.
-    pub saved_ms: i64,
+    /// The database time of the previous save.
+    pub saved_at: Timestamp,
     /// When the newest message entered the cache: the maximum [`RetainedMessage::seen_at`].
     pub last_seen_at: Option<Instant>,
-    expiries: BTreeSet<(i64, Arc<str>)>,
+    expiries: BTreeSet<(Timestamp, Arc<str>)>,
     unsaved: HashMap<Arc<str>, Unsaved>,
     last_number: u64,
 }
@@ -109,7 +109,7 @@ impl RetainedCache {
             number: self.last_number,
             message: message.clone(),
             at,
-            not_before_ms: self.saved_ms,
+            not_before: self.saved_at,
         };
         let stored = self.put(channel, message);
         let entry = self.unsaved.entry(channel.clone());
@@ -135,16 +135,16 @@ impl RetainedCache {
         }
     }
 
-    /// Marks an update as saved with the timestamp `published_ms`. Earlier updates are discarded,
+    /// Marks an update as saved with the timestamp `published_at`. Earlier updates are discarded,
     /// and later ones will not be given an earlier timestamp.
-    pub(super) fn commit(&mut self, channel: &Arc<str>, number: u64, published_ms: i64) {
+    pub(super) fn commit(&mut self, channel: &Arc<str>, number: u64, published_at: Timestamp) {
         self.remove_updates(channel, |unsaved| {
             let count = unsaved.updates.partition_point(|it| it.number <= number);
             if let Some(saved) = unsaved.updates.drain(..count).next_back() {
                 unsaved.stored = saved.message;
             }
             for later in &mut unsaved.updates {
-                later.not_before_ms = later.not_before_ms.max(published_ms);
+                later.not_before = later.not_before.max(published_at);
             }
         });
     }
@@ -163,11 +163,11 @@ impl RetainedCache {
         }
     }
 
-    /// Drops the messages that have expired by `now_ms`. Returns whether there were any.
-    pub(super) fn expire(&mut self, now_ms: i64) -> bool {
+    /// Drops the messages that have expired by `now`. Returns whether there were any.
+    pub(super) fn expire(&mut self, now: Timestamp) -> bool {
         let count = self.expiries.len();
-        while let Some((at_ms, channel)) = self.expiries.first()
-            && *at_ms <= now_ms
+        while let Some((at, channel)) = self.expiries.first()
+            && *at <= now
         {
             self.put(&channel.clone(), None);
         }
@@ -202,14 +202,14 @@ impl RetainedCache {
         if let Some(old) = &old {
             self.usage
                 .remove(old.owner, charged_bytes(channel, &old.content));
-            self.expiries.remove(&(old.expires_ms, channel.clone()));
+            self.expiries.remove(&(old.expires_at, channel.clone()));
         }
         if let Some(new) = message {
             self.last_seen_at = self.last_seen_at.max(Some(new.seen_at));
             self.usage
                 .add(new.owner, charged_bytes(channel, &new.content));
-            if new.expires_ms < i64::MAX {
-                self.expiries.insert((new.expires_ms, channel.clone()));
+            if new.expires_at < Timestamp::MAX {
+                self.expiries.insert((new.expires_at, channel.clone()));
             }
         }
         old
@@ -250,8 +250,8 @@ mod tests {
 
         let [first, second, third] =
             ["1", "2", "3"].map(|text| cache.push(&channel, message(text), now));
-        cache.commit(&channel, second, 0);
-        cache.commit(&channel, first, 0);
+        cache.commit(&channel, second, Timestamp::EPOCH);
+        cache.commit(&channel, first, Timestamp::EPOCH);
         assert_eq!(latest(&cache), b"3");
         cache.roll_back(&channel, third);
         assert_eq!((latest(&cache), cache.unsaved().len()), (b"2".to_vec(), 0));

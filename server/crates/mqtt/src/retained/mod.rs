@@ -473,7 +473,7 @@ impl RetainedSync {
     /// Drops expired messages from the cache, and schedules the deletion of their rows.
     fn expire(&mut self, now: Now) {
         let mut state = self.retained.state.lock();
-        if state.cache.expire(now.unix_ms) {
+        if state.cache.expire(now.wall) {
             state.save_in_background(false, now.instant);
             self.has_expired = true;
         }
@@ -523,7 +523,7 @@ impl RetainedSync {
                 channel,
                 message: update.message.as_deref().map(RetainedMessage::to_row),
                 at: update.at,
-                not_before_ms: update.not_before_ms,
+                not_before: update.not_before,
             });
             retained::save(sql, &updates.collect::<Vec<_>>())
         };
@@ -537,8 +537,8 @@ impl RetainedSync {
         state.writes_failing = saved.is_err();
         match saved {
             Ok(saved) => {
-                for ((channel, update), published_ms) in updates.iter().zip(saved.published_ms) {
-                    state.cache.commit(channel, update.number, published_ms);
+                for ((channel, update), published_at) in updates.iter().zip(saved.published_at) {
+                    state.cache.commit(channel, update.number, published_at);
                 }
                 for (channel, winner) in saved.superseded {
                     let winner = winner.map(RetainedMessage::from_row);
@@ -549,7 +549,7 @@ impl RetainedSync {
                 if saved.versions.start == self.cursor.version {
                     self.cursor.version = saved.versions.end;
                 }
-                state.cache.saved_ms = saved.now_ms;
+                state.cache.saved_at = saved.now;
                 self.has_expired &= !has_expired;
                 self.store.hints.broadcast(Hint::Retained);
             }

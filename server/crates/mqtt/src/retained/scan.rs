@@ -84,10 +84,10 @@ impl RetainedScan {
                 message = awaited;
             }
 
-            if should_send && message.expires_ms > turn.now.unix_ms {
+            if should_send && message.expires_at > turn.now.wall {
                 turn.consume_budget(MESSAGE_COST + message.content.byte_len());
                 let history = &session.server.broker.channels.history;
-                let id = history.next_id(turn.now.unix_ms, 1);
+                let id = history.next_id(turn.now.wall, 1);
                 let attrs = MessageAttributes::of(&message.content);
                 let mut entry = QueueEntry::for_filter(id, &attrs, &self.filter, None);
                 entry.delivery.retain = true;

@@ -5,8 +5,8 @@
 
 use super::*;
 use futures::executor::block_on;
-use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
+use hubbub_shared::{Timestamp, clock};
 
 const CHANNEL: &str = "a";
 
@@ -69,7 +69,7 @@ fn uncommitted_update_does_not_overwrite_newer_peer_update() {
                     channel: CHANNEL,
                     message,
                     at: clock::now(),
-                    not_before_ms: 0,
+                    not_before: Timestamp::EPOCH,
                 }],
             )
         });
@@ -90,8 +90,8 @@ fn delayed_update_does_not_outlive_newer_message_that_expired() {
     let delayed = hold(&task, "older", 60);
     let peer_update = task.store.transact(|sql| {
         let mut row = message("newer").unwrap().to_row();
-        row.expires_ms = Some(1);
-        retained::import(sql, CHANNEL, Some(&row), clock::unix_ms() - 30_000)?;
+        row.expires_at = Some(Timestamp::from_unix_ms(1));
+        retained::import(sql, CHANNEL, Some(&row), clock::timestamp().sub_ms(30_000))?;
         retained::delete_expired(sql)
     });
     block_on(peer_update).unwrap();

@@ -21,6 +21,7 @@ use hubbub_broker::{
     AcceptedBatch, Audience, Client, ClientSubscription, Handler, HandlerAction, Item, Now,
     PendingCommand, PublishHook, TurnContext,
 };
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
@@ -400,9 +401,9 @@ impl Mqtt {
 }
 
 /// Ranks the members of a group by when they were last connected.
-fn recency(SessionTarget { session, .. }: &SessionTarget) -> (i64, i64) {
-    let disconnected_ms = session.disconnected_ms.unwrap_or(i64::MAX);
-    (disconnected_ms, session.fence.token)
+fn recency(SessionTarget { session, .. }: &SessionTarget) -> (Timestamp, i64) {
+    let disconnected_at = session.disconnected_at.unwrap_or(Timestamp::MAX);
+    (disconnected_at, session.fence.token)
 }
 
 /// Returns `true` if `job` appended durable messages.

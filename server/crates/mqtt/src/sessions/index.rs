@@ -9,6 +9,7 @@ use crate::quota::TenantBytes;
 use hubbub_app::mqtt::db::sessions::{self, Fence, MqttIdentity, SessionId};
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Client, Login, PatternTree};
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::Pattern;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
@@ -41,8 +42,8 @@ pub(crate) struct StoredSession {
     pub extra_bytes: usize,
     /// The ID of the server that the session is connected to, or `None` if it is disconnected.
     pub connected_server: Option<Arc<str>>,
-    /// When the last connection closed, in milliseconds since the Unix epoch.
-    pub disconnected_ms: Option<i64>,
+    /// When the last connection closed.
+    pub disconnected_at: Option<Timestamp>,
     /// The session expiry interval in seconds.
     pub expiry_s: u32,
     /// The subscriptions by number. Modified only by the [`SessionIndex`].
@@ -80,7 +81,7 @@ impl StoredSession {
     /// Returns `true` if `row` differs from this session only in its subscriptions.
     pub(crate) fn has_same_state(&self, row: &sessions::SessionRow) -> bool {
         self.fence == row.fence
-            && self.disconnected_ms == row.disconnected_ms
+            && self.disconnected_at == row.disconnected_at
             && self.connected_server.as_deref() == row.identity.connected_server.as_deref()
             && self.expiry_s == row.identity.expiry_s
             && self.extra_bytes == row.identity.extra_bytes
@@ -102,7 +103,7 @@ impl StoredSession {
             fence: self.fence,
             version: self.version.load(Ordering::Relaxed),
             identity,
-            disconnected_ms: self.disconnected_ms,
+            disconnected_at: self.disconnected_at,
             queued: 0,
             subscriptions: self.filters().iter().map(Into::into).collect(),
         }

@@ -41,9 +41,9 @@ use hubbub_app::mqtt::db::sessions::{
 use hubbub_broker::quota::{Tenant, Tier, exceeded};
 use hubbub_broker::{Client, CloseReason, LogLimit, TurnContext};
 use hubbub_net::rt;
-use hubbub_shared::clock;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::hints::Hint;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
@@ -400,7 +400,7 @@ impl Mqtt {
             self.check_takeover(client, None, stored.as_deref())?;
             let is_revoked = stored
                 .as_ref()
-                .is_some_and(|old| self.is_revoked(old, clock::unix_ms()));
+                .is_some_and(|old| self.is_revoked(old, clock::timestamp()));
             let store = &self.server.store;
             let claim = AttachRequest {
                 identity: identity.clone(),
@@ -418,10 +418,10 @@ impl Mqtt {
     }
 
     /// Returns `true` if the principal of a session's last login is revoked or unknown.
-    fn is_revoked(&self, session: &StoredSession, now_ms: i64) -> bool {
+    fn is_revoked(&self, session: &StoredSession, now: Timestamp) -> bool {
         let access = &self.server.access;
         let principal = &session.login.principal;
-        access.check_not_revoked(principal, now_ms).is_err()
+        access.check_not_revoked(principal, now).is_err()
     }
 
     /// Starts reading the entries of a session's stored queue that follow the position `after`. The
@@ -435,8 +435,8 @@ impl Mqtt {
         let tenant = session.client.tenant().id;
         self.server.store.query(tenant, move |sql| {
             let jobs = session_queue::read(sql, fence.session, after)?;
-            // A session's queue stores each job's position in `due_ms`.
-            let position = jobs.last().map_or(after, |job| job.due_ms);
+            // A session's queue stores each job's position in `due_at`.
+            let position = jobs.last().map_or(after, |job| job.due_at.unix_ms());
             let entries = jobs
                 .iter()
                 .filter_map(|job| record::decode(job, fence.token));

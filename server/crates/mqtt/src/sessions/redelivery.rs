@@ -159,7 +159,7 @@ impl Mqtt {
         };
         let (channel, mut message) = *content;
         let attrs = MessageAttributes::of(&message);
-        if attrs.expires_ms <= turn.now.unix_ms {
+        if attrs.expires_at <= turn.now.wall {
             return RedeliveryOutcome::Done;
         }
 
@@ -221,7 +221,7 @@ impl Mqtt {
     ) -> Option<RedeliveryOutcome> {
         let broker = &self.server.broker;
         let at = turn.timestamp;
-        let first_id = broker.channels.history.next_id(turn.now.unix_ms, 1);
+        let first_id = broker.channels.history.next_id(turn.now.wall, 1);
         let batch = MessageBatch {
             channel,
             origin: &broker.origin,

@@ -95,7 +95,7 @@ impl Mqtt {
             owner: identity.owner,
             extra_bytes: identity.extra_bytes,
             connected_server: identity.connected_server.map(Arc::from),
-            disconnected_ms: row.disconnected_ms,
+            disconnected_at: row.disconnected_at,
             expiry_s: identity.expiry_s,
             subscriptions: RwLock::new(subscriptions.collect()),
             proxy: None,
@@ -536,7 +536,7 @@ impl SessionSync {
         // During startup, the account cache is newer than every disconnected session. If such a
         // session's principal is unknown, it must have been revoked, so it needs no grace period.
         stored.was_valid =
-            AtomicBool::new(self.acl_version.is_none() && stored.disconnected_ms.is_some());
+            AtomicBool::new(self.acl_version.is_none() && stored.disconnected_at.is_some());
         Arc::new(stored)
     }
 
@@ -650,7 +650,7 @@ impl SessionSync {
     /// it first waits for [`GRACE_PERIOD`].
     fn check_principal(&mut self, session: &StoredSession, now: Now) {
         let unverified = &mut self.unverified_principals;
-        if !self.mqtt.is_revoked(session, now.unix_ms) {
+        if !self.mqtt.is_revoked(session, now.wall) {
             session.was_valid.store(true, Ordering::Relaxed);
             unverified.remove(&session.key);
             return;

@@ -85,16 +85,16 @@ impl Mqtt {
         turn: &mut TurnContext,
     ) -> Result<PublishFuture, ProtocolError> {
         let server = &self.server;
-        let now_ms = turn.now.unix_ms;
+        let now = turn.now.wall;
         let channel = &pending.will.channel;
         let mut message = pending.will.message;
-        message::set_expiry(&mut message, pending.will.expiry_s, now_ms);
+        message::set_expiry(&mut message, pending.will.expiry_s, now);
         let is_retained = MessageAttributes::of(&message).retain;
 
         let login = Arc::new(server.access.login(pending.principal));
-        server.access.validate_login(&login, pending.ip, now_ms)?;
+        server.access.validate_login(&login, pending.ip, now)?;
         let name = ClientName::parse(&pending.name)?;
-        let caller = Caller::deferred(name, login, &server.access, now_ms)?;
+        let caller = Caller::deferred(name, login, &server.access, now)?;
         if is_retained {
             self.retained.check(pending.owner, channel, &message)?;
         }
@@ -134,6 +134,7 @@ mod tests {
     use hubbub_broker::Broker;
     use hubbub_net::rt;
     use hubbub_net::writer::SocketWriter;
+    use hubbub_shared::Timestamp;
     use hubbub_store::Sqlite;
     use hubbub_store::Store;
     use hubbub_store::queue::consumer::ClaimOutcome;
@@ -198,7 +199,7 @@ mod tests {
             };
             // A jump of the wall clock pauses expiry.
             broker.may_expire(hubbub_broker::Now {
-                unix_ms: 0,
+                wall: Timestamp::EPOCH,
                 ..hubbub_broker::Now::read()
             });
 

@@ -170,7 +170,7 @@ fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option
         return Ok(None);
     }
     if raw.len() < MAX_LINE_BYTES || raw.ends_with(b"\n") {
-        return Ok(Some(LogEvent::parse(raw, clock::unix_ms())));
+        return Ok(Some(LogEvent::parse(raw, clock::timestamp())));
     }
 
     source.skip_until(b'\n')?;

@@ -2,8 +2,8 @@
 //! always escaped.
 
 use chrono::{DateTime, SecondsFormat};
-use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::{escape_text, needs_escape};
+use hubbub_shared::{Timestamp, clock};
 use log::Level;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
@@ -33,7 +33,7 @@ pub(super) struct LogStyle {
 /// A log event, as parsed from the JSON output of the femme logger.
 #[derive(Debug, PartialEq)]
 pub(super) struct LogEvent {
-    time_ms: i64,
+    time: Timestamp,
     level: Level,
     message: String,
     fields: Vec<(String, Value)>,
@@ -71,7 +71,7 @@ impl LogEvent {
     /// Creates a warning of the logger itself, with one field.
     pub(super) fn warning(message: &str, key: &str, value: Value) -> Self {
         Self {
-            time_ms: clock::unix_ms(),
+            time: clock::timestamp(),
             level: Level::Warn,
             message: message.to_owned(),
             fields: vec![(key.to_owned(), value)],
@@ -79,9 +79,9 @@ impl LogEvent {
     }
 
     /// Parses a line of femme's output. Any other line becomes the message of an info event.
-    pub(super) fn parse(line: &[u8], now_ms: i64) -> Self {
+    pub(super) fn parse(line: &[u8], now: Timestamp) -> Self {
         Self::parse_femme(line).unwrap_or_else(|| Self {
-            time_ms: now_ms,
+            time: now,
             level: Level::Info,
             message: String::from_utf8_lossy(line).trim_end().to_owned(),
             fields: Vec::new(),
@@ -98,12 +98,12 @@ impl LogEvent {
             (name == key).then_some(value)
         };
         let level = parse_level(next_key("level")?.as_u64()?)?;
-        let time_ms = next_key("time")?.as_i64()?;
+        let time = Timestamp::from_unix_ms(next_key("time")?.as_i64()?);
         let Value::String(message) = next_key("msg")? else {
             return None;
         };
         Some(Self {
-            time_ms,
+            time,
             level,
             message,
             fields: pairs.collect(),
@@ -122,7 +122,7 @@ impl LogEvent {
     }
 
     fn time(&self) -> String {
-        let time = DateTime::from_timestamp_millis(self.time_ms).unwrap_or_default();
+        let time = DateTime::from_timestamp_millis(self.time.unix_ms()).unwrap_or_default();
         time.to_rfc3339_opts(SecondsFormat::Millis, true)
     }
 
@@ -258,10 +258,11 @@ mod tests {
         color: true,
     };
     /// 2026-05-01T09:30:00.123Z
-    const TIME_MS: i64 = 1_777_627_800_123;
+    const TIME: Timestamp = Timestamp::from_unix_ms(1_777_627_800_123);
 
     fn femme_line(rest: &str) -> Vec<u8> {
-        format!("{{\"level\":30,\"time\":{TIME_MS},\"msg\":{rest}}}\n").into_bytes()
+        let time_ms = TIME.unix_ms();
+        format!("{{\"level\":30,\"time\":{time_ms},\"msg\":{rest}}}\n").into_bytes()
     }
 
     #[test]
@@ -271,7 +272,7 @@ mod tests {
                 r#""client closed","client":"bob","reason":"slow consumer","#,
                 r#""bytes":8388608,"ok":true,"none":null"#,
             )),
-            0,
+            Timestamp::EPOCH,
         );
         assert_eq!(
             event.render(TEXT),
@@ -294,7 +295,7 @@ mod tests {
     #[test]
     fn line_breaks_and_control_sequences_are_escaped() {
         let message = r#""a\nb\u001b[2Jc\u009b\u202ed","name":"x\ny z=\"1\" \u007f""#;
-        let event = LogEvent::parse(&femme_line(message), 0);
+        let event = LogEvent::parse(&femme_line(message), Timestamp::EPOCH);
         assert_eq!(
             event.render(TEXT),
             "2026-05-01T09:30:00.123Z INFO  a⏎b\\x1b[2Jc\\u{9b}\\u{202e}d \
@@ -312,7 +313,7 @@ mod tests {
     fn fields_cannot_override_reserved_keys() {
         let event = LogEvent::parse(
             &femme_line(r#""real","msg":"forged","level":"error","time":0"#),
-            0,
+            Timestamp::EPOCH,
         );
         assert_eq!(
             event.render(JSON),
@@ -332,10 +333,10 @@ mod tests {
             ),
             ("", ""),
         ] {
-            let line = LogEvent::parse(line.as_bytes(), TIME_MS).render(TEXT);
+            let line = LogEvent::parse(line.as_bytes(), TIME).render(TEXT);
             assert_eq!(line, format!("2026-05-01T09:30:00.123Z INFO  {expected}\n"));
         }
-        let line = LogEvent::parse(b"\xff\x1b[2J", TIME_MS).render(TEXT);
+        let line = LogEvent::parse(b"\xff\x1b[2J", TIME).render(TEXT);
         assert_eq!(line, "2026-05-01T09:30:00.123Z INFO  \u{fffd}\\x1b[2J\n");
     }
 
@@ -349,7 +350,7 @@ mod tests {
             (50, "ERROR"),
         ] {
             let line = format!("{{\"level\":{number},\"time\":0,\"msg\":\"m\"}}");
-            let line = LogEvent::parse(line.as_bytes(), 0).render(TEXT);
+            let line = LogEvent::parse(line.as_bytes(), Timestamp::EPOCH).render(TEXT);
             assert_eq!(line, format!("1970-01-01T00:00:00.000Z {name} m\n"));
         }
     }
@@ -358,7 +359,7 @@ mod tests {
         #[test]
         fn any_bytes_become_one_safe_line(
             bytes in proptest::collection::vec(any::<u8>(), 0..200),
-            at in any::<i64>(),
+            at in any::<i64>().prop_map(Timestamp::from_unix_ms),
         ) {
             for style in [TEXT, JSON] {
                 let line = LogEvent::parse(&bytes, at).render(style);
@@ -378,10 +379,10 @@ mod tests {
         ) {
             let rest = format!("{},{}:{}", quoted(&message), quoted(&key), quoted(&value));
             let line = femme_line(&rest);
-            let json = LogEvent::parse(&line, 0).render(JSON);
+            let json = LogEvent::parse(&line, Timestamp::EPOCH).render(JSON);
             let parsed: Value = serde_json::from_str(&json).unwrap();
             prop_assert_eq!(&parsed["msg"], &message);
-            let text = LogEvent::parse(&line, 0).render(TEXT);
+            let text = LogEvent::parse(&line, Timestamp::EPOCH).render(TEXT);
             for line in [json, text] {
                 let body = line.strip_suffix('\n').unwrap();
                 prop_assert!(!body.chars().any(|ch| ch != '\t' && needs_escape(ch)));

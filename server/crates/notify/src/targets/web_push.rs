@@ -103,7 +103,7 @@ impl Notifier for Device {
 
         let subject = subject(&sender.settings, context.providers, self.origin.as_deref());
         let audience = self.endpoint.origin();
-        let now = clock::unix_ms() / 1000;
+        let now = clock::timestamp().unix_ms() / 1000;
         let jwt = sender.jwt_cache.get(vapid, audience, subject, now);
         let credentials = format!("t={jwt}, k={}", vapid.public_key());
         let endpoint = self
@@ -227,7 +227,7 @@ fn options(notification: &OutboundMessage, hub_url: &str) -> serde_json::Value {
         "title": notification.title(),
         "navigate": notification.link(hub_url),
         "tag": tag(notification),
-        "timestamp": notification.at_ms,
+        "timestamp": notification.at.unix_ms(),
         "data": {
             "id": notification.id,
             "kind": notification.kind.name(),

@@ -7,7 +7,6 @@ use crate::sender::SendAttempt;
 use crate::{OutboundMessage, SendOutcome};
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
-use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::sync::Arc;
@@ -26,7 +25,7 @@ impl Notifier for Webhook {
         let body = serde_json::to_vec(&WebhookBody::new(notification, attempt.sender.hub_url()))
             .map_err(|_| SendOutcome::rejected("the message's headers are not valid JSON"))?;
 
-        let now = clock::unix_ms() / 1000;
+        let now = clock::timestamp().unix_ms() / 1000;
         let signature = attempt
             .context
             .signing_secret
@@ -84,7 +83,7 @@ struct EventAlert<'a> {
 
 impl<'a> WebhookBody<'a> {
     fn new(notification: &'a OutboundMessage, hub_url: &str) -> WebhookBody<'a> {
-        let at = Timestamp::from_millisecond(notification.at_ms).unwrap_or_default();
+        let at = jiff::Timestamp::from_millisecond(notification.at.unix_ms()).unwrap_or_default();
         WebhookBody {
             event_type: match notification.alert() {
                 Some(alert) => format!("alert.{}", alert.reason),

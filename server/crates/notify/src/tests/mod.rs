@@ -10,6 +10,7 @@ use crate::{
     AlertDetails, Context, Network, OutboundKind, OutboundMessage, Providers, SendOutcome, Sender,
     SenderConfig, Target, VapidKey,
 };
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use std::sync::LazyLock;
@@ -38,7 +39,7 @@ pub(crate) fn message(text: &str) -> OutboundMessage {
         message_id: Some("m1".into()),
         channel: Some("ops".into()),
         from: "bob".into(),
-        at_ms: 1_700_000_000_000,
+        at: Timestamp::from_unix_ms(1_700_000_000_000),
         message: ItemBuf::from_bytes(text.as_bytes(), Headers::default(), None).into_owned(),
         kind: OutboundKind::Message,
         more: 0,

@@ -32,8 +32,8 @@ pub fn get(sql: &mut dyn Sql, channel: &str, id: MessageId) -> Result<Page, Erro
         "message WHERE channel = (SELECT id FROM channel WHERE name = $1)
             AND hlc = $4 AND server + 0 = $5"
     );
-    let Expiry { now_ms, max_age_ms } = Expiry::NEVER;
-    let params: [&dyn ToParam; 5] = [&channel, &now_ms, &max_age_ms, &id.hlc, &id.server];
+    let Expiry { now, max_age_ms } = Expiry::NEVER;
+    let params: [&dyn ToParam; 5] = [&channel, &now, &max_age_ms, &id.hlc, &id.server];
     let mut page = Page::default();
     if let Some((channel, message)) = sql.query_opt(select, &params)? {
         page.push(channel, message);

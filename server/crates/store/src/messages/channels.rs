@@ -13,7 +13,7 @@ use crate::{
 };
 use hubbub_shared::message::Seq;
 use hubbub_shared::tenant::Tenant;
-use hubbub_shared::{Retention, Topic};
+use hubbub_shared::{Retention, Timestamp, Topic};
 
 const FEED: &str = "channels";
 /// The maximum number of rows per page in [`for_each`] and [`with_messages`]. Rows are small,
@@ -77,8 +77,7 @@ pub struct ChannelSummary {
     pub retention: Option<Retention>,
     /// The number of stored messages, excluding any that are still in SQLite's staging table.
     pub messages: u64,
-    /// The creation time, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
+    pub created_at: Timestamp,
 }
 
 macro_rules! select {
@@ -224,7 +223,7 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &StoredMetadata) -> 
             &metadata.is_permanent,
             &topic.map(|topic| &topic.text),
             &topic.map(|topic| &topic.by),
-            &topic.map(|topic| topic.at_ms),
+            &topic.map(|topic| topic.at),
             &metadata.retention.is_some(),
             &ms,
             &bytes,
@@ -271,12 +270,12 @@ pub fn set_retention(
 /// Removes the stored retention of up to `limit` empty channels that are durable only because of a
 /// rule, and have had no message for `idle_ms`. Returns `true` if there were any.
 ///
-/// They become ordinary channels created at `now_ms`, whose rows can be purged. The rule makes such
+/// They become ordinary channels created at `now`, whose rows can be purged. The rule makes such
 /// a channel durable again with its next message. Locking a channel afterward in the same
 /// transaction could deadlock.
 pub(crate) fn release_abandoned(
     sql: &mut dyn Sql,
-    now_ms: i64,
+    now: Timestamp,
     idle_ms: i64,
     limit: usize,
 ) -> Result<bool, Error> {
@@ -285,7 +284,7 @@ pub(crate) fn release_abandoned(
             AND last_hlc >> 13 < $1 AND created_ms < $1
             AND NOT EXISTS (SELECT 1 FROM alert WHERE alert.channel = channel.name)
         LIMIT $2 FOR UPDATE SKIP LOCKED";
-    let ids: Vec<i64> = sql.query(select, &[&(now_ms - idle_ms), &limit])?;
+    let ids: Vec<i64> = sql.query(select, &[&now.sub_ms(idle_ms), &limit])?;
     if ids.is_empty() {
         return Ok(false);
     }
@@ -295,7 +294,7 @@ pub(crate) fn release_abandoned(
         SET version = $2, is_durable = false, max_age_ms = NULL, max_bytes = NULL, created_ms = $3,
             deleted_ms = NULL
         WHERE id = ANY($1)";
-    sql.execute(update, &[&ids, &version, &now_ms])?;
+    sql.execute(update, &[&ids, &version, &now])?;
 
     let raise = "INSERT INTO eviction_watermark (id, hlc, seq)
         SELECT 1, 0, max(last_seq) FROM channel WHERE id = ANY($1)
@@ -325,7 +324,7 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     let update = "UPDATE channel
         SET version = $2, deleted_version = $2, deleted_ms = $3
         WHERE name = $1";
-    sql.execute(update, &[&name, &version.number, &version.now_ms])?;
+    sql.execute(update, &[&name, &version.number, &version.now])?;
     amendments::delete_by_channel(sql, name)
 }
 
@@ -387,7 +386,7 @@ impl FromRow for StoredChannel {
             Some(text) => Some(Topic {
                 text,
                 by: row.take("topic_by")?,
-                at_ms: row.take("topic_at_ms")?,
+                at: row.take("topic_at_ms")?,
             }),
             None => None,
         };
@@ -414,7 +413,7 @@ impl FromRow for ChannelSummary {
             topic: row.take("topic")?,
             retention: take_retention(row)?,
             messages: row.take("messages")?,
-            created_ms: row.take("created_ms")?,
+            created_at: row.take("created_ms")?,
         })
     }
 }

@@ -3,20 +3,20 @@
 use super::{history, retention};
 use crate::threads::flush::history_limits;
 use crate::{BatchSize, Error, Record, Transaction};
-use hubbub_broker::{Broker, Timestamp};
+use hubbub_broker::{Broker, Rfc3339};
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::event::Message;
 use std::collections::BTreeSet;
 
-/// Returns a message's timestamp in Unix milliseconds and the hybrid logical clock (HLC) value of
-/// its ID, or `None` if the timestamp is invalid. If the message has no ID, the HLC value is
-/// derived from the timestamp.
-pub fn timestamp_and_hlc(message: &Message) -> Option<(i64, Hlc)> {
-    let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at)
-        .ok()?
-        .timestamp_millis();
-    Some((at_ms, message.id.map_or(Hlc::at(at_ms), |id| id.hlc)))
+/// Returns a message's timestamp and the hybrid logical clock (HLC) value of its ID, or `None` if
+/// the timestamp is invalid. If the message has no ID, the HLC value is derived from the
+/// timestamp.
+pub fn timestamp_and_hlc(message: &Message) -> Option<(Timestamp, Hlc)> {
+    let datetime = chrono::DateTime::parse_from_rfc3339(&message.at).ok()?;
+    let at = Timestamp::from_unix_ms(datetime.timestamp_millis());
+    Some((at, message.id.map_or(Hlc::at(at), |id| id.hlc)))
 }
 
 /// Imports historical messages into `channels` and returns how many were new.
@@ -38,10 +38,10 @@ pub fn import(
     let mut added = 0;
     for message in messages {
         // The caller has already validated the timestamps.
-        let Some((at_ms, hlc)) = timestamp_and_hlc(message) else {
+        let Some((at, hlc)) = timestamp_and_hlc(message) else {
             continue;
         };
-        if at_ms < broker.expired_before(&message.channel, hubbub_broker::Now::read()) {
+        if at < broker.expired_before(&message.channel, hubbub_broker::Now::read()) {
             continue;
         }
         let text = json::parse_string(message.data.get());
@@ -50,7 +50,7 @@ pub fn import(
             seq: message.seq,
             origin: &message.origin,
             server: Some(message.id.map_or(server, |id| id.server)),
-            at_ms,
+            at,
             from: &message.from,
             payload: text
                 .as_deref()
@@ -78,7 +78,7 @@ pub fn to_message(channel: &str, record: &Record<'_>) -> Option<Message> {
         seq: record.seq,
         id: Some(record.id()),
         origin: record.origin,
-        at: Timestamp::from_unix_ms(record.at_ms).as_str(),
+        at: Rfc3339::new(record.at).as_str(),
         payload: record.payload,
         via: None,
         headers: record.headers,

@@ -176,7 +176,7 @@ pub fn possible_evictions<'a>(
             AND created_ms < $3
         OR (SELECT min(hlc) FROM message WHERE message.channel = channel.id) <= $2)";
     // Add one, because `after` may lie just before the message at which the client resumes.
-    let intact = sql.query(select, &[&patterns, &(after + 1), &after.unix_ms()])?;
+    let intact = sql.query(select, &[&patterns, &(after + 1), &after.timestamp()])?;
     let intact = HashSet::<String>::from_iter(intact);
     patterns.retain(|pattern| !intact.contains(pattern.as_str()));
     Ok(patterns.into_iter().map(|pattern| (pattern, id)).collect())
@@ -266,7 +266,7 @@ pub fn newest(
             )
         };
     }
-    let Expiry { now_ms, max_age_ms } = reader.expiry();
+    let Expiry { now, max_age_ms } = reader.expiry();
     let max_messages = max_messages.min(MAX_NEWEST);
 
     let select = from_both!(
@@ -279,7 +279,7 @@ pub fn newest(
     );
     let HlcRange { after, before } = range;
     let limit = max_messages + 1;
-    let params: [&dyn ToParam; 6] = [&channel, &now_ms, &max_age_ms, &after, &before, &limit];
+    let params: [&dyn ToParam; 6] = [&channel, &now, &max_age_ms, &after, &before, &limit];
     let mut keys: Vec<(Hlc, usize)> = reader.query(select, &params)?;
     keys.sort_unstable_by(|a, b| b.cmp(a));
     let count = count_fitting(keys.iter().map(|(_, size)| *size), max_messages, max_bytes);
@@ -290,7 +290,7 @@ pub fn newest(
         let before = keys[0].0 + 1;
         let select = from_both!(select_messages!(""), "");
         for (channel, message) in
-            reader.query(select, &[&channel, &now_ms, &max_age_ms, &after, &before])?
+            reader.query(select, &[&channel, &now, &max_age_ms, &after, &before])?
         {
             page.push(channel, message);
         }
@@ -577,7 +577,7 @@ impl PageSearch<'_> {
     }
 
     /// Fetches the earliest messages found, as many as fit in a page.
-    fn fetch(mut self, Expiry { now_ms, max_age_ms }: Expiry) -> Result<Page, Error> {
+    fn fetch(mut self, Expiry { now, max_age_ms }: Expiry) -> Result<Page, Error> {
         let query = self.query;
         self.found.sort_unstable();
         let sizes = self.found.iter().map(|(_, size, _)| *size);
@@ -598,7 +598,7 @@ impl PageSearch<'_> {
             }
             let rows: Vec<(Option<String>, _)> = self
                 .sql
-                .query(source.select(), &[&hlcs, &now_ms, &max_age_ms])?;
+                .query(source.select(), &[&hlcs, &now, &max_age_ms])?;
             for (channel, message) in rows {
                 if let Some(channel) = channel
                     && (query.accept)(&channel)

@@ -128,7 +128,7 @@ impl Reader for PostgresReader {
                 after = row.take("id")?;
                 visit(ChannelRow {
                     name: &row.take::<String>("name")?,
-                    created_ms: row.take("created_ms")?,
+                    created_at: row.take("created_ms")?,
                     last_seq: row.take("last_seq")?,
                     published: row.take("published")?,
                     is_permanent: row.take("is_permanent")?,

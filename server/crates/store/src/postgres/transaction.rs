@@ -16,6 +16,7 @@ use crate::{
     ChannelState, DedupRecord, Durability, Error, ErrorKind, FromRow, Param, Payload, Record, Row,
     Sql, SqlExt, ToParam, Transaction, WriteIntent,
 };
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::{BTreeSet, HashMap};
@@ -326,7 +327,7 @@ impl Transaction for PostgresTransaction<'_> {
                 job.key.map(str::to_owned),
                 job.owner.map(str::to_owned),
                 job.channel.map(str::to_owned),
-                job.due_ms,
+                job.due_at.map(Timestamp::unix_ms),
                 job.bytes() as i64,
                 job.metadata.to_owned(),
                 job.payload.to_vec(),
@@ -373,7 +374,7 @@ impl Transaction for PostgresTransaction<'_> {
             server,
             record.seq.get() as i64,
             origin,
-            record.at_ms,
+            record.at.unix_ms(),
             bytes,
             is_json,
             record.from.to_owned(),
@@ -390,7 +391,7 @@ impl Transaction for PostgresTransaction<'_> {
         channel: &str,
         last_seq: Seq,
         published: u64,
-        _: i64,
+        _: Timestamp,
     ) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         self.rows
@@ -469,7 +470,7 @@ impl Transaction for PostgresTransaction<'_> {
         channel: &str,
         prefix: &str,
         record: &DedupRecord,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         let server = record.server.map_or(self.server, i32::from);
@@ -482,7 +483,7 @@ impl Transaction for PostgresTransaction<'_> {
             record.seq.get() as i64,
             record.hlc.get() as i64,
             server,
-            now_ms,
+            now.unix_ms(),
         );
         self.cache_dedup_record(channel, prefix, *record);
         Ok(())

@@ -11,6 +11,7 @@ pub mod envelope;
 
 use crate::sql::decode_rows;
 use crate::{Error, FromRow, Param, Row, Sql, SqlExt, ToParam, count_fitting};
+use hubbub_shared::Timestamp;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -30,8 +31,8 @@ pub struct NewJob<'a> {
     pub owner: Option<&'a str>,
     /// The associated channel. Deleting it also deletes the job, unless that resolves a page.
     pub channel: Option<&'a str>,
-    /// The due time in milliseconds since the Unix epoch, or `None` for now.
-    pub due_ms: Option<i64>,
+    /// The due time, or `None` for now.
+    pub due_at: Option<Timestamp>,
     /// From 1 to 5 if [`ClaimOrder::Priority`] selects the job, and otherwise 0. Only [`enqueue`]
     /// stores it.
     pub priority: u8,
@@ -53,7 +54,7 @@ impl NewJob<'_> {
             self.key.to_param(),
             self.owner.to_param(),
             self.channel.to_param(),
-            self.due_ms.to_param(),
+            self.due_at.to_param(),
             Param::Int(self.bytes() as i64),
             Param::Text(self.metadata),
             Param::Bytes(self.payload),
@@ -69,10 +70,10 @@ pub struct Job {
     pub key: Option<String>,
     pub owner: Option<String>,
     pub channel: Option<String>,
-    /// The enqueue time, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
-    /// The due time or, while leased, the end of the lease, in milliseconds since the Unix epoch.
-    pub due_ms: i64,
+    /// The enqueue time.
+    pub created_at: Timestamp,
+    /// The due time or, while leased, the end of the lease.
+    pub due_at: Timestamp,
     /// Whether the job was claimed and has not been returned. The lease may have expired.
     pub is_leased: bool,
     /// The number of times the job has been claimed, including the current claim.
@@ -388,11 +389,11 @@ pub fn keys(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<String>, Error> {
     sql.query(select, &[&ids.as_slice()])
 }
 
-/// Returns at most `limit` jobs in the order of their due times, after the cursor `(due_ms, id)`.
+/// Returns at most `limit` jobs in the order of their due times, after the cursor `(due_at, id)`.
 pub fn list(
     sql: &mut dyn Sql,
     queue: QueueId,
-    after: (i64, i64),
+    after: (Timestamp, i64),
     limit: usize,
 ) -> Result<Vec<Job>, Error> {
     let select = select!("queue = $1 AND (due_ms, id) > ($2, $3) ORDER BY due_ms, id LIMIT $4");
@@ -419,20 +420,20 @@ pub fn next_due(sql: &mut dyn Sql, queue: QueueId) -> Result<Option<Duration>, E
     Ok(delay_ms.map(|ms| Duration::from_millis(ms.max(0) as u64)))
 }
 
-/// Returns `true` if a job in the queue named `queue` has been due since before `before_ms`, or has
+/// Returns `true` if a job in the queue named `queue` became due earlier than `before`, or has
 /// been claimed more than `max_attempts` times. Jobs that are due at their creation time do not
 /// count as late, because [`release`] backdates a job to it.
 pub fn is_overdue(
     sql: &mut dyn Sql,
     queue: &str,
-    before_ms: i64,
+    before: Timestamp,
     max_attempts: u32,
 ) -> Result<bool, Error> {
     // A job that keeps failing is due again within a minute, so the index finds it.
     let select = "SELECT EXISTS (SELECT 1 FROM job
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms < now_ms() + 60000
             AND (due_ms < $2 AND due_ms <> created_ms OR attempts > $3))";
-    sql.query_one(select, &[&queue, &before_ms, &max_attempts])
+    sql.query_one(select, &[&queue, &before, &max_attempts])
 }
 
 /// Counts the jobs in all queues whose names match a `LIKE` pattern. Stops counting at `limit`.
@@ -535,8 +536,8 @@ impl FromRow for Job {
             key: row.take("key")?,
             owner: row.take("owner")?,
             channel: row.take("channel")?,
-            created_ms: row.take("created_ms")?,
-            due_ms: row.take("due_ms")?,
+            created_at: row.take("created_ms")?,
+            due_at: row.take("due_ms")?,
             is_leased: row.take("is_leased")?,
             attempts: row.take("attempts")?,
             metadata: row.take("metadata")?,

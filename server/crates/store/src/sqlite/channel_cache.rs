@@ -3,6 +3,7 @@
 
 use super::dialect::ConnectionExt;
 use crate::ChannelState;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
 use rusqlite::{Connection, OptionalExtension, Result, params_from_iter};
@@ -37,7 +38,7 @@ pub(crate) struct CachedChannel {
     pub write_behind_hlc: Hlc,
     /// A lower bound on the message timestamps, or `None` if there are no messages. Unlike the
     /// counters, it is written to the database as soon as it changes.
-    pub oldest_ms: Option<i64>,
+    pub oldest: Option<Timestamp>,
     /// The counters as last read from or written to the database.
     stored_counters: [u64; 7],
     /// Whether the counters may have changed.
@@ -119,13 +120,13 @@ impl ChannelCache {
         &mut self,
         connection: &Connection,
         name: &str,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<&mut CachedChannel> {
         if let Some(index) = self.index_of(connection, name)? {
             return Ok(self.entry_mut(index));
         }
         let insert = "INSERT INTO channel (name, created_ms) VALUES (?1, ?2)";
-        connection.execute_cached(insert, (name, now_ms))?;
+        connection.execute_cached(insert, (name, now.unix_ms()))?;
         let index = self.add(name, CachedChannel::default());
         self.entries[index].id = connection.last_insert_rowid();
         Ok(self.entry_mut(index))
@@ -194,7 +195,7 @@ fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
             durable_seq: Seq::new(number(7)?),
             is_durable: row.get(8)?,
             deleted_version: row.get(9)?,
-            oldest_ms: row.get(10)?,
+            oldest: row.get::<_, Option<i64>>(10)?.map(Timestamp::from_unix_ms),
             is_monitored: row.get(11)?,
             ..CachedChannel::default()
         };

@@ -5,6 +5,7 @@ use super::SqliteReader;
 use super::database::check_consistency;
 use super::files::Files;
 use crate::{Error, ErrorKind, Sql, SqlExt, snapshot};
+use hubbub_shared::Timestamp;
 use std::path::Path;
 
 /// The statistics and problems found by [`check`].
@@ -14,10 +15,10 @@ pub struct CheckReport {
     pub messages: u64,
     /// The total [`crate::Record::bytes`] of all messages.
     pub bytes: u64,
-    /// The time of the oldest message, in milliseconds since the Unix epoch.
-    pub oldest_ms: Option<i64>,
-    /// The time of the newest message, in milliseconds since the Unix epoch.
-    pub newest_ms: Option<i64>,
+    /// The time of the oldest message.
+    pub oldest: Option<Timestamp>,
+    /// The time of the newest message.
+    pub newest: Option<Timestamp>,
     /// Problems that would prevent a server from starting. SQLite reports at most 100.
     pub corruption: Vec<String>,
     /// Mismatches that a server tolerates, such as those caused by manual edits.
@@ -74,14 +75,14 @@ fn scan(sql: &mut dyn Sql, report: &mut CheckReport) -> Result<(), Error> {
         WHERE name IS NOT NULL AND (is_permanent OR published OR found)";
     let times;
     (report.channels, report.messages, report.bytes, times) = sql.query_one(select, &[])?;
-    (report.oldest_ms, report.newest_ms) = times;
+    (report.oldest, report.newest) = times;
 
     let select_staged =
         "SELECT count(*), ifnull(sum(message.bytes), 0), max(hlc) >> 13 FROM staged_message";
-    let (messages, bytes, newest_ms): (u64, u64, _) = sql.query_one(select_staged, &[])?;
+    let (messages, bytes, newest): (u64, u64, _) = sql.query_one(select_staged, &[])?;
     report.messages += messages;
     report.bytes += bytes;
-    report.newest_ms = report.newest_ms.max(newest_ms);
+    report.newest = report.newest.max(newest);
 
     for select in CONSISTENCY_CHECKS {
         let descriptions: Vec<String> = sql.query(select, &[])?;

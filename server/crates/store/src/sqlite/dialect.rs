@@ -98,8 +98,8 @@ fn prepare<'c>(
 fn set_params(statement: &mut CachedStatement<'_>, params: &[Param<'_>]) -> Result<()> {
     // A statement that calls `now_ms()` has one more parameter. See `translate`.
     let reads_clock = statement.parameter_count() == params.len() + 1;
-    let now_ms = reads_clock.then(|| Param::Int(clock::unix_ms()));
-    for (index, param) in (1_usize..).zip(params.iter().copied().chain(now_ms)) {
+    let now = reads_clock.then(|| Param::Int(clock::timestamp().unix_ms()));
+    for (index, param) in (1_usize..).zip(params.iter().copied().chain(now)) {
         match param {
             Param::Null => statement.raw_bind_parameter(index, Null),
             Param::Int(number) => statement.raw_bind_parameter(index, number),

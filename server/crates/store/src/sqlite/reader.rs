@@ -5,8 +5,8 @@ use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use crate::sql::SqlDialect;
 use crate::{ChannelRow, Error, Expiry, Param, Reader, Row, Sql};
-use hubbub_shared::Retention;
 use hubbub_shared::message::Seq;
+use hubbub_shared::{Retention, Timestamp};
 use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -74,7 +74,7 @@ impl SqliteReader {
             };
             visit(ChannelRow {
                 name: row.get_ref(0)?.as_str()?,
-                created_ms: row.get(1)?,
+                created_at: Timestamp::from_unix_ms(row.get(1)?),
                 last_seq: Seq::new(row.get::<_, i64>(2)? as u64),
                 published: row.get::<_, i64>(3)? as u64,
                 is_permanent: row.get(4)?,

@@ -20,7 +20,7 @@ pub(super) fn upgrade(connection: &Connection, migrations: &[Migration]) -> Resu
             .common
             .replace("BIGSERIAL PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT")
             .replace("BYTEA", "BLOB")
-            .replace("now_ms()", &clock::unix_ms().to_string());
+            .replace("now_ms()", &clock::timestamp().unix_ms().to_string());
         let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(&common)?;
         transaction.execute_batch(migration.sqlite)?;

@@ -13,6 +13,7 @@ use super::transaction::MESSAGE_BYTES_SQL;
 use crate::messages::retention::{MESSAGE_OVERHEAD_BYTES, disk_usage, needs_trim, trim_now};
 use crate::page::to_columns;
 use crate::{BatchSize, Budget, Error, Expiry, Record, SqlExt};
+use hubbub_shared::Timestamp;
 use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 
 /// The row count that triggers a merge. With 200 channels, a merge of this size was measured to
@@ -45,11 +46,12 @@ pub(super) enum MergeScope<'a> {
 /// staged for too long.
 pub(super) fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
     let select = "SELECT at_ms FROM staged_message ORDER BY id LIMIT 1";
-    let Some(at_ms) = connection.query_value::<i64>(select, []).optional()? else {
+    let at = connection.query_value::<i64>(select, []).optional()?;
+    let Some(at) = at.map(Timestamp::from_unix_ms) else {
         return Ok(false);
     };
     // Use the absolute difference, because the timestamp may be from a clock that was ahead.
-    let is_old = |expiry: Expiry| (expiry.now_ms - at_ms).abs() > expiry.max_age_ms.min(MAX_AGE_MS);
+    let is_old = |expiry: Expiry| expiry.now.ms_since(at).abs() > expiry.max_age_ms.min(MAX_AGE_MS);
     Ok(expiry.is_none_or(|expiry| expiry != Expiry::NEVER && is_old(expiry)))
 }
 
@@ -174,7 +176,7 @@ impl SqliteTransaction<'_> {
                 server,
                 record.seq.get() as i64,
                 origin,
-                record.at_ms,
+                record.at.unix_ms(),
                 record.from,
                 record.headers,
                 record.reply,

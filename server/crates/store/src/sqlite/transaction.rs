@@ -13,6 +13,7 @@ use crate::{
     BatchSize, ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql,
     SqlExt, Transaction, Urgency,
 };
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use rusqlite::{CachedStatement, Connection, OptionalExtension, Result as SqliteResult, params};
@@ -222,7 +223,7 @@ impl<'a> SqliteTransaction<'a> {
             }
 
             let channels = &mut this.writer.channels;
-            let cached = channels.find_or_create(this.connection, channel, record.at_ms)?;
+            let cached = channels.find_or_create(this.connection, channel, record.at)?;
             if let Some(seq) = find_seq(this.connection, cached, record.hlc, server)? {
                 return Ok(seq);
             }
@@ -243,7 +244,7 @@ impl<'a> SqliteTransaction<'a> {
                 record.hlc.get() as i64,
                 seq.get() as i64,
                 origin,
-                record.at_ms,
+                record.at.unix_ms(),
                 record.from,
                 record.headers,
                 record.reply,
@@ -262,11 +263,11 @@ impl<'a> SqliteTransaction<'a> {
             if server != MessageId::DURABLE {
                 cached.write_behind_hlc = cached.write_behind_hlc.max(record.hlc);
             }
-            if cached.oldest_ms.is_none_or(|ms| record.at_ms < ms) {
-                cached.oldest_ms = Some(record.at_ms);
+            if cached.oldest.is_none_or(|oldest| record.at < oldest) {
+                cached.oldest = Some(record.at);
                 let update = "UPDATE channel SET oldest_ms = ?2 WHERE id = ?1";
                 this.connection
-                    .execute_cached(update, [cached.id, record.at_ms])?;
+                    .execute_cached(update, [cached.id, record.at.unix_ms()])?;
             }
             cached.messages += 1;
             cached.bytes += record.bytes();
@@ -427,11 +428,11 @@ impl Transaction for SqliteTransaction<'_> {
         channel: &str,
         last_seq: Seq,
         published: u64,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<(), Error> {
         self.run(|this| {
             let channels = &mut this.writer.channels;
-            let cached = channels.find_or_create(this.connection, channel, now_ms)?;
+            let cached = channels.find_or_create(this.connection, channel, now)?;
             cached.last_seq = cached.last_seq.max(last_seq);
             if this.writer.stores_publish_counts {
                 cached.published = cached.published.max(published);
@@ -523,11 +524,11 @@ impl Transaction for SqliteTransaction<'_> {
         channel: &str,
         prefix: &str,
         record: &DedupRecord,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<(), Error> {
         self.run(|this| {
             let channels = &mut this.writer.channels;
-            let cached = channels.find_or_create(this.connection, channel, now_ms)?;
+            let cached = channels.find_or_create(this.connection, channel, now)?;
             let insert = "INSERT OR REPLACE INTO idempotency_key
                     (channel, prefix, number, count, seq, hlc, at_ms, server)
                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)";
@@ -538,7 +539,7 @@ impl Transaction for SqliteTransaction<'_> {
                 record.count as i64,
                 record.seq.get() as i64,
                 record.hlc.get() as i64,
-                now_ms,
+                now.unix_ms(),
                 record.server.unwrap_or(this.writer.server)
             ];
             this.connection.execute_cached(insert, params)

@@ -432,7 +432,7 @@ pub(super) fn expiry(broker: &Broker) -> Expiry {
         return Expiry::NEVER;
     }
     Expiry {
-        now_ms: now.unix_ms,
+        now: now.wall,
         max_age_ms: broker.limits.history_age_s as i64 * 1000,
     }
 }

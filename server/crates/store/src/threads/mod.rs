@@ -138,7 +138,7 @@ pub fn restore(
         }
         let restored = broker.channels.restore(RestoredChannel {
             name: row.name,
-            created_ms: row.created_ms,
+            created_at: row.created_at,
             last_seq: row.last_seq,
             messages: row.published,
             has_stored_messages: row.has_messages,
@@ -156,7 +156,7 @@ pub fn restore(
     // its position.
     let position = history::last_position(&mut *reader)?;
     broker.channels.history.observe(position.hlc());
-    let current_id = broker.channels.history.next_id(clock::unix_ms(), 1);
+    let current_id = broker.channels.history.next_id(clock::timestamp(), 1);
     broker
         .channels
         .tail

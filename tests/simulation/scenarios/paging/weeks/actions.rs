@@ -3,8 +3,8 @@
 use super::model::{HOUR_S, HOURS, Method, MethodKey, POLICIES, ROTATION_START, Recipient};
 use super::waking::Escalation;
 use super::{ADMIN, Alert, SERVERS, Week, now_s, path, pick, seconds};
-use hubbub_broker::Timestamp;
-use hubbub_shared::clock;
+use hubbub_broker::Rfc3339;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_simulation::{DatabaseFault, HOUR, MINUTE, Receiver, SECOND};
 use hubbub_tests::environment::receiver::Response;
 use std::collections::BTreeMap;
@@ -203,7 +203,7 @@ impl Week<'_> {
     fn add_override(&mut self, name: &'static str) {
         let start_s = now_s() + pick(&[0, 0, 240, HOUR_S]);
         let length_s = pick(&[300, 1_800, 30 * HOUR_S]);
-        let from = Timestamp::from_unix_ms(start_s * 1000);
+        let from = Rfc3339::new(Timestamp::from_unix_ms(start_s * 1000));
         let reply = self.run(&format!(
             "rotation override ops {name} from={from} for={length_s}s"
         ));

@@ -10,9 +10,9 @@ mod model;
 mod waking;
 
 use crate::fixture::text;
-use hubbub_broker::Timestamp;
-use hubbub_shared::clock;
+use hubbub_broker::Rfc3339;
 use hubbub_shared::names::HUB_ALERTS;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_simulation::{DAY, HOUR, Hub, MINUTE, Receiver, SECOND, World, seeds};
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::{Backend, Client};
@@ -130,7 +130,7 @@ fn pick<T: Copy>(choices: &[T]) -> T {
 }
 
 fn now_s() -> i64 {
-    clock::unix_ms() / 1000
+    clock::timestamp().unix_ms() / 1000
 }
 
 fn seconds(count: i64) -> Duration {
@@ -414,7 +414,7 @@ impl<'a> Week<'a> {
     fn check(&mut self) {
         // A wrong shift must not go unnoticed while no alert happens to page it.
         let at_s = now_s();
-        let from = Timestamp::from_unix_ms(at_s * 1000);
+        let from = Rfc3339::new(Timestamp::from_unix_ms(at_s * 1000));
         let reply = self.run(&format!("rotations ops from={from} for=1s"));
         let shift = &reply["rotations"][0]["shifts"][0];
         assert_eq!(shift["person"], self.model.on_call(at_s).0, "{shift}");

@@ -13,6 +13,7 @@ use crate::paging::monitors;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::Principal;
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::fold_case;
 use hubbub_store::{Error, FromRow, Reader, Row, Sql, SqlExt, feed, lock_hub, queue};
 use serde::de::DeserializeOwned;
@@ -34,8 +35,7 @@ const REJECTED_MS: i64 = 25 * 3_600_000;
 pub struct SecretUse {
     /// The start of the secret's hash, which for a token is its ID.
     pub id: String,
-    /// In milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    pub at: Timestamp,
     /// The description that is reported to admins if the secret is rejected later. `None` for a
     /// session, on which no script relies.
     pub name: Option<SecretName>,
@@ -269,10 +269,10 @@ pub fn save_uses(sql: &mut dyn Sql, uses: &[SecretUse]) -> Result<(), Error> {
     // One write a day is precise enough.
     let upsert = "INSERT INTO secret_use (id, used_ms, owner, name) VALUES ($1, $2, $3, $4)
         ON CONFLICT (id) DO UPDATE SET used_ms = $2 WHERE secret_use.used_ms + 86400000 < $2";
-    for SecretUse { id, at_ms, name } in uses {
-        sql.execute(update, &[id, at_ms])?;
+    for SecretUse { id, at, name } in uses {
+        sql.execute(update, &[id, at])?;
         if let Some(name) = name {
-            sql.execute(upsert, &[id, at_ms, &name.owner, &name.text])?;
+            sql.execute(upsert, &[id, at, &name.owner, &name.text])?;
         }
     }
     Ok(())
@@ -313,7 +313,10 @@ pub fn is_being_rejected(sql: &mut dyn Sql, id: &str) -> Result<bool, Error> {
 }
 
 /// Returns the last-used time of each token by ID, optionally for one account only.
-pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<String, i64>, Error> {
+pub fn token_uses(
+    sql: &mut dyn Sql,
+    account: Option<&str>,
+) -> Result<HashMap<String, Timestamp>, Error> {
     let rows = match account {
         Some(name) => sql.query(
             "SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0",
@@ -411,7 +414,7 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
         "SELECT key, deleted_ms FROM account_name",
         "key",
         |keys| list(&keys.accounts),
-        |row: &mut Row| row.take::<Option<i64>>("deleted_ms")
+        |row: &mut Row| row.take::<Option<Timestamp>>("deleted_ms")
     ));
     changes.accounts.extend(rows!(
         "account",
@@ -436,7 +439,7 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
         "target",
         |keys| list(&keys.bans),
         |row: &mut Row| Ok(Some(Ban {
-            until_ms: row.take("until_ms")?,
+            until: row.take("until_ms")?,
             reason: row.take("reason")?
         }))
     ));
@@ -494,8 +497,8 @@ fn decode_account(row: &mut Row) -> Result<Account, Error> {
         role,
         password: row.take("password")?,
         password_version: row.take::<i64>("password_version")? as u64,
-        name_reused_ms: row.take("name_reused_ms")?,
-        created_ms: row.take("created_ms")?,
+        name_reused_at: row.take("name_reused_ms")?,
+        created_at: row.take("created_ms")?,
         display_name: row.take("display_name")?,
         oidc_id: row.take("oidc_id")?,
     })
@@ -508,19 +511,19 @@ fn decode_token(row: &mut Row) -> Result<Token, Error> {
         serial: row.take::<i64>("serial")? as u64,
         hash: row.take("hash")?,
         label: row.take("label")?,
-        expires_ms: row.take("expires_ms")?,
+        expires_at: row.take("expires_ms")?,
         restrictions: restrictions.as_deref().map(from_json).transpose()?,
         issued_by: from_json(&row.take::<String>("issued_by")?)?,
         logged_out: row.take("logged_out")?,
-        created_ms: row.take("created_ms")?,
+        created_at: row.take("created_ms")?,
     })
 }
 
 fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Result<(), Error> {
     let upsert = "INSERT INTO account_name (key, deleted_ms) VALUES ($1, $2)
         ON CONFLICT (key) DO UPDATE SET deleted_ms = excluded.deleted_ms";
-    for (key, deleted_ms) in &changes.names {
-        sql.execute(upsert, &[key, deleted_ms])?;
+    for (key, deleted_at) in &changes.names {
+        sql.execute(upsert, &[key, deleted_at])?;
     }
 
     for key in deleted(&changes.accounts) {
@@ -555,8 +558,8 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
                 &account.role.as_str(),
                 &account.password,
                 &(account.password_version as i64),
-                &account.name_reused_ms,
-                &account.created_ms,
+                &account.name_reused_at,
+                &account.created_at,
                 &account.display_name,
                 &account.oidc_id,
             ],
@@ -589,11 +592,11 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
                 &&*fold_case(&token.account),
                 &token.hash,
                 &token.label,
-                &token.expires_ms,
+                &token.expires_at,
                 &token.restrictions.as_ref().map(to_json),
                 &token.issued_by.to_json(),
                 &token.logged_out,
-                &token.created_ms,
+                &token.created_at,
             ],
         )?;
     }
@@ -618,7 +621,7 @@ fn write_rules_and_bans(sql: &mut dyn Sql, changes: &AclChanges) -> Result<(), E
         ON CONFLICT (target) DO UPDATE SET until_ms = excluded.until_ms, reason = excluded.reason";
     for (target, ban) in &changes.bans {
         match ban {
-            Some(ban) => sql.execute(upsert, &[target, &ban.until_ms, &ban.reason])?,
+            Some(ban) => sql.execute(upsert, &[target, &ban.until, &ban.reason])?,
             None => sql.execute("DELETE FROM ban WHERE target = $1", &[target])?,
         };
     }

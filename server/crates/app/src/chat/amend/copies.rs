@@ -57,8 +57,8 @@ impl Original<'_> {
             item.payload = new;
             let message = item.to_message();
             let edited = Retained { message, ..copy };
-            let now_ms = hubbub_store::now_ms(sql)?;
-            retained::import(sql, self.channel, Some(&edited), now_ms)?;
+            let now = hubbub_store::now(sql)?;
+            retained::import(sql, self.channel, Some(&edited), now)?;
         }
         Ok(())
     }

@@ -20,9 +20,10 @@ use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
 use hubbub_store::messages::amendments;
 use hubbub_store::{Record, Transaction};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// How much earlier than its message a dead letter can appear to be, if another server has sent it.
-const MAX_CLOCK_SKEW_MS: i64 = 3_600_000;
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3_600);
 
 /// A change to the messages that are derived from those of one channel.
 #[derive(Clone)]
@@ -78,7 +79,7 @@ pub(crate) async fn cascade(call: &OwnedCall, channel: &str, source: AmendedCont
     };
     let mut after = match &cascade.source {
         AmendedContent::Channel => Hlc::ZERO,
-        AmendedContent::Message(id, _) => Hlc::at(id.unix_ms() - MAX_CLOCK_SKEW_MS),
+        AmendedContent::Message(id, _) => Hlc::at(id.timestamp() - MAX_CLOCK_SKEW),
         AmendedContent::Alert(id, _) => id.hlc,
     };
     loop {

@@ -13,7 +13,7 @@ use crate::paging::monitors;
 use copies::Original;
 use derived::{AlertContent, AmendedContent, cascade, tombstone, tombstone_headers};
 use hubbub_broker::quota::exceeded;
-use hubbub_broker::{Now, Principal, Timestamp, check_size};
+use hubbub_broker::{Now, Principal, Rfc3339, check_size};
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT};
@@ -39,7 +39,7 @@ struct AmendRequest {
     /// The new payload, or `None` to delete the message.
     payload: Option<PayloadBuf<'static>>,
     call: Arc<OwnedCall>,
-    at: Timestamp,
+    at: Rfc3339,
 }
 
 pub(crate) async fn edit(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -90,7 +90,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
         id,
         payload,
         call: call.clone(),
-        at: Now::read().timestamp(),
+        at: Now::read().rfc3339(),
     });
 
     // If the flush fails, a message can exist without being in the database.
@@ -239,8 +239,8 @@ impl AmendRequest {
                 let is_reserved = ClientName::parse(message.from)
                     .is_ok_and(|from| matches!(access.check_name(&from, login), Ok(true)));
                 // An older message is from an earlier user of the name.
-                let created_ms = access.cache().account(&id.name).map(|own| own.created_ms);
-                is_reserved && created_ms.is_some_and(|created_ms| created_ms <= message.at_ms)
+                let created_at = access.cache().account(&id.name).map(|own| own.created_at);
+                is_reserved && created_at.is_some_and(|created_at| created_at <= message.at)
             }
             Principal::Operator => has_same_name,
             _ => has_same_name && !access.has_accounts(),

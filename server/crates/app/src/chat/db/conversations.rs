@@ -9,7 +9,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{is_direct_channel, key_name, participants};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::limits::{MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS};
-use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, lock_hub, now_ms};
+use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, lock_hub};
 use std::collections::HashMap;
 
 /// An account's state of one conversation.
@@ -83,7 +83,7 @@ pub(crate) fn add(
 
     let read = match read {
         Some(id) => id,
-        None if is_pattern => MessageId::last_before(now_ms(sql)?),
+        None if is_pattern => MessageId::last_before(hubbub_store::now(sql)?),
         None => unread::last_id(sql, channel)?.unwrap_or_default(),
     };
     let insert =

@@ -4,6 +4,7 @@
 //! Accounts are identified by their case-folded names.
 
 use crate::paging::delivery::db::destinations;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_store::queue::{self, NewJob, QueueId, envelope};
@@ -15,8 +16,9 @@ use serde::{Deserialize, Serialize};
 pub struct OfflineEnvelope {
     /// The sender's display name.
     pub from: String,
-    /// The send time, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    /// The send time.
+    #[serde(rename = "at_ms")]
+    pub at: Timestamp,
     /// The original in the history, if this is a copy of a message between two accounts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored: Option<StoredDirect>,

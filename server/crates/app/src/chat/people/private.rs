@@ -445,10 +445,10 @@ impl PrivacyChange {
         drop(cache);
 
         // A token's restrictions can name channels that its account may not use.
-        let now_ms = Now::read().unix_ms;
+        let now = Now::read().wall;
         has_rule
             || logins.iter().any(|login| {
-                access.validate_login(login, None, now_ms).is_ok()
+                access.validate_login(login, None, now).is_ok()
                     && access.may(Some(login), Permission::Write, &self.channel)
             })
     }

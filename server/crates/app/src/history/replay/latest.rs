@@ -31,7 +31,11 @@ pub async fn replay_latest(
     // Mark the current point in the history. The latest messages precede it, and the replay starts
     // after it.
     let position = Some(server.broker.channels.tail.lock().position());
-    let start_id = server.broker.channels.history.next_id(clock::unix_ms(), 1);
+    let start_id = server
+        .broker
+        .channels
+        .history
+        .next_id(clock::timestamp(), 1);
     let names = Vec::from_iter(subscriptions.iter().map(|it| it.pattern.to_string()));
 
     // Together, the messages must fit into the client's outbox.

@@ -151,7 +151,7 @@ mod tests {
             let broker = broker();
             let mut now = Now::read();
             publish(&broker, now, silent, silent, 1);
-            now.unix_ms += 60_000;
+            now.wall = now.wall.add_ms(60_000);
             let published = publish(&broker, now, 10, 10, 1);
             let (replayed, work) = replay(&broker, published[0].hlc - 1);
             assert_eq!(replayed, published);

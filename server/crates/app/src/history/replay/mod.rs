@@ -25,9 +25,10 @@ use crate::channels::subscribe_reply;
 use crate::context::{OwnedCall, Result, Server};
 use hubbub_broker::quota::memory;
 use hubbub_broker::{
-    Broker, Client, ClientSubscription, Handler, HandlerAction, Timestamp, TurnContext,
+    Broker, Client, ClientSubscription, Handler, HandlerAction, Rfc3339, TurnContext,
 };
 use hubbub_net::rt;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -40,10 +41,11 @@ use hubbub_store::read_error;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// The maximum difference between the clocks from which connected servers generate message ids, in
-/// milliseconds. These clocks are synchronized by each heartbeat, once a second.
-const MAX_SKEW_MS: i64 = 5_000;
+/// The maximum difference between the clocks from which connected servers generate message ids.
+/// These clocks are synchronized by each heartbeat, once a second.
+const MAX_SKEW: Duration = Duration::from_secs(5);
 /// Number of attempts to read a page before the database is considered unavailable.
 const MAX_ATTEMPTS: usize = 4;
 
@@ -55,8 +57,8 @@ pub enum ReplayStart {
     AfterClientCursor(Cursor),
     /// After a cursor that this server has just created. No allowance for clock skew is needed.
     AfterLocalCursor(Cursor),
-    /// At a time, in milliseconds since the Unix epoch.
-    At(i64),
+    /// At a time.
+    At(Timestamp),
 }
 
 impl ReplayStart {
@@ -70,8 +72,8 @@ impl ReplayStart {
             ReplayStart::AfterClientCursor(cursor) | ReplayStart::AfterLocalCursor(cursor) => {
                 cursor
             }
-            ReplayStart::At(at_ms) => Cursor {
-                id: MessageId::last_before(at_ms),
+            ReplayStart::At(at) => Cursor {
+                id: MessageId::last_before(at),
                 position: None,
             },
         }
@@ -520,8 +522,8 @@ impl<'a> Replay<'a> {
         }
         // The time within a message id can be ahead of the wall clock, so also filter by the
         // message's timestamp.
-        if let ReplayStart::At(at_ms) = self.start
-            && *message.at < *Timestamp::from_unix_ms(at_ms).as_str()
+        if let ReplayStart::At(at) = self.start
+            && *message.at < *Rfc3339::new(at).as_str()
         {
             return false;
         }
@@ -614,7 +616,7 @@ fn is_durable(pattern: &Pattern, server: &Server) -> bool {
 /// Moves `id` back by the maximum clock skew. The result precedes every id that a peer may have
 /// assigned at the same moment.
 fn rewind(id: MessageId) -> MessageId {
-    MessageId::last_before(id.unix_ms() - MAX_SKEW_MS)
+    MessageId::last_before(id.timestamp() - MAX_SKEW)
 }
 
 /// Queues a replayed message for a client. `number` identifies the client's subscription, and `via`

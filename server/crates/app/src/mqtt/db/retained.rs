@@ -3,9 +3,9 @@
 //! Servers buffer their updates, so updates can arrive out of order. Conflicts are resolved by
 //! last-writer-wins, using the publish time on the database clock.
 
-use hubbub_shared::clock;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::tenant::Tenant;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::feed::{self, FeedChanges, FeedCursor};
 use hubbub_store::{Error, FromRow, Param, Reader, Row, Sql, SqlExt, ToParam, lock_hub};
 use std::collections::HashMap;
@@ -19,8 +19,7 @@ const FEED: &str = "retained";
 pub struct Retained {
     /// The tenant that the message is charged to.
     pub owner: Tenant,
-    /// The expiry time, in milliseconds since the Unix epoch.
-    pub expires_ms: Option<i64>,
+    pub expires_at: Option<Timestamp>,
     pub message: ItemBuf<'static>,
 }
 
@@ -32,11 +31,11 @@ pub struct Update<'a> {
     pub message: Option<Retained>,
     /// The publish time.
     pub at: Instant,
-    /// A lower bound on the recorded publish time, in milliseconds since the Unix epoch.
+    /// A lower bound on the recorded publish time.
     ///
     /// Converting `at` to the database clock is imprecise. This bound ensures that the update is
     /// still ordered after the caller's earlier updates to the channel.
-    pub not_before_ms: i64,
+    pub not_before: Timestamp,
 }
 
 /// The result of [`save`].
@@ -44,10 +43,10 @@ pub struct Update<'a> {
 pub struct SaveOutcome {
     /// The table's versions before and after the save.
     pub versions: Range<i64>,
-    /// The database clock, in milliseconds since the Unix epoch.
-    pub now_ms: i64,
+    /// The database clock.
+    pub now: Timestamp,
     /// The publish time of each update on the database clock, in input order.
-    pub published_ms: Vec<i64>,
+    pub published_at: Vec<Timestamp>,
     /// The channels whose update was skipped because a later one was already stored, each with its
     /// current message.
     pub superseded: Vec<(String, Option<Retained>)>,
@@ -62,10 +61,9 @@ pub struct RetainedSummary {
     pub channel: String,
     /// The payload length.
     pub bytes: u64,
-    /// The publish time, in milliseconds since the Unix epoch.
-    pub updated_ms: i64,
-    /// The expiry time, in milliseconds since the Unix epoch.
-    pub expires_ms: Option<i64>,
+    /// The publish time.
+    pub updated_at: Timestamp,
+    pub expires_at: Option<Timestamp>,
     /// The payload, if it is UTF-8 and at most [`MAX_PREVIEW_BYTES`] long.
     pub preview: Option<String>,
 }
@@ -76,11 +74,13 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
     let now = clock::now();
     let version = feed::advance(sql, FEED)?;
     // Ages come from the monotonic clock, so the servers' wall clocks do not matter.
-    let published_ms = |update: &Update<'_>| {
+    let published_at = |update: &Update<'_>| {
         let age_ms = now.saturating_duration_since(update.at).as_millis() as i64;
-        (version.now_ms - age_ms)
-            .max(update.not_before_ms)
-            .min(version.now_ms)
+        version
+            .now
+            .sub_ms(age_ms)
+            .max(update.not_before)
+            .min(version.now)
     };
 
     let channels = Vec::from_iter(updates.iter().map(|update| update.channel.to_owned()));
@@ -90,46 +90,46 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
     let select =
         "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained WHERE channel = $1";
     for update in updates {
-        let at_ms = published_ms(update);
+        let at = published_at(update);
         // An update is superseded if the stored one is later. A stored time in the future is
         // ignored, because it means that the database clock was set back.
-        let stored_ms = last_updated.get(update.channel);
-        if stored_ms.is_some_and(|ms| (at_ms + 1..=version.now_ms).contains(ms)) {
+        let stored_at = last_updated.get(update.channel);
+        if stored_at.is_some_and(|stored| (at.add_ms(1)..=version.now).contains(stored)) {
             let stored = sql.query_opt(select, &[&update.channel])?;
             superseded.push((update.channel.to_owned(), stored));
         } else {
-            current.push((update.channel, update.message.as_ref(), at_ms));
+            current.push((update.channel, update.message.as_ref(), at));
         }
     }
     write(sql, version, &current)?;
     Ok(SaveOutcome {
         versions: version.number - 1..version.number,
-        now_ms: version.now_ms,
-        published_ms: updates.iter().map(published_ms).collect(),
+        now: version.now,
+        published_at: updates.iter().map(published_at).collect(),
         superseded,
     })
 }
 
-/// Sets or deletes a channel's retained message as of `at_ms`, unless a later update is stored.
+/// Sets or deletes a channel's retained message as of `at`, unless a later update is stored.
 pub fn import(
     sql: &mut dyn Sql,
     channel: &str,
     message: Option<&Retained>,
-    at_ms: i64,
+    at: Timestamp,
 ) -> Result<(), Error> {
     let version = feed::advance(sql, FEED)?;
     let last_updated = last_updates(sql, &[channel.to_owned()])?;
-    if last_updated.get(channel).is_some_and(|ms| *ms > at_ms) {
+    if last_updated.get(channel).is_some_and(|last| *last > at) {
         return Ok(());
     }
-    write(sql, version, &[(channel, message, at_ms)])
+    write(sql, version, &[(channel, message, at)])
 }
 
 /// Deletes a channel's retained message, superseding any buffered updates. Returns whether it
 /// existed.
 pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
     let version = feed::advance(sql, FEED)?;
-    version.log_deletions(sql, &[(channel, version.now_ms)])?;
+    version.log_deletions(sql, &[(channel, version.now)])?;
     sql.request_scrub();
     Ok(sql.execute("DELETE FROM mqtt_retained WHERE channel = $1", &[&channel])? > 0)
 }
@@ -147,7 +147,7 @@ pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
     lock_hub(sql)?;
     let delete =
         "DELETE FROM mqtt_retained WHERE expires_ms <= now_ms() RETURNING channel, updated_ms";
-    let rows: Vec<(String, i64)> = sql.query(delete, &[])?;
+    let rows: Vec<(String, Timestamp)> = sql.query(delete, &[])?;
     if rows.is_empty() {
         return Ok(());
     }
@@ -181,7 +181,10 @@ pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<RetainedS
 }
 
 /// Returns the time of each channel's last update or logged deletion.
-fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String, i64>, Error> {
+fn last_updates(
+    sql: &mut dyn Sql,
+    channels: &[String],
+) -> Result<HashMap<String, Timestamp>, Error> {
     let select = "SELECT key, deleted_ms FROM feed_tombstone WHERE feed = $2 AND key = ANY($1)
         UNION ALL SELECT channel, updated_ms FROM mqtt_retained WHERE channel = ANY($1) ORDER BY 2";
     Ok(HashMap::from_iter(sql.query(select, &[&channels, &FEED])?))
@@ -190,7 +193,7 @@ fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String
 fn write(
     sql: &mut dyn Sql,
     version: feed::FeedVersion,
-    updates: &[(&str, Option<&Retained>, i64)],
+    updates: &[(&str, Option<&Retained>, Timestamp)],
 ) -> Result<(), Error> {
     let mut rows = Vec::new();
     let mut deleted = Vec::new();
@@ -198,18 +201,18 @@ fn write(
         .iter()
         .map(|(_, row, _)| row.map(|row| (row.owner.to_string(), row.message.to_bytes())))
         .collect();
-    for (&(channel, row, at_ms), encoded) in updates.iter().zip(&encoded) {
+    for (&(channel, row, at), encoded) in updates.iter().zip(&encoded) {
         let Some((row, (owner, payload))) = row.zip(encoded.as_ref()) else {
-            deleted.push((channel, at_ms));
+            deleted.push((channel, at));
             continue;
         };
         let message = &row.message;
         rows.push(vec![
             Param::Text(channel),
             Param::Int(version.number),
-            Param::Int(at_ms),
+            Param::Int(at.unix_ms()),
             Param::Text(owner),
-            row.expires_ms.to_param(),
+            row.expires_at.to_param(),
             message.headers.as_json().map_or(Param::Null, Param::Text),
             message.reply.as_deref().map_or(Param::Null, Param::Text),
             Param::Bytes(payload),
@@ -238,7 +241,7 @@ impl FromRow for Retained {
             ItemBuf::from_bytes(&payload, Headers::trusted(headers), reply.map(Into::into));
         Ok(Retained {
             owner: row.take("owner")?,
-            expires_ms: row.take("expires_ms")?,
+            expires_at: row.take("expires_ms")?,
             message: message.into_owned(),
         })
     }
@@ -250,8 +253,8 @@ impl FromRow for RetainedSummary {
         Ok(RetainedSummary {
             channel: row.take("channel")?,
             bytes: row.take("bytes")?,
-            updated_ms: row.take("updated_ms")?,
-            expires_ms: row.take("expires_ms")?,
+            updated_at: row.take("updated_ms")?,
+            expires_at: row.take("expires_ms")?,
             preview: preview.and_then(|raw| String::from_utf8(raw).ok()),
         })
     }

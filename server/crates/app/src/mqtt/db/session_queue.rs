@@ -2,7 +2,7 @@
 //! session.
 //!
 //! Only the connection with the session's current fencing token consumes the queue. It therefore
-//! does not need to claim jobs, and reads them with a cursor instead. Each job's `due_ms` field
+//! does not need to claim jobs, and reads them with a cursor instead. Each job's `due_at` field
 //! holds its position in the queue, and positions are assigned in commit order.
 //!
 //! A database crash or failover can roll back commits that a cursor has already passed. Positions
@@ -11,6 +11,7 @@
 
 use super::redeliveries;
 use super::sessions::SessionId;
+use hubbub_shared::Timestamp;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::queue::{self, Job, NewJob, QueueUsage};
 use hubbub_store::{Error, FromRow, Param, Row, Sql, SqlExt, lock_hub};
@@ -108,7 +109,7 @@ pub fn write(
                 position = min_position.max(position + 1);
                 occupancy.grow(job.bytes());
                 jobs.push(NewJob {
-                    due_ms: Some(position),
+                    due_at: Some(Timestamp::from_unix_ms(position)),
                     ..*job
                 });
             }
@@ -181,8 +182,9 @@ pub fn edit_message(
     redeliveries::amend_message(sql, channel, key_prefix, Some(payload))
 }
 
-/// Returns a session's jobs after a position, in order. [`Job::due_ms`] holds each job's position.
+/// Returns a session's jobs after a position, in order. [`Job::due_at`] holds each job's position.
 pub fn read(sql: &mut dyn Sql, session: SessionId, after: i64) -> Result<Vec<Job>, Error> {
+    let after = Timestamp::from_unix_ms(after);
     queue::list(sql, session, (after, i64::MAX), usize::MAX)
 }
 

@@ -4,6 +4,7 @@
 //! Each connection gets a fencing token, which invalidates the writes of earlier connections.
 
 use super::{redeliveries, session_queue};
+use hubbub_shared::Timestamp;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::feed::{self, FeedChanges, FeedCursor, FeedVersion};
@@ -64,8 +65,9 @@ pub struct SessionRow {
     /// The feed version of the latest change.
     pub version: i64,
     pub identity: MqttIdentity,
-    /// The time of the last disconnect, in milliseconds since the Unix epoch.
-    pub disconnected_ms: Option<i64>,
+    /// The time of the last disconnect.
+    #[serde(rename = "disconnected_ms")]
+    pub disconnected_at: Option<Timestamp>,
     /// The number of undelivered messages.
     pub queued: u64,
     /// The subscriptions, ordered by number.
@@ -272,7 +274,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
         let update = "UPDATE mqtt_session SET version = $2 WHERE id = $1";
         sql.execute(update, &[&id, &next.number])?;
         let unsubscribed = changes.iter().filter_map(|change| match change {
-            Mutation::Unsubscribe(number) => Some((format!("{key}/{number}"), next.now_ms)),
+            Mutation::Unsubscribe(number) => Some((format!("{key}/{number}"), next.now)),
             _ => None,
         });
         next.log_deletions(sql, &Vec::from_iter(unsubscribed))?;
@@ -474,14 +476,14 @@ fn detach(
             extra_bytes = $3 + $4 * (SELECT count(*) FROM mqtt_received WHERE session = $1)
         WHERE id = $1 RETURNING disconnected_ms";
     let will_bytes = will.map_or(0, |(_, will)| will.len());
-    let disconnected_ms: i64 =
+    let disconnected_at: Timestamp =
         sql.query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?;
 
     let mut set_timer = |name, key, seconds: u32, metadata| {
-        let due_ms = Some(disconnected_ms + 1000 * i64::from(seconds.min(expiry_s)));
+        let due_at = Some(disconnected_at.add_ms(1000 * i64::from(seconds.min(expiry_s))));
         let timer = NewJob {
             key: Some(key),
-            due_ms,
+            due_at,
             metadata,
             ..NewJob::default()
         };
@@ -512,7 +514,7 @@ fn remove(sql: &mut dyn Sql, version: FeedVersion, id: SessionId) -> Result<bool
         "UPDATE job SET due_ms = now_ms() WHERE queue = $1 AND key = $2 AND NOT is_leased";
     let wills = queue::open(sql, WILLS)?;
     sql.execute(make_due, &[&wills, &key])?;
-    version.log_deletions(sql, &[(&key, version.now_ms)])?;
+    version.log_deletions(sql, &[(&key, version.now)])?;
     Ok(true)
 }
 
@@ -559,7 +561,7 @@ impl FromRow for SessionRow {
                 connected_server: row.take("connected_server")?,
                 expiry_s: row.take("expiry_s")?,
             },
-            disconnected_ms: row.take("disconnected_ms")?,
+            disconnected_at: row.take("disconnected_ms")?,
             queued: row.take("queued")?,
             subscriptions: Vec::new(),
         })

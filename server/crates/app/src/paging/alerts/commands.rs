@@ -19,7 +19,6 @@ use futures::future::try_join_all;
 use hubbub_broker::TurnContext;
 use hubbub_broker::quota::Tenant;
 use hubbub_net::logging::audit::Actor;
-use hubbub_shared::clock;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS, Pattern, quote, strip_hash};
@@ -30,6 +29,7 @@ use hubbub_shared::protocol::delivery::{
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Sql, lock_hub, snapshot};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
     info.skipped.extend(skips.map(|skip| SkipInfo {
         recipient: skip.recipient,
         obstacle: skip.obstacle,
-        at: lists::time(skip.at_ms),
+        at: lists::time(skip.at),
     }));
     for delivery in db::deliveries(sql, alert.id, TIMELINE_ROWS)? {
         let details = delivery.details;
@@ -91,8 +91,8 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
             kind: details.kind,
             reason: details.reason,
             state: delivery.state,
-            queued_at: lists::time(delivery.queued_ms),
-            updated_at: lists::time(delivery.updated_ms),
+            queued_at: lists::time(delivery.queued_at),
+            updated_at: lists::time(delivery.updated_at),
             attempts: delivery.attempts,
             error: if shows_error { delivery.error } else { None },
             person: details.person,
@@ -105,41 +105,41 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
 pub(crate) fn describe(
     alert: &Alert,
     table: &DeliveryTable,
-    retries: &HashMap<AlertId, i64>,
+    retries: &HashMap<AlertId, Timestamp>,
     max_text_bytes: usize,
 ) -> AlertInfo {
     let text = alert.payload().to_text();
     let end = text.floor_char_boundary(max_text_bytes);
     let ellipsis = if end < text.len() { "…" } else { "" };
-    let silence = match alert.resolved_ms {
+    let silence = match alert.resolved_at {
         Some(_) => None,
-        None => table.silence(&alert.channel, clock::unix_ms()),
+        None => table.silence(&alert.channel, clock::timestamp()),
     };
     // A new silence applies before the alert's timer has noticed it.
     let paging = alert.paging.map(|paging| match silence {
-        Some(silence) => (PagingStatus::Silenced, silence.until_ms),
+        Some(silence) => (PagingStatus::Silenced, silence.until),
         None => paging,
     });
-    let news_ms = transition::deferred_news_ms(alert);
-    let next_page_ms = match paging {
-        Some((PagingStatus::Active, at_ms)) => {
-            let retry_ms = retries.get(&alert.id).copied();
-            [Some(at_ms), news_ms, retry_ms].into_iter().flatten().min()
+    let news_at = transition::deferred_news_at(alert);
+    let next_page_at = match paging {
+        Some((PagingStatus::Active, at)) => {
+            let retry_at = retries.get(&alert.id).copied();
+            [Some(at), news_at, retry_at].into_iter().flatten().min()
         }
-        Some((status, at_ms)) if status.has_next_page() => Some(at_ms),
+        Some((status, at)) if status.has_next_page() => Some(at),
         _ => None,
     };
-    let reopening_ms = match alert.state() {
-        AlertState::Acked => alert.acked_until_ms.into_iter().chain(news_ms).min(),
+    let reopening_at = match alert.state() {
+        AlertState::Acked => alert.acked_until.into_iter().chain(news_at).min(),
         _ => None,
     };
-    let now_ms = clock::unix_ms();
-    let policy = table.policy_of(alert, now_ms);
+    let now = clock::timestamp();
+    let policy = table.policy_of(alert, now);
     let last_step = policy.and_then(|it| it.steps.last());
     let last_step_ms = last_step.map(|it| it.after_s as i64 * 1000);
     let can_escalate = alert.is_unresolved()
         && silence.is_none()
-        && last_step_ms > Some(elapsed_ms(alert, now_ms).unwrap_or(0));
+        && last_step_ms > Some(elapsed_ms(alert, now).unwrap_or(0));
     AlertInfo {
         id: alert.id as u64,
         channel: alert.channel.clone(),
@@ -150,18 +150,18 @@ pub(crate) fn describe(
         priority: alert.priority,
         count: alert.open_count,
         opened_by: alert.opened_by.clone(),
-        opened_at: lists::time(alert.opened_ms),
+        opened_at: lists::time(alert.opened_at),
         escalated_by: alert.escalated_by.clone(),
-        escalated_at: alert.escalated_ms.map(lists::time),
+        escalated_at: alert.escalated_at.map(lists::time),
         acked_by: alert.acked_by.clone(),
-        acked_at: alert.acked_ms.map(lists::time),
-        acked_until: reopening_ms.map(lists::time),
+        acked_at: alert.acked_at.map(lists::time),
+        acked_until: reopening_at.map(lists::time),
         resolved_by: alert.resolved_by.clone(),
-        resolved_at: alert.resolved_ms.map(lists::time),
-        silenced_until: silence.map(|silence| lists::time(silence.until_ms)),
+        resolved_at: alert.resolved_at.map(lists::time),
+        silenced_until: silence.map(|silence| lists::time(silence.until)),
         silenced_by: silence.map(|silence| silence.author.clone()),
         paging: paging.map(|(status, _)| status),
-        next_page_at: next_page_ms.map(lists::time),
+        next_page_at: next_page_at.map(lists::time),
         can_escalate,
         policy: paging.and(policy).map(|policy| policy.name.clone()),
         successor_id: None,
@@ -347,7 +347,7 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     call.authorize(Permission::Read, &channel)?;
     let alert = find_authorized(&call, channel, AlertState::Acked).await?;
     let table = call.server.delivery.table();
-    if table.silence(&alert.channel, clock::unix_ms()).is_some() {
+    if table.silence(&alert.channel, clock::timestamp()).is_some() {
         let message = "the alert's channel is silenced; lift the silence first";
         return Err(ProtocolError::bad_argument(message));
     }
@@ -452,8 +452,8 @@ fn find_to_change(
         }
         None => db::unresolved_in(sql, channel, 2)?,
     };
-    if state == AlertState::Acked && found.first().is_some_and(|it| it.acked_ms.is_none()) {
-        found.retain(|alert| alert.acked_ms.is_none());
+    if state == AlertState::Acked && found.first().is_some_and(|it| it.acked_at.is_none()) {
+        found.retain(|alert| alert.acked_at.is_none());
     }
     let problem = match (found.len(), selector) {
         (1, _) => return Ok(found.swap_remove(0)),
@@ -498,11 +498,11 @@ async fn reply_with(
         };
         let table = call.server.delivery.table();
         let access = &call.server.access;
-        let now_ms = clock::unix_ms();
+        let now = clock::timestamp();
         Ok(Some(AlertReply {
             duplicate: !has_changed(&alert),
             targets: Coverage::new(&table, access)
-                .notified(&alert.channel, alert.priority, now_ms)
+                .notified(&alert.channel, alert.priority, now)
                 .len() as u64,
             subscribers: receivers,
             alert: describe_fully(sql, call, &alert)?,

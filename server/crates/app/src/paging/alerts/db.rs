@@ -3,6 +3,7 @@
 //! A row is one *occurrence* of an alert, from opening to resolution. Each has one timer in
 //! [`TIMER_QUEUE`]. Functions that write require [`hubbub_store::lock_hub`].
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::AlertState;
@@ -25,7 +26,7 @@ pub(crate) const HUB_TENANT: &str = "hub";
 /// The id of an occurrence. It is never reused.
 pub type AlertId = i64;
 
-/// One occurrence of an alert. Times are in milliseconds since the Unix epoch.
+/// One occurrence of an alert.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Alert {
     pub id: AlertId,
@@ -34,7 +35,7 @@ pub struct Alert {
     /// The tenant whose quota the alert counts toward, or `None` if the hub has opened it.
     pub tenant: Option<Tenant>,
     pub opened_by: String,
-    pub opened_ms: i64,
+    pub opened_at: Timestamp,
     /// The id of the message that last opened or reopened the alert.
     pub message_id: String,
     /// The sender of the latest `open` message.
@@ -51,8 +52,8 @@ pub struct Alert {
     /// The members of the alert group and their senders, as JSON. Empty if it has none.
     pub members: String,
     /// The earliest time at which a new member makes the open alert page again.
-    pub next_news_ms: i64,
-    /// Whether a new member is waiting for `next_news_ms`.
+    pub next_news_at: Timestamp,
+    /// Whether a new member is waiting for `next_news_at`.
     pub has_deferred_news: bool,
     /// The number of `open` messages.
     pub open_count: u64,
@@ -62,36 +63,36 @@ pub struct Alert {
     pub round: i64,
     /// The time from which the delays of the escalation steps are measured. `None` until escalation
     /// starts.
-    pub paging_since_ms: Option<i64>,
+    pub paging_since: Option<Timestamp>,
     /// The elapsed escalation time, in milliseconds, at which escalation pauses because nobody may
     /// be paged.
     pub paused_after_ms: Option<i64>,
-    /// A digest of the escalation policy and the steps that `paging_since_ms` refers to.
+    /// A digest of the escalation policy and the steps that `paging_since` refers to.
     pub policy_digest: Option<String>,
     /// The paging status while the alert is open. It comes with the time of the next page if one is
     /// planned, and otherwise with the time since which it has applied.
-    pub paging: Option<(PagingStatus, i64)>,
+    pub paging: Option<(PagingStatus, Timestamp)>,
     /// The recipients that could not be paged, as JSON. Empty if there are none.
     pub skipped: String,
     /// The name of the last person to escalate the alert manually.
     pub escalated_by: Option<String>,
-    pub escalated_ms: Option<i64>,
+    pub escalated_at: Option<Timestamp>,
     pub acked_by: Option<String>,
     /// The principal behind the latest acknowledgment.
     pub acked_principal: Option<Principal>,
-    pub acked_ms: Option<i64>,
+    pub acked_at: Option<Timestamp>,
     /// When the acknowledgment expires.
-    pub acked_until_ms: Option<i64>,
+    pub acked_until: Option<Timestamp>,
     /// When somebody was last reminded of the acknowledged alert.
-    pub reminded_ms: Option<i64>,
+    pub reminded_at: Option<Timestamp>,
     pub resolved_by: Option<String>,
-    pub resolved_ms: Option<i64>,
+    pub resolved_at: Option<Timestamp>,
 }
 
 impl Alert {
     /// Returns the current state.
     pub fn state(&self) -> AlertState {
-        match (self.resolved_ms, self.acked_ms) {
+        match (self.resolved_at, self.acked_at) {
             (Some(_), _) => AlertState::Resolved,
             (None, Some(_)) => AlertState::Acked,
             (None, None) => AlertState::Open,
@@ -100,7 +101,7 @@ impl Alert {
 
     /// Returns `true` if the alert is open or acknowledged.
     pub fn is_unresolved(&self) -> bool {
-        self.resolved_ms.is_none()
+        self.resolved_at.is_none()
     }
 
     /// Returns the stored headers of the latest `open` message.
@@ -138,16 +139,15 @@ pub struct NewDelivery {
     pub reason: DeliveryReason,
 }
 
-/// A notification about an alert, with its progress. Times are in milliseconds since the Unix
-/// epoch.
+/// A notification about an alert, with its progress.
 #[derive(Debug, Clone)]
 pub struct DeliveryRecord {
     pub details: NewDelivery,
     pub state: DeliveryState,
     pub attempts: u32,
     pub error: Option<String>,
-    pub queued_ms: i64,
-    pub updated_ms: i64,
+    pub queued_at: Timestamp,
+    pub updated_at: Timestamp,
 }
 
 /// A notification that is queued or being retried.
@@ -159,13 +159,12 @@ pub struct PendingNotice {
     pub reason: DeliveryReason,
 }
 
-/// The pages that one destination has had in a round. Times are those of their latest progress, in
-/// milliseconds since the Unix epoch.
+/// The pages that one destination has had in a round. Times are those of their latest progress.
 #[derive(Debug, Clone, Copy)]
 pub struct PageSummary {
     pub count: usize,
-    pub first_ms: i64,
-    pub last_ms: i64,
+    pub first: Timestamp,
+    pub last: Timestamp,
     pub last_step: i64,
 }
 
@@ -245,7 +244,7 @@ pub fn unresolved(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<
 
 /// Returns the open occurrence that has followed a resolved one.
 pub fn successor(sql: &mut dyn Sql, alert: &Alert) -> Result<Option<Alert>, Error> {
-    if alert.resolved_ms.is_none() {
+    if alert.resolved_at.is_none() {
         return Ok(None);
     }
     let latest = latest(sql, &alert.channel, &alert.key)?;
@@ -341,32 +340,31 @@ pub fn first_author(sql: &mut dyn Sql, tenant: Tenant) -> Result<Option<String>,
     sql.query_opt(select, &[&tenant.to_string()])
 }
 
-/// Returns the channels whose open alerts have paged nobody since `since_ms` or longer, each with
-/// the highest priority of those alerts. The hub's own alerts do not count. The time is in
-/// milliseconds since the Unix epoch.
-pub fn unpaged_channels(sql: &mut dyn Sql, since_ms: i64) -> Result<Vec<(String, u8)>, Error> {
+/// Returns the channels whose open alerts have paged nobody since `since` or longer, each with
+/// the highest priority of those alerts. The hub's own alerts do not count.
+pub fn unpaged_channels(sql: &mut dyn Sql, since: Timestamp) -> Result<Vec<(String, u8)>, Error> {
     let select = concat!(
         "SELECT channel, max(priority) FROM alert WHERE ",
         is_unpaged!(),
         r#" GROUP BY channel ORDER BY channel COLLATE "C""#
     );
-    sql.query(select, &[&since_ms, &HUB_ALERTS])
+    sql.query(select, &[&since, &HUB_ALERTS])
 }
 
 /// Returns the `limit` most urgent alerts that [`unpaged_channels`]
 /// counts, newest first within each priority.
-pub fn unpaged(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec<Alert>, Error> {
+pub fn unpaged(sql: &mut dyn Sql, since: Timestamp, limit: usize) -> Result<Vec<Alert>, Error> {
     let select = concat!(
         select!(""),
         is_unpaged!(),
         " ORDER BY priority DESC, id DESC LIMIT $3"
     );
-    sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])
+    sql.query(select, &[&since, &HUB_ALERTS, &limit])
 }
 
 /// Like [`unpaged`], for the alerts of which no page of this round has arrived, because their
-/// destinations have been failing since `since_ms`.
-pub fn undelivered(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec<Alert>, Error> {
+/// destinations have been failing since `since`.
+pub fn undelivered(sql: &mut dyn Sql, since: Timestamp, limit: usize) -> Result<Vec<Alert>, Error> {
     let select = select!(
         "resolved_ms IS NULL AND paging_status = 'active' AND channel <> $2
             AND EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON queue = destination
@@ -377,7 +375,7 @@ pub fn undelivered(sql: &mut dyn Sql, since_ms: i64, limit: usize) -> Result<Vec
                     AND (state IN ('accepted', 'bundled') OR state = 'queued' AND queued_ms > $1))
         ORDER BY priority DESC, id DESC LIMIT $3"
     );
-    sql.query(select, &[&since_ms, &HUB_ALERTS, &limit])
+    sql.query(select, &[&since, &HUB_ALERTS, &limit])
 }
 
 /// Stores a new occurrence, and sets its id.
@@ -393,7 +391,7 @@ pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
             &alert.key,
             &tenant_key(alert.tenant),
             &alert.opened_by,
-            &alert.opened_ms,
+            &alert.opened_at,
         ],
     )?;
     update(sql, alert)
@@ -420,22 +418,22 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.members,
             &alert.open_count,
             &alert.round,
-            &alert.paging_since_ms,
+            &alert.paging_since,
             &alert.acked_by,
-            &alert.acked_ms,
-            &alert.acked_until_ms,
+            &alert.acked_at,
+            &alert.acked_until,
             &alert.resolved_by,
-            &alert.resolved_ms,
+            &alert.resolved_at,
             &alert.sender,
             &alert.reporters.join(" "),
             &alert.acked_principal.as_ref().map(Principal::to_json),
             &alert.announced_priority,
-            &alert.next_news_ms,
+            &alert.next_news_at,
             &alert.has_deferred_news,
             &alert.paused_after_ms,
             &alert.policy_digest,
             &alert.escalated_by,
-            &alert.escalated_ms,
+            &alert.escalated_at,
         ],
     )
     .map(drop)
@@ -445,22 +443,22 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
 pub fn update_paging(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert SET paging_status = $2, paging_status_ms = $3, skipped = $4
         WHERE id = $1";
-    let (status, at_ms) = alert.paging.unzip();
+    let (status, at) = alert.paging.unzip();
     let status = status.map(|status| status.to_string());
-    sql.execute(update, &[&alert.id, &status, &at_ms, &alert.skipped])
+    sql.execute(update, &[&alert.id, &status, &at, &alert.skipped])
         .map(drop)
 }
 
-/// Sets an alert's timer to `due_ms`, in milliseconds since the Unix epoch.
+/// Sets an alert's timer to `due_at`.
 pub fn set_timer(
     sql: &mut dyn Sql,
     alert: AlertId,
     priority: u8,
-    due_ms: i64,
+    due_at: Timestamp,
 ) -> Result<(), Error> {
     let timer = NewJob {
         key: Some(&alert.to_string()),
-        due_ms: Some(due_ms),
+        due_at: Some(due_at),
         priority,
         ..NewJob::default()
     };
@@ -602,30 +600,29 @@ pub fn is_in_current_round(sql: &mut dyn Sql, record: i64) -> Result<bool, Error
     sql.query_one(select, &[&record])
 }
 
-/// Returns the highest step of the pages that `policy` has sent about an alert after `since_ms`, in
-/// milliseconds since the Unix epoch.
+/// Returns the highest step of the pages that `policy` has sent about an alert after `since`.
 pub fn last_step(
     sql: &mut dyn Sql,
     alert: AlertId,
     policy: &str,
-    since_ms: i64,
+    since: Timestamp,
 ) -> Result<Option<u64>, Error> {
     let select = "SELECT max(step) FROM alert_delivery
         WHERE alert = $1 AND policy = $2 AND queued_ms > $3 AND step >= 0";
-    sql.query_one(select, &[&alert, &policy, &since_ms])
+    sql.query_one(select, &[&alert, &policy, &since])
 }
 
 /// Returns `true` if an escalation policy has paged the account with this case-folded name about an
-/// alert after `since_ms`, in milliseconds since the Unix epoch.
+/// alert after `since`.
 pub fn has_paged(
     sql: &mut dyn Sql,
     alert: AlertId,
     person: &str,
-    since_ms: i64,
+    since: Timestamp,
 ) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery
         WHERE alert = $1 AND person = $2 AND policy IS NOT NULL AND queued_ms > $3)";
-    sql.query_one(select, &[&alert, &person, &since_ms])
+    sql.query_one(select, &[&alert, &person, &since])
 }
 
 /// Records the outcome of an attempt to send a notification.
@@ -770,13 +767,13 @@ pub fn page_summaries(
         .map(HashMap::from_iter)
 }
 
-/// Finds the open alerts whose first page of the round was queued before `before_ms`, and which
+/// Finds the open alerts whose first page of the round was queued before `before`, and which
 /// have reached nobody since. Returns the channel, the priority and the destination of their
 /// pending pages, without duplicates. Notifications to a person that no escalation policy has sent
 /// do not count.
 pub fn overdue_pages(
     sql: &mut dyn Sql,
-    before_ms: i64,
+    before: Timestamp,
 ) -> Result<Vec<(String, u8, QueueId)>, Error> {
     let select = "SELECT DISTINCT alert.channel, alert.priority, pending.destination
         FROM alert JOIN alert_delivery AS pending
@@ -790,12 +787,14 @@ pub fn overdue_pages(
                 WHERE page.alert = alert.id AND page.round = alert.round AND page.step >= 0
                     AND page.state IN ('accepted', 'bundled')
                     AND (page.policy IS NOT NULL OR page.person IS NULL))";
-    sql.query(select, &[&before_ms])
+    sql.query(select, &[&before])
 }
 
-/// Returns when a failed page about each of `alerts` is next attempted, in milliseconds since the
-/// Unix epoch.
-pub fn next_retries(sql: &mut dyn Sql, alerts: &[AlertId]) -> Result<HashMap<AlertId, i64>, Error> {
+/// Returns when a failed page about each of `alerts` is next attempted.
+pub fn next_retries(
+    sql: &mut dyn Sql,
+    alerts: &[AlertId],
+) -> Result<HashMap<AlertId, Timestamp>, Error> {
     let select = "SELECT alert, min(CASE WHEN due_ms > updated_ms THEN due_ms ELSE updated_ms END)
         FROM alert_delivery JOIN job ON job.queue = destination AND job.key = 'page-' || alert
         WHERE alert = ANY($1) AND state = 'retrying' AND policy IS NOT NULL GROUP BY alert";
@@ -851,8 +850,8 @@ impl FromRow for PageSummary {
     fn from_row(row: &mut Row) -> Result<PageSummary, Error> {
         Ok(PageSummary {
             count: row.take("count")?,
-            first_ms: row.take("first_ms")?,
-            last_ms: row.take("last_ms")?,
+            first: row.take("first_ms")?,
+            last: row.take("last_ms")?,
             last_step: row.take("last_step")?,
         })
     }
@@ -869,7 +868,7 @@ impl FromRow for Alert {
             key: row.take("key")?,
             tenant: (tenant != HUB_TENANT).then(|| Tenant::from_stored(&tenant)),
             opened_by: row.take("opened_by")?,
-            opened_ms: row.take("opened_ms")?,
+            opened_at: row.take("opened_ms")?,
             message_id: row.take("message_id")?,
             sender: row.take("sender")?,
             payload: row.take("payload")?,
@@ -878,25 +877,25 @@ impl FromRow for Alert {
             priority: row.take("priority")?,
             announced_priority: row.take("announced_priority")?,
             members: row.take("members")?,
-            next_news_ms: row.take("next_news_ms")?,
+            next_news_at: row.take("next_news_ms")?,
             has_deferred_news: row.take("has_deferred_news")?,
             open_count: row.take("open_count")?,
             reporters: reporters.split_whitespace().map(str::to_owned).collect(),
             round: row.take("round")?,
-            paging_since_ms: row.take("paging_since_ms")?,
+            paging_since: row.take("paging_since_ms")?,
             paused_after_ms: row.take("paused_after_ms")?,
             policy_digest: row.take("policy_digest")?,
             paging: status.zip(row.take("paging_status_ms")?),
             skipped: row.take("skipped")?,
             escalated_by: row.take("escalated_by")?,
-            escalated_ms: row.take("escalated_ms")?,
+            escalated_at: row.take("escalated_ms")?,
             acked_by: row.take("acked_by")?,
             acked_principal: row.take("acked_principal")?,
-            acked_ms: row.take("acked_ms")?,
-            acked_until_ms: row.take("acked_until_ms")?,
-            reminded_ms: row.take("reminded_ms")?,
+            acked_at: row.take("acked_ms")?,
+            acked_until: row.take("acked_until_ms")?,
+            reminded_at: row.take("reminded_ms")?,
             resolved_by: row.take("resolved_by")?,
-            resolved_ms: row.take("resolved_ms")?,
+            resolved_at: row.take("resolved_ms")?,
         })
     }
 }
@@ -924,8 +923,8 @@ impl FromRow for DeliveryRecord {
             state: row.take("state")?,
             attempts: row.take("attempts")?,
             error: row.take("error")?,
-            queued_ms: row.take("queued_ms")?,
-            updated_ms: row.take("updated_ms")?,
+            queued_at: row.take("queued_ms")?,
+            updated_at: row.take("updated_ms")?,
         })
     }
 }

@@ -18,6 +18,7 @@ use crate::paging::oncall::policy::Policy;
 use crate::queues::job::Envelope;
 use hubbub_auth::AccessControl;
 use hubbub_broker::Item;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::conversation::PageEvent;
@@ -29,16 +30,17 @@ use hubbub_store::{Error, Transaction};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// How far ahead the timer of an alert is set if nothing is pending.
-const IDLE_MS: i64 = 86_400_000;
+const IDLE: Duration = Duration::from_secs(86_400);
 /// How often an open alert checks whether the ban of a recipient has expired.
-const BAN_RECHECK_MS: i64 = 60_000;
+const BAN_RECHECK: Duration = Duration::from_secs(60);
 /// The bounds of the interval of repeats, unless a policy sets it. It doubles with each repeat.
 const MIN_REPEAT_MS: i64 = 300_000;
 const MAX_REPEAT_MS: i64 = 3_600_000;
 /// An alert that returns to a policy this soon after its last page continues its escalation.
-const FLAPPING_MS: i64 = 3_600_000;
+const FLAPPING: Duration = Duration::from_secs(3_600);
 /// From this priority on, an alert that all recipients filter out has the status "pages nobody"
 /// instead of "below priority".
 const MUST_PAGE_PRIORITY: u8 = 4;
@@ -57,41 +59,41 @@ pub(crate) struct Pager<'a> {
     pub sql: &'a mut dyn Transaction,
     pub table: &'a DeliveryTable,
     pub access: &'a Arc<AccessControl>,
-    /// The database time, in milliseconds since the Unix epoch.
-    pub now_ms: i64,
+    /// The database time.
+    pub now: Timestamp,
     pub wakeups: &'a mut Wakeups,
-    /// See [`DeliveryService::available_since_ms`].
-    available_since_ms: i64,
+    /// See [`DeliveryService::available_since`].
+    available_since: Timestamp,
 }
 
-/// The next page and the next timer of an open alert, in milliseconds since the Unix epoch.
+/// The next page and the next timer of an open alert.
 #[derive(Default)]
 struct Plan {
     /// The status with the time of the next page. An active page takes precedence over one that a
     /// silence or quiet hours delay.
-    page: Option<(PagingStatus, i64)>,
+    page: Option<(PagingStatus, Timestamp)>,
     /// The time of the next event of any kind.
-    timer_ms: Option<i64>,
+    timer_at: Option<Timestamp>,
     /// Whether somebody would be paged if the priority were higher.
     is_below_priority: bool,
 }
 
 impl Plan {
-    fn wake_at(&mut self, at_ms: i64) {
-        self.timer_ms = Some(self.timer_ms.map_or(at_ms, |timer_ms| timer_ms.min(at_ms)));
+    fn wake_at(&mut self, at: Timestamp) {
+        self.timer_at = Some(self.timer_at.map_or(at, |timer_at| timer_at.min(at)));
     }
 
-    fn page_at(&mut self, status: PagingStatus, at_ms: i64) {
-        let rank = |(status, at_ms): (PagingStatus, i64)| (status != PagingStatus::Active, at_ms);
-        let page = (status, at_ms);
+    fn page_at(&mut self, status: PagingStatus, at: Timestamp) {
+        let rank = |(status, at): (PagingStatus, Timestamp)| (status != PagingStatus::Active, at);
+        let page = (status, at);
         if self.page.is_none_or(|next| rank(page) < rank(next)) {
             self.page = Some(page);
         }
-        self.wake_at(at_ms);
+        self.wake_at(at);
     }
 
     /// Returns the new value of [`Alert::paging`].
-    fn status(&self, alert: &Alert, now_ms: i64) -> (PagingStatus, i64) {
+    fn status(&self, alert: &Alert, now: Timestamp) -> (PagingStatus, Timestamp) {
         let status = match self.page {
             Some(page) => return page,
             None if self.is_below_priority && alert.priority < MUST_PAGE_PRIORITY => {
@@ -100,8 +102,8 @@ impl Plan {
             None => PagingStatus::Nobody,
         };
         match alert.paging {
-            Some((previous, since_ms)) if previous == status => (status, since_ms),
-            _ => (status, now_ms),
+            Some((previous, since)) if previous == status => (status, since),
+            _ => (status, now),
         }
     }
 }
@@ -119,7 +121,7 @@ enum Context<'a> {
 #[derive(Default)]
 struct Round {
     /// The time at which the escalation clock read zero.
-    since_ms: i64,
+    since: Timestamp,
     /// The pages of each address, by its fingerprint.
     pages: HashMap<String, PageSummary>,
     /// The accounts that this call has paged or skipped. Their open clients show the page.
@@ -136,12 +138,14 @@ impl<'a> Pager<'a> {
         wakeups: &'a mut Wakeups,
     ) -> Result<Pager<'a>, Error> {
         Ok(Pager {
-            now_ms: hubbub_store::now_ms(sql)?,
+            now: hubbub_store::now(sql)?,
             sql,
             table,
             access: &service.access,
             wakeups,
-            available_since_ms: service.available_since_ms.load(Ordering::Relaxed),
+            available_since: Timestamp::from_unix_ms(
+                service.available_since.load(Ordering::Relaxed),
+            ),
         })
     }
 
@@ -149,40 +153,40 @@ impl<'a> Pager<'a> {
     /// event in any state.
     pub(crate) fn advance(&mut self, alert: &mut Alert) -> Result<(), Error> {
         let skipped = alert.skipped.clone();
-        let (paging, next_ms) = match alert.state() {
+        let (paging, next) = match alert.state() {
             AlertState::Open => {
                 let plan = self.page(alert)?;
-                (Some(plan.status(alert, self.now_ms)), plan.timer_ms)
+                (Some(plan.status(alert, self.now)), plan.timer_at)
             }
-            AlertState::Acked => (None, alert.acked_until_ms.or(reminder::due_ms(alert))),
-            AlertState::Resolved => (None, Some(expiry_ms(alert))),
+            AlertState::Acked => (None, alert.acked_until.or(reminder::due_at(alert))),
+            AlertState::Resolved => (None, Some(expiry_at(alert))),
         };
         if std::mem::replace(&mut alert.paging, paging) != paging || alert.skipped != skipped {
             db::update_paging(self.sql, alert)?;
         }
-        let news_ms = transition::deferred_news_ms(alert);
-        let next_ms = next_ms.into_iter().chain(news_ms).min();
-        if next_ms.is_some() && alert.state() != AlertState::Resolved {
+        let news_at = transition::deferred_news_at(alert);
+        let next = next.into_iter().chain(news_at).min();
+        if next.is_some() && alert.state() != AlertState::Resolved {
             self.wakeups.add_queue(TIMER_QUEUE);
         }
 
-        let next_ms = next_ms.filter(|next_ms| *next_ms > self.now_ms);
-        let due_ms = match next_ms {
-            None if transition::is_reopening_due(alert, self.now_ms) => self.now_ms,
-            next_ms => next_ms.unwrap_or(self.now_ms + IDLE_MS),
+        let next = next.filter(|next| *next > self.now);
+        let due_at = match next {
+            None if transition::is_reopening_due(alert, self.now) => self.now,
+            next => next.unwrap_or(self.now + IDLE),
         };
-        db::set_timer(self.sql, alert.id, alert.priority, due_ms)
+        db::set_timer(self.sql, alert.id, alert.priority, due_at)
     }
 
     /// Returns the reading of an alert's [`clock`] at which its next step starts, among those that
     /// reach somebody.
     fn next_step_ms(&mut self, alert: &Alert) -> Result<Option<i64>, Error> {
-        let Some(policy) = self.table.policy_of(alert, self.now_ms) else {
+        let Some(policy) = self.table.policy_of(alert, self.now) else {
             return Ok(None);
         };
-        let elapsed_ms = clock::elapsed_ms(alert, self.now_ms).unwrap_or(0);
+        let elapsed_ms = clock::elapsed_ms(alert, self.now).unwrap_or(0);
         let round = Round {
-            since_ms: self.now_ms - elapsed_ms,
+            since: self.now.sub_ms(elapsed_ms),
             pages: db::page_summaries(self.sql, alert)?,
             ..Round::default()
         };
@@ -201,12 +205,12 @@ impl<'a> Pager<'a> {
         let (Some(mut alert), Some(step_ms)) = (current, self.next_step_ms(seen)?) else {
             return Ok(false);
         };
-        let elapsed_ms = clock::elapsed_ms(&alert, self.now_ms).unwrap_or(0);
-        clock::set(&mut alert, step_ms.max(elapsed_ms), self.now_ms);
+        let elapsed_ms = clock::elapsed_ms(&alert, self.now).unwrap_or(0);
+        clock::set(&mut alert, step_ms.max(elapsed_ms), self.now);
         alert.escalated_by = Some(by.to_owned());
-        alert.escalated_ms = Some(self.now_ms);
+        alert.escalated_at = Some(self.now);
         if alert.state() == AlertState::Acked {
-            alert.acked_until_ms = alert.escalated_ms;
+            alert.acked_until = alert.escalated_at;
         }
         db::update(self.sql, &alert)?;
         self.advance(&mut alert)?;
@@ -289,28 +293,28 @@ impl<'a> Pager<'a> {
     /// Creates the pages that are due, and plans the next ones.
     fn page(&mut self, alert: &mut Alert) -> Result<Plan, Error> {
         let table = self.table;
-        let now_ms = self.now_ms;
+        let now = self.now;
         let mut plan = Plan::default();
         if transition::is_looping(alert) {
             return Ok(plan);
         }
-        if let Some(until_ms) = self.apply_silence(alert)? {
-            plan.page_at(PagingStatus::Silenced, until_ms);
+        if let Some(until) = self.apply_silence(alert)? {
+            plan.page_at(PagingStatus::Silenced, until);
             return Ok(plan);
         }
-        plan.timer_ms = table.next_silence_ms(&alert.channel, now_ms);
+        plan.timer_at = table.next_silence(&alert.channel, now);
 
-        let policy = table.policy_of(alert, now_ms);
-        let stored_clock = (alert.paging_since_ms, alert.paused_after_ms);
+        let policy = table.policy_of(alert, now);
+        let stored_clock = (alert.paging_since, alert.paused_after_ms);
         let is_new_policy = match policy {
             Some(policy) => self.follow(alert, policy)?,
             None => false,
         };
-        let elapsed_ms = clock::elapsed_ms(alert, now_ms);
+        let elapsed_ms = clock::elapsed_ms(alert, now);
         let pages = match elapsed_ms {
             Some(_) => db::page_summaries(self.sql, alert)?,
             None => {
-                liveness::ensure_stamp(self.sql, now_ms)?;
+                liveness::ensure_stamp(self.sql, now)?;
                 HashMap::new()
             }
         };
@@ -318,7 +322,7 @@ impl<'a> Pager<'a> {
             db::trim_deliveries(self.sql, alert.id, alert.round, RETAINED_DELIVERIES)?;
         }
         let mut round = Round {
-            since_ms: now_ms - elapsed_ms.unwrap_or(0),
+            since: now.sub_ms(elapsed_ms.unwrap_or(0)),
             pages,
             people: BTreeSet::new(),
             plan,
@@ -326,13 +330,14 @@ impl<'a> Pager<'a> {
 
         if let Some(policy) = policy {
             let steps = self.cover(policy, alert, &round)?;
-            round.since_ms += self.missed_ms(alert, &steps, round.since_ms);
-            clock::set(alert, now_ms - round.since_ms, now_ms);
+            let missed_ms = self.missed_ms(alert, &steps, round.since);
+            round.since = round.since.add_ms(missed_ms);
+            clock::set(alert, now.ms_since(round.since), now);
             if paged_destinations(&steps).next().is_none() {
                 // Nobody can be paged, so the clock stops. It still runs until the first step,
                 // whose delay only gives the problem time to go away.
                 let first_ms = policy.steps[0].after_s as i64 * 1000;
-                alert.paused_after_ms = Some(first_ms.max(now_ms - round.since_ms));
+                alert.paused_after_ms = Some(first_ms.max(now.ms_since(round.since)));
             }
             for step in &steps {
                 for reach in &step.reaches {
@@ -343,12 +348,12 @@ impl<'a> Pager<'a> {
             alert.paused_after_ms = elapsed_ms;
             round.plan.is_below_priority = true;
         }
-        if is_new_policy || stored_clock != (alert.paging_since_ms, alert.paused_after_ms) {
+        if is_new_policy || stored_clock != (alert.paging_since, alert.paused_after_ms) {
             db::update(self.sql, alert)?;
         }
-        let change_ms = table.next_change_ms(policy, &alert.channel, now_ms);
-        if change_ms < i64::MAX {
-            round.plan.wake_at(change_ms);
+        let change = table.next_change(policy, &alert.channel, now);
+        if change < Timestamp::MAX {
+            round.plan.wake_at(change);
         }
         self.forward(alert, &mut round)?;
 
@@ -367,18 +372,18 @@ impl<'a> Pager<'a> {
         if Some(&previous) == alert.policy_digest.as_ref() {
             return Ok(false);
         }
-        let Some(elapsed_ms) = clock::elapsed_ms(alert, self.now_ms) else {
+        let Some(elapsed_ms) = clock::elapsed_ms(alert, self.now) else {
             return Ok(true);
         };
         let is_edit = previous.split(' ').next() == Some(&policy.name);
-        let since_ms = self.now_ms - FLAPPING_MS;
-        match db::last_step(self.sql, alert.id, &policy.name, since_ms)? {
+        let since = self.now - FLAPPING;
+        match db::last_step(self.sql, alert.id, &policy.name, since)? {
             // A priority that flaps between two policies must not keep an alert at their first steps.
             // Each return starts at most one further step.
             Some(reached_s) if !is_edit => {
                 let next = policy.steps.iter().find(|step| step.after_s > reached_s);
                 let next_ms = next.map_or(i64::MAX, |step| step.after_s as i64 * 1000);
-                clock::set(alert, elapsed_ms.min(next_ms), self.now_ms);
+                clock::set(alert, elapsed_ms.min(next_ms), self.now);
             }
             _ => {
                 self.start_round(alert)?;
@@ -391,26 +396,28 @@ impl<'a> Pager<'a> {
 
     /// Returns for how many milliseconds a step has been due, if an outage of the hub has kept it from
     /// starting. That step starts now, and the later ones wait for it.
-    fn missed_ms(&self, alert: &Alert, steps: &[StepCoverage<'_>], since_ms: i64) -> i64 {
-        let Some((PagingStatus::Active, next_page_ms)) = alert.paging else {
+    fn missed_ms(&self, alert: &Alert, steps: &[StepCoverage<'_>], since: Timestamp) -> i64 {
+        let Some((PagingStatus::Active, next_page_at)) = alert.paging else {
             return 0;
         };
-        let outage = next_page_ms..self.available_since_ms.min(self.now_ms);
-        let starts = steps.iter().map(|it| since_ms + it.starts_s as i64 * 1000);
-        let missed = starts.filter(|start_ms| outage.contains(start_ms));
-        missed.min().map_or(0, |start_ms| self.now_ms - start_ms)
+        let outage = next_page_at..self.available_since.min(self.now);
+        let starts = steps
+            .iter()
+            .map(|it| since.add_ms(it.starts_s as i64 * 1000));
+        let missed = starts.filter(|start| outage.contains(start));
+        missed.min().map_or(0, |start| self.now.ms_since(start))
     }
 
     /// Returns the end of the silence that holds an alert, if any.
     ///
     /// A silence stops the escalation [`clock`]. When it ends, the steps that have started page again.
-    fn apply_silence(&mut self, alert: &mut Alert) -> Result<Option<i64>, Error> {
-        let now_ms = self.now_ms;
-        let Some(silence) = self.table.silence(&alert.channel, now_ms) else {
+    fn apply_silence(&mut self, alert: &mut Alert) -> Result<Option<Timestamp>, Error> {
+        let now = self.now;
+        let Some(silence) = self.table.silence(&alert.channel, now) else {
             return Ok(None);
         };
         let is_new = !matches!(alert.paging, Some((PagingStatus::Silenced, _)));
-        if is_new && let Some(elapsed_ms) = clock::elapsed_ms(alert, now_ms) {
+        if is_new && let Some(elapsed_ms) = clock::elapsed_ms(alert, now) {
             self.start_round(alert)?;
             alert.paused_after_ms = Some(elapsed_ms);
             db::update(self.sql, alert)?;
@@ -419,10 +426,10 @@ impl<'a> Pager<'a> {
             recipient: silence.author.clone(),
             obstacle: Obstacle::Silenced,
             round: alert.round,
-            at_ms: now_ms,
+            at: now,
         };
         skip.record(alert);
-        Ok(Some(silence.until_ms))
+        Ok(Some(silence.until))
     }
 
     /// Returns the steps of an alert's policy. A destination counts as failing if it has failed since
@@ -434,19 +441,19 @@ impl<'a> Pager<'a> {
         round: &Round,
     ) -> Result<Vec<StepCoverage<'a>>, Error> {
         let mut coverage = Coverage::new(self.table, self.access);
-        let steps = coverage.steps(policy, &alert.channel, alert.priority, self.now_ms);
+        let steps = coverage.steps(policy, &alert.channel, alert.priority, self.now);
         let ids: Vec<_> = paged_destinations(&steps).map(|it| it.id).collect();
         if ids.is_empty() {
             return Ok(steps);
         }
-        let since_ms = round.since_ms - MAX_PAGE_PAUSE.as_millis() as i64;
-        coverage.failing = HashSet::from_iter(destinations::failing(self.sql, &ids, since_ms)?);
+        let since = round.since - MAX_PAGE_PAUSE;
+        coverage.failing = HashSet::from_iter(destinations::failing(self.sql, &ids, since)?);
         let key = alert_job_key(alert.id, DeliveryReason::Opened);
-        let soon_ms = self.now_ms + MIN_PAID_PAGE_INTERVAL.as_millis() as i64;
+        let soon = self.now + MIN_PAID_PAGE_INTERVAL;
         for paid in paged_destinations(&steps).filter(|it| it.target.is_paid()) {
             let pages = round.pages.get(&paid.definition.fingerprint);
             if pages.is_some_and(|pages| pages.count == 1)
-                && queue::get(self.sql, paid.id, &key)?.is_some_and(|job| job.due_ms > soon_ms)
+                && queue::get(self.sql, paid.id, &key)?.is_some_and(|job| job.due_at > soon)
             {
                 coverage.failing.insert(paid.id);
             }
@@ -454,7 +461,7 @@ impl<'a> Pager<'a> {
         if coverage.failing.is_empty() {
             return Ok(steps);
         }
-        Ok(coverage.steps(policy, &alert.channel, alert.priority, self.now_ms))
+        Ok(coverage.steps(policy, &alert.channel, alert.priority, self.now))
     }
 
     /// Creates the pages that are due for one recipient of a step, or records that it is skipped.
@@ -466,46 +473,46 @@ impl<'a> Pager<'a> {
         reach: &Reach<'_>,
         round: &mut Round,
     ) -> Result<(), Error> {
-        let now_ms = self.now_ms;
-        let start_ms = round.since_ms + step.starts_s as i64 * 1000;
+        let now = self.now;
+        let start = round.since.add_ms(step.starts_s as i64 * 1000);
         let mut is_news = false;
         for (destination, starts_s) in &reach.methods {
             let fingerprint = &destination.definition.fingerprint;
-            let mut due_ms = start_ms + *starts_s as i64 * 1000;
+            let mut due_at = start.add_ms(*starts_s as i64 * 1000);
             // A manual escalation advances the clock to the next step. That must not make the
             // delayed contact methods of earlier steps due at once.
-            if let Some(at_ms) = alert.escalated_ms
-                && (start_ms + 1..=now_ms).contains(&at_ms)
+            if let Some(at) = alert.escalated_at
+                && (start.add_ms(1)..=now).contains(&at)
                 && !round.pages.contains_key(fingerprint)
             {
-                due_ms = due_ms.max(at_ms + MIN_REPEAT_MS);
+                due_at = due_at.max(at.add_ms(MIN_REPEAT_MS));
             }
             let delay_s = (step.after_s + destination.definition.after_s) as i64;
             let page = new_page(alert, destination, Some(policy), delay_s);
-            if due_ms > now_ms {
-                round.plan.page_at(PagingStatus::Active, due_ms);
+            if due_at > now {
+                round.plan.page_at(PagingStatus::Active, due_at);
             } else {
-                let is_early = now_ms < round.since_ms + step.after_s as i64 * 1000;
+                let is_early = now < round.since.add_ms(step.after_s as i64 * 1000);
                 let context = Context::Page { is_early };
                 is_news |= self.page_first(alert, &page, context, round)?;
             }
             // An address that was paged early keeps getting repeats, even if the step before it
             // becomes reachable again.
             if let Some(pages) = round.pages.get_mut(fingerprint)
-                && (due_ms <= now_ms || pages.last_step >= delay_s)
+                && (due_at <= now || pages.last_step >= delay_s)
             {
-                if next_repeat_ms(policy, pages, now_ms) <= now_ms {
-                    is_news |= self.repeat(alert, page, pages, round.since_ms)?;
+                if next_repeat_at(policy, pages, now) <= now {
+                    is_news |= self.repeat(alert, page, pages, round.since)?;
                 }
-                let repeat_ms = next_repeat_ms(policy, pages, now_ms);
-                round.plan.page_at(PagingStatus::Active, repeat_ms);
+                let repeat_at = next_repeat_at(policy, pages, now);
+                round.plan.page_at(PagingStatus::Active, repeat_at);
             }
             // Once quiet hours begin, another method or step may have to take over.
-            round.plan.wake_at(destination.filter.is_open(now_ms).1);
+            round.plan.wake_at(destination.filter.is_open(now).1);
         }
-        if let Some(until_ms) = reach.quiet_until_ms {
-            let due_ms = until_ms.max(start_ms);
-            round.plan.page_at(PagingStatus::QuietHours, due_ms);
+        if let Some(until) = reach.quiet_until {
+            let due_at = until.max(start);
+            round.plan.page_at(PagingStatus::QuietHours, due_at);
         }
 
         let name = reach.person.as_ref().map(|account| account.name.clone());
@@ -514,10 +521,10 @@ impl<'a> Pager<'a> {
         {
             round.plan.is_below_priority |= obstacle == Obstacle::BelowPriority;
             if obstacle == Obstacle::Banned {
-                round.plan.wake_at(now_ms + BAN_RECHECK_MS);
+                round.plan.wake_at(now + BAN_RECHECK);
             }
-            if now_ms < start_ms {
-                round.plan.wake_at(start_ms);
+            if now < start {
+                round.plan.wake_at(start);
                 return Ok(());
             }
             let recipient = name
@@ -527,7 +534,7 @@ impl<'a> Pager<'a> {
                 recipient,
                 obstacle,
                 round: alert.round,
-                at_ms: now_ms,
+                at: now,
             };
             let rings = skip.rings();
             is_news = skip.record(alert) && rings;
@@ -547,17 +554,17 @@ impl<'a> Pager<'a> {
         context: Context<'_>,
         round: &mut Round,
     ) -> Result<bool, Error> {
-        let now_ms = self.now_ms;
+        let now = self.now;
         let is_first = self.enqueue(alert, page, context)?;
         let entry = round.pages.entry(page.fingerprint.clone());
         let pages = entry.or_insert(PageSummary {
             count: 1,
-            first_ms: now_ms,
-            last_ms: now_ms,
+            first: now,
+            last: now,
             last_step: page.step,
         });
         if is_first {
-            pages.last_ms = now_ms;
+            pages.last = now;
         }
         Ok(is_first)
     }
@@ -568,15 +575,15 @@ impl<'a> Pager<'a> {
         alert: &Alert,
         first: NewDelivery,
         pages: &mut PageSummary,
-        since_ms: i64,
+        since: Timestamp,
     ) -> Result<bool, Error> {
-        pages.last_ms = self.now_ms;
+        pages.last = self.now;
         let key = alert_job_key(alert.id, first.reason);
         if queue::get(self.sql, first.destination, &key)?.is_some() {
             return Ok(false);
         }
         let repeat = NewDelivery {
-            step: ((self.now_ms - since_ms) / 1000).max(pages.last_step + 1),
+            step: (self.now.ms_since(since) / 1000).max(pages.last_step + 1),
             reason: DeliveryReason::Repeated,
             ..first
         };
@@ -587,7 +594,7 @@ impl<'a> Pager<'a> {
     /// its policy has paged them.
     fn forward(&mut self, alert: &Alert, round: &mut Round) -> Result<(), Error> {
         let table = self.table;
-        for destination in table.subscribers(&alert.channel, self.access, self.now_ms) {
+        for destination in table.subscribers(&alert.channel, self.access, self.now) {
             if !destination.forwards_everything(&alert.channel) {
                 continue;
             }
@@ -604,8 +611,8 @@ impl<'a> Pager<'a> {
             if alert.priority < filter.min_priority() || is_paged {
                 continue;
             }
-            if let Some(until_ms) = filter.quiet_until(alert.priority, self.now_ms) {
-                round.plan.wake_at(until_ms);
+            if let Some(until) = filter.quiet_until(alert.priority, self.now) {
+                round.plan.wake_at(until);
                 continue;
             }
             let delivery = NewDelivery {
@@ -651,10 +658,10 @@ impl<'a> Pager<'a> {
             headers: headers.as_json(),
             ..Item::new(alert.payload())
         };
-        let changed_ms = alert.resolved_ms.or(alert.acked_ms);
-        let at_ms = changed_ms.unwrap_or(alert.opened_ms);
+        let changed_at = alert.resolved_at.or(alert.acked_at);
+        let at = changed_at.unwrap_or(alert.opened_at);
         let job = DeliveryJob {
-            message: Envelope::unsequenced(id, at_ms, &alert.sender),
+            message: Envelope::unsequenced(id, at, &alert.sender),
             notification_id: match (delivery.round, delivery.step) {
                 (_, ..0) | (0, 0) => format!("msg_{id}"),
                 (round, step) => format!("msg_{id}_{round}_{step}"),
@@ -692,23 +699,25 @@ impl<'a> Pager<'a> {
     }
 }
 
-/// Returns when a resolved alert is deleted, in milliseconds since the Unix epoch.
-pub(crate) fn expiry_ms(alert: &Alert) -> i64 {
-    alert.resolved_ms.map_or(i64::MAX, |at_ms| {
-        at_ms + RESOLVED_ALERT_TTL.as_millis() as i64
-    })
+/// Returns when a resolved alert is deleted.
+pub(crate) fn expiry_at(alert: &Alert) -> Timestamp {
+    alert
+        .resolved_at
+        .map_or(Timestamp::MAX, |at| at + RESOLVED_ALERT_TTL)
 }
 
-/// Returns when a policy repeats the `pages` of an address. Times are in milliseconds since the Unix
-/// epoch.
-fn next_repeat_ms(policy: &Policy, pages: &PageSummary, now_ms: i64) -> i64 {
+/// Returns when a policy repeats the `pages` of an address.
+fn next_repeat_at(policy: &Policy, pages: &PageSummary, now: Timestamp) -> Timestamp {
     // After the clock has been set back, it is unknown how long ago the last page was.
-    if pages.last_ms > now_ms {
-        return now_ms;
+    if pages.last > now {
+        return now;
     }
-    let growing_ms = (pages.last_ms - pages.first_ms).clamp(MIN_REPEAT_MS, MAX_REPEAT_MS);
+    let growing_ms = pages
+        .last
+        .ms_since(pages.first)
+        .clamp(MIN_REPEAT_MS, MAX_REPEAT_MS);
     let fixed_ms = policy.repeat_s.map(|seconds| seconds as i64 * 1000);
-    pages.last_ms + fixed_ms.unwrap_or(growing_ms)
+    pages.last.add_ms(fixed_ms.unwrap_or(growing_ms))
 }
 
 /// Describes the first page to a destination. Its `step` is the configured delay in seconds.

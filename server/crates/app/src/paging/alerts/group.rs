@@ -6,6 +6,7 @@
 
 use super::transition::{DELETED_TEXT, MAX_STORED_BYTES};
 use hubbub_auth::digest;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::{AlertState, GroupReport, Members};
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::protocol::limits::{MAX_ALERT_MEMBERS, MAX_ALERT_SENDERS};
@@ -52,17 +53,19 @@ struct Sender {
     reporter: String,
     /// The one that has reported last comes first.
     replicas: Vec<String>,
-    reported_ms: i64,
+    #[serde(rename = "reported_ms")]
+    reported_at: Timestamp,
     content: Content,
     firing: Members,
     /// The number of members that may fire besides those in `firing`.
     omitted: usize,
     /// The members that have disappeared from the reports without a resolution.
     silenced: Members,
-    /// The members that were resolved recently, most recently by `resolved_by` at `resolved_ms`.
+    /// The members that were resolved recently, most recently by `resolved_by` at `resolved_at`.
     resolved: Members,
     resolved_by: String,
-    resolved_ms: i64,
+    #[serde(rename = "resolved_ms")]
+    resolved_at: Timestamp,
 }
 
 /// Parses the `alert-members` header of a message that requests `state`. Returns `None` if it says
@@ -72,7 +75,9 @@ pub(super) fn parse_report(header: &str, state: AlertState) -> Option<GroupRepor
         return None;
     }
     let mut report = serde_json::from_str(header).unwrap_or_else(|_| {
-        let mut names = header.split(',').map(|name| (name.trim().to_owned(), 0));
+        let mut names = header
+            .split(',')
+            .map(|name| (name.trim().to_owned(), Timestamp::EPOCH));
         let members = names.by_ref().take(MAX_ALERT_MEMBERS).collect();
         let mut report = GroupReport::default();
         if state == AlertState::Open {
@@ -126,10 +131,10 @@ impl Group {
         report: GroupReport,
         reporter: &str,
         content: Option<Content>,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Change {
         for sender in &mut self.0 {
-            if now_ms - sender.resolved_ms > LATE_REPORT_MS {
+            if now.ms_since(sender.resolved_at) > LATE_REPORT_MS {
                 sender.resolved.clear();
             }
         }
@@ -140,20 +145,20 @@ impl Group {
         let authors = self.0.extract_if(.., is_author);
         let mut sender = authors.reduce(Sender::merge).unwrap_or_default();
         reporter.clone_into(&mut sender.reporter);
-        sender.reported_ms = now_ms;
+        sender.reported_at = now;
 
         let mut change = Change::default();
         if is_list && report.firing.is_empty() {
             let names = &report.resolved;
             sender.firing.retain(|id, _| !names.contains_key(id));
         } else {
-            change = sender.apply(&report, content, now_ms);
+            change = sender.apply(&report, content, now);
         }
         sender.replicas.retain(|name| *name != report.sender);
         sender.replicas.insert(0, report.sender);
 
         self.0.retain(|other| {
-            now_ms - other.reported_ms < SENDER_TTL_MS
+            now.ms_since(other.reported_at) < SENDER_TTL_MS
                 && (other.is_firing() || !other.resolved.is_empty())
         });
         change.is_described &= !self.is_firing();
@@ -230,17 +235,17 @@ impl Sender {
     }
 
     /// Replaces the firing members, unless the report is older than one that has been applied.
-    fn apply(&mut self, report: &GroupReport, content: Option<Content>, now_ms: i64) -> Change {
-        let later_start = |id: &String, start: i64| {
+    fn apply(&mut self, report: &GroupReport, content: Option<Content>, now: Timestamp) -> Change {
+        let later_start = |id: &String, start: Timestamp| {
             let current = self.firing.get(id).copied();
-            current.filter(|current| start != 0 && *current > start)
+            current.filter(|current| start != Timestamp::EPOCH && *current > start)
         };
         let mut firing = Members::new();
         for (id, &start) in &report.firing {
             // A resolved member that another replica reports as firing is a late report. From the
             // replica that resolved it, it has fired again, because one replica's reports arrive in
             // order.
-            let is_late = start != 0
+            let is_late = start != Timestamp::EPOCH
                 && self.resolved_by != report.sender
                 && self.resolved.get(id) >= Some(&start);
             if !is_late {
@@ -249,7 +254,7 @@ impl Sender {
         }
         let mut has_resolution = false;
         for (id, &start) in &report.resolved {
-            if let Some(current) = later_start(id, start).filter(|at| *at >= report.ended_ms) {
+            if let Some(current) = later_start(id, start).filter(|at| *at >= report.ended_at) {
                 firing.insert(id.clone(), current);
             } else {
                 has_resolution |= self.omitted > 0
@@ -277,14 +282,17 @@ impl Sender {
         let previous = std::mem::replace(&mut self.firing, firing);
         self.omitted = omitted;
         // Without a start time, only its absence shows that a member has fired anew.
-        self.silenced
-            .extend(previous.into_iter().filter(|(_, start)| *start != 0));
+        self.silenced.extend(
+            previous
+                .into_iter()
+                .filter(|(_, start)| *start != Timestamp::EPOCH),
+        );
         self.silenced
             .retain(|id, _| !self.firing.contains_key(id) && !report.resolved.contains_key(id));
         if has_resolution {
             self.resolved.extend(report.resolved.clone());
             self.resolved_by.clone_from(&report.sender);
-            self.resolved_ms = now_ms;
+            self.resolved_at = now;
         }
         self.resolved
             .retain(|id, start| self.firing.get(id) != Some(start));
@@ -357,16 +365,20 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    fn at(ms: i64) -> Timestamp {
+        Timestamp::from_unix_ms(ms)
+    }
+
     /// Applies a report such as `a: x1 -y2`, in which the sender `a` says that `x` has been firing
     /// since 1, and that `y`, which started at 2, is resolved. `+N` gives the omitted members.
-    fn send(group: &mut Group, line: &str, now_ms: i64) -> bool {
+    fn send(group: &mut Group, line: &str, now: Timestamp) -> bool {
         let (sender, words) = line.split_once(": ").unwrap();
         let mut report = GroupReport {
             sender: sender.to_owned(),
             ..GroupReport::default()
         };
         for word in words.split(' ') {
-            let member = |word: &str| (word[..1].to_owned(), word[1..].parse().unwrap());
+            let member = |word: &str| (word[..1].to_owned(), at(word[1..].parse().unwrap()));
             match word.split_at(1) {
                 ("+", count) => report.omitted = count.parse().unwrap(),
                 ("-", word) => report.resolved.extend([member(word)]),
@@ -386,7 +398,7 @@ mod tests {
             )
         };
         let report = parse_report(&serde_json::to_string(&report).unwrap(), state).unwrap();
-        let has_news = group.apply(report, "ann", content, now_ms).has_news;
+        let has_news = group.apply(report, "ann", content, now).has_news;
         *group = Group::decode(&group.encode());
         has_news
     }
@@ -396,7 +408,7 @@ mod tests {
     fn check(history: &[(&str, &str)]) {
         let mut group = Group::default();
         for (step, (line, expected)) in history.iter().enumerate() {
-            let result = match (send(&mut group, line, 0), group.is_firing()) {
+            let result = match (send(&mut group, line, Timestamp::EPOCH), group.is_firing()) {
                 (_, false) => "over",
                 (true, _) => "news",
                 (false, _) => "quiet",
@@ -482,7 +494,7 @@ mod tests {
             ("a: x4 +2", "a: x4 +2"),
             ("a: -x5 +2", &format!("a: x4 +2{TRUNCATION_NOTE}")),
         ] {
-            send(&mut group, line, 0);
+            send(&mut group, line, Timestamp::EPOCH);
             assert_eq!(group.content().unwrap().text, text);
         }
     }
@@ -491,10 +503,10 @@ mod tests {
     fn resolutions_and_silent_senders_are_forgotten() {
         let mut group = Group::default();
         for line in ["a: x1", "b: -x1", "c: z1"] {
-            send(&mut group, line, 0);
+            send(&mut group, line, Timestamp::EPOCH);
         }
-        assert!(send(&mut group, "a: x1", LATE_REPORT_MS + 1));
-        send(&mut group, "a: -x1", SENDER_TTL_MS);
+        assert!(send(&mut group, "a: x1", at(LATE_REPORT_MS + 1)));
+        send(&mut group, "a: -x1", at(SENDER_TTL_MS));
         assert!(!group.is_firing());
     }
 
@@ -509,7 +521,7 @@ mod tests {
             (AlertState::Resolved, "db2", false, false),
         ] {
             let report = parse_report(header, state).unwrap();
-            let change = group.apply(report, header, None, 0);
+            let change = group.apply(report, header, None, Timestamp::EPOCH);
             assert_eq!((change.has_news, group.is_firing()), (has_news, is_firing));
         }
     }
@@ -520,14 +532,16 @@ mod tests {
         let mut send = |sender: i64, starts: std::ops::Range<i64>| {
             let report = GroupReport {
                 sender: sender.to_string(),
-                firing: starts.map(|n| (format!("{sender}x{n}"), n)).collect(),
+                firing: starts.map(|n| (format!("{sender}x{n}"), at(n))).collect(),
                 ..GroupReport::default()
             };
             let content = Content {
                 text: "x".repeat(9000),
                 ..Content::default()
             };
-            group.apply(report, "ann", Some(content), 0).has_news
+            group
+                .apply(report, "ann", Some(content), Timestamp::EPOCH)
+                .has_news
         };
         for is_first in [true, false] {
             assert!((0..5).all(|sender| send(sender, 1..1001) == is_first));

@@ -20,12 +20,13 @@ use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 /// The number of acknowledgments that are published in one turn.
 const BATCH: usize = 50;
 /// For how long after an alert's resolution its link gives access to the next occurrence without a
 /// login. The limit keeps a leaked link from covering all future occurrences.
-const SUCCESSION_MS: i64 = 900_000;
+const SUCCESSION: Duration = Duration::from_secs(900);
 
 /// The alerts and the recipient of a valid link.
 pub struct AckLink {
@@ -80,7 +81,7 @@ impl Server {
                 return Ok(None);
             };
             let counted = db::bundled(sql, &digest(&[&token]))?;
-            let context = destination.link_context(named.opened_ms, &counted);
+            let context = destination.link_context(named.opened_at, &counted);
             let login = match destination.link_login(&access) {
                 Some(login) if key.verify(&token, &context) => login,
                 _ => return Ok(None),
@@ -88,15 +89,16 @@ impl Server {
 
             let mut linked = Vec::new();
             for row in [named].into_iter().chain(db::load(sql, &counted)?) {
-                let may_send = destination.authorize(Some(&row.channel), &access, clock::unix_ms());
+                let may_send =
+                    destination.authorize(Some(&row.channel), &access, clock::timestamp());
                 if may_send.is_err() || table.withholds(destination, &row.channel, &access) {
                     continue;
                 }
                 let successor = db::successor(sql, &row)?.map(|next| {
-                    if row.resolved_ms < Some(clock::unix_ms() - SUCCESSION_MS) {
+                    if row.resolved_at < Some(clock::timestamp() - SUCCESSION) {
                         return format!("/?alerts={}", next.id);
                     }
-                    let context = destination.link_context(next.opened_ms, &[]);
+                    let context = destination.link_context(next.opened_at, &[]);
                     format!("/v1/ack/{}", key.sign(next.id, destination.id, &context))
                 });
                 linked.push(LinkedAlert {

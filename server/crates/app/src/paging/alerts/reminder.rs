@@ -8,6 +8,7 @@ use crate::paging::delivery::{DeliveryTable, Notice};
 use crate::paging::time::DAY_MS;
 use hubbub_auth::AccessControl;
 use hubbub_broker::AccountId;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::names::{HUB_ALERTS, display_name};
 use hubbub_store::Error;
@@ -16,29 +17,29 @@ use std::time::Duration;
 /// The number of alerts that a reminder names.
 const MAX_LISTED: usize = 10;
 
-/// Returns when the next reminder of an alert is due, in milliseconds since the Unix epoch. There is
-/// none if its acknowledgment expires, or if it is the hub's own, which pages again when it gets worse.
-pub(crate) fn due_ms(alert: &Alert) -> Option<i64> {
-    if alert.resolved_ms.is_some() || alert.acked_until_ms.is_some() || alert.channel == HUB_ALERTS
-    {
+/// Returns when the next reminder of an alert is due. There is none if its acknowledgment expires,
+/// or if it is the hub's own, which pages again when it gets worse.
+pub(crate) fn due_at(alert: &Alert) -> Option<Timestamp> {
+    if alert.resolved_at.is_some() || alert.acked_until.is_some() || alert.channel == HUB_ALERTS {
         return None;
     }
-    Some(alert.acked_ms?.max(alert.reminded_ms.unwrap_or(0)) + DAY_MS)
+    let reminded_at = alert.reminded_at.unwrap_or(Timestamp::EPOCH);
+    Some(alert.acked_at?.max(reminded_at).add_ms(DAY_MS))
 }
 
 /// Sends one reminder of `alert` and of the others that the same author has acknowledged.
 pub(crate) fn send(pager: &mut Pager<'_>, alert: &Alert) -> Result<(), Error> {
     let Pager { table, access, .. } = *pager;
-    let now_ms = pager.now_ms;
+    let now = pager.now;
     let author = alert.acked_by.as_deref().unwrap_or_default();
     let ids = db::mark_reminded(pager.sql, author)?;
     let acked = db::load(pager.sql, &ids)?;
     for person in recipients(alert, table, access) {
         let readable = acked.iter().rev().filter(|alert| {
-            authorize_person(&person, Some(&alert.channel), access, now_ms).is_ok()
-                && table.silenced_until(&alert.channel, now_ms).is_none()
+            authorize_person(&person, Some(&alert.channel), access, now).is_ok()
+                && table.silenced_until(&alert.channel, now).is_none()
         });
-        let mut lines = Vec::from_iter(readable.map(|alert| describe(alert, now_ms)));
+        let mut lines = Vec::from_iter(readable.map(|alert| describe(alert, now)));
         if lines.is_empty() {
             continue;
         }
@@ -72,8 +73,8 @@ fn recipients(alert: &Alert, table: &DeliveryTable, access: &AccessControl) -> V
     }
 }
 
-fn describe(alert: &Alert, now_ms: i64) -> String {
-    let age = Duration::from_millis(now_ms.abs_diff(alert.opened_ms));
+fn describe(alert: &Alert, now: Timestamp) -> String {
+    let age = Duration::from_millis(now.ms_since(alert.opened_at).unsigned_abs());
     let age = approximate_duration(age);
     let headline = transition::headline(alert);
     format!("{headline} ({}), open for {age}", alert.channel)

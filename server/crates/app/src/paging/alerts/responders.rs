@@ -3,6 +3,7 @@
 use super::db::{self, Alert};
 use hubbub_auth::AccessControl;
 use hubbub_broker::Login;
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{HUB_ALERTS, fold_case};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;
@@ -22,8 +23,8 @@ pub struct Skip {
     pub obstacle: Obstacle,
     /// The alert's [`Alert::round`].
     pub round: i64,
-    /// In milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    #[serde(rename = "at_ms")]
+    pub at: Timestamp,
 }
 
 impl Skip {
@@ -87,12 +88,11 @@ pub fn ack_denial(
         && let Some(name) = login.and_then(Login::account)
     {
         // Earlier pages were for a deleted account of the same name.
-        let reused_ms = access.cache().account(name).map(|it| it.name_reused_ms);
-        let since_ms = reused_ms.flatten().unwrap_or(0);
-        let has_rung =
-            |skip: &Skip| skip.recipient == *name && skip.rings() && skip.at_ms > since_ms;
+        let reused_at = access.cache().account(name).map(|it| it.name_reused_at);
+        let since = reused_at.flatten().unwrap_or(Timestamp::EPOCH);
+        let has_rung = |skip: &Skip| skip.recipient == *name && skip.rings() && skip.at > since;
         if Skip::all(alert).iter().any(has_rung)
-            || db::has_paged(sql, alert.id, &fold_case(name), since_ms)?
+            || db::has_paged(sql, alert.id, &fold_case(name), since)?
         {
             return Ok(None);
         }

@@ -1,7 +1,7 @@
 //! Handles the due timers of alerts and rotations.
 
 use super::db::{self, Alert};
-use super::escalation::{Pager, expiry_ms};
+use super::escalation::{Pager, expiry_at};
 use super::{reminder, transition};
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
@@ -43,7 +43,7 @@ impl Server {
             let table = delivery.current_table(sql)?;
             let mut wakeups = Wakeups::default();
             let mut pager = Pager::new(sql, &delivery, &table, &mut wakeups)?;
-            let now_ms = pager.now_ms;
+            let now = pager.now;
             for name in rotations {
                 pager.advance_rotation(name)?;
             }
@@ -61,17 +61,17 @@ impl Server {
                 let id = timer.key.as_ref().and_then(|key| key.parse().ok());
                 match db::get(sql, id.unwrap_or(0))? {
                     None => drop(queue::ack(sql, &[timer.lease])?),
-                    Some(alert) if transition::is_reopening_due(&alert, now_ms) => {
+                    Some(alert) if transition::is_reopening_due(&alert, now) => {
                         messages.push(reopening(&alert));
                     }
-                    Some(alert) if may_expire && expiry_ms(&alert) <= now_ms => {
+                    Some(alert) if may_expire && expiry_at(&alert) <= now => {
                         db::delete(sql, &[alert.id])?;
                     }
                     Some(mut alert) => {
                         let mut pager = Pager::new(sql, &delivery, &table, &mut wakeups)?;
-                        if reminder::due_ms(&alert).is_some_and(|due_ms| due_ms <= now_ms) {
+                        if reminder::due_at(&alert).is_some_and(|due_at| due_at <= now) {
                             reminder::send(&mut pager, &alert)?;
-                            alert.reminded_ms = Some(now_ms);
+                            alert.reminded_at = Some(now);
                         }
                         pager.advance(&mut alert)?;
                     }
@@ -101,8 +101,8 @@ pub(crate) fn reopening(alert: &Alert) -> HubMessage {
     // If the precondition fails because the state has changed, that change has set the timer anew.
     let reload = transition::reloader(alert);
     let mut message = HubMessage::new(&alert.channel, item, move |sql| {
-        let now_ms = hubbub_store::now_ms(sql)?;
-        Ok(reload(sql)?.is_some_and(|alert| transition::is_reopening_due(&alert, now_ms)))
+        let now = hubbub_store::now(sql)?;
+        Ok(reload(sql)?.is_some_and(|alert| transition::is_reopening_due(&alert, now)))
     });
     if alert.sender != HUB_SENDER {
         message.from = ClientName::parse(&alert.sender).unwrap_or_else(|_| ClientName::relay());

@@ -11,7 +11,6 @@ use hubbub_auth::digest;
 use hubbub_broker::quota::{Tenant, Tier};
 use hubbub_broker::{Item, Principal};
 use hubbub_notify::first_line;
-use hubbub_shared::duration;
 use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::id::MessageId;
@@ -22,6 +21,7 @@ use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_TIME, MAX_HOPS, MAX_RESOLVED_ALERTS_PER_TENANT, MAX_SHORT_TEXT_BYTES,
 };
+use hubbub_shared::{Timestamp, duration};
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
 use std::time::Duration;
@@ -107,9 +107,9 @@ pub(crate) fn apply<'a>(
     let mut members = alert
         .as_ref()
         .map_or(String::new(), |it| it.members.clone());
-    let (is_firing, has_new_member) = update_group(&mut members, message, &mut item, pager.now_ms);
+    let (is_firing, has_new_member) = update_group(&mut members, message, &mut item, pager.now);
     if is_firing && !alert.as_ref().is_some_and(Alert::is_unresolved) {
-        alert = Some(new_alert(message, key.clone(), pager.now_ms));
+        alert = Some(new_alert(message, key.clone(), pager.now));
     }
 
     let mut has_changed = false;
@@ -230,25 +230,24 @@ pub(crate) fn reloader(
 
 /// Returns `true` if the hub must publish an alert again, because its acknowledgment has expired or
 /// its deferred news is due.
-pub(crate) fn is_reopening_due(alert: &Alert, now_ms: i64) -> bool {
-    let is_due = |at_ms: i64| at_ms <= now_ms;
-    alert.state() == AlertState::Acked && alert.acked_until_ms.is_some_and(is_due)
-        || deferred_news_ms(alert).is_some_and(is_due)
+pub(crate) fn is_reopening_due(alert: &Alert, now: Timestamp) -> bool {
+    let is_due = |at: Timestamp| at <= now;
+    alert.state() == AlertState::Acked && alert.acked_until.is_some_and(is_due)
+        || deferred_news_at(alert).is_some_and(is_due)
 }
 
-/// Returns when an alert pages again for members that have joined it too soon after others, in
-/// milliseconds since the Unix epoch.
-pub(crate) fn deferred_news_ms(alert: &Alert) -> Option<i64> {
-    alert.has_deferred_news.then_some(alert.next_news_ms)
+/// Returns when an alert pages again for members that have joined it too soon after others.
+pub(crate) fn deferred_news_at(alert: &Alert) -> Option<Timestamp> {
+    alert.has_deferred_news.then_some(alert.next_news_at)
 }
 
-fn new_alert(message: &AlertMessage<'_>, key: String, now_ms: i64) -> Alert {
+fn new_alert(message: &AlertMessage<'_>, key: String, now: Timestamp) -> Alert {
     Alert {
         channel: message.channel.to_owned(),
         key,
         tenant: message.tenant,
         opened_by: message.author.to_owned(),
-        opened_ms: now_ms,
+        opened_at: now,
         ..Alert::default()
     }
 }
@@ -259,7 +258,7 @@ fn update_group(
     members: &mut String,
     message: &AlertMessage<'_>,
     item: &mut ItemBuf<'_>,
-    now_ms: i64,
+    now: Timestamp,
 ) -> (bool, bool) {
     let header = item.headers.remove(header::MEMBERS);
     let Some(report) = header.and_then(|text| group::parse_report(&text, message.state)) else {
@@ -272,7 +271,7 @@ fn update_group(
         text: message.item.payload.to_text().into(),
     });
     let mut group = Group::decode(members);
-    let change = group.apply(report, &reporter(message.tenant), content, now_ms);
+    let change = group.apply(report, &reporter(message.tenant), content, now);
     *members = group.encode();
 
     if !change.is_described
@@ -353,12 +352,12 @@ fn open(
     item: &mut ItemBuf<'_>,
     has_new_member: bool,
 ) -> Result<bool, Error> {
-    let now_ms = pager.now_ms;
+    let now = pager.now;
     let headers = &mut item.headers;
     let payload = item.payload.get();
     let is_new = alert.open_count == 0;
     let is_acked = alert.state() == AlertState::Acked;
-    let is_due = is_reopening_due(alert, now_ms);
+    let is_due = is_reopening_due(alert, now);
     // Neither the resolution of some members nor a timer's message is another report of the problem.
     let is_report = message.state == AlertState::Open && (!is_due || message.tenant.is_some());
     alert.open_count += u64::from(is_report);
@@ -390,7 +389,7 @@ fn open(
 
     alert.has_deferred_news |= has_new_member && !is_new;
     // A longer wait means that the clock was set back.
-    let is_too_soon = (1..=MAX_NEWS_INTERVAL_MS).contains(&(alert.next_news_ms - now_ms));
+    let is_too_soon = (1..=MAX_NEWS_INTERVAL_MS).contains(&alert.next_news_at.ms_since(now));
     let pages = is_new
         || is_due
         || alert.priority > alert.announced_priority
@@ -403,15 +402,15 @@ fn open(
         alert.message_id = message.id.to_string();
         alert.announced_priority = alert.priority;
         if std::mem::take(&mut alert.has_deferred_news) {
-            let age_ms = now_ms - alert.opened_ms;
-            alert.next_news_ms = now_ms + age_ms.clamp(MIN_NEWS_INTERVAL_MS, MAX_NEWS_INTERVAL_MS);
+            let age_ms = now.ms_since(alert.opened_at);
+            alert.next_news_at =
+                now.add_ms(age_ms.clamp(MIN_NEWS_INTERVAL_MS, MAX_NEWS_INTERVAL_MS));
         }
     }
 
     if pages && !is_new {
-        let is_escalated =
-            alert.acked_until_ms.is_some() && alert.acked_until_ms == alert.escalated_ms;
-        (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
+        let is_escalated = alert.acked_until.is_some() && alert.acked_until == alert.escalated_at;
+        (alert.acked_by, alert.acked_at, alert.acked_until) = (None, None, None);
         pager.start_round(alert)?;
         // In the other cases the escalation clock keeps running: the steps that have started page
         // again, and the later ones keep their times.
@@ -435,11 +434,11 @@ fn open(
 /// has become urgent, or its first step now reaches further destinations.
 fn is_awakening(pager: &Pager<'_>, alert: &Alert) -> bool {
     let coverage = Coverage::new(pager.table, pager.access);
-    let Some(policy) = pager.table.policy_of(alert, pager.now_ms) else {
+    let Some(policy) = pager.table.policy_of(alert, pager.now) else {
         return false;
     };
     let count = |priority| {
-        let steps = coverage.steps(policy, &alert.channel, priority, pager.now_ms);
+        let steps = coverage.steps(policy, &alert.channel, priority, pager.now);
         paged_destinations(&steps[..1]).count()
     };
     let earlier = alert.announced_priority;
@@ -461,14 +460,14 @@ fn acknowledge(
     if is_changed_by_ack(alert, headers) {
         alert.acked_by = Some(message.author.to_owned());
         alert.acked_principal = message.principal.cloned();
-        alert.acked_ms = Some(pager.now_ms);
+        alert.acked_at = Some(pager.now);
     }
     if was_open {
         alert.announced_priority = alert.priority;
-        alert.acked_until_ms = ack_timeout_ms(pager, alert).map(|ms| pager.now_ms + ms);
+        alert.acked_until = ack_timeout_ms(pager, alert).map(|ms| pager.now.add_ms(ms));
     }
     if let Some(time) = ack_duration(headers) {
-        alert.acked_until_ms = Some(pager.now_ms + time.as_millis() as i64);
+        alert.acked_until = Some(pager.now + time);
     }
     db::update(pager.sql, alert)?;
 
@@ -482,7 +481,7 @@ fn acknowledge(
 /// Returns the acknowledgment timeout of an alert's policy. The hub's own alerts have one only if
 /// their policy names their channel.
 fn ack_timeout_ms(pager: &Pager<'_>, alert: &Alert) -> Option<i64> {
-    let policy = pager.table.policy_of(alert, pager.now_ms)?;
+    let policy = pager.table.policy_of(alert, pager.now)?;
     if alert.channel == HUB_ALERTS && policy.channels.is_empty() {
         return None;
     }
@@ -509,8 +508,8 @@ fn resolve(
     alert: &mut Alert,
     message: &AlertMessage<'_>,
 ) -> Result<(), Error> {
-    (alert.resolved_by, alert.resolved_ms) = (Some(message.author.to_owned()), Some(pager.now_ms));
-    alert.acked_until_ms = None;
+    (alert.resolved_by, alert.resolved_at) = (Some(message.author.to_owned()), Some(pager.now));
+    alert.acked_until = None;
     alert.has_deferred_news = false;
     let mut group = Group::decode(&alert.members);
     group.end();
@@ -521,7 +520,7 @@ fn resolve(
     pager.follow_up(&shown, DeliveryReason::Resolved, message.id, message.author)?;
     pager.advance(alert)?;
     if alert.key == header::HEARTBEAT_KEY {
-        monitors::state::rearm(pager.sql, &alert.channel, pager.now_ms, pager.wakeups)?;
+        monitors::state::rearm(pager.sql, &alert.channel, pager.now, pager.wakeups)?;
         // The resolved alert counts toward the limit of the tenant that has resolved it, or else of
         // the monitor's owner.
         let owner = monitors::db::get(pager.sql, &alert.channel)?.map(|monitor| monitor.tenant);

@@ -5,6 +5,7 @@ use crate::paging::time::Filter;
 use hubbub_auth::AccessControl;
 use hubbub_broker::{AccountId, Login, Principal};
 use hubbub_notify::{Network, Target};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::names::{Pattern, display_name, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -71,7 +72,7 @@ impl Destination {
                 .map_err(|error| ProtocolError::bad_argument(error.0))?,
             filter: serde_json::from_str(&definition.conditions).map_err(corrupt)?,
             definition,
-            was_working: stored.status.success_ms.is_some() && !stored.status.is_failing,
+            was_working: stored.status.success_at.is_some() && !stored.status.is_failing,
         })
     }
 
@@ -143,9 +144,8 @@ impl Destination {
     }
 
     /// Returns `true` if a message passes the priority filter and is outside the quiet hours.
-    pub(crate) fn accepts(&self, priority: u8, now_ms: i64) -> bool {
-        priority >= self.filter.min_priority()
-            && self.filter.quiet_until(priority, now_ms).is_none()
+    pub(crate) fn accepts(&self, priority: u8, now: Timestamp) -> bool {
+        priority >= self.filter.min_priority() && self.filter.quiet_until(priority, now).is_none()
     }
 
     /// Returns `true` if the target is a webhook that is not a person's. It receives every message in
@@ -182,7 +182,7 @@ impl Destination {
         &self,
         channel: Option<&str>,
         access: &AccessControl,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<(), Obstacle> {
         match &self.purpose {
             Purpose::Route(source)
@@ -192,7 +192,7 @@ impl Destination {
             }
             Purpose::ContactMethod { person, .. } => {
                 let account = access.cache().account(person).map(|account| account.id());
-                authorize_person(&account.ok_or(Obstacle::Deleted)?, channel, access, now_ms)
+                authorize_person(&account.ok_or(Obstacle::Deleted)?, channel, access, now)
             }
             _ => Ok(()),
         }
@@ -211,8 +211,9 @@ impl Destination {
     /// Returns the data that an acknowledgment link signs in addition to the ids of its alert and
     /// its destination, which can be reused after a restore. It consists of the alert's opening
     /// time in Unix milliseconds, the recipient, and the ids of the bundled alerts in `counted`.
-    pub fn link_context(&self, opened_ms: i64, counted: &[i64]) -> String {
+    pub fn link_context(&self, opened_at: Timestamp, counted: &[i64]) -> String {
         let person = self.person().unwrap_or_default();
+        let opened_ms = opened_at.unix_ms();
         let mut context = format!("{opened_ms}\n{person}\n{}", self.definition.fingerprint);
         context.extend(counted.iter().map(|id| format!("\n{id}")));
         context
@@ -243,18 +244,18 @@ pub(super) fn is_hidden(pattern: &Pattern, channel: &str, access: &AccessControl
     pattern.as_str() != channel && access.is_private(channel)
 }
 
-/// Checks that an account exists, is not banned at `at_ms`, and may read `channel` if there is one.
+/// Checks that an account exists, is not banned at `at`, and may read `channel` if there is one.
 pub(crate) fn authorize_person(
     id: &AccountId,
     channel: Option<&str>,
     access: &AccessControl,
-    at_ms: i64,
+    at: Timestamp,
 ) -> Result<(), Obstacle> {
     let principal = match access.cache().account(&id.name) {
         Some(account) if account.serial == id.serial => account.password_principal(),
         _ => return Err(Obstacle::Deleted),
     };
-    if access.check_not_revoked(&principal, at_ms).is_err() {
+    if access.check_not_revoked(&principal, at).is_err() {
         return Err(Obstacle::Banned);
     }
     // A login that only evaluates rules needs no unique number.

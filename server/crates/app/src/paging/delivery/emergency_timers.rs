@@ -49,17 +49,17 @@ impl Server {
 
         let service = self.delivery.clone();
         let read = self.store.query(Tenant::default().id, move |sql| {
-            let now_ms = hubbub_store::now_ms(sql)?;
+            let now = hubbub_store::now(sql)?;
             let table = service.current_table(sql)?;
             let should_ring = alerts::db::get(sql, timer.alert)?.is_some_and(|alert| {
                 alert.state() == AlertState::Open
-                    && table.silenced_until(&alert.channel, now_ms).is_none()
-                    && Coverage::new(&table, &service.access).pages(&alert, destination, now_ms)
+                    && table.silenced_until(&alert.channel, now).is_none()
+                    && Coverage::new(&table, &service.access).pages(&alert, destination, now)
             });
-            Ok((should_ring, now_ms))
+            Ok((should_ring, now))
         });
-        let (should_ring, now_ms) = read.await?;
-        let has_expired = now_ms - job.created_ms > EMERGENCY_DURATION.as_millis() as i64;
+        let (should_ring, now) = read.await?;
+        let has_expired = now.since(job.created_at) > EMERGENCY_DURATION;
 
         let service = self.delivery.clone();
         let request = rt::unblock(move || {

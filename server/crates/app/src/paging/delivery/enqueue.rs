@@ -12,6 +12,7 @@ use crate::queues::job::Envelope;
 use hubbub_auth::{AccessControl, digest};
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{AccountId, Item};
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, TYPED, shorten};
 use hubbub_shared::message::{Headers, ItemBuf, alert, mentions};
@@ -63,8 +64,8 @@ pub(crate) struct DirectMessage {
     pub from: String,
     /// The id by which receivers recognize duplicates.
     pub notification_id: String,
-    /// The send time, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
+    /// The send time.
+    pub at: Timestamp,
     pub payload: PayloadBuf<'static>,
     /// Whether the message is between two accounts, so that nobody else may read it.
     pub is_confidential: bool,
@@ -102,16 +103,16 @@ pub(crate) fn enqueue_messages(
     messages: &[(Envelope, Item<'_>)],
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    let Some(now_ms) = messages.first().map(|(envelope, _)| envelope.at_ms) else {
+    let Some(now) = messages.first().map(|(envelope, _)| envelope.at) else {
         return Ok(());
     };
     let table = service.table();
     let access = &*service.access;
-    if table.silenced_until(channel, now_ms).is_some() {
+    if table.silenced_until(channel, now).is_some() {
         return Ok(());
     }
 
-    let subscribed = table.subscribers(channel, access, now_ms);
+    let subscribed = table.subscribers(channel, access, now);
     let (routes, followers) =
         subscribed.split_at(subscribed.partition_point(|it| it.person().is_none()));
     let followers = Vec::from_iter(followers.iter().map(|it| (*it, it.min_priority(channel))));
@@ -126,7 +127,7 @@ pub(crate) fn enqueue_messages(
         let mentioned = if access.private.is_push_topic(channel) {
             Vec::new()
         } else {
-            mentioned_contacts(&table, access, channel, &names, now_ms)
+            mentioned_contacts(&table, access, channel, &names, now)
         };
         let is_typed = Headers::trusted(item.headers).get(TYPED).is_some();
         let author = is_typed.then(|| fold_case(&envelope.from));
@@ -142,7 +143,7 @@ pub(crate) fn enqueue_messages(
 
         let mut addresses = HashSet::new();
         for (destination, subject) in recipients {
-            if !destination.accepts(priority, now_ms)
+            if !destination.accepts(priority, now)
                 || !can_carry(destination, item)
                 || !addresses.insert(&destination.definition.fingerprint)
             {
@@ -194,7 +195,7 @@ pub(crate) fn enqueue_direct(
                 && destination.definition.after_s == 0
                 && destination.filter.min_priority() <= DEFAULT_PRIORITY
         } else {
-            destination.takes_chat() && destination.accepts(DEFAULT_PRIORITY, message.at_ms)
+            destination.takes_chat() && destination.accepts(DEFAULT_PRIORITY, message.at)
         };
         if Some(destination.id) == except || destination.target.needs_channel() || !is_accepted {
             continue;
@@ -202,7 +203,7 @@ pub(crate) fn enqueue_direct(
 
         let id = stored.map(|stored| stored.id).unwrap_or_default();
         let delivery = DeliveryJob {
-            message: Envelope::unsequenced(id, message.at_ms, &message.from),
+            message: Envelope::unsequenced(id, message.at, &message.from),
             notification_id: message.notification_id.clone(),
             subject: JobSubject::Direct,
             more: 0,
@@ -243,10 +244,10 @@ impl<'a> Notice<'a> {
         wakeups: &mut Wakeups,
     ) -> Result<(), Error> {
         let Notice { key, text, .. } = self;
-        let at_ms = hubbub_store::now_ms(sql)?;
+        let at = hubbub_store::now(sql)?;
         let envelope = mailboxes::OfflineEnvelope {
             from: HUB_SENDER.to_owned(),
-            at_ms,
+            at,
             stored: None,
         };
         let item = direct_item(Payload::Text(text), self.is_quiet);
@@ -265,8 +266,8 @@ impl<'a> Notice<'a> {
             let message = DirectMessage {
                 to: name,
                 from: HUB_SENDER.to_owned(),
-                notification_id: format!("msg_{}", digest(&[key, &at_ms.to_string()])),
-                at_ms,
+                notification_id: format!("msg_{}", digest(&[key, &at.unix_ms().to_string()])),
+                at,
                 payload: Payload::Text(text).to_buf(),
                 is_confidential: false,
                 stored: None,
@@ -301,7 +302,7 @@ pub(crate) fn enqueue_stored_direct(
             to: recipient.into(),
             from: envelope.from.clone(),
             notification_id: job::message_job_key(envelope.id),
-            at_ms: envelope.at_ms,
+            at: envelope.at,
             payload: item.payload.to_buf(),
             is_confidential: true,
             stored: Some(StoredDirect {
@@ -322,7 +323,7 @@ pub(super) fn mentioned_contacts<'a>(
     access: &AccessControl,
     channel: &str,
     names: &[Box<str>],
-    now_ms: i64,
+    now: Timestamp,
 ) -> Vec<&'a Destination> {
     if is_system_channel(channel) {
         return Vec::new();
@@ -330,7 +331,7 @@ pub(super) fn mentioned_contacts<'a>(
     names
         .iter()
         .flat_map(|name| table.contacts_of(name))
-        .filter(|it| it.takes_chat() && it.authorize(Some(channel), access, now_ms).is_ok())
+        .filter(|it| it.takes_chat() && it.authorize(Some(channel), access, now).is_ok())
         .map(|it| &**it)
         .collect()
 }

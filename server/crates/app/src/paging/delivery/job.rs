@@ -3,6 +3,7 @@
 use crate::paging::alerts::db::AlertId;
 use crate::queues::job::Envelope;
 use hubbub_broker::Item;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, parse_priority};
@@ -61,11 +62,11 @@ pub(crate) struct AlertNotice {
 }
 
 impl DeliveryJob {
-    /// Creates the delivery of a notification that the hub generates at `at_ms`, in milliseconds
-    /// since the Unix epoch. No channel has its message.
-    pub(crate) fn from_hub(notification_id: String, subject: JobSubject, at_ms: i64) -> Self {
+    /// Creates the delivery of a notification that the hub generates at `at`. No channel has its
+    /// message.
+    pub(crate) fn from_hub(notification_id: String, subject: JobSubject, at: Timestamp) -> Self {
         DeliveryJob {
-            message: Envelope::unsequenced(MessageId::default(), at_ms, HUB_SENDER),
+            message: Envelope::unsequenced(MessageId::default(), at, HUB_SENDER),
             notification_id,
             subject,
             more: 0,
@@ -116,7 +117,7 @@ impl DeliveryJob {
                 None => self.notification_id.clone(),
             },
             channel,
-            due_ms: None,
+            due_at: None,
             priority: self.priority(&Headers::trusted(item.headers)),
             payload: item.payload.as_bytes(),
             metadata: envelope::encode(self, item),
@@ -128,8 +129,8 @@ impl DeliveryJob {
 pub(crate) struct EncodedDelivery<'a> {
     key: String,
     channel: Option<&'a str>,
-    /// See [`NewJob::due_ms`].
-    pub due_ms: Option<i64>,
+    /// See [`NewJob::due_at`].
+    pub due_at: Option<Timestamp>,
     priority: u8,
     metadata: String,
     payload: &'a [u8],
@@ -140,7 +141,7 @@ impl EncodedDelivery<'_> {
         NewJob {
             key: Some(&self.key),
             channel: self.channel,
-            due_ms: self.due_ms,
+            due_at: self.due_at,
             priority: self.priority,
             metadata: &self.metadata,
             payload: self.payload,

@@ -35,10 +35,10 @@ use hubbub_cluster::follower::Follower;
 use hubbub_net::supervisor;
 use hubbub_net::writer::SocketWriter;
 use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, SenderConfig};
-use hubbub_shared::clock;
 use hubbub_shared::message::mentions;
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Store;
 use hubbub_store::{Error, Sql};
 use parking_lot::RwLock;
@@ -63,7 +63,7 @@ pub struct DeliveryService {
     has_people: AtomicBool,
     /// Since when this server has run and reached the database, in milliseconds since the Unix epoch.
     /// It is `i64::MAX` while it does not.
-    pub available_since_ms: AtomicI64,
+    pub available_since: AtomicI64,
     pub sender: Sender,
     store: Arc<Store>,
     follower: Follower,
@@ -116,7 +116,7 @@ impl DeliveryService {
             table: RwLock::new(DeliveryTable::empty(cluster.access.private.clone()).into()),
             generation: AtomicU32::new(0),
             has_people: AtomicBool::new(false),
-            available_since_ms: AtomicI64::new(i64::MAX),
+            available_since: AtomicI64::new(i64::MAX),
             sender: Sender::new(settings),
             wakeups: async_channel::unbounded(),
             pages: async_channel::bounded(MAX_PENDING_PAGES),
@@ -250,9 +250,9 @@ impl DeliveryService {
                 return false;
             }
             let table = self.table();
-            let now_ms = clock::unix_ms();
-            table.silenced_until(channel, now_ms).is_none()
-                && !enqueue::mentioned_contacts(&table, &self.access, channel, &names, now_ms)
+            let now = clock::timestamp();
+            table.silenced_until(channel, now).is_none()
+                && !enqueue::mentioned_contacts(&table, &self.access, channel, &names, now)
                     .is_empty()
         })
     }
@@ -278,7 +278,7 @@ impl DeliveryService {
         // Somebody who may not read the channel must not slow down its publishers. A ban can expire
         // without a new version, so only permanent ones count here.
         let table = self.table();
-        let subscribers = table.subscribers(&channel.name, &self.access, i64::MAX);
+        let subscribers = table.subscribers(&channel.name, &self.access, Timestamp::MAX);
         let priorities = subscribers.iter().map(|it| it.min_priority(&channel.name));
 
         let summary = RouteSummary {

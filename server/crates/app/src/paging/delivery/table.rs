@@ -17,6 +17,7 @@ use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, Role};
 use hubbub_broker::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, Provider, Providers, VapidKey};
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_store::{Error, Sql};
 use serde::de::DeserializeOwned;
@@ -278,33 +279,38 @@ impl DeliveryTable {
         self.rotations.get(&fold_case(name))
     }
 
-    /// Returns the policy that `alert` follows at `at_ms`; see [`Policies::select`].
-    pub fn policy_of(&self, alert: &Alert, at_ms: i64) -> Option<&Policy> {
-        self.policies.select(&alert.channel, alert.priority, at_ms)
+    /// Returns the policy that `alert` follows at `at`; see [`Policies::select`].
+    pub fn policy_of(&self, alert: &Alert, at: Timestamp) -> Option<&Policy> {
+        self.policies.select(&alert.channel, alert.priority, at)
     }
 
-    /// Returns the first time after `at_ms` at which the alerts of `channel` may change their policy,
-    /// or a rotation of `policy` hands over. Returns `i64::MAX` if there is none.
-    pub(crate) fn next_change_ms(&self, policy: Option<&Policy>, channel: &str, at_ms: i64) -> i64 {
+    /// Returns the first time after `at` at which the alerts of `channel` may change their policy,
+    /// or a rotation of `policy` hands over. Returns `Timestamp::MAX` if there is none.
+    pub(crate) fn next_change(
+        &self,
+        policy: Option<&Policy>,
+        channel: &str,
+        at: Timestamp,
+    ) -> Timestamp {
         let policies = self.policies.iter();
         let hours = policies
             .filter(|other| other.filter.has_hours() && other.matching_pattern(channel).is_some())
-            .map(|other| other.filter.is_open(at_ms).1);
+            .map(|other| other.filter.is_open(at).1);
         let recipients = policy.into_iter().flat_map(Policy::recipients);
         let hand_overs = recipients
             .filter_map(|recipient| self.rotation(recipient.rotation()?))
-            .map(|rotation| rotation.shift_at(at_ms).period.end);
-        hours.chain(hand_overs).min().unwrap_or(i64::MAX)
+            .map(|rotation| rotation.shift_at(at).period.end);
+        hours.chain(hand_overs).min().unwrap_or(Timestamp::MAX)
     }
 
-    /// Returns the destinations that may forward a channel's messages at `now_ms`, regardless of their
+    /// Returns the destinations that may forward a channel's messages at `now`, regardless of their
     /// conditions. Routes come first, because a contact method with the same address skips what its
     /// person has read.
     pub(crate) fn subscribers(
         &self,
         channel: &str,
         access: &AccessControl,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Vec<&Destination> {
         let mut lists = vec![self.subscribed_to(channel)];
         self.wildcards.for_each_match(channel, &mut |wildcard| {
@@ -317,7 +323,7 @@ impl DeliveryTable {
         let mut subscribers: Vec<_> = lists.into_iter().flatten().map(|it| &**it).collect();
         subscribers.sort_by_key(|it| (it.person().is_some(), it.id));
         subscribers.dedup_by_key(|it| it.id);
-        subscribers.retain(|it| it.authorize(Some(channel), access, now_ms).is_ok());
+        subscribers.retain(|it| it.authorize(Some(channel), access, now).is_ok());
         subscribers
     }
 
@@ -338,37 +344,41 @@ impl DeliveryTable {
             && !self.policies.iter().any(names_both)
     }
 
-    /// Iterates over the silences that are in effect at `now_ms`, or planned for later.
-    pub fn silences(&self, now_ms: i64) -> impl Iterator<Item = &(Pattern, Silence)> {
+    /// Iterates over the silences that are in effect at `now`, or planned for later.
+    pub fn silences(&self, now: Timestamp) -> impl Iterator<Item = &(Pattern, Silence)> {
         self.silences
             .iter()
-            .filter(move |(_, silence)| silence.until_ms > now_ms)
+            .filter(move |(_, silence)| silence.until > now)
     }
 
-    /// Returns the silence that ends last among those that cover `channel` at `now_ms`.
-    pub fn silence(&self, channel: &str, now_ms: i64) -> Option<&Silence> {
-        self.silences_of(channel, now_ms)
-            .filter(|silence| silence.has_begun(now_ms))
-            .max_by_key(|silence| silence.until_ms)
+    /// Returns the silence that ends last among those that cover `channel` at `now`.
+    pub fn silence(&self, channel: &str, now: Timestamp) -> Option<&Silence> {
+        self.silences_of(channel, now)
+            .filter(|silence| silence.has_begun(now))
+            .max_by_key(|silence| silence.until)
     }
 
-    /// Returns when the next planned silence of `channel` begins after `now_ms`.
-    pub(crate) fn next_silence_ms(&self, channel: &str, now_ms: i64) -> Option<i64> {
-        let all = self.silences_of(channel, now_ms);
-        let planned = all.filter(|silence| !silence.has_begun(now_ms));
-        planned.map(|silence| silence.since_ms).min()
+    /// Returns when the next planned silence of `channel` begins after `now`.
+    pub(crate) fn next_silence(&self, channel: &str, now: Timestamp) -> Option<Timestamp> {
+        let all = self.silences_of(channel, now);
+        let planned = all.filter(|silence| !silence.has_begun(now));
+        planned.map(|silence| silence.since).min()
     }
 
     /// Iterates over the current and planned silences that cover `channel`.
-    fn silences_of<'a>(&'a self, channel: &str, now_ms: i64) -> impl Iterator<Item = &'a Silence> {
-        self.silences(now_ms)
+    fn silences_of<'a>(
+        &'a self,
+        channel: &str,
+        now: Timestamp,
+    ) -> impl Iterator<Item = &'a Silence> {
+        self.silences(now)
             .filter(move |(pattern, _)| self.private.matches(pattern, channel))
             .map(|(_, silence)| silence)
     }
 
-    /// Returns when that [silence](Self::silence) ends, in milliseconds since the Unix epoch.
-    pub fn silenced_until(&self, channel: &str, now_ms: i64) -> Option<i64> {
-        Some(self.silence(channel, now_ms)?.until_ms)
+    /// Returns when that [silence](Self::silence) ends.
+    pub fn silenced_until(&self, channel: &str, now: Timestamp) -> Option<Timestamp> {
+        Some(self.silence(channel, now)?.until)
     }
 }
 

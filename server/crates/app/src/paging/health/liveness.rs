@@ -6,6 +6,7 @@
 
 use crate::paging::delivery::db::destinations;
 use crate::paging::{alerts, monitors};
+use hubbub_shared::Timestamp;
 use hubbub_store::{Error, Sql, SqlExt, lock_hub};
 use std::ops::Range;
 use std::time::Duration;
@@ -31,45 +32,45 @@ pub(crate) fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
     sql.query_one(select, &[&MAX_GAP_MS])
 }
 
-/// Takes the hub lock, and records that the hub is available. Returns the database time, in
-/// milliseconds since the Unix epoch.
+/// Takes the hub lock, and records that the hub is available. Returns the database time.
 ///
 /// If the caller knows that the hub `was_down`, even a short gap is recorded as an outage.
-pub(crate) fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<i64, Error> {
+pub(crate) fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<Timestamp, Error> {
     lock_hub(sql)?;
-    let (alive_ms, now_ms): (i64, i64) =
+    let (alive_at, now): (Timestamp, Timestamp) =
         sql.query_one("SELECT alive_ms, now_ms() FROM hub", &[])?;
-    sql.execute("UPDATE hub SET alive_ms = $1", &[&now_ms])?;
+    sql.execute("UPDATE hub SET alive_ms = $1", &[&now])?;
 
     // A clock that is set back must not revive a silence that has ended.
-    if sql.execute("DELETE FROM silence WHERE until_ms <= $1", &[&now_ms])? > 0 {
+    if sql.execute("DELETE FROM silence WHERE until_ms <= $1", &[&now])? > 0 {
         destinations::bump_version(sql, &[])?;
     }
-    if alive_ms - now_ms > MAX_GAP_MS {
-        log::warn!(seconds = (alive_ms - now_ms) / 1000; "the database clock was set back");
-        rewind(sql, now_ms, alive_ms - now_ms)?;
-    } else if was_down || is_outage(sql, now_ms - alive_ms)? {
+    let step_ms = alive_at.ms_since(now);
+    if step_ms > MAX_GAP_MS {
+        log::warn!(seconds = step_ms / 1000; "the database clock was set back");
+        rewind(sql, now, step_ms)?;
+    } else if was_down || is_outage(sql, now.ms_since(alive_at))? {
         let insert = "INSERT INTO outage (start_ms, end_ms) VALUES ($1, $2) ON CONFLICT DO NOTHING";
-        sql.execute(insert, &[&alive_ms, &now_ms])?;
+        sql.execute(insert, &[&alive_at, &now])?;
         let trim = "DELETE FROM outage
             WHERE end_ms NOT IN (SELECT end_ms FROM outage ORDER BY end_ms DESC LIMIT $1)";
         sql.execute(trim, &[&MAX_OUTAGES])?;
     }
-    Ok(now_ms)
+    Ok(now)
 }
 
-/// Like [`stamp`], but does nothing if the latest stamp is close to `now_ms`. Call this before storing
+/// Like [`stamp`], but does nothing if the latest stamp is close to `now`. Call this before storing
 /// a deadline that must survive a correction of the clock.
-pub(crate) fn ensure_stamp(sql: &mut dyn Sql, now_ms: i64) -> Result<(), Error> {
-    if now_ms - last_stamp_ms(sql)? > MAX_GAP_MS {
+pub(crate) fn ensure_stamp(sql: &mut dyn Sql, now: Timestamp) -> Result<(), Error> {
+    if now.ms_since(last_stamp(sql)?) > MAX_GAP_MS {
         stamp(sql, false)?;
     }
     Ok(())
 }
 
-/// Returns the time of the latest [`stamp`], in milliseconds since the Unix epoch. If it is in the
-/// future, the stored times have yet to be corrected for a clock that was set back.
-pub(crate) fn last_stamp_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
+/// Returns the time of the latest [`stamp`]. If it is in the future, the stored times have yet to
+/// be corrected for a clock that was set back.
+pub(crate) fn last_stamp(sql: &mut dyn Sql) -> Result<Timestamp, Error> {
     sql.query_one("SELECT alive_ms FROM hub", &[])
 }
 
@@ -81,8 +82,8 @@ fn is_outage(sql: &mut dyn Sql, gap_ms: i64) -> Result<bool, Error> {
     sql.query_one(select, &[&(2 * gap_ms)])
 }
 
-/// Returns the latest outages, oldest first, in milliseconds since the Unix epoch.
-pub(crate) fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<i64>>, Error> {
+/// Returns the latest outages, oldest first.
+pub(crate) fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<Timestamp>>, Error> {
     let select = "SELECT start_ms, end_ms FROM outage ORDER BY end_ms";
     let rows = sql.query(select, &[])?;
     Ok(rows.into_iter().map(|(start, end)| start..end).collect())
@@ -90,27 +91,23 @@ pub(crate) fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<i64>>, Error> {
 
 /// Corrects the stored times after the clock was set back by `step_ms`. Makes the timers of alerts
 /// and monitors due now, so that their handlers reschedule them.
-fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
+fn rewind(sql: &mut dyn Sql, now: Timestamp, step_ms: i64) -> Result<(), Error> {
     let unpaged = "UPDATE alert SET paging_status_ms = paging_status_ms - $1
         WHERE paging_status = 'nobody'";
     sql.execute(unpaged, &[&step_ms])?;
     let escalations = "UPDATE alert SET paging_since_ms = paging_since_ms - $2
         WHERE resolved_ms IS NULL AND paging_since_ms > $1";
-    sql.execute(escalations, &[&now_ms, &step_ms])?;
+    sql.execute(escalations, &[&now, &step_ms])?;
     let timers = "UPDATE job SET due_ms = $1, created_ms = $1
         WHERE due_ms > $1 AND queue IN (SELECT id FROM queue WHERE name IN ($2, $3))";
     sql.execute(
         timers,
-        &[
-            &now_ms,
-            &alerts::db::TIMER_QUEUE,
-            &monitors::db::TIMER_QUEUE,
-        ],
+        &[&now, &alerts::db::TIMER_QUEUE, &monitors::db::TIMER_QUEUE],
     )?;
     let leases = "UPDATE job SET due_ms = $1
         WHERE is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM destination)";
-    let lease_end_ms = now_ms + destinations::LEASE_DURATION.as_millis() as i64;
-    sql.execute(leases, &[&lease_end_ms])?;
+    let lease_end = now + destinations::LEASE_DURATION;
+    sql.execute(leases, &[&lease_end])?;
 
     for statement in [
         "DELETE FROM outage WHERE end_ms > $1",
@@ -130,7 +127,7 @@ fn rewind(sql: &mut dyn Sql, now_ms: i64, step_ms: i64) -> Result<(), Error> {
         "UPDATE alert SET reminded_ms = $1 WHERE resolved_ms IS NULL AND reminded_ms > $1",
         "UPDATE alert SET next_news_ms = $1 WHERE resolved_ms IS NULL AND next_news_ms > $1",
     ] {
-        sql.execute(statement, &[&now_ms])?;
+        sql.execute(statement, &[&now])?;
     }
     destinations::bump_version(sql, &[])
 }

@@ -26,6 +26,7 @@ use hubbub_auth::digest;
 use hubbub_auth::records::Role;
 use hubbub_broker::Principal;
 use hubbub_cluster::discovery::db::{peers, redundancy};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, URGENT_PRIORITY};
@@ -45,7 +46,7 @@ const WORST: &str = "worst-priority";
 /// The header with the ID of a rejected secret.
 const SECRET: &str = "secret-id";
 /// How long an alert may page nobody, so that a connected subscriber can acknowledge it first.
-const UNPAGED_GRACE_MS: i64 = 20_000;
+const UNPAGED_GRACE: Duration = Duration::from_secs(20);
 /// The number of a problem's members that its text names.
 const MAX_LISTED: usize = 20;
 /// The start of the keys of the alerts about rejected schedules. Each account has its own alert, so
@@ -122,8 +123,8 @@ struct Problem {
 pub(crate) struct Inspection<'a> {
     pub server: &'a Server,
     pub table: &'a DeliveryTable,
-    /// The database time, in milliseconds since the Unix epoch.
-    pub now_ms: i64,
+    /// The database time.
+    pub now: Timestamp,
     pub disk: Option<DiskSpace>,
     /// The ID and the name of each secret that was in use, and has been rejected since the last check.
     pub rejected: Vec<(String, SecretName)>,
@@ -181,8 +182,8 @@ impl Inspection<'_> {
         let mut members = Vec::new();
         let failed = destinations::with_failed_pages(sql)?;
         if !failed.is_empty() {
-            let since_ms = self.now_ms - UNPAGED_GRACE_MS;
-            let undelivered = alerts::db::undelivered(sql, since_ms, MAX_ALERT_MEMBERS / 2)?;
+            let since = self.now - UNPAGED_GRACE;
+            let undelivered = alerts::db::undelivered(sql, since, MAX_ALERT_MEMBERS / 2)?;
             members.extend(undelivered.iter().map(Affected::alert));
             let gaps = self.imminent_failures(sql)?;
             for (id, priority) in failed {
@@ -222,7 +223,7 @@ impl Inspection<'_> {
     fn imminent_failures(&self, sql: &mut dyn Sql) -> SqlResult<HashSet<String>> {
         let access = &self.server.access;
         let observations = Observations::load(sql, access)?;
-        let forecast = Forecast::new(self.table, access, &observations, self.now_ms);
+        let forecast = Forecast::new(self.table, access, &observations, self.now);
         let failures = forecast.problems().filter(|gap| {
             gap.obstacle == Obstacle::Failing
                 && matches!(self.consequence(gap), Consequence::Imminent(_))
@@ -237,7 +238,8 @@ impl Inspection<'_> {
         if gap.impact != Impact::NobodyPaged || gap.obstacle == Obstacle::QuietHours {
             return Consequence::Minor;
         }
-        Consequence::of_gap(gap.from.as_deref().map_or(self.now_ms, unix_ms) - self.now_ms)
+        let start = gap.from.as_deref().map_or(self.now, parse_time);
+        Consequence::of_gap(start.ms_since(self.now))
     }
 
     /// Names a destination without its address, because the hub's alerts may be routed to outsiders.
@@ -258,15 +260,15 @@ impl Inspection<'_> {
         }
     }
 
-    /// Formats a Unix time in the zone of an admin, or else of a rotation, or else of this server.
-    fn readable_time(&self, unix_ms: i64) -> String {
+    /// Formats a time in the zone of an admin, or else of a rotation, or else of this server.
+    fn readable_time(&self, at: Timestamp) -> String {
         let cache = self.server.access.cache();
         let admins = cache.accounts().filter(|it| it.role == Role::Admin);
         let of_admins = admins.filter_map(|admin| self.table.zone_of(&admin.name));
         let of_rotations = (self.table.rotations.values()).map(|it| &it.schedule().0.zone);
         let zone = of_admins.chain(of_rotations).next().cloned();
         let zone = zone.or_else(|| Zone::get(None).ok());
-        zone.map(|it| it.readable(unix_ms)).unwrap_or_default()
+        zone.map(|it| it.readable(at)).unwrap_or_default()
     }
 
     fn describe_gap(&self, gap: &CoverageProblem) -> String {
@@ -276,7 +278,7 @@ impl Inspection<'_> {
             Some(_) => "an outside service".to_owned(),
             None => gap.recipient.clone(),
         };
-        gap.describe(&recipient, |at| self.readable_time(unix_ms(at)))
+        gap.describe(&recipient, |at| self.readable_time(parse_time(at)))
     }
 
     /// Returns the problem that policies have gaps in the next two weeks. The built-in default
@@ -290,7 +292,7 @@ impl Inspection<'_> {
         let mut observations = Observations::load(sql, access)?;
         // Failing targets have an alert of their own.
         observations.failing.clear();
-        let forecast = Forecast::new(self.table, access, &observations, self.now_ms);
+        let forecast = Forecast::new(self.table, access, &observations, self.now);
 
         let mut lines = Vec::new();
         let mut members = Vec::new();
@@ -326,15 +328,15 @@ impl Inspection<'_> {
     }
 
     fn unpaged_alerts(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
-        let since_ms = self.now_ms.max(liveness::last_stamp_ms(sql)?) - UNPAGED_GRACE_MS;
-        let channels = alerts::db::unpaged_channels(sql, since_ms)?;
+        let since = self.now.max(liveness::last_stamp(sql)?) - UNPAGED_GRACE;
+        let channels = alerts::db::unpaged_channels(sql, since)?;
         if channels.is_empty() {
             return Ok(None);
         }
         let names = channels
             .iter()
             .map(|(name, _)| self.server.public_name(name));
-        let unpaged = alerts::db::unpaged(sql, since_ms, MAX_ALERT_MEMBERS)?;
+        let unpaged = alerts::db::unpaged(sql, since, MAX_ALERT_MEMBERS)?;
         Ok(Problem::group(
             "unpaged-alerts",
             "Alerts page nobody",
@@ -351,7 +353,7 @@ impl Inspection<'_> {
         let text = "The outside service that watches the hub does not hear from it, so nobody may \
                     notice if the hub fails. The error is under \"Routes\". Check the address in \
                     the server's setting \"watchdog\".";
-        let is_failing = watchdog::is_failing(sql, self.table, self.now_ms)?;
+        let is_failing = watchdog::is_failing(sql, self.table, self.now)?;
         Ok(is_failing.then(|| Problem::new("watchdog", title, text, Consequence::Minor)))
     }
 
@@ -383,9 +385,9 @@ impl Inspection<'_> {
         let validity = self.server.cluster.tls.as_ref()?.validity()?;
         let lifetime = validity.end.duration_since(validity.start).ok()?;
         let end = validity.end.duration_since(SystemTime::UNIX_EPOCH).ok()?;
-        let end_ms = end.as_millis() as i64;
+        let end = Timestamp::EPOCH + end;
         let notice_ms = CERTIFICATE_NOTICE.min(lifetime / 6).as_millis() as i64;
-        let (state, consequence) = match end_ms - self.now_ms {
+        let (state, consequence) = match end.ms_since(self.now) {
             ..=0 => ("has expired", Consequence::Lost(MAX_PRIORITY)),
             remaining_ms if remaining_ms < notice_ms => {
                 ("expires soon", Consequence::of_gap(remaining_ms))
@@ -400,7 +402,7 @@ impl Inspection<'_> {
             "Browsers, phones and scripts cannot connect from {}. Replace the certificate's files, \
              which needs no restart. If the hub gets its own certificate, run `hubbubd status` on \
              the server to see why that fails.",
-            self.readable_time(end_ms)
+            self.readable_time(end)
         );
         Some(Problem::new(&key, &title, &text, consequence))
     }
@@ -411,7 +413,7 @@ impl Inspection<'_> {
     /// their link would disagree.
     fn persists_unseen(&self, sql: &mut dyn Sql, alert: &Alert) -> SqlResult<bool> {
         if alert.key.starts_with(REJECTED_SCHEDULES) {
-            return Ok(self.now_ms - alert.opened_ms < DAY_MS);
+            return Ok(self.now.ms_since(alert.opened_at) < DAY_MS);
         }
         if alert.key.starts_with(REJECTED_SECRET) {
             return acl::is_being_rejected(sql, &alert.headers().get(SECRET).unwrap_or_default());
@@ -660,10 +662,10 @@ impl Problem {
     }
 }
 
-/// Converts an RFC 3339 time to milliseconds since the Unix epoch.
-fn unix_ms(time: &str) -> i64 {
+/// Parses an RFC 3339 time.
+fn parse_time(time: &str) -> Timestamp {
     let time = chrono::DateTime::parse_from_rfc3339(time);
-    time.unwrap_or_default().timestamp_millis()
+    Timestamp::from_unix_ms(time.unwrap_or_default().timestamp_millis())
 }
 
 fn revision(alert: &Alert) -> Option<String> {

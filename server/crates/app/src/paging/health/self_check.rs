@@ -159,12 +159,11 @@ async fn check(
         let inspection = Inspection {
             server: &this,
             table: &*this.delivery.current_table(sql)?,
-            now_ms: hubbub_store::now_ms(sql)?,
+            now: hubbub_store::now(sql)?,
             disk,
             rejected,
         };
-        let health =
-            status::check_progress(sql, inspection.table, &this.access, inspection.now_ms)?;
+        let health = status::check_progress(sql, inspection.table, &this.access, inspection.now)?;
         let health = capacity.and(health);
         let due = match watchdog {
             Some(watchdog) if health.is_ok() && watchdog.is_due(sql)? => Some(watchdog),
@@ -232,7 +231,7 @@ async fn probe(server: &Server, is_suspicious: bool) -> Result<Option<DiskSpace>
         let sighting = Sighting {
             own_name: &own_name,
             has_replica: watched.take_saw_replica(),
-            accepted_ms: alert.and_then(|alert| alert.resolved_ms),
+            accepted_at: alert.and_then(|alert| alert.resolved_at),
         };
         redundancy::update(sql, &sighting)?;
         sql.check_disk()

@@ -9,6 +9,7 @@ use crate::paging::delivery::job::{DeliveryJob, JobSubject};
 use crate::paging::delivery::wakeups::Wakeups;
 use hubbub_broker::{Item, Principal};
 use hubbub_notify::{Invalid, Target, new_signing_secret};
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_store::queue::{self, Job, NewJob};
 use hubbub_store::{Error, Sql};
@@ -84,12 +85,12 @@ impl Watchdog {
         let Some(route) = self.find(sql)? else {
             return Ok(true);
         };
-        let now_ms = hubbub_store::now_ms(sql)?;
-        let queued_ms = queue::get(sql, route.id, JOB_KEY)?.map(|job| job.created_ms);
-        let is_recent = [queued_ms, route.status.success_ms, route.status.error_ms]
+        let now = hubbub_store::now(sql)?;
+        let queued_at = queue::get(sql, route.id, JOB_KEY)?.map(|job| job.created_at);
+        let is_recent = [queued_at, route.status.success_at, route.status.error_at]
             .into_iter()
             .flatten()
-            .any(|at_ms| at_ms.abs_diff(now_ms) < INTERVAL_MS);
+            .any(|at| at.ms_since(now).unsigned_abs() < INTERVAL_MS);
         Ok(!is_recent && !route.definition.is_ended)
     }
 
@@ -104,8 +105,8 @@ impl Watchdog {
             None => destinations::create(sql, &self.0)?,
         };
 
-        let at_ms = hubbub_store::now_ms(sql)?;
-        let job = DeliveryJob::from_hub(format!("ping_{at_ms}"), JobSubject::Message, at_ms)
+        let at = hubbub_store::now(sql)?;
+        let job = DeliveryJob::from_hub(format!("ping_{}", at.unix_ms()), JobSubject::Message, at)
             .encode(Some(SOURCE), Item::new(Payload::Text("The hub can page.")));
         let row = NewJob {
             key: Some(JOB_KEY),
@@ -142,24 +143,24 @@ pub(crate) fn delete_other_routes(
     destinations::delete(sql, &others)
 }
 
-/// Returns `true` if the pings on a watchdog's route have been failing for two minutes at `now_ms`,
-/// in milliseconds since the Unix epoch.
+/// Returns `true` if the pings on a watchdog's route have been failing for two minutes at `now`.
 pub(crate) fn is_failing(
     sql: &mut dyn Sql,
     table: &DeliveryTable,
-    now_ms: i64,
+    now: Timestamp,
 ) -> Result<bool, Error> {
     let ids = Vec::from_iter(table.subscribed_to(SOURCE).iter().map(|route| route.id));
     if ids.is_empty() {
         return Ok(false);
     }
     Ok(destinations::load(sql, &ids)?.iter().any(|route| {
-        let since_ms = route.status.success_ms.unwrap_or(route.created_ms);
-        route.status.is_failing && now_ms.abs_diff(since_ms) >= MAX_FAILURE_MS
+        let since = route.status.success_at.unwrap_or(route.created_at);
+        route.status.is_failing && now.ms_since(since).unsigned_abs() >= MAX_FAILURE_MS
     }))
 }
 
 /// Returns `true` for a ping that is older than the ping interval, and so must not be sent.
-pub(crate) fn is_stale_ping(job: &Job, now_ms: i64) -> bool {
-    job.channel.as_deref() == Some(SOURCE) && job.created_ms.abs_diff(now_ms) >= INTERVAL_MS
+pub(crate) fn is_stale_ping(job: &Job, now: Timestamp) -> bool {
+    job.channel.as_deref() == Some(SOURCE)
+        && job.created_at.ms_since(now).unsigned_abs() >= INTERVAL_MS
 }

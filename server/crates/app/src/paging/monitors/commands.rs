@@ -16,7 +16,6 @@ use hubbub_auth::{AccessControl, new_ping_key};
 use hubbub_broker::quota::exceeded;
 use hubbub_broker::{Login, Principal};
 use hubbub_net::rt;
-use hubbub_shared::clock;
 use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -27,6 +26,7 @@ use hubbub_shared::protocol::delivery::{
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Transaction, lock_hub};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::net::Ipv4Addr;
@@ -76,11 +76,11 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
             .take(lists::READ_ROWS)
             .collect();
         let outages = liveness::outages(sql)?;
-        let now_ms = hubbub_store::now_ms(sql)?;
+        let now = hubbub_store::now(sql)?;
         let mut listed = db::load(sql, &channels)?;
         listed.sort_by_cached_key(|monitor| (!monitor.is_down, monitor.channel.clone()));
 
-        let describe = |monitor| describe(monitor, &outages, has_runs, now_ms);
+        let describe = |monitor| describe(monitor, &outages, has_runs, now);
         let mut monitors = listed.into_iter().map(describe).collect();
         let truncated = lists::truncate(&mut monitors, max_bytes);
         Ok(MonitorsReply {
@@ -251,7 +251,7 @@ fn resolve_cron(mut monitor: Monitor) -> Result<Monitor> {
     let zone = Zone::get(monitor.tz.as_deref())?;
     monitor.tz = Some(zone.name().to_owned());
     let expression = monitor.cron.as_deref().unwrap_or_default();
-    CronSchedule::validate(expression, zone, clock::unix_ms())?;
+    CronSchedule::validate(expression, zone, clock::timestamp())?;
     Ok(monitor)
 }
 
@@ -267,7 +267,7 @@ fn write(
     call.authorize(Permission::Write, &requested.channel)?;
     // A hub without monitors writes no liveness stamps. Write one now, so that the new monitor does
     // not mistake that gap for an outage.
-    let now_ms = liveness::stamp(sql, false)?;
+    let now = liveness::stamp(sql, false)?;
     let existing = db::get(sql, &requested.channel)?;
 
     let monitor = if let Some(existing) = &existing {
@@ -285,7 +285,7 @@ fn write(
             ..existing.clone()
         };
         if !is_same_schedule {
-            monitor.armed_ms = now_ms;
+            monitor.armed_at = now;
         }
         check_owner(call, existing, monitor != *existing)?;
         db::update(sql, &monitor)?;
@@ -302,8 +302,8 @@ fn write(
         make_durable(sql, &server.broker, channel, tenant, is_team)?;
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
         let monitor = Monitor {
-            created_ms: now_ms,
-            armed_ms: now_ms,
+            created_at: now,
+            armed_at: now,
             is_down: alerts::db::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some(),
             ..requested.clone()
         };
@@ -311,7 +311,7 @@ fn write(
         monitor
     };
 
-    state::set_timer(sql, &monitor, now_ms)?;
+    state::set_timer(sql, &monitor, now)?;
     let is_change = existing.as_ref() != Some(&monitor);
     Ok((reply(sql, call, monitor, existing.is_none())?, is_change))
 }
@@ -324,7 +324,7 @@ fn reply(
 ) -> SqlResult<MonitorReply> {
     let server = &call.server;
     let access = &server.access;
-    let now_ms = hubbub_store::now_ms(sql)?;
+    let now = hubbub_store::now(sql)?;
     // The key outlives any token, so a restricted token must not obtain it.
     let key = if access.is_restricted(call.login()) {
         "TOKEN"
@@ -334,12 +334,12 @@ fn reply(
     let hub_url = server.delivery.sender.hub_url();
     let slug = utf8_percent_encode(&monitor.channel, RESERVED);
     let table = server.delivery.table();
-    let paged = Coverage::new(&table, access).paged(&monitor.channel, monitor.priority, now_ms);
+    let paged = Coverage::new(&table, access).paged(&monitor.channel, monitor.priority, now);
     Ok(MonitorReply {
         created,
         ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),
         targets: paged.len() as u64,
-        monitor: describe(monitor, &liveness::outages(sql)?, false, now_ms),
+        monitor: describe(monitor, &liveness::outages(sql)?, false, now),
     })
 }
 
@@ -402,14 +402,14 @@ async fn monitored_channel(call: &Arc<OwnedCall>) -> Result<String> {
 
 fn describe(
     mut monitor: Monitor,
-    outages: &[Range<i64>],
+    outages: &[Range<Timestamp>],
     has_runs: bool,
-    now_ms: i64,
+    now: Timestamp,
 ) -> MonitorInfo {
     // Show a run that an outage excuses as such, before the monitor's timer has stored that.
     state::excuse(&mut monitor, outages);
     let describe_run = |run: &Run| RunInfo {
-        at: lists::time(run.at_ms),
+        at: lists::time(run.at),
         status: run.status,
         duration_ms: run.duration_ms,
     };
@@ -421,16 +421,16 @@ fn describe(
         } else {
             MonitorKind::Ping
         },
-        state: state::state(&monitor, now_ms),
+        state: state::state(&monitor, now),
         every_s: monitor.every_s,
         cron: monitor.cron.clone(),
         tz: monitor.tz.clone(),
         grace_s: monitor.grace_s,
         priority: monitor.priority,
         owner: monitor.owner.as_ref().and_then(lists::owner_name),
-        last_success_at: monitor.success_ms.map(lists::time),
-        deadline: state::deadline_ms(&monitor).map(lists::time),
-        created_at: lists::time(monitor.created_ms),
+        last_success_at: monitor.success_at.map(lists::time),
+        deadline: state::deadline(&monitor).map(lists::time),
+        created_at: lists::time(monitor.created_at),
         runs: runs.iter().rev().map(describe_run).collect(),
     }
 }

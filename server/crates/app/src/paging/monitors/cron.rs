@@ -3,6 +3,7 @@
 use crate::paging::time::Zone;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::ProtocolError;
 
@@ -48,18 +49,24 @@ impl CronSchedule {
 
     /// Like [`CronSchedule::parse`], but also rejects an expression that never matches, such as the
     /// 31st of February. That can take a large fraction of a second.
-    pub(crate) fn validate(expression: &str, zone: Zone, now_ms: i64) -> Result<(), ProtocolError> {
-        match CronSchedule::parse(expression, zone)?.next_after(now_ms) {
+    pub(crate) fn validate(
+        expression: &str,
+        zone: Zone,
+        now: Timestamp,
+    ) -> Result<(), ProtocolError> {
+        match CronSchedule::parse(expression, zone)?.next_after(now) {
             Some(_) => Ok(()),
             None => Err(invalid(expression, "no date matches it")),
         }
     }
 
-    /// Returns the first matching time after `unix_ms`, in milliseconds since the Unix epoch.
-    pub(crate) fn next_after(&self, unix_ms: i64) -> Option<i64> {
-        let start = self.zone.at(unix_ms - unix_ms.rem_euclid(1000))?;
+    /// Returns the first matching time after `after`.
+    pub(crate) fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
+        let start = self
+            .zone
+            .at(after.sub_ms(after.unix_ms().rem_euclid(1000)))?;
         let next = self.cron.find_next_occurrence(&start, false).ok()?;
-        Some(next.timestamp().as_millisecond())
+        Some(Timestamp::from_unix_ms(next.timestamp().as_millisecond()))
     }
 }
 
@@ -75,7 +82,6 @@ fn invalid(expression: &str, reason: &str) -> ProtocolError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use jiff::Timestamp;
 
     #[test]
     fn next_time_agrees_with_vixie_cron() {
@@ -129,16 +135,22 @@ mod tests {
         ] {
             let schedule = CronSchedule::parse(expression, zone.clone()).expect(expression);
             let [after, expected] = [after, expected]
-                .map(|time| time.parse::<Timestamp>().expect(time).as_millisecond());
+                .map(|time| {
+                    time.parse::<jiff::Timestamp>()
+                        .expect(time)
+                        .as_millisecond()
+                })
+                .map(Timestamp::from_unix_ms);
             assert_eq!(schedule.next_after(after), Some(expected), "{expression}");
         }
     }
 
     #[test]
     fn invalid_expressions_are_rejected_with_an_example() {
+        let now = Timestamp::from_unix_ms(1 << 40);
         for expression in ["", "daily", "61 * * * *", "* * * * * *", "0 0 31 2 *"] {
             let error =
-                CronSchedule::validate(expression, Zone::get(Some("UTC")).expect("UTC"), 1 << 40)
+                CronSchedule::validate(expression, Zone::get(Some("UTC")).expect("UTC"), now)
                     .expect_err(expression);
             assert!(error.message.contains("30 2 * * *"), "{expression}");
         }

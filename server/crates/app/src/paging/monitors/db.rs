@@ -2,6 +2,7 @@
 //!
 //! Functions that write require [`hubbub_store::lock_hub`].
 
+use hubbub_shared::Timestamp;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::RunStatus;
 use hubbub_shared::tenant::Tenant;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The name of the queue of monitor timers. A timer's key is the monitor's channel.
 pub const TIMER_QUEUE: &str = "monitor-timers";
 
-/// A stored monitor. Times are in milliseconds since the Unix epoch.
+/// A stored monitor.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Monitor {
     pub channel: String,
@@ -35,15 +36,15 @@ pub struct Monitor {
     pub grace_s: u64,
     /// The priority of the monitor's alert.
     pub priority: u8,
-    pub created_ms: i64,
+    pub created_at: Timestamp,
     /// When the monitor was created or rescheduled, its alert was resolved by hand, or the run of an
     /// early ping was due. The next message is expected relative to the later of this and
-    /// `success_ms`.
-    pub armed_ms: i64,
+    /// `success_at`.
+    pub armed_at: Timestamp,
     /// When the last sign of life arrived.
-    pub success_ms: Option<i64>,
+    pub success_at: Option<Timestamp>,
     /// The time up to which runs are excused, if an outage has excused one since the last success.
-    pub excused_ms: Option<i64>,
+    pub excused_at: Option<Timestamp>,
     /// The description of a reported failure that has not opened the alert yet.
     pub failure: Option<String>,
     /// Whether a sign of life has arrived since the last failure or missed deadline.
@@ -57,7 +58,8 @@ pub struct Monitor {
 /// A run of a monitored job. See [`hubbub_shared::protocol::delivery::RunInfo`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    pub at_ms: i64,
+    #[serde(rename = "at_ms")]
+    pub at: Timestamp,
     pub status: RunStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<u64>,
@@ -111,7 +113,7 @@ pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error>
             priority, armed_ms, is_passing, is_down, counts_activity, runs)
         VALUES ($1, '', $2, '', $3, 0, 0, 0, false, false, false, '[]')";
     let tenant = monitor.tenant.to_string();
-    sql.execute(insert, &[&monitor.channel, &tenant, &monitor.created_ms])?;
+    sql.execute(insert, &[&monitor.channel, &tenant, &monitor.created_at])?;
     set_ping_key(sql, monitor)?;
     update(sql, monitor)?;
     mark_channel(sql, &monitor.channel, true)
@@ -133,9 +135,9 @@ pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
             &monitor.tz,
             &monitor.grace_s,
             &monitor.priority,
-            &monitor.armed_ms,
-            &monitor.success_ms,
-            &monitor.excused_ms,
+            &monitor.armed_at,
+            &monitor.success_at,
+            &monitor.excused_at,
             &monitor.failure,
             &monitor.is_passing,
             &monitor.is_down,
@@ -146,12 +148,16 @@ pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
     .map(drop)
 }
 
-/// Sets a monitor's timer to `due_ms`, in milliseconds since the Unix epoch, or to now.
-pub fn set_timer(sql: &mut dyn Sql, monitor: &Monitor, due_ms: Option<i64>) -> Result<(), Error> {
+/// Sets a monitor's timer to `due_at`, or to now.
+pub fn set_timer(
+    sql: &mut dyn Sql,
+    monitor: &Monitor,
+    due_at: Option<Timestamp>,
+) -> Result<(), Error> {
     let timer = NewJob {
         key: Some(&monitor.channel),
         channel: Some(&monitor.channel),
-        due_ms,
+        due_at,
         priority: monitor.priority,
         ..NewJob::default()
     };
@@ -209,10 +215,10 @@ impl FromRow for Monitor {
             tz: row.take("tz")?,
             grace_s: row.take("grace_s")?,
             priority: row.take("priority")?,
-            created_ms: row.take("created_ms")?,
-            armed_ms: row.take("armed_ms")?,
-            success_ms: row.take("success_ms")?,
-            excused_ms: row.take("excused_ms")?,
+            created_at: row.take("created_ms")?,
+            armed_at: row.take("armed_ms")?,
+            success_at: row.take("success_ms")?,
+            excused_at: row.take("excused_ms")?,
             failure: row.take("failure")?,
             is_passing: row.take("is_passing")?,
             is_down: row.take("is_down")?,

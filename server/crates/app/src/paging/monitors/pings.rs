@@ -117,7 +117,7 @@ impl Server {
         };
         let owner = require_owner(&monitor)?;
         let (id, _) = token_id_and_hash(&secret);
-        self.accounts.acl.record_use(&id, clock::unix_ms(), || {
+        self.accounts.acl.record_use(&id, clock::timestamp(), || {
             let channel = self.public_name(channel);
             Some(SecretName {
                 owner: owner.to_string(),

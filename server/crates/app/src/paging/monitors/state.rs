@@ -3,13 +3,14 @@
 //! The transaction that stores a message on a monitored channel also records it in the monitor's
 //! row. A success does not move the monitor's timer. When the timer fires, [`catch_up`] accounts for
 //! outages and clock corrections, and [`next_step`] decides whether to open the alert, resolve it or
-//! keep waiting. Times are in milliseconds since the Unix epoch.
+//! keep waiting.
 
 use super::cron::CronSchedule;
 use super::db::{self, Monitor, Run, TIMER_QUEUE};
 use crate::paging::delivery::Wakeups;
 use crate::paging::time::Zone;
 use hubbub_broker::Item;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{HEARTBEAT, RUN_ID};
@@ -22,7 +23,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// How far ahead the timer of a monitor is set if it has no deadline.
-const IDLE_MS: i64 = 86_400_000;
+const IDLE: Duration = Duration::from_secs(86_400);
 /// How far from its due time a punctual job may report, because of clock skew and jitter.
 const MAX_JITTER_MS: i64 = 60_000;
 
@@ -43,8 +44,8 @@ pub(crate) enum Step {
     /// Open the alert, with this text.
     Open(String),
     Resolve,
-    /// Nothing until this time, in milliseconds since the Unix epoch.
-    Wait(i64),
+    /// Nothing until this time.
+    Wait(Timestamp),
 }
 
 /// Records a monitored channel's new messages, other than those of alerts.
@@ -60,10 +61,10 @@ pub(crate) fn record_messages<'a>(
         return Ok(());
     };
 
-    let now_ms = hubbub_store::now_ms(sql)?;
+    let now = hubbub_store::now(sql)?;
     let mut is_urgent = false;
     for item in items {
-        is_urgent |= record(&mut monitor, source, item, now_ms);
+        is_urgent |= record(&mut monitor, source, item, now);
     }
     db::update(sql, &monitor)?;
     if is_urgent {
@@ -77,38 +78,38 @@ pub(crate) fn record_messages<'a>(
 pub(crate) fn rearm(
     sql: &mut dyn Sql,
     channel: &str,
-    now_ms: i64,
+    now: Timestamp,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
     let Some(mut monitor) = db::get(sql, channel)?.filter(|monitor| monitor.is_down) else {
         return Ok(());
     };
     monitor.is_down = false;
-    monitor.armed_ms = now_ms;
-    time_out_runs(&mut monitor, now_ms);
+    monitor.armed_at = now;
+    time_out_runs(&mut monitor, now);
     db::update(sql, &monitor)?;
     wake(sql, &monitor, wakeups)
 }
 
 /// Corrects the times that a clock that was ahead has left in the future, and excuses an overdue run
 /// if one of the hub's `outages` explains it.
-pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<i64>], now_ms: i64) {
+pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<Timestamp>], now: Timestamp) {
     let max_early_ms = match monitor.cron {
         Some(_) => MAX_JITTER_MS,
         None => 0,
     };
-    if monitor.armed_ms > now_ms + max_early_ms {
-        monitor.armed_ms = now_ms;
+    if monitor.armed_at > now.add_ms(max_early_ms) {
+        monitor.armed_at = now;
     }
-    monitor.success_ms = monitor.success_ms.map(|at_ms| at_ms.min(now_ms));
-    if monitor.excused_ms > Some(now_ms + MAX_JITTER_MS) {
-        monitor.excused_ms = None;
+    monitor.success_at = monitor.success_at.map(|at| at.min(now));
+    if monitor.excused_at > Some(now.add_ms(MAX_JITTER_MS)) {
+        monitor.excused_at = None;
     }
     for run in &mut monitor.runs {
-        run.at_ms = run.at_ms.min(now_ms);
+        run.at = run.at.min(now);
     }
 
-    if deadline_ms(monitor).is_some_and(|at_ms| at_ms <= now_ms) {
+    if deadline(monitor).is_some_and(|at| at <= now) {
         excuse(monitor, outages);
     }
 }
@@ -118,37 +119,41 @@ pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<i64>], now_ms: i6
 ///
 /// Only one outage counts between two successes, so that frequent ones cannot hide a dead job.
 /// `outages` must be sorted.
-pub(crate) fn excuse(monitor: &mut Monitor, outages: &[Range<i64>]) {
-    let outages = &outages[outages.partition_point(|outage| outage.end <= since_ms(monitor))..];
-    if outages.is_empty() || monitor.is_down || monitor.excused_ms.is_some() {
+pub(crate) fn excuse(monitor: &mut Monitor, outages: &[Range<Timestamp>]) {
+    let outages = &outages[outages.partition_point(|outage| outage.end <= since(monitor))..];
+    if outages.is_empty() || monitor.is_down || monitor.excused_at.is_some() {
         return;
     }
-    let Some(due_ms) = expected_ms(monitor) else {
+    let Some(due_at) = expected_at(monitor) else {
         return;
     };
-    let period_ms = due_after(monitor, due_ms).unwrap_or(due_ms) - due_ms;
+    let period_ms = due_after(monitor, due_at)
+        .unwrap_or(due_at)
+        .ms_since(due_at);
     let jitter_ms = MAX_JITTER_MS.min(period_ms / 10);
-    let first_ms = started_ms(monitor).unwrap_or(due_ms).min(due_ms);
+    let first = started_at(monitor).unwrap_or(due_at).min(due_at);
     let grace_ms = grace_ms(monitor);
-    let explains = |outage: &&Range<i64>| {
-        let covered_ms = outage.end.min(first_ms + grace_ms) - outage.start.max(first_ms);
-        let covers_due = (outage.start - jitter_ms..=outage.end + jitter_ms).contains(&due_ms);
+    let grace_end = first.add_ms(grace_ms);
+    let explains = |outage: &&Range<Timestamp>| {
+        let covered_ms = outage.end.min(grace_end).ms_since(outage.start.max(first));
+        let covers_due =
+            (outage.start.sub_ms(jitter_ms)..=outage.end.add_ms(jitter_ms)).contains(&due_at);
         // A long job reports late in its grace period. A brief outage is unlikely to be the reason.
-        let covers_end = outage.end >= first_ms + grace_ms && 10 * covered_ms > grace_ms;
+        let covers_end = outage.end >= grace_end && 10 * covered_ms > grace_ms;
         covers_due || covers_end || 2 * covered_ms > grace_ms
     };
     let Some(outage) = outages.iter().rfind(explains) else {
         return;
     };
 
-    monitor.excused_ms = Some(outage.end + jitter_ms);
+    monitor.excused_at = Some(outage.end.add_ms(jitter_ms));
     if !abandon_runs(monitor, outage.end, RunStatus::Excused) {
-        add_run(monitor, due_ms, RunStatus::Excused, None);
+        add_run(monitor, due_at, RunStatus::Excused, None);
     }
 }
 
-/// Decides what a monitor must do at `now_ms`.
-pub(crate) fn next_step(monitor: &Monitor, now_ms: i64) -> Step {
+/// Decides what a monitor must do at `now`.
+pub(crate) fn next_step(monitor: &Monitor, now: Timestamp) -> Step {
     if let Some(failure) = &monitor.failure {
         return Step::Open(failure_alert_text(failure));
     }
@@ -156,23 +161,26 @@ pub(crate) fn next_step(monitor: &Monitor, now_ms: i64) -> Step {
         return Step::Resolve;
     }
 
-    match deadline_ms(monitor) {
-        None => Step::Wait(now_ms + IDLE_MS),
-        Some(deadline_ms) if now_ms < deadline_ms => Step::Wait(deadline_ms),
-        Some(deadline_ms) => Step::Open(overdue_text(monitor, deadline_ms)),
+    match deadline(monitor) {
+        None => Step::Wait(now + IDLE),
+        Some(deadline) if now < deadline => Step::Wait(deadline),
+        Some(deadline) => Step::Open(overdue_text(monitor, deadline)),
     }
 }
 
 /// Returns the text of the alert for a missed deadline. It gives a duration instead of a time,
 /// because its readers may be in different time zones.
-fn overdue_text(monitor: &Monitor, deadline_ms: i64) -> String {
-    let since = |at_ms| approximate_duration(Duration::from_millis(deadline_ms.abs_diff(at_ms)));
-    match (started_ms(monitor), monitor.success_ms) {
-        (Some(at_ms), _) => format!("The job has not finished after {}", since(at_ms)),
-        (None, Some(at_ms)) => format!("No heartbeat for over {}", since(at_ms)),
+fn overdue_text(monitor: &Monitor, deadline: Timestamp) -> String {
+    let since = |at| {
+        let ms = deadline.ms_since(at).unsigned_abs();
+        approximate_duration(Duration::from_millis(ms))
+    };
+    match (started_at(monitor), monitor.success_at) {
+        (Some(at), _) => format!("The job has not finished after {}", since(at)),
+        (None, Some(at)) => format!("No heartbeat for over {}", since(at)),
         (None, None) => format!(
             "No heartbeat since the monitor was created, over {} ago",
-            since(monitor.created_ms)
+            since(monitor.created_at)
         ),
     }
 }
@@ -208,24 +216,24 @@ pub(crate) fn failure_alert_text(failure: &str) -> String {
 }
 
 /// Sets a monitor's timer to the time of its next step.
-pub(crate) fn set_timer(sql: &mut dyn Sql, monitor: &Monitor, now_ms: i64) -> Result<(), Error> {
-    let due_ms = match next_step(monitor, now_ms) {
-        Step::Wait(until_ms) => Some(until_ms),
+pub(crate) fn set_timer(sql: &mut dyn Sql, monitor: &Monitor, now: Timestamp) -> Result<(), Error> {
+    let due_at = match next_step(monitor, now) {
+        Step::Wait(until) => Some(until),
         Step::Open(_) | Step::Resolve => None,
     };
-    db::set_timer(sql, monitor, due_ms)
+    db::set_timer(sql, monitor, due_at)
 }
 
 /// Updates a monitor for a step whose message is being published.
-pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now_ms: i64) {
+pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now: Timestamp) {
     match step {
         Step::Open(_) => {
             // After a reported failure, a success may already have arrived.
             if monitor.failure.take().is_none() {
                 monitor.is_passing = false;
-                if !time_out_runs(monitor, now_ms) {
-                    let due_ms = expected_ms(monitor).unwrap_or(now_ms);
-                    add_run(monitor, due_ms, RunStatus::Missed, None);
+                if !time_out_runs(monitor, now) {
+                    let due_at = expected_at(monitor).unwrap_or(now);
+                    add_run(monitor, due_at, RunStatus::Missed, None);
                 }
             }
             monitor.is_down = true;
@@ -236,19 +244,19 @@ pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now_ms: i64) {
 }
 
 /// Returns when a monitor opens its alert unless a message arrives, or `None` while it is down.
-pub(crate) fn deadline_ms(monitor: &Monitor) -> Option<i64> {
-    let times = [expected_ms(monitor), started_ms(monitor)];
-    let earliest_ms = times.into_iter().flatten().min()?;
-    (!monitor.is_down).then(|| earliest_ms + grace_ms(monitor))
+pub(crate) fn deadline(monitor: &Monitor) -> Option<Timestamp> {
+    let times = [expected_at(monitor), started_at(monitor)];
+    let earliest = times.into_iter().flatten().min()?;
+    (!monitor.is_down).then(|| earliest.add_ms(grace_ms(monitor)))
 }
 
 /// Returns the state that lists show.
-pub(crate) fn state(monitor: &Monitor, now_ms: i64) -> MonitorState {
+pub(crate) fn state(monitor: &Monitor, now: Timestamp) -> MonitorState {
     if monitor.is_down {
         MonitorState::Down
-    } else if started_ms(monitor).is_some() {
+    } else if started_at(monitor).is_some() {
         MonitorState::Running
-    } else if expected_ms(monitor).is_some_and(|at_ms| at_ms <= now_ms) {
+    } else if expected_at(monitor).is_some_and(|at| at <= now) {
         MonitorState::Late
     } else if monitor.is_passing {
         MonitorState::Up
@@ -262,76 +270,79 @@ fn grace_ms(monitor: &Monitor) -> i64 {
 }
 
 /// Returns the time from which the schedule counts.
-fn since_ms(monitor: &Monitor) -> i64 {
-    monitor.armed_ms.max(monitor.success_ms.unwrap_or(0))
+fn since(monitor: &Monitor) -> Timestamp {
+    monitor
+        .armed_at
+        .max(monitor.success_at.unwrap_or(Timestamp::EPOCH))
 }
 
 /// Returns when the next message is due.
-fn expected_ms(monitor: &Monitor) -> Option<i64> {
-    let excused_ms = monitor.excused_ms.unwrap_or(0);
-    due_after(monitor, since_ms(monitor).max(excused_ms))
+fn expected_at(monitor: &Monitor) -> Option<Timestamp> {
+    let excused_at = monitor.excused_at.unwrap_or(Timestamp::EPOCH);
+    due_after(monitor, since(monitor).max(excused_at))
 }
 
-/// Returns the first time after `after_ms` at which the schedule has a run.
-fn due_after(monitor: &Monitor, after_ms: i64) -> Option<i64> {
+/// Returns the first time after `after` at which the schedule has a run.
+fn due_after(monitor: &Monitor, after: Timestamp) -> Option<Timestamp> {
     let Some(cron) = &monitor.cron else {
         let every_ms = monitor.every_s? as i64 * 1000;
-        return Some(after_ms + every_ms - (after_ms - since_ms(monitor)).rem_euclid(every_ms));
+        let elapsed_ms = after.ms_since(since(monitor)).rem_euclid(every_ms);
+        return Some(after.add_ms(every_ms - elapsed_ms));
     };
     let zone = Zone::get(monitor.tz.as_deref()).ok()?;
-    CronSchedule::parse(cron, zone).ok()?.next_after(after_ms)
+    CronSchedule::parse(cron, zone).ok()?.next_after(after)
 }
 
-/// Returns the due time of the cron job's run for which a success at `now_ms` is slightly early.
-fn early_run_ms(monitor: &Monitor, now_ms: i64) -> Option<i64> {
+/// Returns the due time of the cron job's run for which a success at `now` is slightly early.
+fn early_run(monitor: &Monitor, now: Timestamp) -> Option<Timestamp> {
     monitor.cron.as_ref()?;
-    let next_ms = due_after(monitor, now_ms).filter(|at_ms| at_ms - now_ms <= MAX_JITTER_MS)?;
-    let period_ms = due_after(monitor, next_ms)? - next_ms;
-    let is_late_run = !monitor.is_down && expected_ms(monitor)? <= now_ms;
-    (!is_late_run && next_ms - now_ms <= period_ms / 2).then_some(next_ms)
+    let next = due_after(monitor, now).filter(|at| at.ms_since(now) <= MAX_JITTER_MS)?;
+    let period_ms = due_after(monitor, next)?.ms_since(next);
+    let is_late_run = !monitor.is_down && expected_at(monitor)? <= now;
+    (!is_late_run && next.ms_since(now) <= period_ms / 2).then_some(next)
 }
 
 /// Applies one message. Returns `true` if the monitor may have to act before its timer fires.
-fn record(monitor: &mut Monitor, source: Source, item: &Item<'_>, now_ms: i64) -> bool {
+fn record(monitor: &mut Monitor, source: Source, item: &Item<'_>, now: Timestamp) -> bool {
     let headers = Headers::trusted(item.headers);
     let id = headers.get(RUN_ID);
     let id = id.as_deref();
     if monitor.is_down {
-        time_out_runs(monitor, now_ms);
+        time_out_runs(monitor, now);
     }
 
     match (headers.get(HEARTBEAT).as_deref(), source) {
         // A failure counts from any source, because its publisher could also open the alert
         // directly.
         (Some("fail"), _) => {
-            finish_run(monitor, id, RunStatus::Failure, now_ms);
+            finish_run(monitor, id, RunStatus::Failure, now);
             monitor.failure = reported_failure(item);
             monitor.is_passing = false;
             return true;
         }
         (Some("start"), Source::Ping) => {
-            start_run(monitor, id, now_ms);
+            start_run(monitor, id, now);
             return true;
         }
-        (Some("success"), Source::Ping) => finish_run(monitor, id, RunStatus::Success, now_ms),
+        (Some("success"), Source::Ping) => finish_run(monitor, id, RunStatus::Success, now),
         (Some("success") | None, Source::Program) if monitor.counts_activity => {
             // Record only the first of consecutive successes, which would otherwise push the missed
             // runs out of the history.
             if monitor.runs.last().map(|run| run.status) != Some(RunStatus::Success) {
-                add_run(monitor, now_ms, RunStatus::Success, None);
+                add_run(monitor, now, RunStatus::Success, None);
             }
         }
         _ => return false,
     }
 
     // A search of the schedule can be slow, so do it only once for a batch of a device's messages.
-    let is_same_batch = source == Source::Program && monitor.success_ms == Some(now_ms);
-    if !is_same_batch && let Some(due_ms) = early_run_ms(monitor, now_ms) {
-        monitor.armed_ms = due_ms;
+    let is_same_batch = source == Source::Program && monitor.success_at == Some(now);
+    if !is_same_batch && let Some(due_at) = early_run(monitor, now) {
+        monitor.armed_at = due_at;
     }
-    monitor.success_ms = Some(now_ms);
+    monitor.success_at = Some(now);
     monitor.is_passing = true;
-    monitor.excused_ms.take().is_some() || monitor.is_down
+    monitor.excused_at.take().is_some() || monitor.is_down
 }
 
 fn running(monitor: &Monitor) -> impl Iterator<Item = &Run> {
@@ -340,17 +351,17 @@ fn running(monitor: &Monitor) -> impl Iterator<Item = &Run> {
 }
 
 /// Returns when the oldest run in progress started.
-fn started_ms(monitor: &Monitor) -> Option<i64> {
-    running(monitor).map(|run| run.at_ms).min()
+fn started_at(monitor: &Monitor) -> Option<Timestamp> {
+    running(monitor).map(|run| run.at).min()
 }
 
-fn start_run(monitor: &mut Monitor, id: Option<&str>, now_ms: i64) {
+fn start_run(monitor: &mut Monitor, id: Option<&str>, now: Timestamp) {
     // A job that keeps restarting must not postpone its deadline.
     if running(monitor).any(|run| run.id.as_deref() == id) {
         return;
     }
     if running(monitor).count() < MAX_CONCURRENT_RUNS {
-        add_run(monitor, now_ms, RunStatus::Running, id);
+        add_run(monitor, now, RunStatus::Running, id);
     } else {
         monitor.failure = Some(format!(
             "more than {MAX_CONCURRENT_RUNS} runs are in progress"
@@ -359,26 +370,26 @@ fn start_run(monitor: &mut Monitor, id: Option<&str>, now_ms: i64) {
     }
 }
 
-fn finish_run(monitor: &mut Monitor, id: Option<&str>, status: RunStatus, now_ms: i64) {
+fn finish_run(monitor: &mut Monitor, id: Option<&str>, status: RunStatus, now: Timestamp) {
     let is_match = |run: &&mut Run| run.status == RunStatus::Running && run.id.as_deref() == id;
     let Some(run) = monitor.runs.iter_mut().find(is_match) else {
-        return add_run(monitor, now_ms, status, None);
+        return add_run(monitor, now, status, None);
     };
     run.status = status;
-    run.duration_ms = u64::try_from(now_ms - run.at_ms).ok();
+    run.duration_ms = u64::try_from(now.ms_since(run.at)).ok();
     run.id = None;
 }
 
 /// Ends the runs whose grace period is over. Returns `true` if there were any.
-fn time_out_runs(monitor: &mut Monitor, now_ms: i64) -> bool {
-    abandon_runs(monitor, now_ms - grace_ms(monitor), RunStatus::Timeout)
+fn time_out_runs(monitor: &mut Monitor, now: Timestamp) -> bool {
+    abandon_runs(monitor, now.sub_ms(grace_ms(monitor)), RunStatus::Timeout)
 }
 
-/// Ends the runs in progress that had started by `until_ms`. Returns `true` if there were any.
-fn abandon_runs(monitor: &mut Monitor, until_ms: i64, status: RunStatus) -> bool {
+/// Ends the runs in progress that had started by `until`. Returns `true` if there were any.
+fn abandon_runs(monitor: &mut Monitor, until: Timestamp, status: RunStatus) -> bool {
     let mut has_any = false;
     for run in &mut monitor.runs {
-        if run.status == RunStatus::Running && run.at_ms <= until_ms {
+        if run.status == RunStatus::Running && run.at <= until {
             run.status = status;
             run.id = None;
             has_any = true;
@@ -387,9 +398,9 @@ fn abandon_runs(monitor: &mut Monitor, until_ms: i64, status: RunStatus) -> bool
     has_any
 }
 
-fn add_run(monitor: &mut Monitor, at_ms: i64, status: RunStatus, id: Option<&str>) {
+fn add_run(monitor: &mut Monitor, at: Timestamp, status: RunStatus, id: Option<&str>) {
     monitor.runs.push(Run {
-        at_ms,
+        at,
         status,
         duration_ms: None,
         id: id.map(str::to_owned),
@@ -411,6 +422,10 @@ mod tests {
     use super::*;
     use hubbub_shared::encoding::Payload;
 
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp::from_unix_ms(seconds * 1000)
+    }
+
     /// Returns a monitor that was created at time 0, and expects a message every 100 s with 10 s of
     /// grace.
     fn monitor() -> Monitor {
@@ -431,12 +446,12 @@ mod tests {
             headers: Some(&headers),
             ..Item::new(Payload::Text("exit status 3"))
         };
-        record(monitor, Source::Ping, &item, at_s * 1000);
+        record(monitor, Source::Ping, &item, at(at_s));
     }
 
     fn step(monitor: &mut Monitor, at_s: i64) -> Step {
-        let step = next_step(monitor, at_s * 1000);
-        complete(monitor, &step, at_s * 1000);
+        let step = next_step(monitor, at(at_s));
+        complete(monitor, &step, at(at_s));
         step
     }
 
@@ -444,13 +459,13 @@ mod tests {
     fn job_that_never_ran_opens_once_and_resolves_on_success() {
         let mut monitor = monitor();
         ping(&mut monitor, "log", 50);
-        assert_eq!(step(&mut monitor, 109), Step::Wait(110_000));
+        assert_eq!(step(&mut monitor, 109), Step::Wait(at(110)));
         assert!(matches!(step(&mut monitor, 110), Step::Open(_)));
         assert!(matches!(step(&mut monitor, 500), Step::Wait(_)));
 
         ping(&mut monitor, "success", 600);
         assert_eq!(step(&mut monitor, 600), Step::Resolve);
-        assert_eq!(step(&mut monitor, 600), Step::Wait(710_000));
+        assert_eq!(step(&mut monitor, 600), Step::Wait(at(710)));
     }
 
     #[test]
@@ -480,13 +495,9 @@ mod tests {
             if let Some(start_s) = start_s {
                 ping(&mut monitor, "start", start_s);
             }
-            let outage = outage_s.start * 1000..outage_s.end * 1000;
+            let outage = at(outage_s.start)..at(outage_s.end);
             excuse(&mut monitor, &[outage]);
-            assert_eq!(
-                deadline_ms(&monitor),
-                Some(deadline_s * 1000),
-                "{outage_s:?}"
-            );
+            assert_eq!(deadline(&monitor), Some(at(deadline_s)), "{outage_s:?}");
         }
     }
 
@@ -505,8 +516,8 @@ mod tests {
                 ..Monitor::default()
             };
             ping(&mut monitor, "success", ping_s);
-            catch_up(&mut monitor, &[], ping_s * 1000);
-            assert_eq!(expected_ms(&monitor), Some(expected_s * 1000), "{ping_s}");
+            catch_up(&mut monitor, &[], at(ping_s));
+            assert_eq!(expected_at(&monitor), Some(at(expected_s)), "{ping_s}");
         }
     }
 
@@ -518,7 +529,7 @@ mod tests {
             ping_run(&mut monitor, "success", id, 2);
         }
         assert_eq!(monitor.runs.len(), MAX_FINISHED_RUNS + 1);
-        assert_eq!(step(&mut monitor, 2), Step::Wait(11_000));
+        assert_eq!(step(&mut monitor, 2), Step::Wait(at(11)));
 
         for id in 1..100 {
             ping_run(&mut monitor, "start", id, 3);

@@ -26,7 +26,7 @@ impl Server {
         let handle = self.store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
             // An outage that has just ended must be known before any deadline is judged.
-            let now_ms = liveness::stamp(sql, false)?;
+            let now = liveness::stamp(sql, false)?;
             let outages = liveness::outages(sql)?;
 
             let mut messages = Vec::new();
@@ -36,12 +36,12 @@ impl Server {
                     continue;
                 };
                 let mut monitor = stored.clone();
-                state::catch_up(&mut monitor, &outages, now_ms);
+                state::catch_up(&mut monitor, &outages, now);
                 if monitor != stored {
                     db::update(sql, &monitor)?;
                 }
-                match state::next_step(&monitor, now_ms) {
-                    Step::Wait(until_ms) => db::set_timer(sql, &monitor, Some(until_ms))?,
+                match state::next_step(&monitor, now) {
+                    Step::Wait(until) => db::set_timer(sql, &monitor, Some(until))?,
                     step => messages.push(monitor_message(&monitor, step)),
                 }
             }
@@ -74,13 +74,13 @@ fn monitor_message(monitor: &Monitor, step: Step) -> HubMessage {
         let Some(mut monitor) = db::get(sql, &channel)? else {
             return Ok(false);
         };
-        let now_ms = hubbub_store::now_ms(sql)?;
-        let is_current = state::next_step(&monitor, now_ms) == step;
+        let now = hubbub_store::now(sql)?;
+        let is_current = state::next_step(&monitor, now) == step;
         if is_current {
-            state::complete(&mut monitor, &step, now_ms);
+            state::complete(&mut monitor, &step, now);
             db::update(sql, &monitor)?;
         }
-        state::set_timer(sql, &monitor, now_ms)?;
+        state::set_timer(sql, &monitor, now)?;
         Ok(is_current)
     });
     // The text of a failure is the job's output, which must not appear to come from the hub.

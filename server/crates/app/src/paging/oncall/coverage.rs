@@ -1,7 +1,7 @@
 //! Coverage: whom an escalation policy reaches at a given time, and how.
 //!
 //! [`Coverage::steps`] is the only function that decides this. Escalations, previews, warnings and
-//! the hub's own alerts all use it. Times are in milliseconds since the Unix epoch.
+//! the hub's own alerts all use it.
 
 use super::policy::{Policy, Recipient};
 use crate::paging::alerts::db::Alert;
@@ -10,6 +10,7 @@ use crate::paging::delivery::db::destinations::DestinationId;
 use crate::paging::delivery::destination::{Destination, authorize_person};
 use hubbub_auth::AccessControl;
 use hubbub_broker::AccountId;
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{HUB_ALERTS, fold_case};
 use hubbub_shared::protocol::oncall::Obstacle;
 use std::cell::OnceCell;
@@ -44,7 +45,7 @@ pub(crate) struct Reach<'a> {
     /// Why no page arrives.
     pub obstacle: Option<Obstacle>,
     /// The earliest end of the quiet hours that exclude a destination from `methods`.
-    pub quiet_until_ms: Option<i64>,
+    pub quiet_until: Option<Timestamp>,
 }
 
 impl StepCoverage<'_> {
@@ -81,7 +82,7 @@ impl<'a> Coverage<'a> {
             || self.table.providers.check(&destination.target).is_err()
     }
 
-    /// Returns whom `policy` pages at `at_ms` for an alert with this channel and priority.
+    /// Returns whom `policy` pages at `at` for an alert with this channel and priority.
     ///
     /// For the hub's own alerts, a further step pages the admins at once, unless the policy names their
     /// channel and reaches somebody.
@@ -90,13 +91,13 @@ impl<'a> Coverage<'a> {
         policy: &'a Policy,
         channel: &str,
         priority: u8,
-        at_ms: i64,
+        at: Timestamp,
     ) -> Vec<StepCoverage<'a>> {
         let mut steps: Vec<StepCoverage<'a>> = Vec::new();
         for step in &policy.steps {
             let skipped = steps.last().filter(|previous| !previous.reaches_anybody());
             let recipients = step.recipients.iter();
-            let reaches = recipients.flat_map(|it| self.resolve(it, channel, priority, at_ms));
+            let reaches = recipients.flat_map(|it| self.resolve(it, channel, priority, at));
             steps.push(StepCoverage {
                 after_s: step.after_s,
                 starts_s: skipped.map_or(step.after_s, |previous| previous.starts_s),
@@ -111,22 +112,22 @@ impl<'a> Coverage<'a> {
             steps.push(StepCoverage {
                 after_s: 0,
                 starts_s: 0,
-                reaches: self.resolve(&Recipient::Admins, channel, priority, at_ms),
+                reaches: self.resolve(&Recipient::Admins, channel, priority, at),
             });
         }
         steps
     }
 
-    /// Returns the destinations that an alert's policy may page at `at_ms`, in any step, including
+    /// Returns the destinations that an alert's policy may page at `at`, in any step, including
     /// those that are failing. Each appears once.
-    pub(crate) fn paged(&self, channel: &str, priority: u8, at_ms: i64) -> Vec<&'a Destination> {
+    pub(crate) fn paged(&self, channel: &str, priority: u8, at: Timestamp) -> Vec<&'a Destination> {
         let mut reaches = Vec::new();
-        if let Some(policy) = self.table.policies.select(channel, priority, at_ms) {
-            let steps = self.steps(policy, channel, priority, at_ms);
+        if let Some(policy) = self.table.policies.select(channel, priority, at) {
+            let steps = self.steps(policy, channel, priority, at);
             reaches.extend(steps.into_iter().flat_map(|step| step.reaches));
         }
         if channel == HUB_ALERTS {
-            reaches.extend(self.resolve(&Recipient::Admins, channel, priority, at_ms));
+            reaches.extend(self.resolve(&Recipient::Admins, channel, priority, at));
         }
         let mut seen = HashSet::new();
         let methods = reaches.into_iter().flat_map(|reach| reach.methods);
@@ -137,19 +138,24 @@ impl<'a> Coverage<'a> {
     }
 
     /// Returns `true` if [`Coverage::paged`] includes `destination` for `alert`.
-    pub(crate) fn pages(&self, alert: &Alert, destination: DestinationId, at_ms: i64) -> bool {
-        let paged = self.paged(&alert.channel, alert.priority, at_ms);
+    pub(crate) fn pages(&self, alert: &Alert, destination: DestinationId, at: Timestamp) -> bool {
+        let paged = self.paged(&alert.channel, alert.priority, at);
         paged.iter().any(|it| it.id == destination)
     }
 
     /// Returns the destinations that [`Coverage::paged`] or a route send an alert to. Each address
     /// appears once.
-    pub(crate) fn notified(&self, channel: &str, priority: u8, at_ms: i64) -> Vec<&'a Destination> {
-        let mut routes = self.table.subscribers(channel, self.access, at_ms);
+    pub(crate) fn notified(
+        &self,
+        channel: &str,
+        priority: u8,
+        at: Timestamp,
+    ) -> Vec<&'a Destination> {
+        let mut routes = self.table.subscribers(channel, self.access, at);
         routes.retain(|route| route.source().is_some() && priority >= route.filter.min_priority());
 
         let mut seen = HashSet::new();
-        let mut all = self.paged(channel, priority, at_ms);
+        let mut all = self.paged(channel, priority, at);
         all.extend(routes);
         all.retain(|destination| seen.insert(destination.definition.fingerprint.clone()));
         all
@@ -160,22 +166,22 @@ impl<'a> Coverage<'a> {
         recipient: &'a Recipient,
         channel: &str,
         priority: u8,
-        at_ms: i64,
+        at: Timestamp,
     ) -> Vec<Reach<'a>> {
         let nobody = |obstacle| Reach {
             recipient,
             person: None,
             methods: Vec::new(),
             obstacle: Some(obstacle),
-            quiet_until_ms: None,
+            quiet_until: None,
         };
         let reach_person = |account: &AccountId| {
             let mut reach = nobody(Obstacle::NoContactMethod);
             reach.person = Some(account.clone());
-            match authorize_person(account, Some(channel), self.access, at_ms) {
+            match authorize_person(account, Some(channel), self.access, at) {
                 Ok(()) => {
                     let contacts = self.table.contacts_of(&fold_case(&account.name));
-                    self.add_methods(&mut reach, contacts.iter().map(|it| &**it), priority, at_ms);
+                    self.add_methods(&mut reach, contacts.iter().map(|it| &**it), priority, at);
                 }
                 Err(obstacle) => reach.obstacle = Some(obstacle),
             }
@@ -188,10 +194,10 @@ impl<'a> Coverage<'a> {
             Recipient::Person(account) => reach_person(account),
             Recipient::OnCall(name) | Recipient::NextOnCall(name) => {
                 let rotation = self.table.rotation(name);
-                let shift = rotation.map(|rotation| rotation.shift_at(at_ms));
+                let shift = rotation.map(|rotation| rotation.shift_at(at));
                 let mut person = shift.as_ref().and_then(|shift| shift.person);
                 if person.is_some() && matches!(recipient, Recipient::NextOnCall(_)) {
-                    person = rotation.and_then(|rotation| rotation.next_shift(at_ms)?.person);
+                    person = rotation.and_then(|rotation| rotation.next_shift(at)?.person);
                 }
                 match person {
                     Some(person) => reach_person(person),
@@ -204,7 +210,7 @@ impl<'a> Coverage<'a> {
             Recipient::Target(id) => {
                 let mut reach = nobody(Obstacle::Failing);
                 let target = self.table.get(*id).filter(|target| target.is_enabled());
-                self.add_methods(&mut reach, target.map(|it| &**it), priority, at_ms);
+                self.add_methods(&mut reach, target.map(|it| &**it), priority, at);
                 reach
             }
         };
@@ -218,15 +224,15 @@ impl<'a> Coverage<'a> {
         reach: &mut Reach<'a>,
         destinations: impl IntoIterator<Item = &'a Destination>,
         priority: u8,
-        at_ms: i64,
+        at: Timestamp,
     ) {
         let mut first_working_s = None;
         let mut is_below_priority = false;
         for destination in destinations {
             if priority < destination.filter.min_priority() {
                 is_below_priority = true;
-            } else if let Some(until_ms) = destination.filter.quiet_until(priority, at_ms) {
-                reach.quiet_until_ms = Some(until_ms.min(reach.quiet_until_ms.unwrap_or(until_ms)));
+            } else if let Some(until) = destination.filter.quiet_until(priority, at) {
+                reach.quiet_until = Some(until.min(reach.quiet_until.unwrap_or(until)));
             } else {
                 let after_s = destination.definition.after_s;
                 let has_to_wait = first_working_s.is_some_and(|first_s| first_s < after_s);
@@ -242,7 +248,7 @@ impl<'a> Coverage<'a> {
             reach.obstacle = None;
         } else if !reach.methods.is_empty() {
             reach.obstacle = Some(Obstacle::Failing);
-        } else if reach.quiet_until_ms.is_some() {
+        } else if reach.quiet_until.is_some() {
             reach.obstacle = Some(Obstacle::QuietHours);
         } else if is_below_priority {
             reach.obstacle = Some(Obstacle::BelowPriority);

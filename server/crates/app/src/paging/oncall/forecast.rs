@@ -6,10 +6,11 @@ use crate::paging::delivery::DeliveryTable;
 use crate::paging::delivery::db::destinations::{self, DestinationId};
 use crate::paging::delivery::destination::authorize_person;
 use crate::paging::monitors;
-use crate::paging::time::{DAY_MS, WEEK_MS};
+use crate::paging::time::WEEK_MS;
 use hubbub_auth::records::EVERYONE;
 use hubbub_auth::{AccessControl, digest, random_secret};
-use hubbub_broker::{AccountId, Timestamp};
+use hubbub_broker::{AccountId, Rfc3339};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -20,16 +21,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::iter::successors;
 use std::ops::Range;
 use std::sync::LazyLock;
+use std::time::Duration;
 
-/// How far ahead the hub looks, in milliseconds.
-pub(crate) const HORIZON_MS: i64 = 14 * DAY_MS;
+/// How far ahead the hub looks.
+pub(crate) const HORIZON: Duration = Duration::from_secs(14 * 86_400);
 /// The number of channels per policy that are examined because somebody may not read them.
 const MAX_RESTRICTED_CHANNELS: usize = 10;
 
 /// The problems of all escalation policies.
 pub(crate) struct Forecast {
     problems: BTreeMap<Cause, Extent>,
-    now_ms: i64,
+    now: Timestamp,
 }
 
 /// Identifies a problem.
@@ -49,7 +51,7 @@ struct Cause {
 struct Extent {
     /// The first affected channel or pattern, to which the times apply.
     channel: String,
-    first: Range<i64>,
+    first: Range<Timestamp>,
     total_ms: i64,
 }
 
@@ -76,22 +78,22 @@ impl Observations {
 }
 
 impl Forecast {
-    /// Examines the two weeks from `now_ms`, in milliseconds since the Unix epoch. A destination that
-    /// is failing now is assumed to keep failing.
+    /// Examines the two weeks from `now`. A destination that is failing now is assumed to keep
+    /// failing.
     pub(crate) fn new(
         table: &DeliveryTable,
         access: &AccessControl,
         observations: &Observations,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Forecast {
         let mut coverage = Coverage::new(table, access);
         coverage.failing.extend(observations.failing.keys());
         let mut forecast = Forecast {
             problems: BTreeMap::new(),
-            now_ms,
+            now,
         };
         for policy in table.policies.iter() {
-            for channel in sample_channels(&coverage, policy, &observations.monitored, now_ms) {
+            for channel in sample_channels(&coverage, policy, &observations.monitored, now) {
                 forecast.examine(&coverage, policy, &channel);
             }
         }
@@ -129,7 +131,7 @@ impl Forecast {
     }
 
     fn describe(&self, cause: &Cause, Extent { channel, first, .. }: &Extent) -> CoverageProblem {
-        let time = |at_ms| Timestamp::from_unix_ms(at_ms).to_string();
+        let time = |at| Rfc3339::new(at).to_string();
         CoverageProblem {
             policy: cause.policy.clone(),
             step: cause.step,
@@ -138,8 +140,8 @@ impl Forecast {
             channel: channel.clone(),
             obstacle: cause.obstacle,
             impact: cause.impact.0,
-            from: (first.start > self.now_ms).then(|| time(first.start)),
-            until: (first.end < self.now_ms + HORIZON_MS).then(|| time(first.end)),
+            from: (first.start > self.now).then(|| time(first.start)),
+            until: (first.end < self.now + HORIZON).then(|| time(first.end)),
         }
     }
 
@@ -147,26 +149,26 @@ impl Forecast {
     fn examine(&mut self, coverage: &Coverage<'_>, policy: &Policy, pattern: &str) {
         let table = coverage.table;
         let channel = &example_channel(pattern);
-        let end_ms = self.now_ms + HORIZON_MS;
-        let mut at_ms = self.now_ms;
-        while at_ms < end_ms {
-            let change_ms = table.next_change_ms(Some(policy), channel, at_ms);
-            let mut period = at_ms..change_ms.min(end_ms);
+        let end = self.now + HORIZON;
+        let mut at = self.now;
+        while at < end {
+            let change = table.next_change(Some(policy), channel, at);
+            let mut period = at..change.min(end);
             let priorities = [DEFAULT_ALERT_PRIORITY, 5, 3, 2, 1];
             let priority = priorities.into_iter().find(|priority| {
-                let selected = table.policies.select(channel, *priority, at_ms);
+                let selected = table.policies.select(channel, *priority, at);
                 selected.is_some_and(|selected| selected.name == policy.name)
             });
             let steps = priority.map_or_else(Vec::new, |priority| {
-                coverage.steps(policy, channel, priority, at_ms)
+                coverage.steps(policy, channel, priority, at)
             });
             for reach in steps.iter().flat_map(|step| &step.reaches) {
-                period.end = period.end.min(reach.quiet_until_ms.unwrap_or(i64::MAX));
+                period.end = period.end.min(reach.quiet_until.unwrap_or(Timestamp::MAX));
                 for (destination, _) in &reach.methods {
-                    period.end = period.end.min(destination.filter.is_open(at_ms).1);
+                    period.end = period.end.min(destination.filter.is_open(at).1);
                 }
             }
-            at_ms = period.end;
+            at = period.end;
 
             for cause in causes(policy, &steps, pattern) {
                 let extent = self.problems.entry(cause).or_insert(Extent {
@@ -175,7 +177,7 @@ impl Forecast {
                     total_ms: 0,
                 });
                 if extent.channel == pattern {
-                    extent.total_ms += period.end - period.start;
+                    extent.total_ms += period.end.ms_since(period.start);
                     if extent.first.end == period.start {
                         extent.first.end = period.end;
                     }
@@ -195,30 +197,30 @@ pub(crate) fn example_channel(pattern: &str) -> String {
 
 /// Returns `true` if other policies take all alerts of `policy`, at all times. The default policy
 /// is never shadowed, because it handles the hub's own alerts.
-pub(crate) fn is_shadowed(table: &DeliveryTable, policy: &Policy, now_ms: i64) -> bool {
+pub(crate) fn is_shadowed(table: &DeliveryTable, policy: &Policy, now: Timestamp) -> bool {
     let is_followed = |pattern: &Pattern| {
-        followed_policies([table], pattern.as_str(), now_ms).any(|[it]| it == Some(policy))
+        followed_policies([table], pattern.as_str(), now).any(|[it]| it == Some(policy))
     };
     policy.name != DEFAULT_POLICY && !policy.channels.iter().any(is_followed)
 }
 
 /// Iterates over sample alerts in the channels of `pattern`, of all priorities and at all times of the
-/// week from `now_ms`. Each item has the policy that one of them follows in each of the `tables`.
+/// week from `now`. Each item has the policy that one of them follows in each of the `tables`.
 pub(crate) fn followed_policies<'a, const N: usize>(
     tables: [&'a DeliveryTable; N],
     pattern: &str,
-    now_ms: i64,
+    now: Timestamp,
 ) -> impl Iterator<Item = [Option<&'a Policy>; N]> {
     let channels = [pattern, &pattern.replace('>', "*")].map(example_channel);
     let samples = channels.into_iter().flat_map(move |channel| {
-        successors(Some((channel, now_ms)), move |(channel, at_ms)| {
-            let changes = tables.map(|it| it.next_change_ms(None, channel, *at_ms));
-            let next_ms = changes.into_iter().min()?;
-            (next_ms < now_ms + WEEK_MS).then(|| (channel.clone(), next_ms))
+        successors(Some((channel, now)), move |(channel, at)| {
+            let changes = tables.map(|it| it.next_change(None, channel, *at));
+            let next = changes.into_iter().min()?;
+            (next < now.add_ms(WEEK_MS)).then(|| (channel.clone(), next))
         })
     });
-    samples.flat_map(move |(channel, at_ms)| {
-        (1..=5).map(move |priority| tables.map(|it| it.policies.select(&channel, priority, at_ms)))
+    samples.flat_map(move |(channel, at)| {
+        (1..=5).map(move |priority| tables.map(|it| it.policies.select(&channel, priority, at)))
     })
 }
 
@@ -272,10 +274,10 @@ fn sample_channels(
     coverage: &Coverage<'_>,
     policy: &Policy,
     monitored: &HashSet<String>,
-    now_ms: i64,
+    now: Timestamp,
 ) -> Vec<String> {
     let mut patterns = Vec::from_iter(policy.patterns().into_iter().map(str::to_owned));
-    let people = people_of(coverage.table, policy, now_ms);
+    let people = people_of(coverage.table, policy, now);
     if people.is_empty() {
         return patterns;
     }
@@ -311,7 +313,7 @@ fn sample_channels(
     let is_unreadable = |pattern: &String| {
         let channel = example_channel(pattern);
         people.iter().any(|person| {
-            authorize_person(person, Some(&channel), coverage.access, now_ms)
+            authorize_person(person, Some(&channel), coverage.access, now)
                 == Err(Obstacle::CannotRead)
         })
     };
@@ -324,15 +326,15 @@ fn sample_channels(
 fn people_of<'a>(
     table: &'a DeliveryTable,
     policy: &'a Policy,
-    now_ms: i64,
+    now: Timestamp,
 ) -> HashSet<&'a AccountId> {
     let mut people = HashSet::new();
     for recipient in policy.recipients() {
         if let Recipient::Person(account) = recipient {
             people.insert(account);
         } else if let Some(rotation) = recipient.rotation().and_then(|name| table.rotation(name)) {
-            people.extend(rotation.participants(now_ms));
-            people.extend(rotation.overrides(now_ms).map(|it| &it.person));
+            people.extend(rotation.participants(now));
+            people.extend(rotation.overrides(now).map(|it| &it.person));
         }
     }
     people

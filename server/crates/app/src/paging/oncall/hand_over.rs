@@ -1,5 +1,5 @@
 //! Tells people that their turn in a rotation has begun or ended, and tests the contact methods of the
-//! next person beforehand. Times are in milliseconds since the Unix epoch.
+//! next person beforehand.
 //!
 //! Each rotation has a timer among those of the alerts. It records what has been announced, and is set
 //! anew in the transaction that announces more. It may therefore fire at any time and on any server.
@@ -11,9 +11,9 @@ use crate::paging::alerts::{self, transition};
 use crate::paging::delivery::destination::authorize_person;
 use crate::paging::delivery::job::{DeliveryJob, JobSubject};
 use crate::paging::delivery::{Destination, Notice, enqueue};
-use crate::paging::time::DAY_MS;
 use hubbub_auth::{Visibility, digest};
 use hubbub_broker::{AccountId, Item};
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::names::{display_name, fold_case};
@@ -21,15 +21,16 @@ use hubbub_store::queue::{self, Job, NewJob};
 use hubbub_store::{Error, Sql};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
+use std::time::Duration;
 
 /// How long before a hand-over the next person is tested. A test expires after as long.
 pub(crate) const LEAD_MS: i64 = 3_600_000;
 /// How long after the end of a shift its person is still told.
-const MAX_DELAY_MS: i64 = 3_600_000;
+const MAX_DELAY: Duration = Duration::from_secs(3_600);
 /// The pause after a notice or a test, so that many short overrides cannot flood anybody.
-const PAUSE_MS: i64 = 60_000;
+const PAUSE: Duration = Duration::from_secs(60);
 /// The longest period that is searched for a hand-over.
-const HORIZON_MS: i64 = 32 * DAY_MS;
+const HORIZON: Duration = Duration::from_secs(32 * 86_400);
 /// The number of unresolved alerts that a notice lists.
 const MAX_LISTED_ALERTS: usize = 10;
 /// The number of unresolved alerts among which those are chosen.
@@ -44,11 +45,13 @@ struct Announced {
     /// hours cause.
     person: Option<AccountId>,
     /// The end of the shift or pause during which the timer last fired.
-    until_ms: i64,
+    #[serde(rename = "until_ms")]
+    until: Timestamp,
     /// The people who were tested within [`LEAD_MS`], and when.
-    tested: Vec<(AccountId, i64)>,
+    tested: Vec<(AccountId, Timestamp)>,
     /// When the latest notice or test was sent.
-    sent_ms: i64,
+    #[serde(rename = "sent_ms")]
+    sent_at: Timestamp,
 }
 
 /// Returns the case-folded name of a timer's rotation, or `None` for the timer of an alert.
@@ -68,56 +71,56 @@ impl Pager<'_> {
     /// Sends what is due for the rotation with this case-folded name, and sets its timer to the next
     /// event. Deletes the timer if the rotation no longer exists, or no policy uses it.
     pub(crate) fn advance_rotation(&mut self, name: &str) -> Result<(), Error> {
-        let now_ms = self.now_ms;
+        let now = self.now;
         let (Some(rotation), Some(_)) =
             (self.table.rotation(name), self.table.policies.user_of(name))
         else {
             return queue::cancel_timers(self.sql, TIMER_QUEUE, &[format!("{KEY_PREFIX}{name}")]);
         };
         let mut announced = load(self.sql, name)?;
-        let pause = announced.sent_ms..announced.sent_ms + PAUSE_MS;
-        if pause.contains(&now_ms) {
+        let pause = announced.sent_at..announced.sent_at + PAUSE;
+        if pause.contains(&now) {
             return set_timer(self.sql, name, &announced, Some(pause.end));
         }
         let tested = &mut announced.tested;
-        tested.retain(|(_, at_ms)| (0..LEAD_MS).contains(&(now_ms - at_ms)));
+        tested.retain(|(_, at)| (0..LEAD_MS).contains(&now.ms_since(*at)));
 
         // During a long outage, others may have had their turns.
         let mut previous = announced.person.as_ref();
-        let missed = announced.until_ms.max(now_ms - HORIZON_MS)..now_ms - MAX_DELAY_MS;
+        let missed = announced.until.max(now - HORIZON)..now - MAX_DELAY;
         let is_late = !missed.is_empty();
         if is_late && rotation.shifts(missed).any(|it| it.person != previous) {
             previous = None;
         }
         // While nobody is on call, the turn lasts if the same person is next.
-        let shift = rotation.shift_at(now_ms);
-        let next = rotation.shifts(now_ms..now_ms + HORIZON_MS).next();
+        let shift = rotation.shift_at(now);
+        let next = rotation.shifts(now..now + HORIZON).next();
         let is_paused = next.is_some_and(|next| next.person == previous);
         let current = shift.person.or(if is_paused { previous } else { None });
         if current != previous {
             let outgoing = if is_late { None } else { previous };
             self.announce(rotation, outgoing, current)?;
-            announced.sent_ms = now_ms;
+            announced.sent_at = now;
         }
 
-        let mut due_ms = shift.period.end;
-        let mut upcoming = rotation.shifts(shift.period.end..shift.period.end + LEAD_MS);
+        let mut due_at = shift.period.end;
+        let mut upcoming = rotation.shifts(shift.period.end..shift.period.end.add_ms(LEAD_MS));
         if let Some(next) = upcoming.find(|next| next.person != current)
             && let Some(person) = next.person
         {
-            let start_ms = next.period.start;
-            if now_ms < start_ms - LEAD_MS {
-                due_ms = start_ms - LEAD_MS;
+            let start = next.period.start;
+            if now < start.sub_ms(LEAD_MS) {
+                due_at = start.sub_ms(LEAD_MS);
             } else if announced.tested.iter().all(|(other, _)| other != person) {
-                self.test(rotation, person, start_ms)?;
-                announced.tested.push((person.clone(), now_ms));
-                announced.sent_ms = now_ms;
+                self.test(rotation, person, start)?;
+                announced.tested.push((person.clone(), now));
+                announced.sent_at = now;
             }
         }
 
         announced.person = current.cloned();
-        announced.until_ms = shift.period.end;
-        set_timer(self.sql, name, &announced, Some(due_ms))
+        announced.until = shift.period.end;
+        set_timer(self.sql, name, &announced, Some(due_at))
     }
 
     fn announce(
@@ -137,13 +140,13 @@ impl Pager<'_> {
         }
         if let Some(person) = incoming {
             let mut text = format!("You are now on call for {name}");
-            let mut end_ms = self.now_ms;
-            for shift in rotation.shifts(self.now_ms..self.now_ms + HORIZON_MS) {
+            let mut end = self.now;
+            for shift in rotation.shifts(self.now..self.now + HORIZON) {
                 if shift.person != incoming {
-                    text += &format!(", until {}", self.time_for(person, rotation, end_ms));
+                    text += &format!(", until {}", self.time_for(person, rotation, end));
                     break;
                 }
-                end_ms = shift.period.end;
+                end = shift.period.end;
             }
             text.push('.');
             text += &self.list_unresolved(rotation, person)?;
@@ -167,12 +170,12 @@ impl Pager<'_> {
                     && policy.filter.min_priority() <= priority
                     && policy.matching_pattern(channel).is_some()
             });
-            let mut followed = later.chain(policies.select(channel, priority, self.now_ms));
+            let mut followed = later.chain(policies.select(channel, priority, self.now));
             followed.any(|policy| policy.uses_rotation(&rotation.name))
         };
         let ids = alerts::db::newest(self.sql, false, MAX_EXAMINED_ALERTS, |channel| {
             (1..=5).any(|priority| uses_rotation(channel, priority))
-                && authorize_person(reader, Some(channel), self.access, self.now_ms).is_ok()
+                && authorize_person(reader, Some(channel), self.access, self.now).is_ok()
         })?;
         let mut unresolved = alerts::db::load(self.sql, &ids)?;
         unresolved.retain(|alert| uses_rotation(&alert.channel, alert.priority));
@@ -194,7 +197,7 @@ impl Pager<'_> {
     /// Describes an unresolved alert in one line, such as `disk full (ops), acknowledged by ann`.
     fn describe(&self, alert: &Alert, reader: &AccountId) -> String {
         let headline = transition::headline(alert);
-        let state = match (alert.acked_ms, &alert.acked_by) {
+        let state = match (alert.acked_at, &alert.acked_by) {
             (Some(_), Some(name)) => format!("acknowledged by {}", self.name_for(reader, name)),
             _ => "open".to_owned(),
         };
@@ -207,9 +210,9 @@ impl Pager<'_> {
     }
 
     /// Formats a time in the zone of `reader`, or else in that of the rotation.
-    fn time_for(&self, reader: &AccountId, rotation: &Rotation, at_ms: i64) -> String {
+    fn time_for(&self, reader: &AccountId, rotation: &Rotation, at: Timestamp) -> String {
         let zone = self.table.zone_of(&reader.name);
-        zone.unwrap_or(&rotation.schedule().0.zone).readable(at_ms)
+        zone.unwrap_or(&rotation.schedule().0.zone).readable(at)
     }
 
     /// Returns the name of `other`, unless it is hidden from `reader`.
@@ -220,27 +223,27 @@ impl Pager<'_> {
         display_name(&name).to_owned()
     }
 
-    /// Queues a test for the contact methods of the `person` whose shift begins at `start_ms`.
+    /// Queues a test for the contact methods of the `person` whose shift begins at `start`.
     fn test(
         &mut self,
         rotation: &Rotation,
         person: &AccountId,
-        start_ms: i64,
+        start: Timestamp,
     ) -> Result<(), Error> {
-        if authorize_person(person, None, self.access, self.now_ms).is_err() {
+        if authorize_person(person, None, self.access, self.now).is_err() {
             return Ok(());
         }
         let text = format!(
             "You are on call for {} from {}. This test shows that pages reach you here.",
             rotation.name,
-            self.time_for(person, rotation, start_ms)
+            self.time_for(person, rotation, start)
         );
-        let id = format!("test_{}", digest(&[&text, &self.now_ms.to_string()]));
-        let delivery = DeliveryJob::from_hub(id, JobSubject::Test, self.now_ms);
+        let id = format!("test_{}", digest(&[&text, &self.now.unix_ms().to_string()]));
+        let delivery = DeliveryJob::from_hub(id, JobSubject::Test, self.now);
         let jobs = [delivery.encode(None, Item::new(Payload::Text(&text)))];
         // Quiet hours that end before the shift only delay the test.
         for contact in self.table.contacts_of(&fold_case(&person.name)) {
-            if is_tested(contact, self.now_ms) || is_tested(contact, start_ms - 1) {
+            if is_tested(contact, self.now) || is_tested(contact, start.sub_ms(1)) {
                 enqueue::write(self.sql, contact.id, &jobs, self.wakeups)?;
             }
         }
@@ -248,10 +251,10 @@ impl Pager<'_> {
     }
 }
 
-/// Returns `true` if a contact method may be sent a test at `at_ms`: it costs nothing, and is outside
+/// Returns `true` if a contact method may be sent a test at `at`: it costs nothing, and is outside
 /// its quiet hours.
-pub(crate) fn is_tested(contact: &Destination, at_ms: i64) -> bool {
-    let quiet_until = contact.filter.quiet_until(DEFAULT_PRIORITY, at_ms);
+pub(crate) fn is_tested(contact: &Destination, at: Timestamp) -> bool {
+    let quiet_until = contact.filter.quiet_until(DEFAULT_PRIORITY, at);
     !contact.target.is_paid() && quiet_until.is_none()
 }
 
@@ -266,11 +269,11 @@ fn set_timer(
     sql: &mut dyn Sql,
     name: &str,
     announced: &Announced,
-    due_ms: Option<i64>,
+    due_at: Option<Timestamp>,
 ) -> Result<(), Error> {
     let timer = NewJob {
         key: Some(&format!("{KEY_PREFIX}{name}")),
-        due_ms,
+        due_at,
         metadata: &serde_json::to_string(announced).expect("the state serializes to JSON"),
         ..NewJob::default()
     };

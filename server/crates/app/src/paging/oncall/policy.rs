@@ -4,6 +4,7 @@ use crate::paging::delivery::db::destinations::DestinationId;
 use crate::paging::time::Filter;
 use hubbub_auth::digest;
 use hubbub_broker::AccountId;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use serde::{Deserialize, Serialize};
@@ -191,12 +192,12 @@ impl Policies {
             .retain(|policy| !policy.name.eq_ignore_ascii_case(name));
     }
 
-    /// Returns the policy of an alert at the Unix time `at_ms`: the one with the most specific pattern
+    /// Returns the policy of an alert at the time `at`: the one with the most specific pattern
     /// among those whose conditions match. Narrower conditions, and then names, break a tie.
     ///
     /// Returns `None` if the priority is below that of the default policy. The hub's own alerts
     /// always have a policy.
-    pub fn select(&self, channel: &str, priority: u8, at_ms: i64) -> Option<&Policy> {
+    pub fn select(&self, channel: &str, priority: u8, at: Timestamp) -> Option<&Policy> {
         let candidates = self.named.iter().filter_map(|policy| {
             let Policy { filter, name, .. } = policy;
             let pattern = policy.matching_pattern(channel)?;
@@ -207,7 +208,7 @@ impl Policies {
                 filter.has_hours(),
                 Reverse(name),
             );
-            (priority >= lowest && filter.is_open(at_ms).0).then_some((rank, policy))
+            (priority >= lowest && filter.is_open(at).0).then_some((rank, policy))
         });
         let best = candidates.max_by(|(rank, _), (other, _)| rank.cmp(other));
         let has_default = priority >= self.default.filter.min_priority() || channel == HUB_ALERTS;
@@ -269,7 +270,8 @@ mod tests {
             ("web", 2, 3, None),
             (HUB_ALERTS, 2, 3, Some(DEFAULT_POLICY)),
         ] {
-            let selected = policies.select(channel, priority, hour * 3_600_000);
+            let selected =
+                policies.select(channel, priority, Timestamp::from_unix_ms(hour * 3_600_000));
             assert_eq!(selected.map(|policy| &*policy.name), expected, "{channel}");
         }
     }

@@ -1,18 +1,19 @@
-//! Rotations: who is on call at a given time. Unless they are local, times are in milliseconds since
-//! the Unix epoch.
+//! Rotations: who is on call at a given time.
 //!
 //! Hand-overs divide the time into numbered shifts. Each shift is the next person's *turn*, unless it
 //! lies wholly outside the schedule's hours.
 
 use crate::paging::time::{DAY_MS, Hours, LocalTime, TimeSpec, WEEK_MS, Zone};
 use hubbub_broker::AccountId;
+use hubbub_shared::Timestamp;
 use hubbub_shared::duration::whole_months;
 use serde::{Deserialize, Serialize};
 use std::iter::successors;
 use std::ops::Range;
+use std::time::Duration;
 
 /// How long a rotation remembers overrides that have ended and schedules that were replaced.
-const HISTORY_MS: i64 = 31 * DAY_MS;
+const HISTORY: Duration = Duration::from_secs(31 * 86_400);
 /// The maximum number of each that it remembers.
 const MAX_HISTORY: usize = 10;
 /// The number of shifts that are searched for the next person. Daily hours divide a year into fewer.
@@ -37,8 +38,9 @@ pub struct RotationSchedule {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Version {
     schedule: RotationSchedule,
-    applies_ms: i64,
-    /// Shift *n* starts at this time plus *n* lengths. Shift 0 reaches back to `applies_ms`.
+    #[serde(rename = "applies_ms")]
+    applies_at: Timestamp,
+    /// Shift *n* starts at this time plus *n* lengths. Shift 0 reaches back to `applies_at`.
     start: LocalTime,
     /// The index of the person who has the first turn.
     first: usize,
@@ -52,7 +54,7 @@ struct Version {
 pub struct Override {
     pub id: u64,
     pub person: AccountId,
-    pub period: Range<i64>,
+    pub period: Range<Timestamp>,
     /// Whether it leaves out the times that are outside the schedule's hours.
     #[serde(default)]
     pub keeps_hours: bool,
@@ -68,14 +70,14 @@ pub struct Rotation {
     overrides: Vec<Override>,
     last_override_id: u64,
     /// When the database was migrated from Hubbub 0.3.0, until [`Rotation::upgrade`] has run.
-    #[serde(default, skip_serializing)]
-    upgraded_ms: Option<i64>,
+    #[serde(rename = "upgraded_ms", default, skip_serializing)]
+    upgraded_at: Option<Timestamp>,
 }
 
 /// A period during which the same person, or nobody, is on call.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Shift<'a> {
-    pub period: Range<i64>,
+    pub period: Range<Timestamp>,
     pub person: Option<&'a AccountId>,
     pub override_id: Option<u64>,
     /// Whether nobody is on call because of the schedule's hours.
@@ -112,23 +114,23 @@ impl Version {
         }
     }
 
-    fn shift_start_ms(&self, number: i64) -> i64 {
+    fn shift_start(&self, number: i64) -> Timestamp {
         if number == 0 {
-            return self.applies_ms;
+            return self.applies_at;
         }
         let local = self.hand_over(number);
-        self.schedule.zone.to_unix_ms(local).max(self.applies_ms)
+        self.schedule.zone.to_timestamp(local).max(self.applies_at)
     }
 
-    /// Returns the number of the shift at `at_ms`, which must not be before the version applies.
-    fn shift_number(&self, at_ms: i64) -> i64 {
-        let elapsed_ms = self.schedule.zone.to_local(at_ms).0 - self.start.0;
+    /// Returns the number of the shift at `at`, which must not be before the version applies.
+    fn shift_number(&self, at: Timestamp) -> i64 {
+        let elapsed_ms = self.schedule.zone.to_local(at).0 - self.start.0;
         let mut number = (elapsed_ms / (self.schedule.every_s as i64 * 1000)).max(0);
         // The estimate is off while clocks change, and because months differ in length.
-        while self.shift_start_ms(number) > at_ms {
+        while self.shift_start(number) > at {
             number -= 1;
         }
-        while self.shift_start_ms(number + 1) <= at_ms {
+        while self.shift_start(number + 1) <= at {
             number += 1;
         }
         number
@@ -139,7 +141,7 @@ impl Version {
             return true;
         };
         let mut shift = self.hand_over(number)..self.hand_over(number + 1);
-        let applies = self.schedule.zone.to_local(self.applies_ms);
+        let applies = self.schedule.zone.to_local(self.applies_at);
         if number == 0 && applies < shift.end {
             shift.start = applies;
         }
@@ -176,41 +178,41 @@ impl Version {
 impl Rotation {
     /// Creates a rotation. If its hand-over time recurs, the first person is on call now, or else
     /// when its hours next begin.
-    pub fn new(name: String, schedule: RotationSchedule, now_ms: i64) -> Rotation {
+    pub fn new(name: String, schedule: RotationSchedule, now: Timestamp) -> Rotation {
         let mut rotation = Rotation {
             name,
             versions: Vec::new(),
             overrides: Vec::new(),
             last_override_id: 0,
-            upgraded_ms: None,
+            upgraded_at: None,
         };
-        rotation.restart(schedule, now_ms);
+        rotation.restart(schedule, now);
         rotation
     }
 
     /// Replaces the schedule at once, as if the rotation were new. Overrides stay.
-    pub fn restart(&mut self, schedule: RotationSchedule, now_ms: i64) {
-        let now = schedule.zone.to_local(now_ms);
+    pub fn restart(&mut self, schedule: RotationSchedule, now: Timestamp) {
+        let local = schedule.zone.to_local(now);
         let start = match schedule.from {
             TimeSpec::Once(start) => start,
             from if whole_months(schedule.every_s).is_some() => {
-                from.in_month(now.month() - i64::from(from.in_month(now.month()) > now))
+                from.in_month(local.month() - i64::from(from.in_month(local.month()) > local))
             }
             from => {
-                let elapsed_ms = now.0 - from.previous(now).0;
-                LocalTime(now.0 - elapsed_ms % (schedule.every_s as i64 * 1000))
+                let elapsed_ms = local.0 - from.previous(local).0;
+                LocalTime(local.0 - elapsed_ms % (schedule.every_s as i64 * 1000))
             }
         };
-        let mut applies_ms = schedule.zone.to_unix_ms(start);
+        let mut applies_at = schedule.zone.to_timestamp(start);
         // Hours that are already over must not use up the first turn.
         if !matches!(schedule.from, TimeSpec::Once(_))
             && let Some(hours) = schedule.hours
-            && let (false, pause) = hours.period_at(&schedule.zone, now_ms)
+            && let (false, pause) = hours.period_at(&schedule.zone, now)
         {
-            applies_ms = applies_ms.max(pause.start);
+            applies_at = applies_at.max(pause.start);
         }
         self.versions = vec![Version {
-            applies_ms,
+            applies_at,
             schedule,
             start,
             first: 0,
@@ -222,21 +224,21 @@ impl Rotation {
     /// call during the upgrade, or else the next one, keeps that shift, and the order continues
     /// from there.
     pub(crate) fn upgrade(&mut self) {
-        let Some(mut at_ms) = self.upgraded_ms.take() else {
+        let Some(mut at) = self.upgraded_at.take() else {
             return;
         };
-        let begun = self.versions.partition_point(|it| it.applies_ms <= at_ms);
+        let begun = self.versions.partition_point(|it| it.applies_at <= at);
         let pending = self.versions.split_off(begun);
         if let Some(current) = self.versions.last().cloned() {
-            while self.scheduled_at(at_ms).is_off_hours {
-                at_ms = self.scheduled_at(at_ms).period.end;
+            while self.scheduled_at(at).is_off_hours {
+                at = self.scheduled_at(at).period.end;
             }
-            self.edit(current.schedule, at_ms);
+            self.edit(current.schedule, at);
         }
         for mut version in pending {
             version.follows_calendar |= version.is_outdated();
             self.versions
-                .retain(|it| it.applies_ms < version.applies_ms);
+                .retain(|it| it.applies_at < version.applies_at);
             self.versions.push(version);
         }
     }
@@ -245,17 +247,17 @@ impl Rotation {
     ///
     /// The order continues after the person who has the current shift, so that adding or removing
     /// somebody moves nobody else's turn. Only a new start date begins again with the first person.
-    pub fn edit(&mut self, schedule: RotationSchedule, now_ms: i64) {
-        self.versions.retain(|version| version.applies_ms <= now_ms);
+    pub fn edit(&mut self, schedule: RotationSchedule, now: Timestamp) {
+        self.versions.retain(|version| version.applies_at <= now);
         let Some(current) = self.versions.last() else {
-            return self.restart(schedule, now_ms);
+            return self.restart(schedule, now);
         };
         if current.schedule == schedule && !current.is_outdated() {
             return;
         }
 
-        let number = current.shift_number(now_ms);
-        let applies_ms = current.shift_start_ms(number + 1);
+        let number = current.shift_number(now);
+        let applies_at = current.shift_start(number + 1);
         let old = &current.schedule;
         let hand_over = current.hand_over(number + 1);
         let position = |person: &AccountId| schedule.people.iter().position(|new| new == person);
@@ -278,44 +280,41 @@ impl Rotation {
             }
         };
         // The old schedule continues until a start date that is further away.
-        let applies_ms = match schedule.from {
+        let applies_at = match schedule.from {
             TimeSpec::Once(_) if schedule.from != old.from => {
-                applies_ms.max(schedule.zone.to_unix_ms(start))
+                applies_at.max(schedule.zone.to_timestamp(start))
             }
-            _ => applies_ms,
+            _ => applies_at,
         };
 
         self.versions.push(Version {
             first: first % schedule.people.len(),
             schedule,
-            applies_ms,
+            applies_at,
             start,
             follows_calendar: true,
         });
-        while self.versions.len() > MAX_HISTORY || self.versions[1].applies_ms < now_ms - HISTORY_MS
-        {
+        while self.versions.len() > MAX_HISTORY || self.versions[1].applies_at < now - HISTORY {
             self.versions.remove(0);
         }
     }
 
     /// Returns the latest schedule, and when it applies.
-    pub fn schedule(&self) -> (&RotationSchedule, i64) {
+    pub fn schedule(&self) -> (&RotationSchedule, Timestamp) {
         let latest = &self.versions[self.versions.len() - 1];
-        (&latest.schedule, latest.applies_ms)
+        (&latest.schedule, latest.applies_at)
     }
 
-    /// Iterates over the people of the schedule at `now_ms` and of a pending edit.
-    pub fn participants(&self, now_ms: i64) -> impl Iterator<Item = &AccountId> {
-        let current = self.versions.partition_point(|it| it.applies_ms <= now_ms);
+    /// Iterates over the people of the schedule at `now` and of a pending edit.
+    pub fn participants(&self, now: Timestamp) -> impl Iterator<Item = &AccountId> {
+        let current = self.versions.partition_point(|it| it.applies_at <= now);
         let versions = &self.versions[current.saturating_sub(1)..];
         versions.iter().flat_map(|version| &version.schedule.people)
     }
 
-    /// Iterates over the overrides that have not ended at `now_ms`, oldest first.
-    pub fn overrides(&self, now_ms: i64) -> impl Iterator<Item = &Override> {
-        self.overrides
-            .iter()
-            .filter(move |it| it.period.end > now_ms)
+    /// Iterates over the overrides that have not ended at `now`, oldest first.
+    pub fn overrides(&self, now: Timestamp) -> impl Iterator<Item = &Override> {
+        self.overrides.iter().filter(move |it| it.period.end > now)
     }
 
     /// Puts `person` on call during `period`, and returns the override. Returns `None` if one
@@ -326,9 +325,9 @@ impl Rotation {
     pub fn add_override(
         &mut self,
         person: AccountId,
-        period: Range<i64>,
+        period: Range<Timestamp>,
         keeps_hours: bool,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Option<&Override> {
         let (is_inside, mut same) = self.hours_at(period.start);
         while same.end < period.end && self.hours_at(same.end).0 == is_inside {
@@ -337,8 +336,8 @@ impl Rotation {
         let keeps_hours = keeps_hours && same.end < period.end;
 
         // An override that begins now ends a little later each time that its command is repeated.
-        let slack_ms = if period.start == now_ms {
-            ((period.end - now_ms) / 100).min(60_000)
+        let slack_ms = if period.start == now {
+            (period.end.ms_since(now) / 100).min(60_000)
         } else {
             0
         };
@@ -346,13 +345,13 @@ impl Rotation {
         if let Some(newest) = self.overrides.iter().rfind(overlaps)
             && newest.person == person
             && newest.period.start <= period.start
-            && newest.period.end + slack_ms >= period.end
+            && newest.period.end.add_ms(slack_ms) >= period.end
             && (keeps_hours || !newest.keeps_hours)
         {
             return None;
         }
 
-        self.forget_overrides(now_ms);
+        self.forget_overrides(now);
         self.last_override_id += 1;
         self.overrides.push(Override {
             id: self.last_override_id,
@@ -363,12 +362,16 @@ impl Rotation {
         self.overrides.last()
     }
 
-    /// Removes the ended overrides that exceed [`HISTORY_MS`] or [`MAX_HISTORY`].
-    fn forget_overrides(&mut self, now_ms: i64) {
-        let mut ended = self.overrides.len() - self.overrides(now_ms).count();
+    /// Removes the ended overrides that exceed [`HISTORY`] or [`MAX_HISTORY`].
+    fn forget_overrides(&mut self, now: Timestamp) {
+        let mut ended = self.overrides.len() - self.overrides(now).count();
         self.overrides.retain(|old| {
-            let retention_ms = if ended > MAX_HISTORY { 0 } else { HISTORY_MS };
-            let is_kept = old.period.end > now_ms - retention_ms;
+            let retention = if ended > MAX_HISTORY {
+                Duration::ZERO
+            } else {
+                HISTORY
+            };
+            let is_kept = old.period.end > now - retention;
             ended -= usize::from(!is_kept);
             is_kept
         });
@@ -379,14 +382,14 @@ impl Rotation {
         self.overrides.extract_if(.., |it| it.id == id).count() > 0
     }
 
-    /// Returns the shift at `at_ms`, with overrides.
-    pub fn shift_at(&self, at_ms: i64) -> Shift<'_> {
-        let mut shift = self.scheduled_at(at_ms);
-        let (is_inside, hours) = self.hours_at(at_ms);
+    /// Returns the shift at `at`, with overrides.
+    pub fn shift_at(&self, at: Timestamp) -> Shift<'_> {
+        let mut shift = self.scheduled_at(at);
+        let (is_inside, hours) = self.hours_at(at);
         for it in &self.overrides {
-            if it.period.end <= at_ms {
+            if it.period.end <= at {
                 shift.period.start = shift.period.start.max(it.period.end);
-            } else if at_ms < it.period.start {
+            } else if at < it.period.start {
                 shift.period.end = shift.period.end.min(it.period.start);
             } else if it.keeps_hours && !is_inside {
                 shift.period = intersect(&shift.period, &intersect(&it.period, &hours));
@@ -403,18 +406,18 @@ impl Rotation {
         shift
     }
 
-    /// Returns the shift at `at_ms` as it would be without overrides.
-    pub fn scheduled_at(&self, at_ms: i64) -> Shift<'_> {
-        let (is_inside, period) = self.hours_at(at_ms);
+    /// Returns the shift at `at` as it would be without overrides.
+    pub fn scheduled_at(&self, at: Timestamp) -> Shift<'_> {
+        let (is_inside, period) = self.hours_at(at);
         let mut shift = Shift {
             period,
             person: None,
             override_id: None,
             is_off_hours: !is_inside,
         };
-        if let (Some(version), _) = self.version_at(at_ms) {
-            let number = version.shift_number(at_ms);
-            let whole = version.shift_start_ms(number)..version.shift_start_ms(number + 1);
+        if let (Some(version), _) = self.version_at(at) {
+            let number = version.shift_number(at);
+            let whole = version.shift_start(number)..version.shift_start(number + 1);
             shift.period = intersect(&shift.period, &whole);
             if is_inside {
                 shift.person = version.people_from(number).next();
@@ -423,64 +426,64 @@ impl Rotation {
         shift
     }
 
-    /// Returns when the first turn after `at_ms` begins, or a pending edit applies.
-    pub fn next_hand_over_ms(&self, at_ms: i64) -> i64 {
-        let (Some(version), period) = self.version_at(at_ms) else {
-            return self.versions[0].applies_ms;
+    /// Returns when the first turn after `at` begins, or a pending edit applies.
+    pub fn next_hand_over(&self, at: Timestamp) -> Timestamp {
+        let (Some(version), period) = self.version_at(at) else {
+            return self.versions[0].applies_at;
         };
-        let mut number = version.shift_number(at_ms) + 1;
+        let mut number = version.shift_number(at) + 1;
         while !version.is_turn(number) {
             number += 1;
         }
-        version.shift_start_ms(number).min(period.end)
+        version.shift_start(number).min(period.end)
     }
 
-    /// Returns the first shift after `at_ms` that belongs to another person than the one on call at
-    /// `at_ms`.
-    pub fn next_shift(&self, at_ms: i64) -> Option<Shift<'_>> {
-        let current = self.shift_at(at_ms);
-        let substitutes = self.overrides(at_ms).map(|it| &it.person);
-        let mut everybody = self.participants(at_ms).chain(substitutes);
+    /// Returns the first shift after `at` that belongs to another person than the one on call at
+    /// `at`.
+    pub fn next_shift(&self, at: Timestamp) -> Option<Shift<'_>> {
+        let current = self.shift_at(at);
+        let substitutes = self.overrides(at).map(|it| &it.person);
+        let mut everybody = self.participants(at).chain(substitutes);
         if everybody.all(|person| Some(person) == current.person) {
             return None;
         }
-        self.shifts(current.period.end..i64::MAX)
+        self.shifts(current.period.end..Timestamp::MAX)
             .take(MAX_LOOKAHEAD)
             .find(|shift| shift.person != current.person)
     }
 
     /// Iterates over the shifts that overlap `period` and have somebody on call.
-    pub fn shifts(&self, period: Range<i64>) -> impl Iterator<Item = Shift<'_>> {
+    pub fn shifts(&self, period: Range<Timestamp>) -> impl Iterator<Item = Shift<'_>> {
         let next = move |shift: &Shift<'_>| {
             (shift.period.end < period.end).then(|| self.shift_at(shift.period.end))
         };
         successors(Some(self.shift_at(period.start)), next).filter(|shift| shift.person.is_some())
     }
 
-    /// Returns the version at `at_ms`, or `None` if the rotation has not begun, and the period in
+    /// Returns the version at `at`, or `None` if the rotation has not begun, and the period in
     /// which that holds.
-    fn version_at(&self, at_ms: i64) -> (Option<&Version>, Range<i64>) {
-        let count = self.versions.partition_point(|it| it.applies_ms <= at_ms);
+    fn version_at(&self, at: Timestamp) -> (Option<&Version>, Range<Timestamp>) {
+        let count = self.versions.partition_point(|it| it.applies_at <= at);
         let (begun, pending) = self.versions.split_at(count);
-        let start_ms = begun.last().map_or(i64::MIN, |it| it.applies_ms);
-        let end_ms = pending.first().map_or(i64::MAX, |it| it.applies_ms);
-        (begun.last(), start_ms..end_ms)
+        let start = begun.last().map_or(Timestamp::MIN, |it| it.applies_at);
+        let end = pending.first().map_or(Timestamp::MAX, |it| it.applies_at);
+        (begun.last(), start..end)
     }
 
-    /// Returns whether `at_ms` is inside the hours, if there are any, and a period in which that stays so.
-    fn hours_at(&self, at_ms: i64) -> (bool, Range<i64>) {
-        let (version, period) = self.version_at(at_ms);
+    /// Returns whether `at` is inside the hours, if there are any, and a period in which that stays so.
+    fn hours_at(&self, at: Timestamp) -> (bool, Range<Timestamp>) {
+        let (version, period) = self.version_at(at);
         if let Some(Version { schedule, .. }) = version
             && let Some(hours) = schedule.hours
         {
-            let (is_inside, same) = hours.period_at(&schedule.zone, at_ms);
+            let (is_inside, same) = hours.period_at(&schedule.zone, at);
             return (is_inside, intersect(&period, &same));
         }
         (true, period)
     }
 }
 
-fn intersect(first: &Range<i64>, second: &Range<i64>) -> Range<i64> {
+fn intersect(first: &Range<Timestamp>, second: &Range<Timestamp>) -> Range<Timestamp> {
     first.start.max(second.start)..first.end.min(second.end)
 }
 
@@ -491,9 +494,9 @@ mod tests {
 
     const WEEK_S: u64 = 7 * 86_400;
 
-    fn at(text: &str) -> i64 {
+    fn at(text: &str) -> Timestamp {
         let time: jiff::Timestamp = format!("{text}Z").parse().expect("a time");
-        time.as_millisecond()
+        Timestamp::from_unix_ms(time.as_millisecond())
     }
 
     fn person(name: &str) -> AccountId {
@@ -515,24 +518,24 @@ mod tests {
     }
 
     /// Returns the people of the next `count` shifts.
-    fn order(rotation: &Rotation, from_ms: i64, count: usize) -> String {
-        let shifts = rotation.shifts(from_ms..i64::MAX).take(count);
+    fn order(rotation: &Rotation, from: Timestamp, count: usize) -> String {
+        let shifts = rotation.shifts(from..Timestamp::MAX).take(count);
         let names: Vec<_> = shifts
             .filter_map(|shift| Some(&*shift.person?.name))
             .collect();
         names.join(" ")
     }
 
-    fn next(rotation: &Rotation, at_ms: i64) -> &str {
-        let person = rotation.next_shift(at_ms).and_then(|shift| shift.person);
+    fn next(rotation: &Rotation, at: Timestamp) -> &str {
+        let person = rotation.next_shift(at).and_then(|shift| shift.person);
         person.map_or("nobody", |person| &person.name)
     }
 
     #[test]
     fn hand_over_in_a_skipped_hour_moves_only_once() {
-        let now_ms = at("2027-03-27T12:00");
-        let rotation = Rotation::new("ops".into(), schedule("a b", 86_400, "02:30"), now_ms);
-        let shifts = rotation.shifts(now_ms..at("2027-03-29T12:00"));
+        let now = at("2027-03-27T12:00");
+        let rotation = Rotation::new("ops".into(), schedule("a b", 86_400, "02:30"), now);
+        let shifts = rotation.shifts(now..at("2027-03-29T12:00"));
         let starts: Vec<_> = shifts.map(|shift| shift.period.start).collect();
         assert_eq!(
             starts,
@@ -542,8 +545,8 @@ mod tests {
 
     #[test]
     fn edit_applies_from_the_next_hand_over_and_keeps_the_order() {
-        let created_ms = at("2027-01-05T12:00");
-        let now_ms = created_ms + 7 * DAY_MS;
+        let created_at = at("2027-01-05T12:00");
+        let now = created_at.add_ms(7 * DAY_MS);
         for (people, from, expected) in [
             ("a b c d", "Mon 09:00", "b c d a"),
             ("b c d", "Mon 09:00", "b c d b"),
@@ -555,11 +558,11 @@ mod tests {
             ("a b c d", "2027-01-18T09:00", "b a b c"),
         ] {
             let original = schedule("a b c d", WEEK_S, "Mon 09:00");
-            let mut rotation = Rotation::new("ops".into(), original, created_ms);
-            rotation.edit(schedule("z", WEEK_S, "Mon 09:00"), now_ms);
-            rotation.edit(schedule(people, WEEK_S, from), now_ms);
-            assert_eq!(order(&rotation, now_ms, 4), expected, "{people} {from}");
-            assert_eq!(rotation.shift_at(now_ms).period.end, at("2027-01-18T08:00"));
+            let mut rotation = Rotation::new("ops".into(), original, created_at);
+            rotation.edit(schedule("z", WEEK_S, "Mon 09:00"), now);
+            rotation.edit(schedule(people, WEEK_S, from), now);
+            assert_eq!(order(&rotation, now, 4), expected, "{people} {from}");
+            assert_eq!(rotation.shift_at(now).period.end, at("2027-01-18T08:00"));
             assert!(rotation.shift_at(at("2027-01-18T08:00")).period.end >= at("2027-01-25T08:00"));
         }
     }
@@ -567,16 +570,16 @@ mod tests {
     #[test]
     fn edited_hand_over_falls_on_the_given_time() {
         // A Wednesday.
-        let now_ms = at("2027-01-06T12:00");
+        let now = at("2027-01-06T12:00");
         for (every_s, from, end) in [
             (WEEK_S, "Mon 09:00", "2027-01-11T08:00"),
             (86_400, "Mon 10:00", "2027-01-08T09:00"),
         ] {
             let daily = schedule("a b c", 86_400, "Mon 09:00");
-            let mut rotation = Rotation::new("ops".into(), daily, now_ms);
-            rotation.edit(schedule("a c", every_s, from), now_ms);
-            assert_eq!(order(&rotation, now_ms, 3), "a c a");
-            assert_eq!(next(&rotation, now_ms), "c");
+            let mut rotation = Rotation::new("ops".into(), daily, now);
+            rotation.edit(schedule("a c", every_s, from), now);
+            assert_eq!(order(&rotation, now, 3), "a c a");
+            assert_eq!(next(&rotation, now), "c");
             assert_eq!(
                 rotation.shift_at(at("2027-01-07T08:00")).period.end,
                 at(end)
@@ -586,24 +589,23 @@ mod tests {
 
     #[test]
     fn newest_override_wins() {
-        let now_ms = at("2027-01-05T12:00");
-        let day = |number: i64| now_ms + number * DAY_MS;
-        let mut rotation =
-            Rotation::new("ops".into(), schedule("a b", WEEK_S, "Mon 09:00"), now_ms);
+        let now = at("2027-01-05T12:00");
+        let day = |number: i64| now.add_ms(number * DAY_MS);
+        let mut rotation = Rotation::new("ops".into(), schedule("a b", WEEK_S, "Mon 09:00"), now);
         for (name, period, id) in [
             ("b", day(1)..day(4), Some(1)),
             ("b", day(1)..day(4), None),
             ("c", day(2)..day(3), Some(2)),
         ] {
-            let added = rotation.add_override(person(name), period, true, now_ms);
+            let added = rotation.add_override(person(name), period, true, now);
             assert_eq!(added.map(|it| it.id), id);
         }
-        assert_eq!(order(&rotation, now_ms, 6), "a b c b a b");
+        assert_eq!(order(&rotation, now, 6), "a b c b a b");
         assert_eq!(next(&rotation, day(1)), "c");
         assert_eq!(next(&rotation, day(2)), "b");
 
         assert!(rotation.cancel_override(1));
-        assert_eq!(order(&rotation, now_ms, 4), "a c a b");
+        assert_eq!(order(&rotation, now, 4), "a c a b");
     }
 
     proptest! {
@@ -619,7 +621,7 @@ mod tests {
             };
             let rotation = Rotation::new("ops".into(), schedule, at("2027-04-07T12:00"));
             let version = &rotation.versions[0];
-            let mut shifts = Vec::from_iter(rotation.shifts(version.applies_ms..at("2027-06-01T00:00")));
+            let mut shifts = Vec::from_iter(rotation.shifts(version.applies_at..at("2027-06-01T00:00")));
             shifts.dedup_by_key(|shift| version.shift_number(shift.period.start));
             for (shift, person) in shifts.iter().zip(version.schedule.people.iter().cycle()) {
                 prop_assert_eq!(shift.person, Some(person));
@@ -640,14 +642,14 @@ mod tests {
             };
             let mut rotation = Rotation::new("ops".into(), schedule, at(now));
             for (start_h, length_h, keeps_hours) in overrides {
-                let start_ms = at(now) + start_h * 3_600_000;
-                let period = start_ms..start_ms + length_h * 3_600_000;
+                let start = at(now).add_ms(start_h * 3_600_000);
+                let period = start..start.add_ms(length_h * 3_600_000);
                 rotation.add_override(person("d"), period, keeps_hours, at(now));
             }
             let mut shift = rotation.shift_at(at(now));
-            while shift.period.end < at(now) + 2 * DAY_MS {
+            while shift.period.end < at(now).add_ms(2 * DAY_MS) {
                 let next = rotation.shift_at(shift.period.end);
-                prop_assert_eq!(&rotation.shift_at(shift.period.end - 1), &shift);
+                prop_assert_eq!(&rotation.shift_at(shift.period.end.sub_ms(1)), &shift);
                 prop_assert_eq!(next.period.start, shift.period.end);
                 prop_assert!(!next.period.is_empty());
                 shift = next;

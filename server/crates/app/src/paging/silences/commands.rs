@@ -11,6 +11,7 @@ use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, changes_channel};
 use hubbub_broker::Login;
 use hubbub_broker::quota::exceeded;
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
@@ -59,7 +60,7 @@ pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
     let login = call.caller.login.as_deref();
     let table = call.server.delivery.table();
     let mut silences: Vec<_> = table
-        .silences(call.turn.now.unix_ms)
+        .silences(call.turn.now.wall)
         .filter(|(pattern, _)| may_see(access, login, pattern.as_str()))
         .map(|(_, silence)| describe(silence))
         .collect();
@@ -84,8 +85,8 @@ pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted:
                 channel: silence.pattern.clone(),
                 by,
                 reason: silence.reason.clone(),
-                since: lists::time(silence.since_ms),
-                until: (!is_lifted).then(|| lists::time(silence.until_ms)),
+                since: lists::time(silence.since),
+                until: (!is_lifted).then(|| lists::time(silence.until)),
             };
             events.push((name, event));
         }
@@ -105,7 +106,7 @@ pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted:
 pub(crate) fn lift_command(silence: &Silence) -> String {
     let mut command = format!("silence {} off", silence.pattern);
     if silence.is_planned {
-        command += &format!(" from={}", lists::time(silence.since_ms));
+        command += &format!(" from={}", lists::time(silence.since));
     }
     command
 }
@@ -117,24 +118,24 @@ fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlR
     // A revocation lifts its victim's silences, but would miss this one if it has committed first.
     let newer = acl::load_if_changed(sql, &call.server.access)?;
     let access = newer.as_ref().unwrap_or(&call.server.access);
-    let now_ms = hubbub_store::now_ms(sql)?;
-    check_not_revoked(call, access, pattern, now_ms)?;
+    let now = hubbub_store::now(sql)?;
+    check_not_revoked(call, access, pattern, now)?;
 
     let command = &call.command();
-    let from_ms = parse_start(command, now_ms)?;
-    let mut change = Change::find(sql, pattern, from_ms, now_ms)?;
+    let from = parse_start(command, now)?;
+    let mut change = Change::find(sql, pattern, from, now)?;
     if !command
         .required("for")?
         .eq_ignore_ascii_case(arguments::OFF)
     {
-        let new = parse_silence(call, pattern, from_ms, now_ms)?;
+        let new = parse_silence(call, pattern, from, now)?;
         if access.has_accounts() && !access.is_admin(call.login()) {
-            check_member_limits(access, &new, &change.others, now_ms)?;
+            check_member_limits(access, &new, &change.others, now)?;
         }
         check_quota(call, &new, &change.others)?;
         change.new = Some(new);
-    } else if change.ended.is_empty() && from_ms.is_none() {
-        check_not_covered(pattern, &change.others, now_ms)?;
+    } else if change.ended.is_empty() && from.is_none() {
+        check_not_covered(pattern, &change.others, now)?;
     }
 
     change.save(sql)?;
@@ -142,17 +143,17 @@ fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlR
 }
 
 impl Change {
-    /// Returns the change that ends the silence of `pattern` that starts at `from_ms`, or else
+    /// Returns the change that ends the silence of `pattern` that starts at `from`, or else
     /// those that have begun.
     fn find(
         sql: &mut dyn Sql,
         pattern: &Pattern,
-        from_ms: Option<i64>,
-        now_ms: i64,
+        from: Option<Timestamp>,
+        now: Timestamp,
     ) -> SqlResult<Change> {
         let (ended, others) = db::current(sql)?.into_iter().partition(|old| {
             old.pattern == pattern.as_str()
-                && from_ms.map_or(old.has_begun(now_ms), |ms| ms == old.since_ms)
+                && from.map_or(old.has_begun(now), |from| from == old.since)
         });
         Ok(Change {
             pattern: pattern.clone(),
@@ -234,10 +235,10 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
     Reply::Done(done.with_warning(lists::warning(&warnings)))
 }
 
-/// Parses the arguments `from` and `tz` into milliseconds since the Unix epoch. This may read files.
-fn parse_start(command: &Command<'_>, now_ms: i64) -> Result<Option<i64>> {
+/// Parses the arguments `from` and `tz`. This may read files.
+fn parse_start(command: &Command<'_>, now: Timestamp) -> Result<Option<Timestamp>> {
     match (command.text("from")?, command.text("tz")?) {
-        (Some(from), tz) => parse_next_time(&from, &Zone::get(tz.as_deref())?, now_ms).map(Some),
+        (Some(from), tz) => parse_next_time(&from, &Zone::get(tz.as_deref())?, now).map(Some),
         (None, None) => Ok(None),
         (None, Some(_)) => {
             let message = "tz needs a start, as in from=22:00 tz=Europe/Berlin";
@@ -246,27 +247,27 @@ fn parse_start(command: &Command<'_>, now_ms: i64) -> Result<Option<i64>> {
     }
 }
 
-/// Returns the silence that the command sets. It begins at `from_ms`, or else now.
+/// Returns the silence that the command sets. It begins at `from`, or else now.
 fn parse_silence(
     call: &OwnedCall,
     pattern: &Pattern,
-    from_ms: Option<i64>,
-    now_ms: i64,
+    from: Option<Timestamp>,
+    now: Timestamp,
 ) -> Result<Silence> {
     let command = &call.command();
     let seconds = arguments::seconds(command, "for", Duration::from_secs(1))?;
-    let since_ms = from_ms.unwrap_or(now_ms);
+    let since = from.unwrap_or(now);
     let silence = Silence {
         pattern: pattern.to_string(),
         tenant: call.tenant(),
         author: call.caller.actor().name,
         principal: call.caller.principal().clone(),
         reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
-        since_ms,
-        until_ms: since_ms + seconds.unwrap_or(0) as i64 * 1000,
-        is_planned: from_ms.is_some(),
+        since,
+        until: since + Duration::from_secs(seconds.unwrap_or(0)),
+        is_planned: from.is_some(),
     };
-    if silence.until_ms <= now_ms {
+    if silence.until <= now {
         let message =
             "the silence would already be over; give a later time, as in from=\"Sat 22:00\"";
         return Err(ProtocolError::bad_argument(message));
@@ -279,15 +280,10 @@ fn check_not_revoked(
     call: &OwnedCall,
     access: &AccessControl,
     pattern: &Pattern,
-    now_ms: i64,
+    now: Timestamp,
 ) -> Result<()> {
     let permissions = silence_permissions(pattern);
-    if access.still_allows(
-        call.caller.principal(),
-        &permissions,
-        pattern.as_str(),
-        now_ms,
-    ) {
+    if access.still_allows(call.caller.principal(), &permissions, pattern.as_str(), now) {
         return Ok(());
     }
     let message = format!("a silence requires read-write access to {pattern}");
@@ -296,9 +292,9 @@ fn check_not_revoked(
 
 /// Fails with `bad-argument` if one of `others` silences all of `pattern` now. Lifting the silence
 /// of `pattern` would then wrongly suggest that it pages again.
-fn check_not_covered(pattern: &Pattern, others: &[Silence], now_ms: i64) -> Result<()> {
+fn check_not_covered(pattern: &Pattern, others: &[Silence], now: Timestamp) -> Result<()> {
     for other in others {
-        if other.has_begun(now_ms) && overlap(&other.pattern, pattern.as_str()) == Some(true) {
+        if other.has_begun(now) && overlap(&other.pattern, pattern.as_str()) == Some(true) {
             let wider = &other.pattern;
             let message = format!("{pattern} has no silence of its own; lift that of {wider}");
             return Err(ProtocolError::bad_argument(message));
@@ -322,7 +318,7 @@ fn check_member_limits(
     access: &AccessControl,
     new: &Silence,
     others: &[Silence],
-    now_ms: i64,
+    now: Timestamp,
 ) -> Result<()> {
     let mut related: Vec<_> = others
         .iter()
@@ -330,13 +326,13 @@ fn check_member_limits(
         .filter(|other| !access.is_admin(Some(&access.login(other.principal.clone()))))
         .chain([new])
         .collect();
-    related.sort_by_key(|silence| silence.since_ms);
+    related.sort_by_key(|silence| silence.since);
 
     let message = if new.pattern.starts_with(['*', '>']) {
         "only admins can silence a pattern that starts with a wildcard; use one such as ops.>"
-    } else if planned_ms(new, &related, now_ms) > MAX_MEMBER_SILENCE_TOTAL.as_millis() as i64 {
+    } else if planned_ms(new, &related, now) > MAX_MEMBER_SILENCE_TOTAL.as_millis() as i64 {
         "only admins can plan more than 3d of silence for a channel"
-    } else if continuous_ms(new, &related, now_ms) > MAX_MEMBER_SILENCE.as_millis() as i64 {
+    } else if continuous_ms(new, &related, now) > MAX_MEMBER_SILENCE.as_millis() as i64 {
         "only admins can silence a channel for more than 1d; silences that are less than 1h apart count as one"
     } else {
         return Ok(());
@@ -345,27 +341,27 @@ fn check_member_limits(
 }
 
 /// Returns the remaining milliseconds of all `silences` that the author of `new` has set.
-fn planned_ms(new: &Silence, silences: &[&Silence], now_ms: i64) -> i64 {
+fn planned_ms(new: &Silence, silences: &[&Silence], now: Timestamp) -> i64 {
     // Compare accounts, because a tenant changes with the role of its account.
     silences
         .iter()
         .filter(|silence| silence.principal.account() == new.principal.account())
-        .map(|silence| silence.until_ms - silence.since_ms.max(now_ms))
+        .map(|silence| silence.until.ms_since(silence.since.max(now)))
         .sum()
 }
 
 /// Returns the remaining milliseconds of the period that includes `new`, and in which `silences`
 /// leave no gap of [`MIN_SILENCE_GAP`]. They must be sorted by their start.
-fn continuous_ms(new: &Silence, silences: &[&Silence], now_ms: i64) -> i64 {
-    let mut period = 0..0;
+fn continuous_ms(new: &Silence, silences: &[&Silence], now: Timestamp) -> i64 {
+    let mut period = Timestamp::EPOCH..Timestamp::EPOCH;
     for silence in silences {
-        if silence.since_ms - period.end < MIN_SILENCE_GAP.as_millis() as i64 {
-            period.end = period.end.max(silence.until_ms);
-        } else if silence.since_ms <= new.since_ms {
-            period = silence.since_ms..silence.until_ms;
+        if silence.since.ms_since(period.end) < MIN_SILENCE_GAP.as_millis() as i64 {
+            period.end = period.end.max(silence.until);
+        } else if silence.since <= new.since {
+            period = silence.since..silence.until;
         }
     }
-    period.end - period.start.max(now_ms)
+    period.end.ms_since(period.start.max(now))
 }
 
 /// Returns the case-folded name and the login of each account that has a client open, may see
@@ -414,15 +410,15 @@ fn describe(silence: &Silence) -> SilenceInfo {
         channel: silence.pattern.clone(),
         by: silence.author.clone(),
         reason: silence.reason.clone(),
-        since: lists::time(silence.since_ms),
-        until: lists::time(silence.until_ms),
+        since: lists::time(silence.since),
+        until: lists::time(silence.until),
     }
 }
 
 fn describe_period(silence: &Silence) -> String {
-    let until = lists::time(silence.until_ms);
+    let until = lists::time(silence.until);
     if silence.is_planned {
-        format!("from {} until {until}", lists::time(silence.since_ms))
+        format!("from {} until {until}", lists::time(silence.since))
     } else {
         format!("until {until}")
     }

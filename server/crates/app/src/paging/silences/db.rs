@@ -4,14 +4,15 @@
 //! write require [`hubbub_store::lock_hub`]. [`crate::paging::health::liveness::stamp`] deletes those that have ended.
 
 use crate::paging::delivery::db::destinations;
+use hubbub_shared::Timestamp;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, ToParam};
 
-/// A stored silence. Times are in milliseconds since the Unix epoch.
+/// A stored silence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Silence {
-    /// The channel or pattern. Together with `is_planned` and `since_ms`, it identifies the silence.
+    /// The channel or pattern. Together with `is_planned` and `since`, it identifies the silence.
     pub pattern: String,
     /// The tenant whose quota the silence counts toward.
     pub tenant: Tenant,
@@ -20,8 +21,8 @@ pub struct Silence {
     /// The principal that set the silence.
     pub principal: Principal,
     pub reason: String,
-    pub since_ms: i64,
-    pub until_ms: i64,
+    pub since: Timestamp,
+    pub until: Timestamp,
     /// Whether its author has chosen the start. It remains so after the silence has begun.
     pub is_planned: bool,
 }
@@ -29,8 +30,8 @@ pub struct Silence {
 impl Silence {
     /// Returns `false` until a planned silence begins. An unplanned silence has always begun, even
     /// if the clock was set back.
-    pub fn has_begun(&self, now_ms: i64) -> bool {
-        !self.is_planned || self.since_ms <= now_ms
+    pub fn has_begun(&self, now: Timestamp) -> bool {
+        !self.is_planned || self.since <= now
     }
 }
 
@@ -57,8 +58,8 @@ pub(crate) fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
             &silence.tenant.to_string(),
             &silence.author,
             &silence.reason,
-            &silence.since_ms,
-            &silence.until_ms,
+            &silence.since,
+            &silence.until,
             &silence.principal.to_json(),
             &silence.is_planned,
         ],
@@ -69,7 +70,7 @@ pub(crate) fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
 /// Deletes a silence, if it exists.
 pub(crate) fn delete(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
     let delete = "DELETE FROM silence WHERE pattern = $1 AND is_planned = $2 AND since_ms = $3";
-    let key: [&dyn ToParam; 3] = [&silence.pattern, &silence.is_planned, &silence.since_ms];
+    let key: [&dyn ToParam; 3] = [&silence.pattern, &silence.is_planned, &silence.since];
     if sql.execute(delete, &key)? == 0 {
         return Ok(());
     }
@@ -84,8 +85,8 @@ impl FromRow for Silence {
             author: row.take("author")?,
             principal: row.take("principal")?,
             reason: row.take("reason")?,
-            since_ms: row.take("since_ms")?,
-            until_ms: row.take("until_ms")?,
+            since: row.take("since_ms")?,
+            until: row.take("until_ms")?,
             is_planned: row.take("is_planned")?,
         })
     }

@@ -14,7 +14,7 @@ use crate::queues::dead_letters::{DeadLetterOutcome, DeadLetterQuotas};
 use crate::queues::job::Envelope;
 use futures::future::{Either, FutureExt, select};
 use hubbub_broker::groups::{ConsumerGroup, Disposition, FinishedJob, GroupId, LeasedJob};
-use hubbub_broker::{Timestamp, TurnContext};
+use hubbub_broker::{Rfc3339, TurnContext};
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::MessageRef;
@@ -347,7 +347,7 @@ impl GroupDispatcher {
             return deliveries.restore_completions(vec![completion]);
         };
 
-        let at = Timestamp::from_unix_ms(envelope.at_ms);
+        let at = Rfc3339::new(envelope.at);
         let message = MessageRef {
             channel,
             from: &envelope.from,

@@ -213,7 +213,7 @@ async fn maintain_once(server: &Server) -> Result<bool> {
     let store = &server.store;
     let private = &server.access.private;
     let tenant = Tenant::default().id;
-    let now_hlc = Hlc::at(server.broker.channels.history.clock_ms(clock::unix_ms()));
+    let now_hlc = Hlc::at(server.broker.channels.history.clock_at(clock::timestamp()));
     let read = store.query(tenant, move |sql| db::backfills(sql, now_hlc));
     let backfills = read.await?;
     let has_backfills = !backfills.is_empty();

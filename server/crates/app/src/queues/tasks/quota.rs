@@ -14,6 +14,7 @@ use crate::queues::dead_letters::DeadLetterOutcome;
 use hubbub_broker::groups::{ConsumerGroup, GroupId};
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
+use hubbub_shared::Timestamp;
 use hubbub_store::hints::POLL_INTERVAL;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +52,7 @@ async fn last_excess_job(
     group_id: GroupId,
     share: usize,
 ) -> Result<Option<JobOrder>> {
-    let mut before = (i64::MAX, i64::MAX);
+    let mut before = (Timestamp::MAX, i64::MAX);
     let mut total = 0;
     loop {
         rt::sleep(QUERY_PAUSE).await;

@@ -4,6 +4,7 @@
 //! admit a server only if they find that ID in their own database. A server that uses a restored
 //! copy of the database therefore cannot join, even though it has the secret.
 
+use hubbub_shared::Timestamp;
 use hubbub_store::{Error, FromRow, Row, Sql, SqlExt};
 use std::time::Duration;
 
@@ -25,14 +26,14 @@ pub struct PeerRow {
     pub name: String,
     /// The address on which the server accepts connections from its peers, as `IP:PORT`.
     pub address: String,
-    /// The time of the last renewal, in milliseconds since the Unix epoch. Ignored by [`register`].
-    pub renewed_ms: i64,
+    /// The time of the last renewal. Ignored by [`register`].
+    pub renewed_at: Timestamp,
 }
 
 impl PeerRow {
-    /// Returns `true` if the server has not missed a renewal by `now_ms`.
-    pub(crate) fn is_fresh(&self, now_ms: i64) -> bool {
-        now_ms - self.renewed_ms < RENEW_INTERVAL.as_millis() as i64 * 3 / 2
+    /// Returns `true` if the server has not missed a renewal by `now`.
+    pub(crate) fn is_fresh(&self, now: Timestamp) -> bool {
+        now.since(self.renewed_at) < RENEW_INTERVAL * 3 / 2
     }
 }
 
@@ -88,7 +89,7 @@ impl FromRow for PeerRow {
             id: row.take("id")?,
             name: row.take("name")?,
             address: row.take("address")?,
-            renewed_ms: row.take("renewed_ms")?,
+            renewed_at: row.take("renewed_ms")?,
         })
     }
 }

@@ -4,6 +4,7 @@ use super::webhooks::{is_resolved, text, truncated_alerts};
 use crate::error::HttpError;
 use crate::ntfy::json;
 use crate::request::{MAX_JSON_TREE, check_json_size, json_tree_bytes};
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::encoding::tree;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
@@ -73,11 +74,11 @@ pub(crate) fn reduce(body: &[u8]) -> Result<Option<Value>, HttpError> {
         let bytes = raw.get().as_bytes();
         check_json_size(bytes)?;
         let alert = tree::parse(bytes).unwrap_or_default();
-        let start_ms = time_ms(&alert["startsAt"]);
+        let started_at = parse_time(&alert["startsAt"]);
         let rank = (
             !is_resolved(&alert),
             priority(&alert),
-            start_ms,
+            started_at,
             member_id(&alert),
         );
         let size = json_tree_bytes(bytes);
@@ -123,10 +124,10 @@ pub(crate) fn priority_of(severity: &str) -> Option<u8> {
     }
 }
 
-/// Returns an RFC 3339 time in milliseconds since the Unix epoch, or 0 if it is missing or Go's zero.
-pub(crate) fn time_ms(time: &Value) -> i64 {
+/// Parses an RFC 3339 time. Returns the epoch if it is missing or Go's zero.
+pub(crate) fn parse_time(time: &Value) -> Timestamp {
     let time = chrono::DateTime::parse_from_rfc3339(text(time));
-    time.map_or(0, |time| time.timestamp_millis().max(0))
+    Timestamp::from_unix_ms(time.map_or(0, |time| time.timestamp_millis().max(0)))
 }
 
 /// Derives a key of 16 hexadecimal digits from a sender's identifier.

@@ -2,7 +2,7 @@
 //! middle, and a large group of alerts is listed compactly.
 
 use super::FieldValues;
-use super::alert_group::{OMITTED_RESOLVED, priority, time_ms};
+use super::alert_group::{OMITTED_RESOLVED, parse_time, priority};
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
 use serde_json::Value;
@@ -241,7 +241,7 @@ fn format_alerts(json: &Value) -> String {
     alerts.sort_by_cached_key(|alert| {
         (
             is_resolved(alert),
-            Reverse((priority(alert), time_ms(&alert["startsAt"]))),
+            Reverse((priority(alert), parse_time(&alert["startsAt"]))),
         )
     });
 

@@ -5,7 +5,6 @@ use crate::response::{self, Response, ResponseExt};
 use crate::web::DRILL_BANNER;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_app::{AckLink, LinkedAlert};
-use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::encoding::text::{approximate_duration, pluralize};
@@ -13,6 +12,7 @@ use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::delivery::AlertInfo;
+use hubbub_shared::{Timestamp, clock};
 use hyper::header;
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
@@ -65,7 +65,7 @@ pub(super) fn link(link: &AckLink, notice: &str, is_drill: bool) -> Response {
         channel = escape_html(channel),
         heading = escape_html(heading),
         text = escape_html(text.trim()),
-        timeline = timeline(alert, clock::unix_ms()),
+        timeline = timeline(alert, clock::timestamp()),
         notice = escape_html(notice),
         form = form(link),
         successor = successor_link(first),
@@ -140,7 +140,7 @@ fn successor_link(alert: &LinkedAlert) -> String {
 }
 
 /// Lists who opened, acknowledged and resolved an alert, and when.
-fn timeline(alert: &AlertInfo, now_ms: i64) -> String {
+fn timeline(alert: &AlertInfo, now: Timestamp) -> String {
     let reopens_at = match alert.state {
         AlertState::Acked => alert.acked_until.as_ref(),
         _ => None,
@@ -169,7 +169,7 @@ fn timeline(alert: &AlertInfo, now_ms: i64) -> String {
         html += &format!(
             "<dt>{label}</dt><dd><time datetime=\"{0}\" title=\"{0}\">{1}</time>{2}</dd>",
             escape_html(at),
-            relative_time(at, now_ms),
+            relative_time(at, now),
             by.unwrap_or_default()
         );
     }
@@ -177,9 +177,9 @@ fn timeline(alert: &AlertInfo, now_ms: i64) -> String {
 }
 
 /// Formats an RFC 3339 time relative to now, because the reader's time zone is unknown.
-fn relative_time(at: &str, now_ms: i64) -> String {
+fn relative_time(at: &str, now: Timestamp) -> String {
     let at = chrono::DateTime::parse_from_rfc3339(at).unwrap_or_default();
-    let elapsed_ms = now_ms - at.timestamp_millis();
+    let elapsed_ms = now.ms_since(Timestamp::from_unix_ms(at.timestamp_millis()));
     let span = approximate_duration(Duration::from_millis(elapsed_ms.unsigned_abs()));
     match elapsed_ms {
         ..-5000 => format!("in {span}"),

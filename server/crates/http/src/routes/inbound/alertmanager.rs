@@ -3,8 +3,9 @@
 use super::{Converted, InboundMessage, parse_object};
 use crate::error::HttpError;
 use crate::ntfy::template::FieldValues;
-use crate::ntfy::template::alert_group::{self, hash_key, member_id, time_ms};
+use crate::ntfy::template::alert_group::{self, hash_key, member_id, parse_time};
 use crate::ntfy::template::webhooks::{self, is_resolved, list, text, truncated_alerts};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::{AlertState, GroupReport};
 use hyper::Uri;
 use serde_json::{Value, json};
@@ -99,14 +100,14 @@ pub(super) fn report(url: &Value, firing: &[&Value], resolved: &[&Value]) -> Gro
         _ => &Value::Null,
     };
     let installation = INSTALLATION_LABELS.map(|name| &labels[name]);
-    let member = |alert: &&Value| (member_id(alert), time_ms(&alert["startsAt"]));
-    let ends = resolved.iter().map(|alert| time_ms(&alert["endsAt"]));
+    let member = |alert: &&Value| (member_id(alert), parse_time(&alert["startsAt"]));
+    let ends = resolved.iter().map(|alert| parse_time(&alert["endsAt"]));
     GroupReport {
         sender: hash_key(&json!([url, installation]).to_string()),
         firing: firing.iter().map(member).collect(),
         omitted: 0,
         resolved: resolved.iter().map(member).collect(),
-        ended_ms: ends.max().unwrap_or(0),
+        ended_at: ends.max().unwrap_or(Timestamp::EPOCH),
     }
 }
 

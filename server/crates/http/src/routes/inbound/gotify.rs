@@ -10,7 +10,7 @@ use crate::request::HttpRequest;
 use crate::response::{self, Response};
 use bytes::Bytes;
 use hubbub_app::Server;
-use hubbub_broker::Timestamp;
+use hubbub_broker::Rfc3339;
 use hubbub_shared::clock;
 use hubbub_shared::message::notification::is_markdown;
 use hyper::StatusCode;
@@ -107,14 +107,14 @@ pub(super) fn convert(
             .map_err(|_| HttpError::new(40007, "priority must be an integer from 0 to 10"))?,
     };
 
-    let now_ms = clock::unix_ms();
+    let now = clock::timestamp();
     let response = response::json(&Created {
-        id: now_ms,
+        id: now.unix_ms(),
         appid: 1,
         message: &message,
         title: &title,
         priority,
-        date: Timestamp::from_unix_ms(now_ms).to_string(),
+        date: Rfc3339::new(now).to_string(),
     });
     let display = &fields["extras"]["client::display"];
     let notification = &fields["extras"]["client::notification"];

@@ -5,6 +5,7 @@ use super::{Converted, InboundMessage, alertmanager, parse_object};
 use crate::error::HttpError;
 use crate::ntfy::template::alert_group::{self, hash_key, priority_of};
 use crate::ntfy::template::webhooks::{self, list, text};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::{AlertState, GroupReport};
 use serde_json::{Value, json};
 
@@ -66,7 +67,7 @@ fn convert_legacy(json: &Value) -> Result<Converted, HttpError> {
             sender: hash_key(host),
             firing: metrics
                 .iter()
-                .map(|metric| (hash_key(&format!("{host}/{metric}")), 0))
+                .map(|metric| (hash_key(&format!("{host}/{metric}")), Timestamp::EPOCH))
                 .collect(),
             ..GroupReport::default()
         };

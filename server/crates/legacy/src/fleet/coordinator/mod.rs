@@ -8,7 +8,7 @@
 //! assigned when it becomes active. Ids start at 100 in each run.
 
 use super::line::FleetLine;
-use hubbub_broker::{Now, Timestamp, seconds};
+use hubbub_broker::{Now, Rfc3339, seconds};
 use hubbub_shared::legacy::fleet::{ClientReport, FleetEvent, FleetReport, FleetStatus};
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -280,7 +280,7 @@ impl Coordinator {
         let is_invalid = |ch: char| !ch.is_ascii_alphanumeric() && ch != '_';
         let server = self.server.replace(is_invalid, "-");
         // The first 19 characters of an RFC 3339 time end with the seconds.
-        let timestamp = format!("{:.19}", now.timestamp().as_str()).replace(['-', ':'], "");
+        let timestamp = format!("{:.19}", now.rfc3339().as_str()).replace(['-', ':'], "");
         let name = format!("{server}-{timestamp}Z");
         let number = if self.last_run_name.0 == name {
             self.last_run_name.1 + 1
@@ -390,9 +390,9 @@ impl Coordinator {
             .count() as u64;
         let report = FleetReport {
             server: self.server.clone(),
-            started_at: started_at.timestamp().to_string(),
+            started_at: started_at.rfc3339().to_string(),
             // The wall clock may have been set back, but the end must not be before the start.
-            ended_at: Timestamp::from_unix_ms(now.unix_ms.max(started_at.unix_ms)).to_string(),
+            ended_at: Rfc3339::new(now.wall.max(started_at.wall)).to_string(),
             seconds: seconds(now.instant.saturating_duration_since(started_at.instant)),
             passed,
             aborted: ended.len() as u64 - passed,

@@ -1,5 +1,5 @@
 use super::*;
-use hubbub_shared::clock;
+use hubbub_shared::{Timestamp, clock};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ impl Fleet {
     fn new() -> Fleet {
         let now = Now {
             instant: clock::now(),
-            unix_ms: 1_777_627_800_000,
+            wall: Timestamp::from_unix_ms(1_777_627_800_000),
         };
         Fleet {
             coordinator: Coordinator::new("alpha"),
@@ -24,7 +24,7 @@ impl Fleet {
 
     fn advance(&mut self, seconds: u64) {
         self.now.instant += Duration::from_secs(seconds);
-        self.now.unix_ms += seconds as i64 * 1000;
+        self.now.wall += Duration::from_secs(seconds);
     }
 
     fn handle_line(&mut self, key: u64, line: &str) -> LineOutcome {

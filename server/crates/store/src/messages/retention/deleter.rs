@@ -6,11 +6,13 @@
 use super::MESSAGE_OVERHEAD_BYTES;
 use crate::messages::{amendments, search};
 use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Must match the constant in the definition of `message_skewed`.
-const MAX_SKEW_MS: i64 = 2_000;
+const MAX_SKEW: Duration = Duration::from_millis(2_000);
 /// Writing or deleting this many bytes is as much work as one short message.
 const UNIT_BYTES: usize = 4_096;
 
@@ -45,7 +47,7 @@ pub(super) struct LockedRow {
     pub max_bytes: Option<i64>,
     messages: i64,
     bytes: i64,
-    oldest_ms: Option<i64>,
+    oldest: Option<Timestamp>,
     /// The greatest HLC value deleted since the row was read.
     evicted_hlc: i64,
     /// Whether the row must be written back.
@@ -58,16 +60,16 @@ impl LockedRow {
     }
 
     /// Returns the timestamp before which messages have expired, if the channel may have any.
-    fn cutoff_ms(&self, now_ms: i64, default_cutoff_ms: i64) -> Option<i64> {
+    fn cutoff(&self, now: Timestamp, default_cutoff: Timestamp) -> Option<Timestamp> {
         if self.is_deleted {
-            return Some(i64::MAX);
+            return Some(Timestamp::MAX);
         }
-        let cutoff_ms = if self.is_durable {
-            now_ms - self.max_age_ms?
+        let cutoff = if self.is_durable {
+            now.sub_ms(self.max_age_ms?)
         } else {
-            default_cutoff_ms
+            default_cutoff
         };
-        (self.oldest_ms? < cutoff_ms).then_some(cutoff_ms)
+        (self.oldest? < cutoff).then_some(cutoff)
     }
 }
 
@@ -118,7 +120,7 @@ impl<'a> Deleter<'a> {
             let mut excess = channel.size(metric) - max;
             let average = (channel.size(metric) / channel.messages.max(1)).max(1);
             let limit = self.remaining.min((excess / average) as usize + 1);
-            let mut oldest = self.select_oldest(&[id], i64::MAX, limit)?;
+            let mut oldest = self.select_oldest(&[id], Timestamp::MAX, limit)?;
             if oldest.is_empty() {
                 // The counters are stale because rows were deleted manually.
                 self.update(id, |channel| (channel.messages, channel.bytes) = (0, 0));
@@ -130,33 +132,33 @@ impl<'a> Deleter<'a> {
                 is_needed
             });
             self.charge(&mut oldest);
-            self.delete_oldest(&oldest, i64::MAX)?;
+            self.delete_oldest(&oldest, Timestamp::MAX)?;
         }
         Ok(self.size(id, metric) <= max)
     }
 
     /// Deletes the expired messages of all channels, and the deleted channels with their messages.
-    /// The messages of non-durable channels expire before `default_cutoff_ms`.
+    /// The messages of non-durable channels expire before `default_cutoff`.
     pub(super) fn expire_all(
         &mut self,
-        now_ms: i64,
-        default_cutoff_ms: i64,
+        now: Timestamp,
+        default_cutoff: Timestamp,
     ) -> Result<bool, Error> {
-        let mut by_cutoff: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
+        let mut by_cutoff: BTreeMap<Timestamp, Vec<i64>> = BTreeMap::new();
         for (id, channel) in &self.channels {
-            if let Some(cutoff_ms) = channel.cutoff_ms(now_ms, default_cutoff_ms) {
-                by_cutoff.entry(cutoff_ms).or_default().push(*id);
+            if let Some(cutoff) = channel.cutoff(now, default_cutoff) {
+                by_cutoff.entry(cutoff).or_default().push(*id);
             }
         }
 
-        for (cutoff_ms, ids) in by_cutoff {
-            let finished = &ids[..self.expire(&ids, cutoff_ms)?];
-            if cutoff_ms == i64::MAX {
+        for (cutoff, ids) in by_cutoff {
+            let finished = &ids[..self.expire(&ids, cutoff)?];
+            if cutoff == Timestamp::MAX {
                 let delete = "DELETE FROM channel WHERE id = ANY($1)";
                 self.sql.execute(delete, &[&finished])?;
                 self.sql.request_scrub();
             } else {
-                self.update_oldest(finished, cutoff_ms)?;
+                self.update_oldest(finished, cutoff)?;
             }
             if finished.len() < ids.len() {
                 return Ok(false);
@@ -186,7 +188,9 @@ impl<'a> Deleter<'a> {
                 Param::Int(*id),
                 Param::Int(channel.messages),
                 Param::Int(channel.bytes),
-                channel.oldest_ms.map_or(Param::Null, Param::Int),
+                channel
+                    .oldest
+                    .map_or(Param::Null, |at| Param::Int(at.unix_ms())),
                 Param::Int(channel.evicted_hlc),
             ]
         };
@@ -197,17 +201,17 @@ impl<'a> Deleter<'a> {
         amendments::prune(self.sql, &evicted.collect())
     }
 
-    /// Deletes the messages with a timestamp before `cutoff_ms` from the channels `ids`, which must
+    /// Deletes the messages with a timestamp before `cutoff` from the channels `ids`, which must
     /// be sorted. Returns how many of the channels, from the first, have none left.
-    fn expire(&mut self, ids: &[i64], cutoff_ms: i64) -> Result<usize, Error> {
-        self.expire_skewed(ids, cutoff_ms)?;
+    fn expire(&mut self, ids: &[i64], cutoff: Timestamp) -> Result<usize, Error> {
+        self.expire_skewed(ids, cutoff)?;
         if self.remaining == 0 {
             return Ok(0);
         }
 
-        let mut oldest = self.select_oldest(ids, cutoff_ms, self.remaining)?;
+        let mut oldest = self.select_oldest(ids, cutoff, self.remaining)?;
         self.charge(&mut oldest);
-        self.delete_oldest(&oldest, cutoff_ms)?;
+        self.delete_oldest(&oldest, cutoff)?;
         match oldest.last() {
             Some(last) if self.remaining == 0 => Ok(ids.partition_point(|id| *id < last.channel)),
             _ => Ok(ids.len()),
@@ -215,14 +219,12 @@ impl<'a> Deleter<'a> {
     }
 
     /// Deletes the expired messages whose timestamp does not match their HLC value.
-    fn expire_skewed(&mut self, ids: &[i64], cutoff_ms: i64) -> Result<(), Error> {
+    fn expire_skewed(&mut self, ids: &[i64], cutoff: Timestamp) -> Result<(), Error> {
         let select = "SELECT channel, hlc, message.bytes AS bytes
             FROM message
             WHERE channel = ANY($1) AND abs(at_ms - (hlc >> 13)) > 2000 AND at_ms < $2
             ORDER BY channel, at_ms LIMIT $3";
-        let mut skewed = self
-            .sql
-            .query(select, &[&ids, &cutoff_ms, &self.remaining])?;
+        let mut skewed = self.sql.query(select, &[&ids, &cutoff, &self.remaining])?;
         self.charge(&mut skewed);
 
         // Check the timestamp again, because messages from different servers can have the same HLC
@@ -233,30 +235,30 @@ impl<'a> Deleter<'a> {
         for victims in skewed.chunk_by(|a, b| a.channel == b.channel) {
             let hlcs: Vec<i64> = victims.iter().map(|victim| victim.hlc).collect();
             let channel = victims[0].channel;
-            let deleted = self.sql.query(delete, &[&channel, &hlcs, &cutoff_ms])?;
+            let deleted = self.sql.query(delete, &[&channel, &hlcs, &cutoff])?;
             self.record_deletions(deleted);
         }
         Ok(())
     }
 
-    /// Returns the first `limit` messages with a timestamp before `cutoff_ms`, ordered by channel
+    /// Returns the first `limit` messages with a timestamp before `cutoff`, ordered by channel
     /// and HLC value. May omit those that [`Deleter::expire_skewed`] finds.
     fn select_oldest(
         &mut self,
         ids: &[i64],
-        cutoff_ms: i64,
+        cutoff: Timestamp,
         limit: usize,
     ) -> Result<Vec<Victim>, Error> {
         let select = "SELECT channel, hlc, message.bytes AS bytes
             FROM message
             WHERE channel = ANY($1) AND hlc < $2 AND at_ms < $3
             ORDER BY channel, hlc LIMIT $4";
-        let before = Hlc::at(cutoff_ms.saturating_add(MAX_SKEW_MS));
-        self.sql.query(select, &[&ids, &before, &cutoff_ms, &limit])
+        let before = Hlc::at(cutoff + MAX_SKEW);
+        self.sql.query(select, &[&ids, &before, &cutoff, &limit])
     }
 
     /// Deletes a prefix of the result of [`Deleter::select_oldest`].
-    fn delete_oldest(&mut self, victims: &[Victim], cutoff_ms: i64) -> Result<(), Error> {
+    fn delete_oldest(&mut self, victims: &[Victim], cutoff: Timestamp) -> Result<(), Error> {
         let delete = "DELETE FROM message
             WHERE channel = ANY($1) AND hlc <= $2 AND at_ms < $3
             RETURNING channel, hlc, message.bytes AS bytes";
@@ -269,7 +271,7 @@ impl<'a> Deleter<'a> {
             };
             let mut ids: Vec<i64> = part.iter().map(|victim| victim.channel).collect();
             ids.dedup();
-            let deleted = self.sql.query(delete, &[&ids, &until, &cutoff_ms])?;
+            let deleted = self.sql.query(delete, &[&ids, &until, &cutoff])?;
             self.record_deletions(deleted);
         }
         Ok(())
@@ -296,9 +298,9 @@ impl<'a> Deleter<'a> {
         }
     }
 
-    /// Finds a lower bound on the timestamps of each channel's messages. Those before `cutoff_ms`
+    /// Finds a lower bound on the timestamps of each channel's messages. Those before `cutoff`
     /// must already have been deleted.
-    fn update_oldest(&mut self, ids: &[i64], cutoff_ms: i64) -> Result<(), Error> {
+    fn update_oldest(&mut self, ids: &[i64], cutoff: Timestamp) -> Result<(), Error> {
         let select = "SELECT id,
                 (SELECT hlc >> 13 FROM message
                     WHERE message.channel = channel.id AND hlc >= $2 ORDER BY hlc LIMIT 1),
@@ -306,12 +308,13 @@ impl<'a> Deleter<'a> {
                     WHERE message.channel = channel.id AND abs(at_ms - (hlc >> 13)) > 2000)
             FROM channel
             WHERE id = ANY($1)";
-        let start = Hlc::at(cutoff_ms - MAX_SKEW_MS);
-        let rows: Vec<(i64, Option<i64>, Option<i64>)> = self.sql.query(select, &[&ids, &start])?;
+        let start = Hlc::at(cutoff - MAX_SKEW);
+        let rows: Vec<(i64, Option<Timestamp>, Option<Timestamp>)> =
+            self.sql.query(select, &[&ids, &start])?;
         for (id, by_hlc, skewed) in rows {
-            let by_hlc = by_hlc.map(|ms| (ms - MAX_SKEW_MS).max(cutoff_ms));
-            let oldest_ms = [by_hlc, skewed].into_iter().flatten().min();
-            self.update(id, |channel| channel.oldest_ms = oldest_ms);
+            let by_hlc = by_hlc.map(|at| (at - MAX_SKEW).max(cutoff));
+            let oldest = [by_hlc, skewed].into_iter().flatten().min();
+            self.update(id, |channel| channel.oldest = oldest);
         }
         Ok(())
     }
@@ -344,7 +347,7 @@ impl FromRow for LockedRow {
             max_bytes: row.take("max_bytes")?,
             messages: row.take("messages")?,
             bytes: row.take("bytes")?,
-            oldest_ms: row.take("oldest_ms")?,
+            oldest: row.take("oldest_ms")?,
             evicted_hlc: 0,
             is_changed: false,
         })

@@ -3,7 +3,7 @@
 //!
 //! Channels with expired messages are found through the indexes on `oldest_ms`. A message's hybrid
 //! logical clock (HLC) value is the column `hlc`, and `hlc >> 13` is its time in milliseconds.
-//! That time is normally within `MAX_SKEW_MS` of the message's timestamp, so a channel's expired
+//! That time is normally within `MAX_SKEW` of the message's timestamp, so a channel's expired
 //! messages come first in HLC order. The partial index `message_skewed` covers the exceptions.
 
 mod attachments;
@@ -18,10 +18,12 @@ use super::channels::{parent_share, release_abandoned};
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
 use crate::{BatchSize, ChannelState, Error, Sql, SqlExt, ToParam, Transaction, WriteIntent};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The measured disk usage of a message beyond its size, for the other columns and the index
 /// entries.
@@ -34,9 +36,8 @@ const EXPIRY_STEPS: i64 = 720;
 /// How long a deleted channel's tombstone and an abandoned durable channel are retained, in
 /// milliseconds. Allows for a server or a subscriber that is offline for a month.
 const TOMBSTONE_TTL_MS: i64 = 30 * 86_400_000;
-/// How long a row outlives [`release_abandoned`], in milliseconds, so that all servers read the
-/// change.
-const RELEASE_GRACE_MS: i64 = 3_600_000;
+/// How long a row outlives [`release_abandoned`], so that all servers read the change.
+const RELEASE_GRACE: Duration = Duration::from_secs(3_600);
 /// The maximum number of messages that one call to [`trim`] deletes.
 const MAX_TRIMMED: usize = 25_000;
 /// The maximum number of channels that one transaction cleans. Their publishers block until it
@@ -61,8 +62,7 @@ macro_rules! select_channel {
 /// The parameters that determine which messages have expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expiry {
-    /// The current time, in milliseconds since the Unix epoch.
-    pub now_ms: i64,
+    pub now: Timestamp,
     /// The retention period of non-durable channels, in milliseconds. Durable channels have their
     /// own.
     pub max_age_ms: i64,
@@ -71,7 +71,7 @@ pub struct Expiry {
 impl Expiry {
     /// Disables expiry.
     pub const NEVER: Expiry = Expiry {
-        now_ms: 0,
+        now: Timestamp::EPOCH,
         max_age_ms: i64::MAX,
     };
 }
@@ -236,8 +236,7 @@ impl Cleaner {
             WHERE at_ms <= (SELECT max(at_ms)
                 FROM (SELECT at_ms FROM idempotency_key WHERE at_ms < $1
                     ORDER BY at_ms LIMIT $2) AS oldest)";
-        let deleted_keys =
-            sql.execute(delete, &[&self.key_expiry.cutoff_ms(expiry.now_ms), &limit])?;
+        let deleted_keys = sql.execute(delete, &[&self.key_expiry.cutoff(expiry.now), &limit])?;
         let has_messages = self.clean_messages(sql, expiry, limit)?;
         Ok(purge_attachments(sql)? || has_messages || deleted_keys >= limit as u64)
     }
@@ -251,10 +250,10 @@ impl Cleaner {
         let is_idle = self.oversized.is_empty();
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
             let excess = excess_channels(sql, budget.channels - budget.channels / 4)?;
-            let (purged, evicted_hlc) = purge_channels(sql, expiry.now_ms, excess)?;
+            let (purged, evicted_hlc) = purge_channels(sql, expiry.now, excess)?;
             self.select_oversized(sql, budget)?;
             let has_released = purged < excess
-                && release_abandoned(sql, expiry.now_ms, TOMBSTONE_TTL_MS, MAX_SWEEP_CHANNELS)?;
+                && release_abandoned(sql, expiry.now, TOMBSTONE_TTL_MS, MAX_SWEEP_CHANNELS)?;
             if evicted_hlc > Hlc::ZERO || has_released {
                 // Locking channels after the hub or the watermark could deadlock, so leave the
                 // remaining work to the next transaction.
@@ -266,7 +265,8 @@ impl Cleaner {
         }
 
         let step_ms = (expiry.max_age_ms / EXPIRY_STEPS).max(1);
-        let default_cutoff = expiry.now_ms.saturating_sub(expiry.max_age_ms) / step_ms * step_ms;
+        let exact_cutoff = expiry.now.sub_ms(expiry.max_age_ms);
+        let default_cutoff = Timestamp::from_unix_ms(exact_cutoff.unix_ms() / step_ms * step_ms);
         let select_due =
             "SELECT id FROM (SELECT id FROM channel WHERE name IS NULL LIMIT $3) AS deleted
             UNION ALL SELECT id FROM (
@@ -279,7 +279,7 @@ impl Cleaner {
         let mut ids: Vec<i64> = oversized.map(|(id, _)| *id).collect();
         let oversized_count = ids.len();
         let room = MAX_CHANNELS - ids.len();
-        ids.extend(sql.query::<i64>(select_due, &[&expiry.now_ms, &default_cutoff, &room])?);
+        ids.extend(sql.query::<i64>(select_due, &[&expiry.now, &default_cutoff, &room])?);
         ids.truncate(MAX_CHANNELS);
         if ids.is_empty() {
             return Ok(false);
@@ -289,7 +289,7 @@ impl Cleaner {
         let rows = sql.query(lock, &[&ids])?;
         let mut deleter = Deleter::new(sql, rows, limit);
         let is_done = self.shrink_oversized(&mut deleter, oversized_count)?
-            && deleter.expire_all(expiry.now_ms, default_cutoff)?;
+            && deleter.expire_all(expiry.now, default_cutoff)?;
         deleter.finish()?;
 
         let has_pending_check = self.sweep.is_some() || !self.written.is_empty();
@@ -484,8 +484,8 @@ fn level_largest<K>(sizes: &[(K, i64)], excess: i64) -> (usize, i64) {
 ///
 /// Returns the number of deleted rows, and the greatest HLC value up to which those channels had lost
 /// messages, or 0.
-fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usize, Hlc), Error> {
-    let tombstone_cutoff_ms = now_ms - TOMBSTONE_TTL_MS;
+fn purge_channels(sql: &mut dyn Sql, now: Timestamp, excess: usize) -> Result<(usize, Hlc), Error> {
+    let tombstone_cutoff = now.sub_ms(TOMBSTONE_TTL_MS);
     let mut purged = 0;
     let mut evicted_hlc = Hlc::ZERO;
     if excess > 0 {
@@ -498,9 +498,8 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
                 ORDER BY last_hlc LIMIT $1 FOR UPDATE SKIP LOCKED)
             RETURNING evicted_hlc";
         let limit = excess.min(MAX_SWEEP_CHANNELS);
-        let grace_cutoff_ms = now_ms - RELEASE_GRACE_MS;
-        let hlcs: Vec<Hlc> =
-            sql.query(delete, &[&limit, &grace_cutoff_ms, &tombstone_cutoff_ms])?;
+        let grace_cutoff = now - RELEASE_GRACE;
+        let hlcs: Vec<Hlc> = sql.query(delete, &[&limit, &grace_cutoff, &tombstone_cutoff])?;
         purged = hlcs.len();
         evicted_hlc = hlcs.into_iter().max().unwrap_or(Hlc::ZERO);
     }
@@ -508,6 +507,6 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
     let delete =
         "DELETE FROM channel WHERE deleted_ms < $1 AND last_hlc >> 13 < $1 AND evicted_hlc = 0
         AND messages = 0 AND NOT is_permanent AND NOT is_durable";
-    sql.execute(delete, &[&tombstone_cutoff_ms])
+    sql.execute(delete, &[&tombstone_cutoff])
         .map(|tombstones| (purged + tombstones as usize, evicted_hlc))
 }

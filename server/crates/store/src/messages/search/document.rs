@@ -4,6 +4,7 @@ use super::terms::Term;
 use super::words::{self, FIELD_END, fold, json_text};
 use crate::page::from_columns;
 use crate::{Error, FromRow, Payload, Row, Sql, SqlExt};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::headers::Headers;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::mentions;
@@ -55,7 +56,7 @@ pub(super) fn load(
 pub(super) struct Document {
     pub id: MessageId,
     pub channel: i64,
-    pub at_ms: i64,
+    pub at: Timestamp,
     /// The message's [`crate::Record::bytes`].
     pub bytes: usize,
     pub sender: String,
@@ -138,7 +139,7 @@ impl FromRow for Document {
         Ok(Document {
             id: MessageId::from_row(row)?,
             channel: row.take("channel")?,
-            at_ms: row.take("at_ms")?,
+            at: row.take("at_ms")?,
             bytes: row.take("size")?,
             sender: row.take("sender")?,
             is_json: row.take("is_json")?,

@@ -11,6 +11,7 @@ use super::phrases::Phrases;
 use super::terms::Term;
 use crate::page::{StoredMessage, count_fitting, is_live, select_messages};
 use crate::{Error, Expiry, HlcRange, Page, Reader, Sql, SqlExt};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 use std::cmp::Reverse;
@@ -89,9 +90,9 @@ struct IndexSearch<'a> {
     is_cut_short: bool,
     /// The newest matches and their sizes: at most one more than fits in the page.
     found: BTreeMap<DocumentKey, usize>,
-    /// By channel id, the time in Unix milliseconds before which messages have expired, or `None`
-    /// if the query does not accept the channel.
-    channels: HashMap<i64, Option<i64>>,
+    /// By channel id, the time before which messages have expired, or `None` if the query does not
+    /// accept the channel.
+    channels: HashMap<i64, Option<Timestamp>>,
 }
 
 impl IndexSearch<'_> {
@@ -258,7 +259,7 @@ impl IndexSearch<'_> {
                 break;
             }
             *work += document.text_bytes();
-            if self.channels[&document.channel].is_some_and(|cutoff| document.at_ms >= cutoff)
+            if self.channels[&document.channel].is_some_and(|cutoff| document.at >= cutoff)
                 && (query.after < document.id && document.id < query.before)
                 && query
                     .from
@@ -300,8 +301,8 @@ impl IndexSearch<'_> {
         for (id, name, max_age_ms) in rows {
             if name.is_some_and(|name| self.accepts(&name)) {
                 let max_age_ms = max_age_ms.unwrap_or(i64::MAX);
-                let cutoff_ms = self.expiry.now_ms.saturating_sub(max_age_ms);
-                self.channels.insert(id, Some(cutoff_ms));
+                let cutoff = self.expiry.now.sub_ms(max_age_ms);
+                self.channels.insert(id, Some(cutoff));
             }
         }
         Ok(())
@@ -363,11 +364,11 @@ impl IndexSearch<'_> {
             select_messages!("staged_message AS message WHERE id >= $4 AND hlc = ANY($1)")
         );
         let hlcs: Vec<i64> = keys.iter().map(|(id, _)| id.hlc.get() as i64).collect();
-        let Expiry { now_ms, max_age_ms } = self.expiry;
+        let Expiry { now, max_age_ms } = self.expiry;
         let oldest = hlcs.last().copied();
         let rows: Vec<(Option<String>, StoredMessage, i64)> = self
             .sql
-            .query(select, &[&hlcs, &now_ms, &max_age_ms, &oldest])?;
+            .query(select, &[&hlcs, &now, &max_age_ms, &oldest])?;
         for (name, message, channel) in rows {
             // Messages of other channels, which the caller may not read, can have the same id.
             if let Some(name) = name

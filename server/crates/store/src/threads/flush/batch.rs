@@ -280,7 +280,7 @@ fn write_channel(
         name,
         unsaved.last_seq,
         unsaved.message_count,
-        channel.created_ms,
+        channel.created_at,
     )?;
     records
         .iter()
@@ -298,7 +298,7 @@ pub fn to_stored_record<'a>(seq: Seq, origin: &'a str, record: &'a CachedRecord<
         seq,
         origin,
         server: None,
-        at_ms: record.at_ms,
+        at: record.at,
         from: record.from,
         payload: record.item.payload,
         headers: record.item.headers,

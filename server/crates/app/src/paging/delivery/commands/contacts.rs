@@ -190,7 +190,7 @@ fn describe(
             after_s: stored.definition.after_s,
             conditions: contact.filter.conditions(),
             status: targets::status(sql, table, &stored)?,
-            created_at: lists::time(stored.created_ms),
+            created_at: lists::time(stored.created_at),
             label: stored.definition.label,
         });
     }

@@ -12,13 +12,13 @@ use crate::paging::{arguments, lists};
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
 use hubbub_notify::{OutboundKind, Provider};
-use hubbub_shared::clock;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::protocol::delivery::{
     PROVIDER_KINDS, ProviderInfo, ProvidersReply, TargetState, TestReply,
 };
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Sql, Transaction, lock_hub};
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,25 +66,25 @@ pub(crate) async fn providers(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::Providers(ProvidersReply { providers }))
 }
 
-/// Returns the time in Unix milliseconds and the error of the latest attempt with a provider's
-/// settings, whether it was a test or a delivery.
+/// Returns the time and the error of the latest attempt with a provider's settings, whether it was
+/// a test or a delivery.
 fn latest_attempt(
     sql: &mut dyn Sql,
     table: &DeliveryTable,
     stored: &StoredProvider,
-) -> SqlResult<Option<(i64, Option<String>)>> {
+) -> SqlResult<Option<(Timestamp, Option<String>)>> {
     let deliveries = destinations::load(sql, &dependents(table, &stored.kind))?.into_iter();
     let latest_delivery = deliveries
         .filter_map(|StoredDestination { status, .. }| {
             if status.is_failing {
-                Some((status.error_ms?, status.error))
+                Some((status.error_at?, status.error))
             } else {
-                Some((status.success_ms?, None))
+                Some((status.success_at?, None))
             }
         })
-        .filter(|(at_ms, _)| *at_ms > stored.updated_ms)
+        .filter(|(at, _)| *at > stored.updated_at)
         .max();
-    let test = (stored.updated_ms, stored.error.clone());
+    let test = (stored.updated_at, stored.error.clone());
     Ok(latest_delivery.or(stored.is_tested.then_some(test)))
 }
 
@@ -106,7 +106,7 @@ fn describe(
             Some((_, None)) => TargetState::Ok,
             Some((_, Some(_))) => TargetState::Failing,
         },
-        checked_at: attempt.as_ref().map(|(at_ms, _)| lists::time(*at_ms)),
+        checked_at: attempt.as_ref().map(|(at, _)| lists::time(*at)),
         last_error: attempt.and_then(|(_, error)| error),
         targets: ids.len() as u64,
     })
@@ -122,7 +122,7 @@ pub(crate) fn with_failed_test(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlR
             continue;
         }
         let targets = destinations::load(sql, &dependents(table, &stored.kind))?;
-        let has_delivered = |it: &StoredDestination| it.status.success_ms > Some(stored.updated_ms);
+        let has_delivered = |it: &StoredDestination| it.status.success_at > Some(stored.updated_at);
         if !targets.is_empty() && !targets.iter().any(has_delivered) {
             kinds.push(stored.kind);
         }
@@ -134,16 +134,16 @@ pub(crate) fn with_failed_test(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlR
 struct Outage {
     provider: StoredProvider,
     destinations: Vec<DestinationId>,
-    /// The time of the latest error, in milliseconds since the Unix epoch.
-    failed_ms: i64,
+    /// The time of the latest error.
+    failed_at: Timestamp,
     /// The time of the provider's latest attempt, if that has succeeded.
-    worked_ms: Option<i64>,
+    worked_at: Option<Timestamp>,
 }
 
 /// Detects the end of providers' outages, until the server drains. One successful attempt marks all
 /// destinations of a provider as recovered. A mail relay is also probed.
 pub(crate) async fn watch(server: Arc<Server>) {
-    let mut probed_ms = 0;
+    let mut probed_at = Timestamp::EPOCH;
     while !server.broker.is_draining() {
         rt::sleep(WATCH_INTERVAL).await;
         let table = server.delivery.table();
@@ -154,21 +154,21 @@ pub(crate) async fn watch(server: Arc<Server>) {
         let read = store.query(Tenant::default().id, move |sql| outages(sql, &table));
         // After an error, the next round finds the same outages.
         for outage in read.await.unwrap_or_default() {
-            let now_ms = clock::unix_ms();
+            let now = clock::timestamp();
             // A relay may lock an account after many failed logins.
             let pause_ms =
-                ((now_ms - outage.failed_ms) / 4).clamp(MIN_PROBE_PAUSE_MS, MAX_PROBE_PAUSE_MS);
-            if let Some(at_ms) = outage.worked_ms {
+                (now.ms_since(outage.failed_at) / 4).clamp(MIN_PROBE_PAUSE_MS, MAX_PROBE_PAUSE_MS);
+            if let Some(at) = outage.worked_at {
                 if outage.destinations.is_empty() {
                     continue;
                 }
                 let record = store.transact_without_fsync(move |sql| {
                     lock_hub(sql)?;
-                    destinations::record_recovery(sql, &outage.destinations, at_ms)
+                    destinations::record_recovery(sql, &outage.destinations, at)
                 });
                 let _ = record.await;
-            } else if outage.provider.kind == "mail" && (now_ms - probed_ms).abs() >= pause_ms {
-                probed_ms = now_ms;
+            } else if outage.provider.kind == "mail" && now.ms_since(probed_at).abs() >= pause_ms {
+                probed_at = now;
                 probe_mail(&server, outage.provider).await;
             }
         }
@@ -181,15 +181,15 @@ fn outages(sql: &mut dyn Sql, table: &DeliveryTable) -> SqlResult<Vec<Outage>> {
     for provider in providers::all(sql)? {
         let ids = dependents(table, &provider.kind);
         let affected = Vec::from_iter(failed.iter().filter(|it| ids.contains(&it.id)));
-        let errors = affected.iter().filter_map(|it| it.status.error_ms);
-        let test = provider.is_outage.then_some(provider.updated_ms);
-        if let Some(failed_ms) = errors.chain(test).max() {
+        let errors = affected.iter().filter_map(|it| it.status.error_at);
+        let test = provider.is_outage.then_some(provider.updated_at);
+        if let Some(failed_at) = errors.chain(test).max() {
             let attempt = latest_attempt(sql, table, &provider)?;
             outages.push(Outage {
                 provider,
                 destinations: affected.iter().map(|it| it.id).collect(),
-                failed_ms,
-                worked_ms: attempt.and_then(|(at_ms, error)| error.is_none().then_some(at_ms)),
+                failed_at,
+                worked_at: attempt.and_then(|(at, error)| error.is_none().then_some(at)),
             });
         }
     }
@@ -245,7 +245,7 @@ fn set(draft: &mut Draft<'_>, kind: &str) -> SqlResult<Done> {
 /// Retries those destinations that are failing. This must follow the propagation of new
 /// settings, or a server could spend the attempt on the old ones.
 async fn resume(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) {
-    let failing = call.query(move |sql, _| destinations::failing(sql, &ids, 0));
+    let failing = call.query(move |sql, _| destinations::failing(sql, &ids, Timestamp::EPOCH));
     // If this fails, the deliveries leave with their next retry, and pages with their next repeat.
     if let Ok(ids) = failing.await
         && !ids.is_empty()

@@ -102,7 +102,7 @@ fn describe(
             added_by: lists::owner_name(&stored.definition.author),
             conditions: route.filter.conditions(),
             status: targets::status(sql, table, &stored)?,
-            created_at: lists::time(stored.created_ms),
+            created_at: lists::time(stored.created_at),
             source: stored.definition.source.unwrap_or_default(),
         });
     }

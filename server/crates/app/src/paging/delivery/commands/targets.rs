@@ -80,15 +80,15 @@ pub(crate) fn status(
             TargetState::Ended
         } else if status.is_failing || missing_provider.is_some() {
             TargetState::Failing
-        } else if status.success_ms.is_some() {
+        } else if status.success_at.is_some() {
             TargetState::Ok
         } else {
             TargetState::Untested
         },
         waiting: destinations::count_jobs(sql, stored.id)?,
-        last_success_at: status.success_ms.map(lists::time),
+        last_success_at: status.success_at.map(lists::time),
         last_error: missing_provider.map(|it| it.0).or(status.error.clone()),
-        last_error_at: status.error_ms.map(lists::time),
+        last_error_at: status.error_at.map(lists::time),
     })
 }
 
@@ -177,7 +177,7 @@ pub(crate) async fn send_now(
                 .source()
                 .map(|source| source.as_str().replace(['*', '>'], "test")),
             from: caller.name.to_string(),
-            at_ms: clock::unix_ms(),
+            at: clock::timestamp(),
             message: Item::new(Payload::Text(text)).to_message(),
             kind: kind.clone(),
             more: 0,

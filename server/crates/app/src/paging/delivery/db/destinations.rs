@@ -10,6 +10,7 @@
 
 use crate::paging::alerts;
 use crate::paging::alerts::db::TIMER_QUEUE;
+use hubbub_shared::Timestamp;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_store::queue::{self, Lease, NewJob, QueueId};
@@ -64,14 +65,14 @@ pub struct Definition {
     pub is_ended: bool,
 }
 
-/// The results of a destination's latest attempts. Times are in milliseconds since the Unix epoch.
+/// The results of a destination's latest attempts.
 #[derive(Debug, Clone, Default)]
 pub struct DestinationStatus {
     /// Whether the latest attempt failed.
     pub is_failing: bool,
-    pub success_ms: Option<i64>,
+    pub success_at: Option<Timestamp>,
     pub error: Option<String>,
-    pub error_ms: Option<i64>,
+    pub error_at: Option<Timestamp>,
 }
 
 /// A stored destination.
@@ -80,8 +81,7 @@ pub struct StoredDestination {
     pub id: DestinationId,
     pub definition: Definition,
     pub status: DestinationStatus,
-    /// The creation time, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
+    pub created_at: Timestamp,
     /// The channels and patterns that a contact method's person follows, and has not muted.
     pub followed: Vec<(String, NotifyLevel)>,
 }
@@ -179,16 +179,15 @@ pub fn all_failing(sql: &mut dyn Sql) -> Result<HashMap<DestinationId, Option<St
     sql.query(select, &[]).map(HashMap::from_iter)
 }
 
-/// Returns those of `destinations` whose latest attempt has failed, at `since_ms` or later, in
-/// milliseconds since the Unix epoch.
+/// Returns those of `destinations` whose latest attempt has failed, at `since` or later.
 pub fn failing(
     sql: &mut dyn Sql,
     destinations: &[DestinationId],
-    since_ms: i64,
+    since: Timestamp,
 ) -> Result<Vec<DestinationId>, Error> {
     let select =
         "SELECT queue FROM destination WHERE queue = ANY($1) AND is_failing AND error_ms >= $2";
-    sql.query(select, &[&destinations, &since_ms])
+    sql.query(select, &[&destinations, &since])
 }
 
 /// Returns the number of destinations that are unverified, untested, working, failing and ended.
@@ -367,14 +366,13 @@ pub fn count_due_pages(
     sql.query_one(select, &[&destination, &priority])
 }
 
-/// Returns when the oldest of the pages that [`hold_pages`] would select was created, in
-/// milliseconds since the Unix epoch.
-pub fn oldest_due_page_ms(
+/// Returns when the oldest of the pages that [`hold_pages`] would select was created.
+pub fn oldest_due_page_at(
     sql: &mut dyn Sql,
     destination: DestinationId,
     priority: u8,
     owner: Option<&str>,
-) -> Result<Option<i64>, Error> {
+) -> Result<Option<Timestamp>, Error> {
     let select = concat!(
         "SELECT min(created_ms) FROM job
         WHERE priority <= $2 AND owner = coalesce($3, owner) AND NOT is_leased AND ",
@@ -383,58 +381,56 @@ pub fn oldest_due_page_ms(
     sql.query_one(select, &[&destination, &priority, &owner])
 }
 
-/// Returns `true` if the latest attempt of a destination has failed, at `since_ms` or later. The time is
-/// in milliseconds since the Unix epoch.
+/// Returns `true` if the latest attempt of a destination has failed, at `since` or later.
 pub fn has_failed_since(
     sql: &mut dyn Sql,
     destination: DestinationId,
-    since_ms: i64,
+    since: Timestamp,
 ) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM destination
         WHERE queue = $1 AND is_failing AND error_ms BETWEEN $2 AND now_ms())";
-    sql.query_one(select, &[&destination, &since_ms])
+    sql.query_one(select, &[&destination, &since])
 }
 
-/// Returns when a destination's token bucket for pages is full again, in milliseconds since the Unix
-/// epoch.
-pub fn bucket_full_ms(sql: &mut dyn Sql, destination: DestinationId) -> Result<i64, Error> {
+/// Returns when a destination's token bucket for pages is full again.
+pub fn bucket_full(sql: &mut dyn Sql, destination: DestinationId) -> Result<Timestamp, Error> {
     let select = "SELECT bucket_full_ms FROM destination WHERE queue = $1";
     sql.query_one(select, &[&destination])
 }
 
-/// Sets [`bucket_full_ms`].
-pub fn set_bucket_full_ms(
+/// Sets [`bucket_full`].
+pub fn set_bucket_full(
     sql: &mut dyn Sql,
     destination: DestinationId,
-    full_ms: i64,
+    full_at: Timestamp,
 ) -> Result<(), Error> {
     let update = "UPDATE destination SET bucket_full_ms = $2 WHERE queue = $1";
-    sql.execute(update, &[&destination, &full_ms]).map(drop)
+    sql.execute(update, &[&destination, &full_at]).map(drop)
 }
 
-/// Returns the times of the latest pages that a destination was charged for, oldest first, in
-/// milliseconds since the Unix epoch.
-pub fn paid_pages(sql: &mut dyn Sql, destination: DestinationId) -> Result<Vec<i64>, Error> {
+/// Returns the times of the latest pages that a destination was charged for, oldest first.
+pub fn paid_pages(sql: &mut dyn Sql, destination: DestinationId) -> Result<Vec<Timestamp>, Error> {
     let select = "SELECT paid_pages FROM destination WHERE queue = $1";
     let times: Option<String> = sql.query_opt(select, &[&destination])?;
     let times = times.unwrap_or_default();
-    Ok(times.split(' ').flat_map(str::parse).collect())
+    let times_ms = times.split(' ').flat_map(str::parse);
+    Ok(times_ms.map(Timestamp::from_unix_ms).collect())
 }
 
 /// Sets [`paid_pages`].
 pub fn set_paid_pages(
     sql: &mut dyn Sql,
     destination: DestinationId,
-    times_ms: &[i64],
+    times: &[Timestamp],
 ) -> Result<(), Error> {
-    let times: Vec<_> = times_ms.iter().map(i64::to_string).collect();
+    let times: Vec<_> = times.iter().map(|at| at.unix_ms().to_string()).collect();
     let update = "UPDATE destination SET paid_pages = $2 WHERE queue = $1";
     sql.execute(update, &[&destination, &times.join(" ")])
         .map(drop)
 }
 
-/// Postpones a destination's due pages of at most this priority to `until_ms`, in milliseconds
-/// since the Unix epoch. If `owner` is set, only the pages of that job owner are postponed.
+/// Postpones a destination's due pages of at most this priority to `until`. If `owner` is set,
+/// only the pages of that job owner are postponed.
 ///
 /// Returns leases on them, which last until they are claimed, held again or replaced.
 pub fn hold_pages(
@@ -442,7 +438,7 @@ pub fn hold_pages(
     destination: DestinationId,
     priority: u8,
     owner: Option<&str>,
-    until_ms: i64,
+    until: Timestamp,
 ) -> Result<Vec<Lease>, Error> {
     let update = concat!(
         "UPDATE job SET due_ms = $3, fence = fence + 1
@@ -450,7 +446,7 @@ pub fn hold_pages(
         due_pages!("$1"),
         " RETURNING id, fence"
     );
-    sql.query(update, &[&destination, &priority, &until_ms, &owner])
+    sql.query(update, &[&destination, &priority, &until, &owner])
 }
 
 /// Returns the number of a destination's deliveries. The cost is linear in their number.
@@ -552,16 +548,15 @@ pub fn in_outage(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
     sql.query(select, &[])
 }
 
-/// Records that the outage of `destinations` had ended at `at_ms`, in
-/// milliseconds since the Unix epoch. Later errors stay.
+/// Records that the outage of `destinations` had ended at `at`. Later errors stay.
 pub fn record_recovery(
     sql: &mut dyn Sql,
     destinations: &[DestinationId],
-    at_ms: i64,
+    at: Timestamp,
 ) -> Result<(), Error> {
     let update = "UPDATE destination SET is_failing = false, failed_priority = 0
         WHERE queue = ANY($1) AND error_ms <= $2";
-    sql.execute(update, &[&destinations, &at_ms]).map(drop)
+    sql.execute(update, &[&destinations, &at]).map(drop)
 }
 
 /// Records that somebody is being notified of a failure. Returns `false` if that has already
@@ -629,11 +624,11 @@ impl FromRow for StoredDestination {
             },
             status: DestinationStatus {
                 is_failing: row.take("is_failing")?,
-                success_ms: row.take("success_ms")?,
+                success_at: row.take("success_ms")?,
                 error: row.take("error")?,
-                error_ms: row.take("error_ms")?,
+                error_at: row.take("error_ms")?,
             },
-            created_ms: row.take("created_ms")?,
+            created_at: row.take("created_ms")?,
         })
     }
 }

@@ -4,6 +4,7 @@
 //! Changing them requires [`hubbub_store::lock_hub`].
 
 use super::destinations;
+use hubbub_shared::Timestamp;
 use hubbub_store::{Error, FromRow, Row, Sql, SqlExt};
 
 /// A stored provider.
@@ -14,8 +15,8 @@ pub(crate) struct StoredProvider {
     pub url: String,
     /// The mail address or phone number that the hub sends from.
     pub sender: Option<String>,
-    /// When it was last set or tested, in milliseconds since the Unix epoch.
-    pub updated_ms: i64,
+    /// When it was last set or tested.
+    pub updated_at: Timestamp,
     /// Whether it has been tested since it was set.
     pub is_tested: bool,
     /// The error of the latest test, if that failed.
@@ -88,7 +89,7 @@ impl FromRow for StoredProvider {
             kind: row.take("kind")?,
             url: row.take("url")?,
             sender: row.take("sender")?,
-            updated_ms: row.take("updated_ms")?,
+            updated_at: row.take("updated_ms")?,
             is_tested: row.take("is_tested")?,
             error: row.take("error")?,
             is_outage: row.take("is_outage")?,

@@ -13,6 +13,7 @@ use crate::paging::alerts::db::AlertId;
 use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::destination::Destination;
 use crate::paging::delivery::job::paged_alert;
+use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::limits::{
     MAX_CALLS_PER_WINDOW, MAX_SMS_PER_WINDOW, MIN_PAID_PAGE_INTERVAL, PAID_PAGE_WINDOW,
 };
@@ -28,7 +29,7 @@ const SHARED_REFILL_MS: i64 = 500;
 
 /// A page that has waited this long needs no token, because more urgent pages may take them all.
 /// The wait starts again when the destination fails, so that the retries of a storm do not multiply.
-const MAX_WAIT_MS: i64 = 30_000;
+const MAX_WAIT: Duration = Duration::from_secs(30);
 
 /// Up to this many senders of one priority get bundles of their own, so that one sender's storm
 /// does not hide another's alert. With more senders, all share one bundle.
@@ -49,10 +50,10 @@ pub(super) fn admit(
     job: &Job,
     priority: u8,
 ) -> Result<Option<Vec<Lease>>, Error> {
-    let now_ms = recorder.now_ms;
+    let now = recorder.now;
     let sql = &mut *recorder.sql;
     if destination.target.is_paid() {
-        return admit_paid(sql, destination, job, priority, now_ms);
+        return admit_paid(sql, destination, job, priority, now);
     }
 
     let cost_ms = if destination.person().is_none() && priority >= 4 {
@@ -60,13 +61,13 @@ pub(super) fn admit(
     } else {
         REFILL_MS
     };
-    let mut bucket = TokenBucket::new(destinations::bucket_full_ms(sql, destination.id)?);
-    if bucket.full_at > now_ms + capacity_ms(5) {
+    let mut bucket = TokenBucket::new(destinations::bucket_full(sql, destination.id)?);
+    if bucket.full_at > now.add_ms(capacity_ms(5)) {
         // The clock was set back while the hub had no deadline, so nothing has reset the bucket.
-        bucket = TokenBucket::new(now_ms);
+        bucket = TokenBucket::new(now);
     }
-    bucket.charge(Duration::from_millis(cost_ms as u64), now_ms);
-    let left_ms = now_ms + capacity_ms(priority) - bucket.full_at;
+    bucket.charge(Duration::from_millis(cost_ms as u64), now);
+    let left_ms = now.add_ms(capacity_ms(priority)).ms_since(bucket.full_at);
     let (competitors, senders) = destinations::count_due_pages(sql, destination.id, priority)?;
     let owner = match senders {
         ..=MAX_SENDERS => job.owner.as_deref(),
@@ -74,19 +75,19 @@ pub(super) fn admit(
     };
 
     if left_ms >= 0 {
-        destinations::set_bucket_full_ms(sql, destination.id, bucket.full_at)?;
-    } else if !is_overdue(sql, destination, job, priority, owner, now_ms)? {
+        destinations::set_bucket_full(sql, destination.id, bucket.full_at)?;
+    } else if !is_overdue(sql, destination, job, priority, owner, now)? {
         queue::release(sql, &[job.lease])?;
         // The waiting pages wake up together, so that the oldest can bundle the others.
-        let wait_ms = (-left_ms).min(REFILL_MS - now_ms % REFILL_MS);
-        destinations::hold_pages(sql, destination.id, priority, owner, now_ms + wait_ms)?;
+        let wait_ms = (-left_ms).min(REFILL_MS - now.unix_ms() % REFILL_MS);
+        destinations::hold_pages(sql, destination.id, priority, owner, now.add_ms(wait_ms))?;
         return Ok(None);
     }
 
     if competitors.max(1) <= left_ms / cost_ms {
         return Ok(Some(Vec::new()));
     }
-    destinations::hold_pages(sql, destination.id, priority, owner, now_ms + REFILL_MS).map(Some)
+    destinations::hold_pages(sql, destination.id, priority, owner, now.add_ms(REFILL_MS)).map(Some)
 }
 
 /// Returns the alerts that these pages are about.
@@ -112,10 +113,10 @@ fn admit_paid(
     destination: &Destination,
     job: &Job,
     priority: u8,
-    now_ms: i64,
+    now: Timestamp,
 ) -> Result<Option<Vec<Lease>>, Error> {
-    let interval_ms = MIN_PAID_PAGE_INTERVAL.as_millis() as i64;
-    let window_ms = PAID_PAGE_WINDOW.as_millis() as i64;
+    let interval = MIN_PAID_PAGE_INTERVAL;
+    let window = PAID_PAGE_WINDOW;
     let limit = match destination.target.kind() {
         "call" => MAX_CALLS_PER_WINDOW,
         _ => MAX_SMS_PER_WINDOW,
@@ -123,41 +124,41 @@ fn admit_paid(
 
     // Times in the future mean that the clock was set back.
     let mut sent = destinations::paid_pages(sql, destination.id)?;
-    sent.retain(|at_ms| (0..window_ms).contains(&(now_ms - at_ms)));
-    let after_interval_ms = sent.last().map(|at_ms| at_ms + interval_ms);
-    let after_window_ms = sent.iter().nth_back(limit - 1).map(|ms| ms + window_ms);
-    if let Some(until_ms) = after_interval_ms.max(after_window_ms)
-        && until_ms > now_ms
+    sent.retain(|&at| (at..at + window).contains(&now));
+    let after_interval = sent.last().map(|&at| at + interval);
+    let after_window = sent.iter().nth_back(limit - 1).map(|&at| at + window);
+    if let Some(until) = after_interval.max(after_window)
+        && until > now
     {
         queue::release(sql, &[job.lease])?;
-        let held = destinations::hold_pages(sql, destination.id, priority, None, until_ms)?;
-        if until_ms > now_ms + interval_ms {
+        let held = destinations::hold_pages(sql, destination.id, priority, None, until)?;
+        if until > now + interval {
             // Their alerts must not wait that long for the next recipient.
             for alert in paged_alerts(sql, &held)? {
-                alerts::db::set_timer(sql, alert, priority, now_ms)?;
+                alerts::db::set_timer(sql, alert, priority, now)?;
             }
         }
         return Ok(None);
     }
 
-    sent.push(now_ms);
+    sent.push(now);
     destinations::set_paid_pages(sql, destination.id, &sent)?;
-    destinations::hold_pages(sql, destination.id, priority, None, now_ms + interval_ms).map(Some)
+    destinations::hold_pages(sql, destination.id, priority, None, now + interval).map(Some)
 }
 
-/// Returns `true` if a page, or one that would be bundled into it, has waited for [`MAX_WAIT_MS`].
+/// Returns `true` if a page, or one that would be bundled into it, has waited for [`MAX_WAIT`].
 fn is_overdue(
     sql: &mut dyn Sql,
     destination: &Destination,
     job: &Job,
     priority: u8,
     owner: Option<&str>,
-    now_ms: i64,
+    now: Timestamp,
 ) -> Result<bool, Error> {
-    let since_ms = now_ms - MAX_WAIT_MS;
-    let oldest_ms = destinations::oldest_due_page_ms(sql, destination.id, priority, owner)?;
-    let has_waited = job.created_ms <= since_ms || oldest_ms.is_some_and(|at_ms| at_ms <= since_ms);
-    Ok(has_waited && !destinations::has_failed_since(sql, destination.id, since_ms)?)
+    let since = now - MAX_WAIT;
+    let oldest = destinations::oldest_due_page_at(sql, destination.id, priority, owner)?;
+    let has_waited = job.created_at <= since || oldest.is_some_and(|at| at <= since);
+    Ok(has_waited && !destinations::has_failed_since(sql, destination.id, since)?)
 }
 
 /// Returns how much of the bucket a page with this priority may use.

@@ -85,7 +85,7 @@ pub(super) fn claim(
             Some(destination) if active.contains(&id) => destination,
             _ => continue,
         };
-        if destination.person().is_some() && !buckets.collapse(recorder.sql, id, recorder.now_ms)? {
+        if destination.person().is_some() && !buckets.collapse(recorder.sql, id, recorder.now)? {
             claims.push(Claim {
                 destination: id,
                 jobs: Vec::new(),
@@ -184,7 +184,7 @@ fn check_jobs(
             attempt.bundled = bundled.into();
         }
         if destination.person().is_some() && job.attempts == 1 {
-            buckets.charge(&delivery.subject, recorder.now_ms);
+            buckets.charge(&delivery.subject, recorder.now);
         }
 
         let mut notification = if let Some(channel) = &job.channel
@@ -253,7 +253,7 @@ fn check_conversation(
     if containing.is_empty() {
         return Ok(Decision::Send);
     }
-    let remaining_ms = job.created_ms + READ_GRACE_MS - recorder.now_ms;
+    let remaining_ms = READ_GRACE_MS - recorder.now.ms_since(job.created_at);
     if (1..=READ_GRACE_MS).contains(&remaining_ms) && recorder.service.is_present(person) {
         let remaining = Duration::from_millis(remaining_ms as u64);
         return Ok(Decision::Postpone(remaining));
@@ -271,28 +271,28 @@ fn decide(
     let table = recorder.table;
     let access = &recorder.service.access;
     let channel = delivery.source(job);
-    let now_ms = recorder.now_ms;
-    let age_ms = now_ms - job.created_ms;
+    let now = recorder.now;
+    let age_ms = now.ms_since(job.created_at);
     if destination.target.is_paid() && age_ms >= MAX_PAID_AGE_MS {
         // If its alert is still open, a page with the current text takes its place.
         return Ok(Decision::Cancel(Some("it is an hour old".to_owned())));
     }
     let is_stale_test = matches!(delivery.subject, JobSubject::Test) && age_ms > hand_over::LEAD_MS;
-    if is_stale_test || watchdog::is_stale_ping(job, now_ms) {
+    if is_stale_test || watchdog::is_stale_ping(job, now) {
         return Ok(Decision::Cancel(None));
     }
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
-    if let Err(obstacle) = destination.authorize(channel, access, now_ms) {
+    if let Err(obstacle) = destination.authorize(channel, access, now) {
         let recipient = destination.person().unwrap_or("the route");
         let reason = format!("{recipient} {}", obstacle.predicate(recipient));
         return Ok(Decision::Cancel(Some(reason)));
     }
     let priority = job::priority(&message.headers);
-    let silenced_until = channel.and_then(|channel| table.silenced_until(channel, now_ms));
+    let silenced_until = channel.and_then(|channel| table.silenced_until(channel, now));
     // Neither silences nor quiet hours hold a follow-up.
     let held_until = match follow_up {
         Some(_) => None,
-        None => silenced_until.max(destination.filter.quiet_until(priority, now_ms)),
+        None => silenced_until.max(destination.filter.quiet_until(priority, now)),
     };
 
     if let Some(notice) = delivery.alert() {
@@ -315,7 +315,7 @@ fn decide(
         if let Some(alert) = &alert
             && notice.reason.is_page()
             && !notice.is_forwarded
-            && !(Coverage::new(table, access).pages(alert, destination.id, now_ms)
+            && !(Coverage::new(table, access).pages(alert, destination.id, now)
                 && alerts::db::is_in_current_round(recorder.sql, notice.record)?)
         {
             let reason = "the escalation policy no longer pages this target";
@@ -332,8 +332,8 @@ fn decide(
         }
     }
 
-    Ok(held_until.map_or(Decision::Send, |until_ms| {
-        let remaining = Duration::from_millis((until_ms - now_ms).max(1) as u64);
+    Ok(held_until.map_or(Decision::Send, |until| {
+        let remaining = Duration::from_millis(until.ms_since(now).max(1) as u64);
         Decision::Postpone(remaining.min(RECHECK_INTERVAL))
     }))
 }
@@ -347,7 +347,7 @@ fn decide_orphan(
     notice: &AlertNotice,
 ) -> Result<Decision, Error> {
     // A page that was claimed before the resolution may still be on its way.
-    let age = Duration::from_millis(recorder.now_ms.abs_diff(job.created_ms));
+    let age = Duration::from_millis(recorder.now.ms_since(job.created_at).unsigned_abs());
     let remaining = (MAX_WAIT + SEND_TIMEOUT).saturating_sub(age);
     if !remaining.is_zero() {
         return Ok(Decision::Postpone(remaining));
@@ -411,7 +411,7 @@ fn ack_token(recorder: &mut Recorder<'_>, attempt: &Attempt) -> Result<Option<St
             if let Some(any) = alerts::db::get(recorder.sql, id)?
                 && ack_denial(recorder.sql, access, Some(&login), &any)?.is_none()
             {
-                let context = destination.link_context(alert.opened_ms, &counted);
+                let context = destination.link_context(alert.opened_at, &counted);
                 let token = key.sign(alert.id, destination.id, &context);
                 if !counted.is_empty() {
                     alerts::db::add_bundle(recorder.sql, &digest(&[&token]), alert.id, &counted)?;
@@ -438,7 +438,7 @@ fn mark_emergency(
         && let Some(alert) = alerts::db::get(recorder.sql, notice.alert)?
     {
         let timer = EmergencyTimer::new(&alert, &attempt.destination, details.ack_token.clone());
-        details.emergency = Some(timer.start(recorder.sql, recorder.now_ms)?);
+        details.emergency = Some(timer.start(recorder.sql, recorder.now)?);
         attempt.emergency = Some(timer.into());
     }
     Ok(())
@@ -491,7 +491,7 @@ fn to_notification(
         message_id: is_stored.then(|| delivery.message.id.to_string()),
         channel,
         from: delivery.message.from,
-        at_ms: delivery.message.at_ms,
+        at: delivery.message.at,
         hops: job::hops(&message.headers).saturating_add(1),
         message: message.into_owned(),
         kind,

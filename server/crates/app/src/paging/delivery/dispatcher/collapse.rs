@@ -5,7 +5,8 @@
 
 use crate::paging::delivery::db::destinations::DestinationId;
 use crate::paging::delivery::job::{DeliveryJob, JobSubject, priority};
-use hubbub_shared::token_bucket::{Rate, Time, TokenBucket};
+use hubbub_shared::Timestamp;
+use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use hubbub_store::queue::{self, Job, envelope};
 use hubbub_store::{Error, Sql};
 use std::time::Duration;
@@ -20,19 +21,19 @@ const MAX_JOBS: usize = 256;
 
 /// The token buckets of one destination.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Buckets([TokenBucket<i64>; 2]);
+pub(super) struct Buckets([TokenBucket<Timestamp>; 2]);
 
 impl Buckets {
     /// Takes a token for the first attempt of a delivery.
-    pub(super) fn charge(&mut self, subject: &JobSubject, now_ms: i64) {
+    pub(super) fn charge(&mut self, subject: &JobSubject, now: Timestamp) {
         if let Some(index) = bucket_index(subject) {
-            self.0[index].take(RATE, now_ms);
+            self.0[index].take(RATE, now);
         }
     }
 
     /// Returns `true` if the buckets are the same as new ones.
-    pub(super) fn are_full(&self, now_ms: i64) -> bool {
-        self.0.iter().all(|bucket| bucket.full_at <= now_ms)
+    pub(super) fn are_full(&self, now: Timestamp) -> bool {
+        self.0.iter().all(|bucket| bucket.full_at <= now)
     }
 
     /// Merges the jobs of a destination that exceed the available tokens into one of them, which
@@ -43,7 +44,7 @@ impl Buckets {
         &self,
         sql: &mut dyn Sql,
         destination: DestinationId,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<bool, Error> {
         let jobs = queue::list_unattempted(sql, destination, MAX_JOBS)?;
         let mut fresh: [Vec<(&Job, DeliveryJob)>; 2] = Default::default();
@@ -57,7 +58,7 @@ impl Buckets {
 
         let mut merged = 0;
         for (bucket, mut fresh) in self.0.into_iter().zip(fresh) {
-            let tokens = RATE.burst.saturating_sub(bucket.used(RATE, now_ms)) as usize;
+            let tokens = RATE.burst.saturating_sub(bucket.used(RATE, now)) as usize;
             if fresh.len() <= tokens {
                 continue;
             }
@@ -65,8 +66,8 @@ impl Buckets {
             fresh.sort_by_key(|(job, _)| job.lease.job);
             let excess = fresh.split_off(tokens.saturating_sub(1));
             merged += excess.len() - 1;
-            let due_ms = now_ms.plus(bucket.time_until_token(RATE, now_ms));
-            merge(sql, destination, excess, due_ms)?;
+            let due_at = now + bucket.time_until_token(RATE, now);
+            merge(sql, destination, excess, due_at)?;
         }
         Ok(jobs.len() < MAX_JOBS || merged == 0)
     }
@@ -81,12 +82,12 @@ fn bucket_index(subject: &JobSubject) -> Option<usize> {
 }
 
 /// Replaces `jobs` with the last of those that have the highest priority. That job counts the
-/// others, and is due at `due_ms`.
+/// others, and is due at `due_at`.
 fn merge(
     sql: &mut dyn Sql,
     destination: DestinationId,
     mut jobs: Vec<(&Job, DeliveryJob)>,
-    due_ms: i64,
+    due_at: Timestamp,
 ) -> Result<(), Error> {
     jobs.sort_by_cached_key(|(job, _)| {
         envelope::decode::<DeliveryJob>(job).map_or(0, |(_, message)| priority(&message.headers))
@@ -100,6 +101,6 @@ fn merge(
 
     let (_, message) = envelope::decode::<DeliveryJob>(newest)?;
     let mut job = delivery.encode(newest.channel.as_deref(), message.item());
-    job.due_ms = Some(due_ms);
+    job.due_at = Some(due_at);
     queue::enqueue(sql, destination, &[job.to_row()])
 }

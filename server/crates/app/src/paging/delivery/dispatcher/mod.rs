@@ -283,7 +283,7 @@ impl Dispatcher {
         let now = Now::read();
         self.scheduler.prune(now.instant);
         self.buckets
-            .retain(|_, buckets| !buckets.are_full(now.unix_ms));
+            .retain(|_, buckets| !buckets.are_full(now.wall));
         self.unmeasured.retain(|id, _| table.get(*id).is_some());
         self.failing.retain(|id| table.get(*id).is_some());
     }

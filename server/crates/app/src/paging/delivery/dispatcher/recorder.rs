@@ -19,6 +19,7 @@ use crate::queues::db::DEAD_LETTER_QUEUE;
 use crate::queues::job::{Envelope, JobFailure};
 use hubbub_auth::records::Account;
 use hubbub_notify::{SendOutcome, Target, Verdict};
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::protocol::delivery::DeliveryState;
@@ -41,7 +42,7 @@ const MIN_ATTEMPTS: u32 = BACKOFF_S.len() as u32 + 24;
 /// Short `Retry-After` delays and manual retries must not make a delivery fail early.
 const MIN_RETRY_PERIOD_MS: i64 = 86_400_000;
 /// How soon an alert looks for other recipients after a page was denied.
-const REPAGE_DELAY_MS: i64 = 1_000;
+const REPAGE_DELAY: Duration = Duration::from_secs(1);
 
 /// A claimed job, without its content.
 #[derive(Clone)]
@@ -50,8 +51,8 @@ pub(super) struct Attempt {
     pub lease: Lease,
     /// The number of times that the job has been claimed.
     pub attempts: u32,
-    /// The enqueue time, in milliseconds since the Unix epoch.
-    pub created_ms: i64,
+    /// The enqueue time.
+    pub created_at: Timestamp,
     pub alert: Option<AlertNotice>,
     /// Whether the job tests a contact method before a hand-over.
     pub is_test: bool,
@@ -75,7 +76,7 @@ impl Attempt {
             destination: destination.clone(),
             lease: job.lease,
             attempts: job.attempts,
-            created_ms: job.created_ms,
+            created_at: job.created_at,
             alert: content.and_then(|(delivery, _)| delivery.alert().cloned()),
             is_test: content
                 .is_some_and(|(delivery, _)| matches!(delivery.subject, JobSubject::Test)),
@@ -111,8 +112,8 @@ pub(super) struct Recorder<'a> {
     pub sql: &'a mut dyn Transaction,
     pub table: &'a DeliveryTable,
     pub service: &'a DeliveryService,
-    /// The database time, in milliseconds since the Unix epoch.
-    pub now_ms: i64,
+    /// The database time.
+    pub now: Timestamp,
     pub wakeups: Wakeups,
 }
 
@@ -124,7 +125,7 @@ impl<'a> Recorder<'a> {
         service: &'a DeliveryService,
     ) -> Result<Recorder<'a>, Error> {
         Ok(Recorder {
-            now_ms: hubbub_store::now_ms(sql)?,
+            now: hubbub_store::now(sql)?,
             sql,
             table,
             service,
@@ -153,7 +154,7 @@ impl<'a> Recorder<'a> {
                 self.close(attempt, DeliveryState::Accepted, None)?;
                 self.close_bundle(attempt)?;
                 if let Some(timer) = attempt.emergency.clone() {
-                    timer.poll(self.sql, outcome.receipt.clone(), self.now_ms)?;
+                    timer.poll(self.sql, outcome.receipt.clone(), self.now)?;
                     self.wakeups.add_queue(emergency::TIMER_QUEUE);
                 }
                 continue;
@@ -179,8 +180,8 @@ impl<'a> Recorder<'a> {
             return Ok(());
         };
         if reason.is_some() {
-            let due_ms = self.now_ms + REPAGE_DELAY_MS;
-            alerts::db::set_timer(self.sql, notice.alert, attempt.priority, due_ms)?;
+            let due_at = self.now + REPAGE_DELAY;
+            alerts::db::set_timer(self.sql, notice.alert, attempt.priority, due_at)?;
         }
         alerts::db::cancel_delivery(self.sql, notice.record, attempts, reason)?;
         self.expedite_successor(attempt, notice)
@@ -279,7 +280,7 @@ impl<'a> Recorder<'a> {
             alerts::db::mark_unconfirmed(self.sql, notice.record)?;
         }
 
-        let age_ms = self.now_ms - attempt.created_ms;
+        let age_ms = self.now.ms_since(attempt.created_at);
         let delay = attempt.retry_delay(pause);
         let must_arrive = self.is_page_of_open_alert(attempt)?;
         let is_overdue = Duration::from_millis(age_ms.max(0) as u64) + delay >= OVERDUE;
@@ -317,12 +318,12 @@ impl<'a> Recorder<'a> {
         let contacts = self.table.contacts_of(contact.person().unwrap_or_default());
         let tested = contacts
             .iter()
-            .filter(|it| hand_over::is_tested(it, self.now_ms));
+            .filter(|it| hand_over::is_tested(it, self.now));
         let (usual, urgent): (Vec<_>, Vec<_>) =
             tested.partition(|it| it.filter.min_priority() <= DEFAULT_ALERT_PRIORITY);
         let deciding = if usual.is_empty() { urgent } else { usual };
         let ids: Vec<_> = deciding.iter().map(|it| it.id).collect();
-        if destinations::failing(self.sql, &ids, 0)?.len() == ids.len() {
+        if destinations::failing(self.sql, &ids, Timestamp::EPOCH)?.len() == ids.len() {
             for id in ids {
                 destinations::record_failed_page(self.sql, id, DEFAULT_ALERT_PRIORITY)?;
             }
@@ -418,7 +419,7 @@ impl<'a> Recorder<'a> {
         alerts::db::update_delivery(self.sql, notice.record, state, error)?;
         if attempt.is_page() && attempt.attempts > 1 {
             // The next page is planned anew, because it counts from this one.
-            alerts::db::set_timer(self.sql, notice.alert, attempt.priority, self.now_ms)?;
+            alerts::db::set_timer(self.sql, notice.alert, attempt.priority, self.now)?;
         }
         self.expedite_successor(attempt, notice)
     }

@@ -12,6 +12,7 @@ use chrono::DateTime;
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, digest, random_secret};
 use hubbub_broker::Principal;
+use hubbub_shared::Timestamp;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
@@ -30,8 +31,7 @@ pub struct CalendarFeed {
     table: Arc<DeliveryTable>,
     access: Arc<AccessControl>,
     viewer: Principal,
-    /// In milliseconds since the Unix epoch.
-    now_ms: i64,
+    now: Timestamp,
 }
 
 /// Creates or deletes the feed of the caller's account.
@@ -62,7 +62,7 @@ pub(crate) async fn calendar(call: Arc<OwnedCall>) -> Result<Reply> {
         // A revocation that has committed in the meantime could not delete this feed.
         let newer = acl::load_if_changed(sql, &call.server.access)?;
         let access = newer.as_ref().unwrap_or(&call.server.access);
-        access.check_not_revoked(call.caller.principal(), hubbub_store::now_ms(sql)?)?;
+        access.check_not_revoked(call.caller.principal(), hubbub_store::now(sql)?)?;
         let secret = db::ensure(sql, &key, &new, &digest(&[&new]))?;
         Ok((secret == new, secret))
     });
@@ -87,14 +87,14 @@ impl Server {
         let table = self.delivery.table();
         let access = self.access.clone();
         self.store.query(tenant, move |sql| {
-            let now_ms = hubbub_store::now_ms(sql)?;
+            let now = hubbub_store::now(sql)?;
             let account = db::account(sql, &digest)?;
             let viewer = account.and_then(|key| access.cache().password_principal(&key));
             Ok(viewer.map(|viewer| CalendarFeed {
                 table,
                 access,
                 viewer,
-                now_ms,
+                now,
             }))
         })
     }
@@ -124,13 +124,14 @@ impl CalendarFeed {
         };
         let person = person.map(find).transpose()?;
 
-        let time = |unix_ms| DateTime::from_timestamp_millis(unix_ms).unwrap_or_default();
+        let time =
+            |at: Timestamp| DateTime::from_timestamp_millis(at.unix_ms()).unwrap_or_default();
         let mut calendar = Calendar::new();
         calendar.name("On call");
         for rotation in rotations {
             let turns_ms = rotation.schedule().0.every_s as i64 * 1000 * MAX_CALENDAR_TURNS as i64;
             let key = fold_case(&rotation.name);
-            let period = self.now_ms - PAST_MS..self.now_ms + FUTURE_MS.min(turns_ms);
+            let period = self.now.sub_ms(PAST_MS)..self.now.add_ms(FUTURE_MS.min(turns_ms));
             for shift in rotation.shifts(period) {
                 let on_call = match shift.person {
                     Some(id) if person.as_ref().is_none_or(|it| it == id) => id,
@@ -146,8 +147,8 @@ impl CalendarFeed {
                 visibility.redact_names([&mut name]);
                 calendar.push(
                     Event::new()
-                        .uid(&format!("{key}-{}@hubbub", shift.period.start))
-                        .timestamp(time(self.now_ms))
+                        .uid(&format!("{key}-{}@hubbub", shift.period.start.unix_ms()))
+                        .timestamp(time(self.now))
                         .summary(&format!("{name} on call for {}", rotation.name))
                         .starts(time(shift.period.start))
                         .ends(time(shift.period.end))

@@ -14,7 +14,6 @@ use crate::paging::time::{Filter, Zone};
 use crate::paging::{arguments, lists};
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_broker::{AccountId, Login};
-use hubbub_shared::clock;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -24,6 +23,7 @@ use hubbub_shared::protocol::oncall::{
     RecipientInfo, RotationInfo, ShiftInfo, StepInfo,
 };
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::{Timestamp, clock};
 use std::sync::Arc;
 
 /// The maximum number of problems in a warning.
@@ -33,7 +33,7 @@ pub(crate) async fn policies(call: Arc<OwnedCall>) -> Result<Reply> {
     let max_bytes = lists::max_bytes(&call.caller)?;
     let list = view(&call, move |viewer| {
         let all = viewer.coverage.table.policies.iter();
-        let describe = |policy| viewer.policy(policy, None, None, viewer.now_ms);
+        let describe = |policy| viewer.policy(policy, None, None, viewer.now);
         let visible = all.filter(|it| viewer.may_see_policy(it));
         let mut policies = visible.map(describe).collect();
         Ok(PoliciesReply {
@@ -73,7 +73,7 @@ pub(crate) async fn view<T: Send + 'static>(
     let read = call.query(move |sql, call| {
         let table = call.server.delivery.current_table(sql)?;
         let observations = Observations::load(sql, &call.server.access)?;
-        let viewer = Viewer::new(call, &table, &observations, clock::unix_ms());
+        let viewer = Viewer::new(call, &table, &observations, clock::timestamp());
         Ok(viewer.and_then(|viewer| work(&viewer)))
     });
     read.await?
@@ -85,16 +85,16 @@ fn describe(
     channel: Option<&str>,
     priority: Option<u8>,
 ) -> Result<OncallReply> {
-    let Viewer { call, now_ms, .. } = *viewer;
+    let Viewer { call, now, .. } = *viewer;
     let table = viewer.coverage.table;
-    let at_ms = arguments::time(&call.command(), "at", &Zone::get(None)?, now_ms)?;
+    let at = arguments::time(&call.command(), "at", &Zone::get(None)?, now)?;
 
     let mut policies = Vec::from_iter(table.policies.iter());
     let mut relevant = policies.clone();
     let mut rotations = Vec::from_iter(table.rotations.values());
     if let Some(channel) = channel {
         let priority = priority.unwrap_or(DEFAULT_ALERT_PRIORITY);
-        let selected = table.policies.select(channel, priority, at_ms);
+        let selected = table.policies.select(channel, priority, at);
         policies = Vec::from_iter(selected);
         rotations.retain(|rotation| selected.is_some_and(|it| it.uses_rotation(&rotation.name)));
 
@@ -110,19 +110,19 @@ fn describe(
         relevant.clone_from(&policies);
     }
 
-    let describe_policy = |policy| viewer.policy(policy, channel, priority, at_ms);
+    let describe_policy = |policy| viewer.policy(policy, channel, priority, at);
     let describe_rotation = |rotation: &Rotation| {
-        let current = rotation.shifts(at_ms..at_ms);
-        viewer.rotation(rotation, current.chain(rotation.next_shift(at_ms)))
+        let current = rotation.shifts(at..at);
+        viewer.rotation(rotation, current.chain(rotation.next_shift(at)))
     };
-    let forecast = Forecast::new(table, &call.server.access, viewer.observations, now_ms);
-    let silenced_ms = channel.and_then(|channel| table.silenced_until(channel, at_ms));
+    let forecast = Forecast::new(table, &call.server.access, viewer.observations, now);
+    let silenced_until = channel.and_then(|channel| table.silenced_until(channel, at));
     Ok(OncallReply {
-        at: lists::time(at_ms),
+        at: lists::time(at),
         policies: policies.into_iter().map(describe_policy).collect(),
         rotations: rotations.into_iter().map(describe_rotation).collect(),
         problems: viewer.problems(&forecast, &relevant),
-        silenced_until: silenced_ms.map(lists::time),
+        silenced_until: silenced_until.map(lists::time),
         truncated: false,
     })
 }
@@ -172,7 +172,7 @@ pub(crate) struct Viewer<'a> {
     visibility: Visibility,
     pub coverage: Coverage<'a>,
     observations: &'a Observations,
-    pub now_ms: i64,
+    pub now: Timestamp,
 }
 
 impl<'a> Viewer<'a> {
@@ -181,7 +181,7 @@ impl<'a> Viewer<'a> {
         call: &'a OwnedCall,
         table: &'a DeliveryTable,
         observations: &'a Observations,
-        now_ms: i64,
+        now: Timestamp,
     ) -> Result<Viewer<'a>> {
         let access = &call.server.access;
         if !call.caller.is_authenticated() && access.has_accounts() {
@@ -195,7 +195,7 @@ impl<'a> Viewer<'a> {
             visibility: call.visibility(),
             coverage,
             observations,
-            now_ms,
+            now,
         })
     }
 
@@ -204,18 +204,18 @@ impl<'a> Viewer<'a> {
         example_channel(self.channels(policy).next().unwrap_or(">"))
     }
 
-    /// Describes whom `policy` would page for an alert at the Unix time `at_ms`. The channel and the
+    /// Describes whom `policy` would page for an alert at the time `at`. The channel and the
     /// priority default to ones that are typical of the policy.
     pub(crate) fn policy(
         &self,
         policy: &'a Policy,
         channel: Option<&str>,
         priority: Option<u8>,
-        at_ms: i64,
+        at: Timestamp,
     ) -> PolicyInfo {
         let channel = channel.map_or_else(|| self.sample_channel(policy), str::to_owned);
         let priority = priority.unwrap_or(policy.typical_priority());
-        let steps = self.coverage.steps(policy, &channel, priority, at_ms);
+        let steps = self.coverage.steps(policy, &channel, priority, at);
         let steps = steps.iter().map(|step| StepInfo {
             after_s: step.after_s,
             starts_s: step.starts_s,
@@ -228,7 +228,7 @@ impl<'a> Viewer<'a> {
             repeat_s: policy.repeat_s,
             ack_timeout_s: policy.ack_timeout_s,
             steps: steps.collect(),
-            unused: is_shadowed(self.coverage.table, policy, self.now_ms),
+            unused: is_shadowed(self.coverage.table, policy, self.now),
         }
     }
 
@@ -238,7 +238,7 @@ impl<'a> Viewer<'a> {
         rotation: &Rotation,
         shifts: impl Iterator<Item = Shift<'r>>,
     ) -> RotationInfo {
-        let (schedule, applies_ms) = rotation.schedule();
+        let (schedule, applies_at) = rotation.schedule();
         let shifts = shifts.filter_map(|shift| {
             let scheduled = shift
                 .override_id
@@ -252,7 +252,7 @@ impl<'a> Viewer<'a> {
                 replaces: scheduled.map(|person| self.name(person)),
             })
         });
-        let overrides = rotation.overrides(self.now_ms).map(|it| OverrideInfo {
+        let overrides = rotation.overrides(self.now).map(|it| OverrideInfo {
             id: it.id,
             person: self.name(&it.person),
             start: lists::time(it.period.start),
@@ -267,7 +267,7 @@ impl<'a> Viewer<'a> {
             from: schedule.from.to_string(),
             tz: schedule.zone.name().to_owned(),
             hours: schedule.hours.map(|hours| hours.to_string()),
-            applies_at: (applies_ms > self.now_ms).then(|| lists::time(applies_ms)),
+            applies_at: (applies_at > self.now).then(|| lists::time(applies_at)),
             shifts: shifts.collect(),
             overrides: overrides.collect(),
             unused: policies.user_of(&rotation.name).is_none(),

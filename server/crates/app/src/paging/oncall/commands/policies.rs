@@ -70,9 +70,9 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
         })?,
         _ => Preview::default(),
     };
-    let preview_ms = match preview.at {
+    let preview_at = match preview.at {
         Some(text) => {
-            let parse = move || parse_next_time(&text, &Zone::get(None)?, clock::unix_ms());
+            let parse = move || parse_next_time(&text, &Zone::get(None)?, clock::timestamp());
             Some(rt::unblock(parse).await?)
         }
         None => None,
@@ -81,18 +81,18 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
 
     let name = command.required("name")?;
     let table = &changed.table;
-    let viewer = Viewer::new(call, table, &changed.observations, changed.now_ms)?;
+    let viewer = Viewer::new(call, table, &changed.observations, changed.now)?;
     let policy = find_policy(table, &name)?;
     let channel = match &preview.channel {
         Some(pattern) => example_channel(pattern),
         None => viewer.sample_channel(policy),
     };
     let priority = preview.priority.unwrap_or(policy.typical_priority());
-    let at_ms = preview_ms.unwrap_or(changed.now_ms);
-    let followed = table.policies.select(&channel, priority, at_ms);
+    let at = preview_at.unwrap_or(changed.now);
+    let followed = table.policies.select(&channel, priority, at);
     let (changes, secrets) = changed.value;
     Ok(Reply::Policy(Box::new(PolicyReply {
-        policy: viewer.policy(policy, Some(&channel), Some(priority), at_ms),
+        policy: viewer.policy(policy, Some(&channel), Some(priority), at),
         changes,
         dry_run: is_dry_run,
         follows: followed.map(|policy| policy.name.clone()),

@@ -3,6 +3,7 @@
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::oncall::forecast::{Forecast, followed_policies, is_shadowed};
 use crate::paging::oncall::policy::Policy;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::oncall::{unused_policy, unused_rotation};
 use hubbub_shared::protocol::oncall::Impact;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ pub(crate) fn policy_warnings(
     old: &DeliveryTable,
     new: &DeliveryTable,
     forecast: &Forecast,
-    now_ms: i64,
+    now: Timestamp,
 ) -> Vec<String> {
     let [before, after] = [old, new].map(|it| &it.policies);
     let mut warnings = Vec::new();
@@ -22,10 +23,10 @@ pub(crate) fn policy_warnings(
     }
 
     for policy in before.iter().filter(|it| after.get(&it.name) != Some(it)) {
-        warnings.extend(describe_narrowing(old, new, policy, forecast, now_ms));
+        warnings.extend(describe_narrowing(old, new, policy, forecast, now));
     }
-    for policy in after.iter().filter(|it| is_shadowed(new, it, now_ms)) {
-        if before.get(&policy.name) != Some(policy) || !is_shadowed(old, policy, now_ms) {
+    for policy in after.iter().filter(|it| is_shadowed(new, it, now)) {
+        if before.get(&policy.name) != Some(policy) || !is_shadowed(old, policy, now) {
             warnings.push(unused_policy(&policy.name));
         }
     }
@@ -43,12 +44,12 @@ fn describe_narrowing(
     new: &DeliveryTable,
     policy: &Policy,
     forecast: &Forecast,
-    now_ms: i64,
+    now: Timestamp,
 ) -> Vec<String> {
     let name = &policy.name;
     let mut moved = BTreeMap::<_, BTreeSet<_>>::new();
     for pattern in policy.patterns() {
-        for [before, after] in followed_policies([old, new], pattern, now_ms) {
+        for [before, after] in followed_policies([old, new], pattern, now) {
             let successor = after.map(|it| &it.name);
             if before == Some(policy) && successor != Some(name) {
                 let place = match pattern {

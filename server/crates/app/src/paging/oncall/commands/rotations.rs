@@ -5,12 +5,13 @@ use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::change::{Draft, change, describe_changes};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::delivery::commands::contacts::require_account;
-use crate::paging::oncall::forecast::HORIZON_MS;
+use crate::paging::oncall::forecast::HORIZON;
 use crate::paging::oncall::policy::DEFAULT_POLICY;
 use crate::paging::oncall::rotation::{Override, Rotation, RotationSchedule, Shift};
 use crate::paging::oncall::validate_name;
 use crate::paging::time::{Hours, LocalTime, TimeSpec, Zone};
 use crate::paging::{arguments, lists};
+use hubbub_shared::Timestamp;
 use hubbub_shared::duration::whole_months;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::encoding::text::oncall::{format_shift_length, unused_rotation};
@@ -49,8 +50,8 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     let changed = change(&call, is_dry_run, work).await?;
     let name = command.required("name")?;
     let rotation = find_rotation(&changed.table, &name)?;
-    let shifts = preview(rotation, changed.now_ms).into_iter();
-    let viewer = Viewer::new(&call, &changed.table, &changed.observations, changed.now_ms)?;
+    let shifts = preview(rotation, changed.now).into_iter();
+    let viewer = Viewer::new(&call, &changed.table, &changed.observations, changed.now)?;
     let mut warning = changed.warning;
     if action == Some("cancel") && changed.value.is_empty() {
         warning = Some(format!("rotation {name} has no such override"));
@@ -83,9 +84,9 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
         let mut is_cut = false;
         for rotation in listed {
             let zone = &rotation.schedule().0.zone;
-            let from_ms = arguments::time(command, "from", zone, viewer.now_ms)?;
-            let end_ms = arguments::end_ms(command, zone, from_ms)?.unwrap_or(from_ms + HORIZON_MS);
-            let mut shifts = rotation.shifts(from_ms..end_ms);
+            let from = arguments::time(command, "from", zone, viewer.now)?;
+            let end = arguments::end(command, zone, from)?.unwrap_or(from + HORIZON);
+            let mut shifts = rotation.shifts(from..end);
             rotations.push(viewer.rotation(rotation, shifts.by_ref().take(MAX_LISTED_SHIFTS)));
             is_cut |= shifts.next().is_some();
         }
@@ -119,24 +120,27 @@ fn offer_default_policy(table: &DeliveryTable, name: &str) -> String {
     format!("\nto use it in the default policy, run: {command}")
 }
 
-/// Returns enough shifts from `now_ms` to show everybody's turn in the latest schedule.
-fn preview(rotation: &Rotation, now_ms: i64) -> Vec<Shift<'_>> {
-    let (schedule, applies_ms) = rotation.schedule();
+/// Returns enough shifts from `now` to show everybody's turn in the latest schedule.
+fn preview(rotation: &Rotation, now: Timestamp) -> Vec<Shift<'_>> {
+    let (schedule, applies_at) = rotation.schedule();
     let mut missing = schedule.people.clone();
     let mut shifts = Vec::new();
-    for shift in rotation.shifts(now_ms..i64::MAX).take(MAX_ROTATION_ITEMS) {
+    for shift in rotation
+        .shifts(now..Timestamp::MAX)
+        .take(MAX_ROTATION_ITEMS)
+    {
         if missing.is_empty() && shifts.len() >= schedule.people.len() + 2 {
             break;
         }
-        missing.retain(|person| shift.period.end <= applies_ms || shift.person != Some(person));
+        missing.retain(|person| shift.period.end <= applies_at || shift.person != Some(person));
         shifts.push(shift);
     }
     shifts
 }
 
-/// Formats a Unix time for a sentence, in the form that clients convert to their user's zone.
-fn time_text(unix_ms: i64) -> String {
-    format!("{}Z", TimeSpec::Once(LocalTime(unix_ms)))
+/// Formats a time for a sentence, in the form that clients convert to their user's zone.
+fn time_text(at: Timestamp) -> String {
+    format!("{}Z", TimeSpec::Once(LocalTime(at.unix_ms())))
 }
 
 /// Creates a rotation, or changes the people and the options that the command gives.
@@ -147,7 +151,7 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     let name = command.required("name")?;
     let old = draft.table.rotation(validate_name(&name)?);
     let schedule = parse_schedule(call, old.map(|old| old.schedule().0))?;
-    let now_ms = draft.now_ms;
+    let now = draft.now;
 
     let (rotation, changes) = match old {
         None if draft.table.rotations.len() >= MAX_POLICIES => {
@@ -155,33 +159,33 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
             return Err(ProtocolError::new(Code::TooMany, message).into());
         }
         None => (
-            Rotation::new(name.to_string(), schedule, now_ms),
+            Rotation::new(name.to_string(), schedule, now),
             vec![format!("created rotation {name}")],
         ),
         Some(old) => {
-            let (latest, applies_ms) = old.schedule();
+            let (latest, applies_at) = old.schedule();
             let mut changes = describe_changes(summarize(latest), summarize(&schedule));
             if changes.is_empty() && *latest != schedule {
                 changes
                     .push("replaced deleted accounts with new ones of the same names".to_owned());
             }
             let mut rotation = old.clone();
-            for Override { id, person, .. } in old.overrides(now_ms) {
+            for Override { id, person, .. } in old.overrides(now) {
                 let name = &person.name;
                 if latest.people.contains(person) && !schedule.people.contains(person) {
                     changes.push(format!("{name} keeps override {id} until you cancel it"));
                 }
             }
             if command.flag("immediately")? == Some(true)
-                && (*latest != schedule || applies_ms > now_ms)
+                && (*latest != schedule || applies_at > now)
             {
-                rotation.restart(schedule, now_ms);
+                rotation.restart(schedule, now);
                 changes.push("this applies at once, as if the rotation were new".to_owned());
             } else if *latest != schedule {
-                rotation.edit(schedule, now_ms);
-                let applies_ms = rotation.schedule().1;
-                if applies_ms > now_ms {
-                    changes.push(format!("this applies from {}", time_text(applies_ms)));
+                rotation.edit(schedule, now);
+                let applies_at = rotation.schedule().1;
+                if applies_at > now {
+                    changes.push(format!("this applies from {}", time_text(applies_at)));
                 }
             }
             (rotation, changes)
@@ -255,7 +259,7 @@ fn find_for_override(draft: &Draft<'_>) -> Result<Rotation> {
     let name = call.command().required("name")?;
     let rotation = find_rotation(&draft.table, &name)?;
     let own = call.caller.principal().account();
-    let mut participants = rotation.participants(draft.now_ms);
+    let mut participants = rotation.participants(draft.now);
     if !call.is_admin() && !participants.any(|person| Some(person) == own) {
         let message = format!("only the people of rotation {name} and admins can override it");
         return Err(ProtocolError::new(Code::NotAllowed, message));
@@ -266,7 +270,7 @@ fn find_for_override(draft: &Draft<'_>) -> Result<Rotation> {
 fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     let call = draft.call;
     let command = &call.command();
-    let now_ms = draft.now_ms;
+    let now = draft.now;
     let mut rotation = find_for_override(draft)?;
     let own = call.caller.principal().account();
     let person = match (&arguments::list(command, "people")?[..], own) {
@@ -290,35 +294,35 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
             return Err(ProtocolError::bad_argument(message).into());
         }
     };
-    let start_ms = arguments::time(command, "from", &zone, now_ms)?;
-    let end_ms = arguments::end_ms(command, &zone, start_ms)?
-        .unwrap_or_else(|| rotation.next_hand_over_ms(start_ms));
-    if end_ms <= now_ms {
+    let start = arguments::time(command, "from", &zone, now)?;
+    let end =
+        arguments::end(command, &zone, start)?.unwrap_or_else(|| rotation.next_hand_over(start));
+    if end <= now {
         let message = "the override would already be over; give a later time, as in from=\"Fri 18:00\" for=2d";
         return Err(ProtocolError::bad_argument(message).into());
     }
     let limit = draft.share_of(MAX_ROTATION_ITEMS);
-    if rotation.overrides(now_ms).count() >= limit {
+    if rotation.overrides(now).count() >= limit {
         let message =
             format!("a rotation may have {limit} overrides; remove some with rotation cancel");
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
 
     // An override cannot change who was on call in the past.
-    let start_ms = start_ms.max(now_ms);
-    let Some(added) = rotation.add_override(person, start_ms..end_ms, keeps_hours, now_ms) else {
+    let start = start.max(now);
+    let Some(added) = rotation.add_override(person, start..end, keeps_hours, now) else {
         return Ok(Vec::new());
     };
     let mut change = format!(
         "added override {}: {} is on call from {} until {}",
         added.id,
         added.person.name,
-        time_text(start_ms),
-        time_text(end_ms)
+        time_text(start),
+        time_text(end)
     );
     if added.keeps_hours {
         change += ", only during the rotation's hours (set hours to off to cover the rest)";
-    } else if rotation.scheduled_at(start_ms).is_off_hours {
+    } else if rotation.scheduled_at(start).is_off_hours {
         change += ", also outside the rotation's hours";
     }
     draft.put_rotation(&rotation.name.clone(), Some(rotation), &change)?;
