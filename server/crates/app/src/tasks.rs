@@ -39,11 +39,11 @@ impl Tasks {
         if server.has_shared_database() {
             rt::spawn(follow_commits(server.store.clone(), writer.clone()));
         }
-        channels::serve_procedures(server);
-        clients::serve_procedures(server);
-        history::serve_procedures(server);
-        publish::peer_receipts::serve_procedures(server);
-        queues::serve_procedures(server);
+        channels::start(server);
+        clients::start(server);
+        history::start(server);
+        publish::peer_receipts::start(server);
+        queues::start(server);
         services::start(server);
         accounts::tasks::start(server);
         chat::tasks::start(server).await?;

@@ -1,4 +1,4 @@
-//! The `subscribe` and `unsubscribe` commands.
+//! Channels and their settings. This file has the `subscribe` and `unsubscribe` commands.
 
 pub mod db;
 pub(crate) mod durable;
@@ -37,7 +37,8 @@ const SUBSCRIBE_COST: usize = 512;
 /// A barrier: its result confirms that a peer has processed all earlier frames of the link.
 const SYNC: Procedure<(), ()> = Procedure::new("sync");
 
-pub(crate) fn serve_procedures(server: &Arc<Server>) {
+/// Registers the procedures that peers call.
+pub(crate) fn start(server: &Arc<Server>) {
     server.serve_procedure(&SYNC, |_, ()| async move { Ok(()) });
     server.serve_procedure(&list::CHANNELS, list::list_for_peer);
 }

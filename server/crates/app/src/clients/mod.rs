@@ -36,7 +36,8 @@ const WHOIS: Procedure<String, ClientInfo> = Procedure::bulk("whois");
 /// Disconnects clients of a peer, and returns their number.
 const KICK: Procedure<Kick, usize> = Procedure::new("kick");
 
-pub(crate) fn serve_procedures(server: &Arc<Server>) {
+/// Registers the procedures that peers call.
+pub(crate) fn start(server: &Arc<Server>) {
     list::serve_procedures(server);
     server.serve_procedure(&WHOIS, |server, name| async move {
         let clients = server.broker.clients.find(&name);

@@ -1,4 +1,4 @@
-//! The `history` command.
+//! Reads earlier messages: history, replay and search. This file has the `history` command.
 
 mod cache_scan;
 pub(crate) mod page;
@@ -53,7 +53,8 @@ struct AfterQuery {
     id: MessageId,
 }
 
-pub(crate) fn serve_procedures(server: &Arc<Server>) {
+/// Registers the procedures that peers call.
+pub(crate) fn start(server: &Arc<Server>) {
     server.serve_procedure(&LATEST, |server, query| async move {
         let turn = &mut server.writer.turn();
         Ok(latest_cached(
@@ -294,7 +295,8 @@ fn check(call: &OwnedCall, channel: &str, merged: &MergedPage) -> Result<()> {
     Ok(())
 }
 
-/// Removes the oldest messages until the rest are within both limits. Returns `true` if it removed any.
+/// Removes the oldest messages until the rest are within both limits. Returns `true` if it removed
+/// any.
 fn keep_last(messages: &mut Vec<Message>, limit: usize, max_bytes: usize) -> bool {
     messages.reverse();
     let is_truncated = truncate_rows(messages, limit, max_bytes, message_bytes);

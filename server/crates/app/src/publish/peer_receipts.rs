@@ -36,7 +36,8 @@ struct RemoteReceipt {
     published: PublishOutcome,
 }
 
-pub(crate) fn serve_procedures(server: &Arc<Server>) {
+/// Registers the procedures that peers call.
+pub(crate) fn start(server: &Arc<Server>) {
     server.serve_procedure(&RECEIPTS, local_receipts);
 }
 

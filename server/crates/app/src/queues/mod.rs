@@ -39,7 +39,8 @@ const MEMBER_COUNTS: Procedure<(), Vec<(GroupId, usize)>> = Procedure::bulk("gro
 /// reach them.
 const ADD_GROUPS: Procedure<Vec<GroupDefinition>, ()> = Procedure::new("add-groups");
 
-pub(crate) fn serve_procedures(server: &Arc<Server>) {
+/// Registers the procedures that peers call.
+pub(crate) fn start(server: &Arc<Server>) {
     server.serve_procedure(&MEMBER_COUNTS, |server, ()| async move {
         Ok(server.broker.groups.member_counts())
     });
