@@ -362,8 +362,10 @@ fn protocols_do_not_depend_on_each_other() {
 /// All client messages must pass through the module that checks the caller's permissions.
 #[test]
 fn publishing_has_single_entry_point() {
-    let mut callers =
-        files_where(|text| text.contains("broker.publish(") || text.contains("channels.publish("));
+    let mut callers = files_where(|text| {
+        let code: String = text.split_whitespace().collect();
+        code.contains("broker.publish(") || code.contains("channels.publish(")
+    });
     callers.retain(|path| path.starts_with("server") && !path.starts_with("server/crates/broker"));
     assert_eq!(callers, [Path::new("server/crates/app/src/publish/mod.rs")]);
 }

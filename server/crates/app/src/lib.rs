@@ -1,8 +1,9 @@
-//! The commands of the hub, shared by all protocols.
+//! The hub's features, shared by all protocols. Each module has one feature's commands, SQL and
+//! tasks.
 //!
-//! Each command is a function that parses its arguments, authorizes the caller and calls into the
-//! hub. [`run`] first checks the permissions that the command table declares. Publishes do not go
-//! through [`run`]; they are authorized by [`Server::authorize_publish`] in the `publish` module.
+//! Each command is a function that parses its arguments, authorizes the caller and does the work.
+//! [`run`] first checks the permissions that the command table declares. Publishes do not go
+//! through [`run`]; they are authorized by [`Server::authorize_publish`].
 
 pub mod accounts;
 pub mod attachments;

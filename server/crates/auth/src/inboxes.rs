@@ -9,8 +9,9 @@ use hubbub_shared::names::{Pattern, is_nats_inbox};
 use hubbub_shared::protocol::access::{Subject, SubjectKind};
 
 impl AccessControl {
-    /// Like [`hubbub_broker::PrivateChannels::matches`], for a pattern that may not have been authorized,
-    /// such as a stored MQTT filter. It matches an inbox only if the caller may subscribe to it.
+    /// Like [`hubbub_broker::PrivateChannels::matches`], for a pattern that may not have been
+    /// authorized, such as a stored MQTT filter. It matches an inbox only if the caller may
+    /// subscribe to it.
     pub fn matches(&self, login: Option<&Login>, pattern: &Pattern, channel: &str) -> bool {
         self.private.matches(pattern, channel)
             && (!is_nats_inbox(channel) || self.may_read_some_channels(login, pattern.as_str()))

@@ -602,7 +602,8 @@ impl AccessControl {
         self.cache().token_restrictions(login).is_some()
     }
 
-    /// Returns the channel to which the caller's token is restricted for writing, if it is exactly one.
+    /// Returns the channel to which the caller's token is restricted for writing, if it is exactly
+    /// one.
     pub fn token_channel(&self, login: Option<&Login>) -> Option<String> {
         let cache = self.cache();
         let rules = cache.token_restrictions(login)?.iter();

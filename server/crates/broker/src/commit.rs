@@ -2,8 +2,8 @@
 //!
 //! One batch may be committed several times: to the history, as the jobs of consumer groups and
 //! routes, and to MQTT sessions. Each of these writes holds a clone of the batch's [`CommitStatus`]
-//! until it has been committed or has failed. Like a wait group, the commit status is complete when its
-//! last clone is dropped.
+//! until it has been committed or has failed. Like a wait group, the commit status is complete when
+//! its last clone is dropped.
 
 use hubbub_shared::protocol::error::ProtocolError;
 use std::any::Any;
@@ -23,8 +23,8 @@ struct Shared {
 pub trait CommitCallback: Any + Send + Sync {
     /// Receives the first failure, if there was one.
     ///
-    /// It runs on the thread that drops the last clone of the commit status, which may hold any lock. It
-    /// must therefore only pass the result on, for example to a channel or a write buffer.
+    /// It runs on the thread that drops the last clone of the commit status, which may hold any
+    /// lock. It must therefore only pass the result on, for example to a channel or a write buffer.
     fn complete(self: Box<Self>, failure: Option<&ProtocolError>);
 }
 

@@ -84,6 +84,10 @@ impl<T> FairQueue<T> {
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
 }
 
 #[cfg(test)]

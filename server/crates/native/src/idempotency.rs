@@ -58,17 +58,15 @@ impl NativeSession {
         let keys = IdempotencyKeys::new(key, batch.items.len())?;
         let state = self.idempotency.get_or_insert_default();
 
-        if command.flag("repeat")?.unwrap_or(false) {
-            if !state.has_looked_up(grant.name(), &keys) {
-                state.peer_lookups.truncate(MAX_PEER_LOOKUPS - 1);
-                let lookup = (grant.name().into(), (&*keys.prefix).into(), keys.number);
-                state.peer_lookups.insert(0, lookup);
-                state.awaiting_peers =
-                    self.server
-                        .fetch_peer_receipts(&self.caller, grant.name(), &keys);
-                if state.awaiting_peers {
-                    return Ok(false);
-                }
+        if command.flag("repeat")?.unwrap_or(false) && !state.has_looked_up(grant.name(), &keys) {
+            state.peer_lookups.truncate(MAX_PEER_LOOKUPS - 1);
+            let lookup = (grant.name().into(), (&*keys.prefix).into(), keys.number);
+            state.peer_lookups.insert(0, lookup);
+            state.awaiting_peers =
+                self.server
+                    .fetch_peer_receipts(&self.caller, grant.name(), &keys);
+            if state.awaiting_peers {
+                return Ok(false);
             }
         }
 

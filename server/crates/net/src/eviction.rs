@@ -1,5 +1,5 @@
-//! Keeps the [provisional connections](hubbub_broker::quota::ProvisionalConnections) within their share
-//! of the memory, and makes room for new clients.
+//! Keeps the [provisional connections](hubbub_broker::quota::ProvisionalConnections) within their
+//! share of the memory, and makes room for new clients.
 
 use super::writer::SocketWriter;
 use hubbub_broker::quota::{memory, network};

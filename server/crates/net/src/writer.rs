@@ -202,8 +202,8 @@ impl SocketWriter {
         }
     }
 
-    /// Begins a turn for a long command. Like [`SocketWriter::begin_turn`], it has a reduced budget under
-    /// overload.
+    /// Begins a turn for a long command. Like [`SocketWriter::begin_turn`], it has a reduced budget
+    /// under overload.
     pub fn command_turn(&self) -> Turn<'_> {
         let mut context = self.begin_turn();
         context.start_timing();

@@ -98,8 +98,8 @@ impl Sender {
         Ok(cached.insert(relay).clone())
     }
 
-    /// Returns `true` if the mail relay accepts the hub's login and its address as a sender. This sends
-    /// no mail, and blocks for up to [`SEND_TIMEOUT`].
+    /// Returns `true` if the mail relay accepts the hub's login and its address as a sender. This
+    /// sends no mail, and blocks for up to [`SEND_TIMEOUT`].
     pub fn probe_mail(&self, providers: &Providers) -> bool {
         let relay = self.relay(providers);
         relay.is_ok_and(|relay| relay.probe().verdict == crate::Verdict::Accepted)

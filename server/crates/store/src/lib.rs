@@ -1,8 +1,11 @@
 //! The database shared by all servers of a hub: an SQLite file (`hubbub.db`) or PostgreSQL.
 //!
-//! The API is blocking and independent of any async runtime. A server uses one [`Database`] on its
-//! writer thread. Other threads use [`Reader`]s, or a [`Database::concurrent_writer`]. Writes take
-//! borrowed data such as [`Record`] to avoid an allocation per message.
+//! This crate has the schema, the message log ([`messages`]), the job [`queue`] and the change
+//! [`feed`]s. The queries of a feature are in that feature's `db` module.
+//!
+//! Async code passes closures to a [`Store`], whose threads run them against a blocking API: one
+//! [`Database`] on the writer thread, and [`Reader`]s on the others. Writes take borrowed data such
+//! as [`Record`] to avoid an allocation per message.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {

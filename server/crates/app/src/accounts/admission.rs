@@ -111,8 +111,8 @@ impl Server {
         }
     }
 
-    /// Records that a connection has made a request. Fails with `too-many` while it is anonymous and its
-    /// address is over quota.
+    /// Records that a connection has made a request. Fails with `too-many` while it is anonymous
+    /// and its address is over quota.
     #[inline]
     pub fn require_admitted(&self, client: Option<&Arc<Client>>) -> Result<()> {
         let Some(client) = client else { return Ok(()) };

@@ -259,7 +259,7 @@ pub(crate) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), 
     delete(sql, &ids)
 }
 
-/// Returns whether [`purge`] has work.
+/// Returns whether deleted attachments still have to be purged.
 pub(crate) fn needs_purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     sql.exists("SELECT id FROM attachment WHERE state = 2 LIMIT 1", &[])
 }

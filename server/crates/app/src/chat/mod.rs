@@ -1,5 +1,5 @@
-//! Commands that synchronize an account's conversations across its devices, and that edit and
-//! delete messages.
+//! Chat: conversations, direct messages, edits and deletions, and people. This file has the commands
+//! that synchronize an account's conversations across its devices.
 
 pub(crate) mod amend;
 pub mod db;

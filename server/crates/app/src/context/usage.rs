@@ -1,8 +1,8 @@
 //! The amounts that tenants use of the resources that have a quota.
 //!
 //! Triggers update the counters in the table `quota_usage` whenever a counted row changes, so a
-//! quota check takes constant time. [`hubbub_store::copy()`] need not copy that table, because the triggers
-//! of the target fill it.
+//! quota check takes constant time. [`hubbub_store::copy()`] need not copy that table, because the
+//! triggers of the target fill it.
 
 use crate::paging::alerts::db::{HUB_TENANT, tenant_key};
 use hubbub_shared::tenant::Tenant;

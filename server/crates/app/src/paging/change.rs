@@ -33,7 +33,8 @@ pub(super) struct Draft<'a> {
     /// The database time.
     pub now: Timestamp,
     pub is_dry_run: bool,
-    /// The signing secrets of the new webhooks, each with its masked target. Only the reply shows them.
+    /// The signing secrets of the new webhooks, each with its masked target. Only the reply shows
+    /// them.
     pub new_secrets: Vec<(String, String)>,
     /// The queues to wake after the commit.
     pub wakeups: Wakeups,

@@ -1,4 +1,5 @@
-//! Commands for alerts, monitors and silences, for who is paged, and for routes.
+//! Paging: [`alerts`] and [`monitors`] decide when somebody is paged, [`oncall`] decides who, and
+//! [`delivery`] sends the page.
 
 pub mod alerts;
 pub mod delivery;

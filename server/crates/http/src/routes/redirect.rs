@@ -5,7 +5,6 @@
 use crate::error::HttpError;
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
-use hubbub_acme;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, header};
 

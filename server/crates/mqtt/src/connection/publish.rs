@@ -206,8 +206,8 @@ impl ActiveConnection {
         published
     }
 
-    /// Returns a commit status that wraps the batch's, and persists its QoS 2 packet IDs. Returns `None`
-    /// if no message requires an acknowledgment.
+    /// Returns a commit status that wraps the batch's, and persists its QoS 2 packet IDs. Returns
+    /// `None` if no message requires an acknowledgment.
     #[inline]
     fn track_packet_ids(&self, pending: &PendingPublishes<'_>) -> Option<CommitStatus> {
         let commit_status = pending.commit_status.as_ref()?;

@@ -1,5 +1,5 @@
-//! Tests that updates to retained messages stay in order when some are *uncommitted*: held back from the
-//! database while others are saved.
+//! Tests that updates to retained messages stay in order when some are *uncommitted*: held back
+//! from the database while others are saved.
 
 #![allow(clippy::unwrap_used)]
 

@@ -27,8 +27,8 @@ pub(crate) struct PacketIds {
 }
 
 impl PacketIds {
-    /// Returns a commit status that wraps `commit_status` and also persists `ids`. Publish the batch with the
-    /// returned commit status; any failure propagates to `commit_status`.
+    /// Returns a commit status that wraps `commit_status` and also persists `ids`. Publish the
+    /// batch with the returned commit status; any failure propagates to `commit_status`.
     #[inline]
     pub(crate) fn track(
         ids: impl Iterator<Item = u16>,
@@ -52,7 +52,8 @@ impl PacketIds {
         })
     }
 
-    /// Returns the IDs attached to a commit status by [`PacketIds::track`], unless the batch has failed.
+    /// Returns the IDs attached to a commit status by [`PacketIds::track`], unless the batch has
+    /// failed.
     #[inline]
     pub(crate) fn from_status(commit_status: Option<&CommitStatus>) -> Option<&PacketIds> {
         commit_status

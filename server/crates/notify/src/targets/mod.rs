@@ -251,7 +251,8 @@ impl Target {
     }
 
     /// Returns `true` if anybody may add the target as their own contact method: it is a device, or
-    /// uses one of the hub's providers. In that case, they must prove with a code that it reaches them.
+    /// uses one of the hub's providers. In that case, they must prove with a code that it reaches
+    /// them.
     pub fn is_self_service(&self) -> bool {
         self.is_device() || self.provider().is_some()
     }

@@ -1,7 +1,8 @@
 //! One MIME part (RFC 2045).
 //!
-//! `mailparse` splits the headers and decodes the body. Its own tree is not used, because it limits neither
-//! the number of parts nor that of headers, and so can take a hundred times the size of the mail.
+//! `mailparse` splits the headers and decodes the body. Its own tree is not used, because it limits
+//! neither the number of parts nor that of headers, and so can take a hundred times the size of the
+//! mail.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;

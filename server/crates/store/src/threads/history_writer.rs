@@ -105,7 +105,7 @@ pub(super) struct DatabaseWriter {
     pub indexer: Option<Indexer>,
     /// The earliest time for the next sweep.
     next_sweep: Instant,
-    /// The earliest time for the next sweep that is not [urgent](Writer::is_sweep_urgent).
+    /// The earliest time for the next sweep that is not [urgent](DatabaseWriter::is_sweep_urgent).
     next_routine_sweep: Instant,
     /// The bytes written since the last sweep, or `None` if no sweep is needed. `Some(0)` means
     /// that nothing was flushed, but another kind of write may have grown a channel or lowered its

@@ -1,4 +1,4 @@
-//! Runs database work ([`crate`]) on one writer thread and one reader thread. On PostgreSQL,
+//! Runs database work on one writer thread and one reader thread. On PostgreSQL,
 //! a third updates the search index.
 //!
 //! The writer applies all queued [`WriteOp`]s in one transaction (a group commit) and reports their

@@ -822,8 +822,8 @@ pub fn recipients(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<NewDelivery>,
 }
 
 /// Deletes the record of an alert's older notifications, so that it stays bounded. What remains are
-/// the latest `retained` rows, each destination's latest row in each state, and the rows of the current
-/// `round` other than repeats.
+/// the latest `retained` rows, each destination's latest row in each state, and the rows of the
+/// current `round` other than repeats.
 pub fn trim_deliveries(
     sql: &mut dyn Sql,
     alert: AlertId,

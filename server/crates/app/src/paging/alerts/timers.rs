@@ -21,8 +21,8 @@ use std::time::Duration;
 const TIME_BUDGET: Duration = Duration::from_millis(20);
 
 impl Server {
-    /// Creates the pages and reminders that are due for the alerts of `timers`, deletes expired alerts, and
-    /// announces the hand-overs of their rotations.
+    /// Creates the pages and reminders that are due for the alerts of `timers`, deletes expired
+    /// alerts, and announces the hand-overs of their rotations.
     ///
     /// Returns the messages that reopen alerts; see [`transition::is_reopening_due`].
     pub(crate) async fn handle_alert_timers(

@@ -71,7 +71,8 @@ pub(crate) struct DirectMessage {
     pub is_confidential: bool,
     /// Where the message is stored, if it is.
     pub stored: Option<StoredDirect>,
-    /// Whether the message makes no sound, and waits for the end of quiet hours instead of being dropped.
+    /// Whether the message makes no sound, and waits for the end of quiet hours instead of being
+    /// dropped.
     pub is_quiet: bool,
 }
 
@@ -180,7 +181,8 @@ pub(crate) fn enqueue_messages(
     Ok(())
 }
 
-/// Enqueues the deliveries of a direct message, on all of the recipient's contact methods but `except`.
+/// Enqueues the deliveries of a direct message, on all of the recipient's contact methods but
+/// `except`.
 pub(crate) fn enqueue_direct(
     transaction: &mut dyn Transaction,
     table: &DeliveryTable,

@@ -77,7 +77,8 @@ pub struct DeliveryService {
 /// [`Channel::route_summary`], so that a publish needs no lookup.
 #[derive(Clone, Copy)]
 struct RouteSummary {
-    /// The sum of [`DeliveryService::generation`] and the version of the ACLs for which the summary is valid.
+    /// The sum of [`DeliveryService::generation`] and the version of the ACLs for which the summary
+    /// is valid.
     version: u32,
     /// The number of targets.
     targets: u16,
@@ -138,8 +139,8 @@ impl DeliveryService {
         self.table.read().clone()
     }
 
-    /// Returns the destinations and silences as `sql` sees them, which is the cached table unless that is
-    /// out of date.
+    /// Returns the destinations and silences as `sql` sees them, which is the cached table unless
+    /// that is out of date.
     pub fn current_table(&self, sql: &mut dyn Sql) -> Result<Arc<DeliveryTable>, Error> {
         let cached = self.table();
         if Some(destinations::version(sql)?) == cached.version {

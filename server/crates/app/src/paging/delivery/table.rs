@@ -31,7 +31,8 @@ const LINK_KEY: &str = "link";
 /// The paging configuration at one version of the database.
 #[derive(Clone, Default)]
 pub struct DeliveryTable {
-    /// The value of [`destinations::version`] at which the table was read. `None` until the first read.
+    /// The value of [`destinations::version`] at which the table was read. `None` until the first
+    /// read.
     pub version: Option<i64>,
     /// The hub's identity for Web Push, once [`SigningKeys::store`] has run.
     pub vapid_key: Option<Arc<VapidKey>>,
@@ -96,7 +97,8 @@ impl DeliveryTable {
         }
     }
 
-    /// Reads a table. Only the destinations that have changed since `previous` are read, if that is known.
+    /// Reads a table. Only the destinations that have changed since `previous` are read, if that is
+    /// known.
     pub(super) fn load(sql: &mut dyn Sql, previous: &DeliveryTable) -> Result<Self, Error> {
         // Read the version first. If the rows are newer, the next refresh reads them again.
         let version = destinations::version(sql)?;

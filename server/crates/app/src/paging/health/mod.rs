@@ -1,4 +1,4 @@
-//! The hub's watch over itself: whether it can page, its own alerts, and its outages.
+//! Self-monitoring: checks that the hub can page, raises its own alerts, and detects its outages.
 
 pub(crate) mod liveness;
 mod problems;

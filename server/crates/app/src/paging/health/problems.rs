@@ -21,7 +21,6 @@ use crate::paging::oncall::policy::Policy;
 use crate::paging::time::{DAY_MS, Zone};
 use crate::publish::submission::PublishFuture;
 use crate::schedules::scheduler::Rejection;
-use hubbub_acme;
 use hubbub_auth::digest;
 use hubbub_auth::records::Role;
 use hubbub_broker::Principal;
@@ -218,8 +217,8 @@ impl Inspection<'_> {
         ))
     }
 
-    /// Returns the case-folded names of the people and the outside targets whose failure would leave an
-    /// alert without anybody within a day.
+    /// Returns the case-folded names of the people and the outside targets whose failure would
+    /// leave an alert without anybody within a day.
     fn imminent_failures(&self, sql: &mut dyn Sql) -> SqlResult<HashSet<String>> {
         let access = &self.server.access;
         let observations = Observations::load(sql, access)?;

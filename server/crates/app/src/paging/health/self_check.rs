@@ -100,7 +100,8 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
     }
 }
 
-/// Returns a value that changes with the routes, the contact methods, the policies and the permissions.
+/// Returns a value that changes with the routes, the contact methods, the policies and the
+/// permissions.
 fn configuration_version(server: &Server) -> impl Copy + Eq + use<> {
     let table = server.delivery.table();
     (table.version, server.access.rules_version())

@@ -115,7 +115,8 @@ pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<Timestamp>], now:
 }
 
 /// Excuses the runs whose reports were probably lost in one of the `outages`: it covers their due
-/// time, or the end or most of their grace period. The monitor then expects the first run after that outage.
+/// time, or the end or most of their grace period. The monitor then expects the first run after
+/// that outage.
 ///
 /// Only one outage counts between two successes, so that frequent ones cannot hide a dead job.
 /// `outages` must be sorted.

@@ -84,8 +84,8 @@ impl<'a> Coverage<'a> {
 
     /// Returns whom `policy` pages at `at` for an alert with this channel and priority.
     ///
-    /// For the hub's own alerts, a further step pages the admins at once, unless the policy names their
-    /// channel and reaches somebody.
+    /// For the hub's own alerts, a further step pages the admins at once, unless the policy names
+    /// their channel and reaches somebody.
     pub(crate) fn steps(
         &self,
         policy: &'a Policy,

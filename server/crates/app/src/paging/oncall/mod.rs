@@ -1,4 +1,4 @@
-//! Who is paged.
+//! On call: decides who is paged.
 //!
 //! Each alert follows one escalation [`policy`]. Its steps name people, outside targets and
 //! [`rotation`]s. These are definitions that know nothing of accounts or deliveries;

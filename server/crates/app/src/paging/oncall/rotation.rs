@@ -44,7 +44,8 @@ struct Version {
     start: LocalTime,
     /// The index of the person who has the first turn.
     first: usize,
-    /// `false` if Hubbub 0.3.0 has stored it. All months are then equally long, and all shifts are turns.
+    /// `false` if Hubbub 0.3.0 has stored it. All months are then equally long, and all shifts are
+    /// turns.
     #[serde(default)]
     follows_calendar: bool,
 }
@@ -470,7 +471,8 @@ impl Rotation {
         (begun.last(), start..end)
     }
 
-    /// Returns whether `at` is inside the hours, if there are any, and a period in which that stays so.
+    /// Returns whether `at` is inside the hours, if there are any, and a period in which that stays
+    /// so.
     fn hours_at(&self, at: Timestamp) -> (bool, Range<Timestamp>) {
         let (version, period) = self.version_at(at);
         if let Some(Version { schedule, .. }) = version

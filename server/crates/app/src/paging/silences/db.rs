@@ -1,7 +1,8 @@
 //! Silences: periods during which destinations do not send the messages of a channel or pattern.
 //!
-//! Servers cache the silences together with the destinations, under [`destinations::version`]. Functions that
-//! write require [`hubbub_store::lock_hub`]. [`crate::paging::health::liveness::stamp`] deletes those that have ended.
+//! Servers cache the silences together with the destinations, under [`destinations::version`].
+//! Functions that write require [`hubbub_store::lock_hub`].
+//! [`crate::paging::health::liveness::stamp`] deletes those that have ended.
 
 use crate::paging::delivery::db::destinations;
 use hubbub_shared::Timestamp;

@@ -231,8 +231,8 @@ async fn relay_dead_letters(server: Arc<Server>) {
     }
 }
 
-/// Publishes dead letters that were claimed from the queue of dead letters. Returns `false` if any must
-/// be retried.
+/// Publishes dead letters that were claimed from the queue of dead letters. Returns `false` if any
+/// must be retried.
 async fn publish_dead_letters(server: &Server, consumer: &Consumer, jobs: Vec<Job>) -> bool {
     let mut publishes = Vec::new();
     let mut turn = server.writer.turn();

@@ -21,7 +21,8 @@ impl Phrases {
     ///
     /// # Errors
     ///
-    /// `bad-argument` if there is no word or a `*` precedes one, and `too-many` above [`MAX_SEARCH_WORDS`].
+    /// `bad-argument` if there is no word or a `*` precedes one, and `too-many` above
+    /// [`MAX_SEARCH_WORDS`].
     pub fn parse(text: &str) -> Result<Phrases, ProtocolError> {
         let mut folded = String::new();
         words::fold(text, &mut folded);

@@ -1,12 +1,12 @@
 //! Destinations, and the keys with which they sign what they send. A destination is a route, a
 //! contact method or an outside target of escalation policies.
 //!
-//! Each destination has one [`queue`] of deliveries. Servers cache the destinations. Every change to a
-//! definition updates [`version`] and is logged for [`changed_between`], but changes to a destination's
-//! [`DestinationStatus`] are not.
+//! Each destination has one [`queue`] of deliveries. Servers cache the destinations. Every change
+//! to a definition updates [`version`] and is logged for [`changed_between`], but changes to a
+//! destination's [`DestinationStatus`] are not.
 //!
-//! Functions that write require [`hubbub_store::lock_hub`], which also orders the row locks of concurrent
-//! transactions.
+//! Functions that write require [`hubbub_store::lock_hub`], which also orders the row locks of
+//! concurrent transactions.
 
 use crate::paging::alerts;
 use crate::paging::alerts::db::TIMER_QUEUE;
@@ -328,8 +328,8 @@ pub fn remove_account(
     Ok(())
 }
 
-/// Returns the destinations that have a due delivery and are not paused, each with whether one is about
-/// an alert.
+/// Returns the destinations that have a due delivery and are not paused, each with whether one is
+/// about an alert.
 pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, bool)>, Error> {
     let select = concat!(
         "SELECT queue, EXISTS (SELECT 1 FROM job
@@ -353,7 +353,8 @@ pub fn active(
     sql.query(select, &[&MAX_PAGE_PAUSE, &destinations])
 }
 
-/// Returns the number of a destination's due pages that have exactly this priority, and of their owners.
+/// Returns the number of a destination's due pages that have exactly this priority, and of their
+/// owners.
 pub fn count_due_pages(
     sql: &mut dyn Sql,
     destination: DestinationId,
@@ -454,8 +455,8 @@ pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, 
     sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
 }
 
-/// Returns the ids of a destination's oldest deliveries, without which the rest fit into `max_bytes`. The
-/// cost is linear in the number of deliveries.
+/// Returns the ids of a destination's oldest deliveries, without which the rest fit into
+/// `max_bytes`. The cost is linear in the number of deliveries.
 pub fn excess_jobs(
     sql: &mut dyn Sql,
     destination: DestinationId,
@@ -503,8 +504,8 @@ pub fn record_failed_page(
     sql.execute(update, &[&destination, &priority]).map(drop)
 }
 
-/// Returns the destinations that have not caught up with their pages since [`record_failed_page`], each
-/// with the highest priority of those.
+/// Returns the destinations that have not caught up with their pages since [`record_failed_page`],
+/// each with the highest priority of those.
 pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, u8)>, Error> {
     let select =
         "SELECT queue, failed_priority FROM destination WHERE failed_priority > 0 ORDER BY queue";
@@ -538,8 +539,8 @@ pub fn record_error(
         .map(drop)
 }
 
-/// Returns the destinations whose latest attempt has failed because their service was down, and that have no
-/// page left to retry.
+/// Returns the destinations whose latest attempt has failed because their service was down, and
+/// that have no page left to retry.
 pub fn in_outage(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
     let select = select!(
         "WHERE is_failing AND is_outage AND NOT EXISTS (SELECT 1 FROM job

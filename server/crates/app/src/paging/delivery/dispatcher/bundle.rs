@@ -1,7 +1,7 @@
 //! Bundles a storm of pages to one reader into a few notifications: "and 37 more alerts".
 //!
-//! Each destination has a token bucket for pages, which all servers share. The higher its priority, the
-//! further a page may drain the bucket, so warnings always leave tokens for a critical alert.
+//! Each destination has a token bucket for pages, which all servers share. The higher its priority,
+//! the further a page may drain the bucket, so warnings always leave tokens for a critical alert.
 //!
 //! Calls and text messages have a stricter limit instead, which no priority or wait overrides.
 //!

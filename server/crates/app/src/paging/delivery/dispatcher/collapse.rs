@@ -1,7 +1,7 @@
 //! Collapses a flood of ordinary messages to a person into one notification: "and 40 more".
 //!
-//! Each destination from a person has two token buckets. Channel traffic has its own, so that it cannot
-//! swallow a direct message or a mention.
+//! Each destination from a person has two token buckets. Channel traffic has its own, so that it
+//! cannot swallow a direct message or a mention.
 
 use crate::paging::delivery::db::destinations::DestinationId;
 use crate::paging::delivery::job::{DeliveryJob, JobSubject, priority};

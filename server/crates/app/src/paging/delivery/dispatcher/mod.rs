@@ -364,8 +364,8 @@ impl Dispatcher {
         self.is_committing = false;
         let now = clock::now();
         let Ok(output) = result else {
-            // Keep the results, so that accepted jobs are not sent again. The poll finds the destinations
-            // that were to be claimed.
+            // Keep the results, so that accepted jobs are not sent again. The poll finds the
+            // destinations that were to be claimed.
             let attempts = batch.attempts.iter().cloned();
             self.pending.attempts.splice(..0, attempts);
             self.pending.released.extend(&batch.released);

@@ -200,8 +200,8 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    /// Gives up on a job, and tells its person or the admins unless that has happened since the destination
-    /// last worked.
+    /// Gives up on a job, and tells its person or the admins unless that has happened since the
+    /// destination last worked.
     ///
     /// The job of a route becomes a dead letter, unless its alert was deleted with its channel.
     /// Other jobs are deleted, because admins can read dead letters.
@@ -241,8 +241,8 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    /// Fails the jobs with these ids because their destination's backlog is too large. The pages of open
-    /// alerts are spared; the quota of alerts bounds them.
+    /// Fails the jobs with these ids because their destination's backlog is too large. The pages of
+    /// open alerts are spared; the quota of alerts bounds them.
     pub(super) fn evict(
         &mut self,
         destination: &Arc<Destination>,

@@ -280,8 +280,8 @@ impl<T> Scheduler<T> {
         claims
     }
 
-    /// Adds a claimed job of a destination that [`Scheduler::take_claims`] has returned. It is urgent if
-    /// its `priority` is not 0.
+    /// Adds a claimed job of a destination that [`Scheduler::take_claims`] has returned. It is
+    /// urgent if its `priority` is not 0.
     pub(super) fn push(&mut self, id: DestinationId, job: T, priority: u8, now: Instant) {
         let Some(Lane { waiting, .. }) = self.destinations.get_mut(&id) else {
             return;
@@ -395,7 +395,8 @@ mod tests {
     };
     const FAST: Duration = Duration::from_millis(1);
 
-    /// Marks `destinations` as due, claims as many jobs as they demand, and starts what can be started.
+    /// Marks `destinations` as due, claims as many jobs as they demand, and starts what can be
+    /// started.
     fn run(
         scheduler: &mut Scheduler<usize>,
         ids: impl IntoIterator<Item = DestinationId>,

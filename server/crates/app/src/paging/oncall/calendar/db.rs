@@ -2,7 +2,8 @@
 
 use hubbub_store::{Error, Sql, SqlExt};
 
-/// Stores `secret` with its `digest`, unless the account already has one. Returns the account's secret.
+/// Stores `secret` with its `digest`, unless the account already has one. Returns the account's
+/// secret.
 pub(crate) fn ensure(
     sql: &mut dyn Sql,
     account: &str,
