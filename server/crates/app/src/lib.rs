@@ -56,7 +56,7 @@ pub use schedules::{
     DueTime, cancel_notification, list_scheduled, parse_due, schedule_notification,
 };
 pub use server::DEFAULT_DRAIN_TIMEOUT;
-pub use tasks::Tasks;
+pub use tasks::{Tasks, serve_procedures};
 
 pub use hubbub_services::NewRequest;
 pub use paging::delivery::metrics::register as register_delivery_metrics;

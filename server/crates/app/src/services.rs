@@ -28,10 +28,14 @@ const SERVICE_COST: usize = 1 << 10;
 /// Lists the services that a peer provides.
 const SERVICES: Procedure<ListRequest<()>, ServicesReply> = Procedure::bulk("list-services");
 
-/// Starts the tasks that complete requests, and answers the peers.
+/// Starts the tasks that complete requests.
 pub(crate) fn start(server: &Arc<Server>) {
     rt::spawn(expire_replies(server.clone()));
     rt::spawn(deliver_results(server.clone()));
+}
+
+/// Registers the procedures that peers call.
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&SERVICES, |server, request| async move {
         Ok(list_local(&server, &request.visibility(&server)).await)
     });

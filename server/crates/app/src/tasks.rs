@@ -39,11 +39,7 @@ impl Tasks {
         if server.has_shared_database() {
             rt::spawn(follow_commits(server.store.clone(), writer.clone()));
         }
-        channels::start(server);
-        clients::start(server);
-        history::start(server);
-        publish::peer_receipts::start(server);
-        queues::start(server);
+        serve_procedures(server);
         services::start(server);
         accounts::tasks::start(server);
         chat::tasks::start(server).await?;
@@ -84,6 +80,18 @@ impl Tasks {
     pub async fn stop_groups(&mut self) {
         self.groups.stop().await;
     }
+}
+
+/// Registers the procedures that commands call on peers. [`Tasks::start`] calls this, so only a server
+/// without tasks has to.
+pub fn serve_procedures(server: &Arc<Server>) {
+    channels::serve_procedures(server);
+    chat::serve_procedures(server);
+    clients::serve_procedures(server);
+    history::serve_procedures(server);
+    publish::peer_receipts::serve_procedures(server);
+    queues::serve_procedures(server);
+    services::serve_procedures(server);
 }
 
 /// Forwards this server's invalidation hints to its peers. A hint notifies a peer that data in its

@@ -16,7 +16,9 @@ use std::time::Instant;
 /// servers. From now on, the tasks and threads that the current thread spawns are discarded.
 pub fn inert_server(config: ServerConfig) -> Arc<Server> {
     rt::inject(&Inert);
-    Server::new(config, Box::new(Inert)).expect("the database is not read")
+    let server = Server::new(config, Box::new(Inert)).expect("the database is not read");
+    hubbub_app::serve_procedures(&server);
+    server
 }
 
 /// A runtime that runs nothing, and the database that it therefore never uses.

@@ -38,7 +38,7 @@ const SUBSCRIBE_COST: usize = 512;
 const SYNC: Procedure<(), ()> = Procedure::new("sync");
 
 /// Registers the procedures that peers call.
-pub(crate) fn start(server: &Arc<Server>) {
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&SYNC, |_, ()| async move { Ok(()) });
     server.serve_procedure(&list::CHANNELS, list::list_for_peer);
 }

@@ -12,7 +12,7 @@ pub(crate) mod state;
 pub(crate) mod sync;
 pub(crate) mod tasks;
 
-use crate::context::{OwnedCall, Result, text_reply};
+use crate::context::{OwnedCall, Result, Server, text_reply};
 use crate::paging::delivery::db::destinations;
 use db::conversations;
 use hubbub_auth::account_key;
@@ -33,6 +33,11 @@ use std::time::Duration;
 /// How far a read marker may be ahead of this server's clock. A marker further ahead would hide
 /// messages that have yet to be sent.
 const MAX_MARKER_LEAD: Duration = Duration::from_secs(10);
+
+/// Registers the procedures that peers call.
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
+    server.serve_procedure(&direct::DELIVER, direct::deliver_forwarded);
+}
 
 pub(super) async fn conversation(call: Arc<OwnedCall>) -> Result<Reply> {
     let account = fold_case(&require_account(&call)?.name);

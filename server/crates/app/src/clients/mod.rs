@@ -37,7 +37,7 @@ const WHOIS: Procedure<String, ClientInfo> = Procedure::bulk("whois");
 const KICK: Procedure<Kick, usize> = Procedure::new("kick");
 
 /// Registers the procedures that peers call.
-pub(crate) fn start(server: &Arc<Server>) {
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
     list::serve_procedures(server);
     server.serve_procedure(&WHOIS, |server, name| async move {
         let clients = server.broker.clients.find(&name);

@@ -54,7 +54,7 @@ struct AfterQuery {
 }
 
 /// Registers the procedures that peers call.
-pub(crate) fn start(server: &Arc<Server>) {
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&LATEST, |server, query| async move {
         let turn = &mut server.writer.turn();
         Ok(latest_cached(

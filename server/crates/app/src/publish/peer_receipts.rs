@@ -37,7 +37,7 @@ struct RemoteReceipt {
 }
 
 /// Registers the procedures that peers call.
-pub(crate) fn start(server: &Arc<Server>) {
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&RECEIPTS, local_receipts);
 }
 

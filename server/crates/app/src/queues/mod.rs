@@ -40,7 +40,7 @@ const MEMBER_COUNTS: Procedure<(), Vec<(GroupId, usize)>> = Procedure::bulk("gro
 const ADD_GROUPS: Procedure<Vec<GroupDefinition>, ()> = Procedure::new("add-groups");
 
 /// Registers the procedures that peers call.
-pub(crate) fn start(server: &Arc<Server>) {
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&MEMBER_COUNTS, |server, ()| async move {
         Ok(server.broker.groups.member_counts())
     });
