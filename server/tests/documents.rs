@@ -4,7 +4,7 @@
 
 use hubbub_server::config::OPTIONS;
 use hubbub_shared::protocol::command::{
-    Arg, ArgKind, COMMANDS, CommandSpec, Encodings, RequiredAccess,
+    Arg, ArgKind, COMMANDS, CommandFlag, CommandSpec, Encodings, RequiredAccess,
 };
 use std::path::Path;
 
@@ -122,7 +122,7 @@ fn text_syntax(spec: &CommandSpec) -> String {
 fn description(spec: &CommandSpec) -> String {
     let restriction = match (spec.required_access, spec.encodings) {
         (RequiredAccess::Admin, _) => " (admins only)",
-        _ if !spec.allows_scripts => " (people only)",
+        _ if !spec.has(CommandFlag::Scripts) => " (people only)",
         (_, Encodings::JsonOnly) => " (JSON only)",
         (_, Encodings::TextOnly) => " (text only)",
         (_, Encodings::All) => "",

@@ -58,6 +58,22 @@ pub enum RequiredAccess {
     Admin,
 }
 
+/// A check or an exemption that applies before a command runs, besides its [`RequiredAccess`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandFlag {
+    /// A restricted token or a program's token may use the command. Such a token may work with
+    /// messages, but may not manage its account.
+    Scripts,
+    /// Every form of the command depends on state that all servers share, so it is refused in a
+    /// cluster without a shared database.
+    SharedDatabase,
+    /// The command stores content or sends it to other clients, and counts toward the caller's rate
+    /// limit.
+    RateLimited,
+    /// Like `RateLimited`, but only if the last argument is given. Without it, the command reads.
+    RateLimitedIfSet,
+}
+
 /// The encodings in which a command is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encodings {
@@ -101,9 +117,8 @@ pub struct CommandSpec {
     pub about: &'static str,
     /// The access that the caller needs.
     pub required_access: RequiredAccess,
-    /// Whether a restricted token or a program's token may use the command, given that access. Such
-    /// a token may work with messages, but may not manage its account.
-    pub allows_scripts: bool,
+    /// The further checks and exemptions that apply before the command runs.
+    pub flags: &'static [CommandFlag],
     /// The encodings that support the command.
     pub encodings: Encodings,
     /// The replies that the command can have. `Done` comes last, because any object parses as it.
@@ -155,7 +170,7 @@ const fn has_flags(args: &[Arg]) -> bool {
 
 macro_rules! commands {
     ($($op:ident $name:literal $aliases:tt $usage:literal $about:literal
-        [$($arg:expr),*] $required_access:ident $(($kind:ident))? $(+ $scripts:ident)? $($encodings:ident)?
+        [$($arg:expr),*] $required_access:ident $(($kind:ident))? $(+ $flag:ident)* $($encodings:ident)?
        -> $($reply:ident)|+ $(, $semantics:ident)?;)*) => {
         /// Identifies a command in [`COMMANDS`].
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -173,14 +188,12 @@ macro_rules! commands {
             usage: $usage,
             about: $about,
             required_access: RequiredAccess::$required_access $((SubjectKind::$kind))?,
-            allows_scripts: commands!(@scripts $($scripts)?),
+            flags: &[$(CommandFlag::$flag),*],
             encodings: commands!(@encodings $($encodings)?),
             replies: &[$(ReplyKind::$reply),+],
             semantics: commands!(@semantics $($semantics)?),
         }),*];
     };
-    (@scripts) => { false };
-    (@scripts Scripts) => { true };
     (@encodings) => { Encodings::All };
     (@encodings $encodings:ident) => { Encodings::$encodings };
     (@semantics) => { Semantics::Mutating };
@@ -190,8 +203,9 @@ macro_rules! commands {
 use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 
 // Each entry is: `Op` variant, name, [aliases], usage, description, [arguments], required access,
-// `+ Scripts` if the tokens of scripts may use it, and optionally the only encoding that supports the
-// command. After the arrow come the variants of `Reply`, and the semantics unless they are `Mutating`.
+// each `CommandFlag` after a `+`, and optionally the only encoding that supports the command. After
+// the arrow come the variants of `Reply`, and the semantics unless they are `Mutating`. A command
+// that replies with a sentence has `Text`, or `Done` if only text clients need it.
 //
 // Some argument names are terse: `once` is an idempotency key, `repeat` marks a retry, `keep` is a
 // retention period, `wait` is an ack timeout, and `can` is a list of ACL rules.
@@ -209,7 +223,7 @@ commands! {
          opt("follow", JsonOnly), opt("ids", JsonOnly), opt("direct", JsonOnly),
          opt("ordered", JsonOnly)] Public + Scripts JsonOnly -> Hello, ConnectionScoped;
     Name "name" ["nick", "set name", "get name"] "[NEW]" "show or change your name"
-        [opt("name", Word)] Public + Scripts -> Name, ConnectionScoped;
+        [opt("name", Word)] Public + Scripts + RateLimitedIfSet -> Name, ConnectionScoped;
     Whoami "whoami" [] "" "show the details of your connection" [] Public + Scripts
         -> Whoami, ConnectionScoped;
     Ip "ip" [] "" "show your IP address" [] Public + Scripts -> Ip, ReadOnly;
@@ -228,13 +242,14 @@ commands! {
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
         "create a permanent channel; keep=30d makes it durable: each message is stored before it \
          is acknowledged, and retained for 30 days"
-        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel) + Scripts
-        -> Create;
+        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)]
+        Write(Channel) + Scripts + SharedDatabase + RateLimited -> Create;
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
-        [req("channel", Word), opt("topic", RestOfLine)] Read(Channel) + Scripts -> Topic, ReadOnly;
+        [req("channel", Word), opt("topic", RestOfLine)]
+        Read(Channel) + Scripts + RateLimitedIfSet -> Topic, ReadOnly;
     Delete "delete" ["deletechannel"] "CHANNEL"
         "delete a channel that you created, including its topic and history"
-        [req("channel", Word)] Write(Channel) + Scripts -> Done;
+        [req("channel", Word)] Write(Channel) + Scripts + SharedDatabase -> Done;
     Subscribe "subscribe" ["join", "sub"]
         "CHANNEL… [group=NAME [ack=on]] [since=WHEN]"
         "subscribe to channels; * matches one token and > all remaining tokens; group= delivers \
@@ -259,12 +274,12 @@ commands! {
     Group "group" [] "delete|retry GROUP CHANNEL"
         "delete a group with ack=on and its jobs, or requeue its dead letters"
         [req("action", Choice(&["delete", "retry"])), req("group", Word), req("channel", Word)]
-        Read(Channel) + Scripts -> Retry | Done;
+        Read(Channel) + Scripts + SharedDatabase -> Retry | Done;
     Who "who" ["names"] "CHANNEL" "list a channel's subscribers"
         [req("channel", Word)] Read(Channel) + Scripts -> Clients, ReadOnly;
     Msg "msg" [] "NAME TEXT…" "send a direct message to a client"
         [req("to", Word), req("data", Data), opt("headers", JsonOnly), opt("once", JsonOnly),
-         opt("repeat", JsonOnly)] Write(Person) + Scripts -> Msg;
+         opt("repeat", JsonOnly)] Write(Person) + Scripts + RateLimited -> Msg;
     History "history" [] "CHANNEL [N]"
         "show a channel's latest messages; after=WHEN shows the first messages after a message \
          id, a time or an age, and before=WHEN the last ones before it"
@@ -273,22 +288,24 @@ commands! {
     Search "search" [] "[channel=PATTERN] [from=NAME] [since=WHEN] [before=WHEN] WORDS…"
         "find the messages that contain all WORDS, newest first, in the channels that you may read"
         [opt("channel", Flag), opt("from", Flag), opt("since", Flag), opt("before", Flag),
-         opt("limit", Flag), req("text", RestOfLine)] AnyPermission + Scripts -> Search, ReadOnly;
+         opt("limit", Flag), req("text", RestOfLine)]
+        AnyPermission + Scripts + SharedDatabase -> Search, ReadOnly;
     Edit "edit" [] "CHANNEL MESSAGE_ID TEXT…" "replace the text of a message that you sent"
-        [req("channel", Word), req("message_id", Word), req("data", Data)] AnyPermission + Scripts
-        -> Done;
+        [req("channel", Word), req("message_id", Word), req("data", Data)]
+        AnyPermission + Scripts + SharedDatabase + RateLimited -> Done;
     Redact "redact" [] "CHANNEL MESSAGE_ID"
         "delete a message that you sent, and its attachment; admins can delete any message"
-        [req("channel", Word), req("message_id", Word)] AnyPermission + Scripts -> Done;
+        [req("channel", Word), req("message_id", Word)]
+        AnyPermission + Scripts + SharedDatabase + RateLimited -> Done;
     Conversations "conversations" ["unread"] "[CHANNEL]"
         "list your account's conversations with their unread counts"
-        [opt("channel", Word), opt("markers", JsonOnly)] AnyPermission + Scripts
-        -> Conversations, ReadOnly;
+        [opt("channel", Word), opt("markers", JsonOnly)]
+        AnyPermission + Scripts + SharedDatabase -> Conversations, ReadOnly;
     Conversation "conversation" [] "add|remove CHANNEL [notify=all|mentions|muted]"
         "add a channel or pattern to your account's conversations, set its notification level, or \
          remove it"
         [req("action", Choice(&["add", "remove"])), req("channel", Word), opt("notify", Flag),
-         opt("read", JsonOnly)] AnyPermission + Scripts -> Conversations | Done;
+         opt("read", JsonOnly)] AnyPermission + Scripts + RateLimited -> Conversations | Done;
     MarkRead "read" [] "CHANNEL [MESSAGE_ID]"
         "mark a conversation as read on all your devices, up to a message or entirely"
         [req("channel", Word), opt("message_id", Word)] Read(Channel) + Scripts -> Done;
@@ -296,32 +313,34 @@ commands! {
         [opt("name", Word)] AnyPermission + Scripts -> People, ReadOnly;
     Profile "profile" [] "[account=NAME] [DISPLAY_NAME…]"
         "show or set your display name; admins can set that of another account"
-        [opt("account", Flag), opt("display_name", RestOfLine)] AnyPermission -> People;
+        [opt("account", Flag), opt("display_name", RestOfLine)]
+        AnyPermission + RateLimitedIfSet -> People;
     Private "private" [] "create|add|remove|off CHANNEL [NAME…]"
         "create a channel that only its members can read, add or remove members, or make it public"
         [req("action", Choice(&["create", "add", "remove", "off"])), req("channel", Word),
-         opt("members", Words)] AnyPermission -> Members;
+         opt("members", Words)] AnyPermission + SharedDatabase + RateLimited -> Members;
     Members "members" [] "CHANNEL"
         "list the members of a private channel, or the accounts that follow a public one"
-        [req("channel", Word)] Read(Channel) + Scripts -> Members, ReadOnly;
+        [req("channel", Word)] Read(Channel) + Scripts + SharedDatabase -> Members, ReadOnly;
     Schedule "schedule" [] "CHANNEL [key=KEY] WHEN TEXT…"
         "schedule a message; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such \
          as 20m"
         [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data),
-         opt("headers", JsonOnly), opt("reply", JsonOnly)] Write(Channel) + Scripts -> Schedule;
+         opt("headers", JsonOnly), opt("reply", JsonOnly)]
+        Write(Channel) + Scripts + SharedDatabase + RateLimited -> Schedule;
     Schedules "schedules" ["list schedules"] "[PATTERN]" "list scheduled messages"
-        [opt("match", Word)] AnyPermission + Scripts -> Schedules, ReadOnly;
+        [opt("match", Word)] AnyPermission + Scripts + SharedDatabase -> Schedules, ReadOnly;
     Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]"
         "cancel a scheduled message by its id, or by its channel and your key"
-        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission + Scripts
-        -> Done;
+        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)]
+        AnyPermission + Scripts + SharedDatabase -> Done;
     Route "route" [] "add|delete|test|retry SOURCE|ID [TARGET] [OPTION=VALUE…]"
         "forward the messages of a channel or pattern to a target such as a webhook URL or \
          mailto:ADDRESS; the options are priority=, hours=8-22 and tz=; test sends a test \
          notification, and retry sends the waiting ones now"
         [req("action", Choice(&["add", "delete", "test", "retry"])), opt("source", Word),
          opt("target", Word), opt("priority", Flag), opt("hours", Flag), opt("tz", Flag),
-         opt("route_id", JsonOnly)] Admin -> Route | Test | Done;
+         opt("route_id", JsonOnly)] Admin + SharedDatabase + RateLimited -> Route | Test | Done;
     Routes "routes" ["list routes"] "[PATTERN]"
         "list routes with their backlog, last success and last error; only admins see any"
         [opt("match", Word)] AnyPermission -> Routes, ReadOnly;
@@ -331,7 +350,7 @@ commands! {
         [req("action", Choice(&["add", "verify", "delete", "test", "retry"])), opt("person", Flag),
          opt("target", Word), opt("after", Flag), opt("code", Word), opt("label", Flag),
          opt("priority", Flag), opt("hours", Flag), opt("tz", Flag), opt("dry_run", Flag)]
-        AnyPermission -> Contact | Test | Done;
+        AnyPermission + SharedDatabase + RateLimited -> Contact | Test | Done;
     Contacts "contacts" ["list contacts"] "[PERSON]"
         "list your contact methods; admins see those of everybody, or of one person"
         [opt("person", Word)] AnyPermission -> Contacts, ReadOnly;
@@ -339,7 +358,8 @@ commands! {
         "set the service through which the hub sends mail or reaches phones; what is left out keeps \
          its value; test sends to a URL such as mailto:ADDRESS; delete takes dry_run=on"
         [req("action", Choice(&["set", "test", "delete"])), req("kind", Choice(PROVIDER_KINDS)),
-         opt("url", Word), opt("from", Flag), opt("dry_run", Flag)] Admin -> Test | Done;
+         opt("url", Word), opt("from", Flag), opt("dry_run", Flag)]
+        Admin + SharedDatabase + RateLimited -> Test | Done;
     Providers "providers" ["list providers"] ""
         "list the providers of mail and phone notifications, without their secrets"
         [] Admin -> Providers, ReadOnly;
@@ -351,7 +371,7 @@ commands! {
         [req("action", Choice(&["set", "override", "cancel", "delete"])), req("name", Word),
          opt("every", Flag), opt("from", Flag), opt("for", Flag), opt("tz", Flag),
          opt("hours", Flag), opt("immediately", Flag), opt("dry_run", Flag), opt("people", Words)]
-        AnyPermission -> Rotation | Done;
+        AnyPermission + SharedDatabase + RateLimited -> Rotation | Done;
     Rotations "rotations" ["list rotations"] "[NAME] [from=TIME] [for=TIME]"
         "list rotations with their shifts, by default in the next two weeks"
         [opt("name", Word), opt("from", Flag), opt("for", Flag)] AnyPermission + Scripts
@@ -363,8 +383,7 @@ commands! {
         [req("action", Choice(&["set", "delete", "test"])), req("name", Word),
          opt("channels", Flag), opt("repeat", Flag), opt("priority", Flag), opt("hours", Flag),
          opt("tz", Flag), opt("ack_timeout", Flag), opt("dry_run", Flag), opt("steps", Words),
-         opt("preview", JsonOnly)]
-        Admin -> Policy | Test | Done;
+         opt("preview", JsonOnly)] Admin + SharedDatabase + RateLimited -> Policy | Test | Done;
     Policies "policies" ["list policies"] "" "list the escalation policies" [] AnyPermission + Scripts
         -> Policies, ReadOnly;
     Oncall "oncall" [] "[CHANNEL] [priority=PRIORITY] [at=TIME]"
@@ -373,9 +392,10 @@ commands! {
         -> Oncall, ReadOnly;
     Calendar "calendar" [] "create|delete"
         "get the secret URL of your iCalendar feed of all rotations, or revoke it"
-        [req("action", Choice(&["create", "delete"]))] AnyPermission -> Calendar | Done;
+        [req("action", Choice(&["create", "delete"]))]
+        AnyPermission + SharedDatabase + RateLimited -> Calendar | Done;
     PushKey "pushkey" [] "" "show the public key with which browsers subscribe to Web Push"
-        [] AnyPermission -> PushKey, ReadOnly;
+        [] AnyPermission + SharedDatabase -> PushKey, ReadOnly;
     Alert "alert" [] "open|ack|escalate|resolve CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]"
         "open an alert with TEXT, or acknowledge or resolve the alert with KEY; escalate starts the \
          next step of its policy now; for= ends an acknowledgment after that time; open also \
@@ -383,7 +403,7 @@ commands! {
         [req("action", Choice(&["open", "ack", "escalate", "resolve"])), req("channel", Word),
          opt("key", Flag), opt("for", Flag), opt("title", Flag), opt("priority", Flag),
          opt("text", RestOfLine), opt("headers", JsonOnly), opt("alert_id", JsonOnly)]
-        AnyPermission + Scripts -> Alert;
+        AnyPermission + Scripts + SharedDatabase + RateLimited -> Alert;
     Alerts "alerts" ["list alerts"] "[PATTERN [KEY]] [state=unresolved|resolved|all]"
         "list unresolved alerts; with a channel and KEY, or alert_id=, show one alert and its \
          deliveries"
@@ -393,8 +413,8 @@ commands! {
         "stop the pages and routes of a channel or pattern for a time such as 2h; subscribers are not \
          affected; from= plans a silence or, with off, cancels that one"
         [req("channel", Word), req("for", Word), opt("from", Flag), opt("tz", Flag),
-         opt("reason", RestOfLine)] Read(Channel) + Scripts
-        -> Silences | Done;
+         opt("reason", RestOfLine)]
+        Read(Channel) + Scripts + SharedDatabase + RateLimited -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []
         AnyPermission + Scripts -> Silences, ReadOnly;
     Monitor "monitor" [] "add|regenerate|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]"
@@ -403,7 +423,7 @@ commands! {
         [req("action", Choice(&["add", "regenerate", "delete"])), req("channel", Word),
          opt("every", Flag), opt("cron", Flag), opt("tz", Flag), opt("grace", Flag),
          opt("priority", Flag), opt("kind", Flag)]
-        AnyPermission + Scripts -> Monitor | Done;
+        AnyPermission + Scripts + SharedDatabase + RateLimited -> Monitor | Done;
     Monitors "monitors" ["list monitors"] "[PATTERN]"
         "list monitors; with a channel, also show its latest runs"
         [opt("match", Word)] AnyPermission + Scripts -> Monitors, ReadOnly;
@@ -413,13 +433,13 @@ commands! {
          opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Service) + Scripts -> Request;
     Serve "serve" [] "SERVICE [DESCRIPTION…]"
         "provide a service; requests arrive as events, in text as request ID SERVICE NAME: TEXT"
-        [req("service", Word), opt("description", RestOfLine)] Read(Service) + Scripts
-        -> Done, ConnectionScoped;
+        [req("service", Word), opt("description", RestOfLine)]
+        Read(Service) + Scripts + RateLimited -> Done, ConnectionScoped;
     Unserve "unserve" [] "SERVICE" "stop providing a service" [req("service", Word)] Public + Scripts
         -> Done, ConnectionScoped;
     Respond "respond" [] "REQUEST_ID [TEXT…]" "respond to a request"
-        [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Public + Scripts
-        -> Done, ConnectionScoped;
+        [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)]
+        Public + Scripts + RateLimited -> Done, ConnectionScoped;
     Services "services" ["list services"] "" "list available services" [] AnyPermission + Scripts
         -> Services, ReadOnly;
     Reverse "reverse" [] "TEXT…" "reverse a string" [req("text", RestOfLine)] AnyPermission + Scripts
@@ -427,7 +447,8 @@ commands! {
     Welcome "welcome" ["motd", "set welcome", "get welcome"] "[scope=server] [TEXT…]"
         "show or set your welcome text, which appears in whois and when a client first messages \
          you; scope=server selects the greeting that all servers send on connect"
-        [opt("scope", Flag), opt("text", RestOfLine)] AnyPermission + Scripts -> Text, ReadOnly;
+        [opt("scope", Flag), opt("text", RestOfLine)]
+        AnyPermission + Scripts + RateLimitedIfSet -> Text, ReadOnly;
     Quiet "quiet" [] "on|off" "suppress (on) or restore (off) the ok replies to publishes"
         [req("state", Choice(&["on", "off"]))] Public + Scripts TextOnly -> Done;
     Ping "ping" [] "" "check that the server responds" [] Public + Scripts -> Pong, ReadOnly;
@@ -490,7 +511,7 @@ commands! {
     Discard "discard" [] "SESSION_ID" "delete a persistent MQTT session and its queued messages"
         [req("session_id", Word)] Admin -> Done;
     Import "import" [] "" "import messages in the format returned by history"
-        [req("messages", JsonOnly)] Admin JsonOnly -> Import;
+        [req("messages", JsonOnly)] Admin + SharedDatabase JsonOnly -> Import;
     Drain "drain" [] "[DEADLINE_MS]" "disconnect all clients gracefully, then stop the server"
         [opt("deadline_ms", Word)] Admin -> Done;
     Shutdown "shutdown" [] "[DEADLINE_MS]" "same as drain"
@@ -505,6 +526,11 @@ impl Op {
 }
 
 impl CommandSpec {
+    /// Returns `true` if the command is declared with `flag`.
+    pub fn has(&self, flag: CommandFlag) -> bool {
+        self.flags.contains(&flag)
+    }
+
     /// Looks up a command by name or alias, ignoring case.
     #[inline]
     pub fn find(word: &str) -> Option<&'static CommandSpec> {

@@ -65,7 +65,7 @@ pub use paging::health::watchdog::WatchdogUrl;
 use context::check_permissions;
 use hubbub_auth::Visibility;
 use hubbub_shared::Op;
-use hubbub_shared::protocol::command::Value;
+use hubbub_shared::protocol::command::{CommandFlag, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// Authorizes and runs a command.
@@ -75,7 +75,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 pub fn run(call: Call<'_>) -> Result<Outcome> {
     check_permissions(call.server, call.caller, call.command)?;
     check_quotas(&call)?;
-    if needs_shared_database(call.command.spec.op) {
+    if call.command.spec.has(CommandFlag::SharedDatabase) {
         call.server.require_shared_database()?;
     }
 
@@ -183,57 +183,25 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
     }
 }
 
-/// Returns `true` if every form of a command depends on state that all servers share.
-fn needs_shared_database(op: Op) -> bool {
-    matches!(
-        op,
-        Op::Create
-            | Op::Delete
-            | Op::Import
-            | Op::Group
-            | Op::Private
-            | Op::Members
-            | Op::Conversations
-            | Op::Edit
-            | Op::Redact
-            | Op::Search
-            | Op::Schedule
-            | Op::Schedules
-            | Op::Cancel
-            | Op::Route
-            | Op::Contact
-            | Op::Provider
-            | Op::Rotation
-            | Op::Policy
-            | Op::Calendar
-            | Op::PushKey
-            | Op::Alert
-            | Op::Silence
-            | Op::Monitor
-    )
-}
-
-/// Checks the connection quota. Also charges the rate limit if the command stores content or sends
-/// it to other clients.
+/// Checks the connection quota. Also charges the rate limit if the command table says so.
 ///
 /// Publishes and requests are charged later, in the code path that all protocols share.
 fn check_quotas(call: &Call<'_>) -> Result<()> {
     let command = call.command;
-    let has_content = match command.spec.op {
-        Op::Login => return Ok(()),
-        Op::Schedule | Op::Respond | Op::Msg | Op::Create | Op::Serve => true,
-        Op::Edit | Op::Redact | Op::Conversation | Op::Private | Op::Calendar => true,
-        Op::Profile => command.value("display_name").is_some(),
-        Op::Route | Op::Alert | Op::Silence | Op::Monitor => true,
-        Op::Contact | Op::Provider | Op::Rotation | Op::Policy => true,
-        Op::Topic => command.value("topic").is_some(),
-        Op::Welcome => command.value("text").is_some(),
-        Op::Name => command.value("name").is_some(),
-        _ => false,
-    };
-
+    let spec = command.spec;
+    if spec.op == Op::Login {
+        return Ok(());
+    }
     call.server.require_admitted(call.caller.client.as_ref())?;
-    if !has_content {
+
+    let is_set = || {
+        spec.args
+            .last()
+            .is_some_and(|last| command.value(last.name).is_some())
+    };
+    let is_charged =
+        spec.has(CommandFlag::RateLimited) || spec.has(CommandFlag::RateLimitedIfSet) && is_set();
+    if !is_charged {
         return Ok(());
     }
     let values = command.values.iter().flatten();

@@ -41,7 +41,7 @@ use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
+use hubbub_shared::protocol::command::{ArgKind, Command, CommandFlag, RequiredAccess, Value};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{Limits, MAX_COMMAND_CHANNELS};
 use hubbub_shared::protocol::reply::{Done, Reply};
@@ -634,7 +634,7 @@ pub(crate) fn check_permissions(
     command: &Command<'_>,
 ) -> Result<()> {
     check_required_access(server, caller, command)?;
-    if command.spec.allows_scripts || !server.is_script(caller.login.as_deref()) {
+    if command.spec.has(CommandFlag::Scripts) || !server.is_script(caller.login.as_deref()) {
         return Ok(());
     }
     let message = format!(
