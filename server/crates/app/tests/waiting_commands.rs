@@ -197,8 +197,8 @@ fn alert_opens_without_memory_quota() {
         .quotas
         .for_tenant(tenant, Now::read().instant);
     fixture.client.admission.lock().quota = Some(quota);
-    let leases = std::iter::from_fn(|| fixture.client.reserve_memory(8 << 10).ok());
-    let _leases: Vec<_> = leases.collect();
+    let permits = std::iter::from_fn(|| fixture.client.reserve_memory(8 << 10).ok());
+    let _permits: Vec<_> = permits.collect();
 
     let text = "x".repeat(16 << 10);
     let arguments = [("action", "open"), ("channel", "ops"), ("text", &text)];

@@ -289,7 +289,7 @@ type StartHandler = dyn Fn(&str) -> Result<HandlerFuture> + Send + Sync;
 
 struct Handler {
     is_bulk: bool,
-    /// Weak, because the writer's hub owns the handlers.
+    /// Weak, because the writer's broker owns the handlers.
     writer: Weak<SocketWriter>,
     start: Box<StartHandler>,
 }

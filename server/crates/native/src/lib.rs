@@ -156,11 +156,11 @@ impl NativeSession {
     fn greet(&mut self, turn: &mut TurnContext) {
         if self.needs_greeting() {
             self.is_greeted = true;
-            let broker = &self.server.broker.name;
+            let server_name = &self.server.broker.name;
             let version = env!("CARGO_PKG_VERSION");
             let name = &self.caller.name;
             let line = format!(
-                "welcome to {broker}, a Hubbub hub ({version}); you are {name}; help lists the \
+                "welcome to {server_name}, a Hubbub hub ({version}); you are {name}; help lists the \
                  commands"
             );
             self.send_welcome(&line, turn);
@@ -276,10 +276,10 @@ impl NativeSession {
             && !self.client.is_proxied()
             && let Some(targets) = self.server.cluster.redirect_targets(broker.clients.count())
         {
-            let broker = &broker.name;
+            let server_name = &broker.name;
             let alternatives = targets.join(" or ");
             let message = format!(
-                "{broker} has more than its share of the clients; reconnect to {alternatives}"
+                "{server_name} has more than its share of the clients; reconnect to {alternatives}"
             );
             let error = ProtocolError::new(Code::TooMany, message);
             self.close_after_turn(CloseReason::Reconnect(error.clone(), 0, targets));

@@ -98,7 +98,7 @@ pub trait Protocol: Send + Sync {
     /// Called when the client half-closes the connection, possibly in the middle of a frame.
     fn on_eof(&mut self, _unread: &[u8], _turn: &mut TurnContext) {}
 
-    /// Called when the connection closes, just before the client is removed from the hub.
+    /// Called when the connection closes, just before the client is removed from the broker.
     fn on_disconnect(&mut self, _reason: &'static str, _turn: &mut TurnContext) {}
 
     /// Returns `true` if reading is suspended until a reply wakes the task.
@@ -236,7 +236,7 @@ fn internal_error() -> CloseReason {
     CloseReason::Error(ProtocolError::new(Code::Internal, message))
 }
 
-/// Registers a client with the hub and spawns its [`ConnectionHandler`].
+/// Registers a client with the broker and spawns its [`ConnectionHandler`].
 pub fn start(
     writer: &Arc<SocketWriter>,
     port: &Arc<Port>,
@@ -348,7 +348,7 @@ impl ConnectionHandler {
             }
         }
 
-        // If the writer detected the failure, the client is still registered with the hub, so
+        // If the writer detected the failure, the client is still registered with the broker, so
         // remove it. The reason is ignored if the client was already closed.
         Box::pin(self.disconnect("connection reset")).await;
         false

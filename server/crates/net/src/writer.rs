@@ -55,7 +55,7 @@ const MAX_CYCLE_MS: i64 = 50;
 /// in [`rt::acquire_time_slice`] before such a write.
 const LARGE_CHUNK_BYTES: usize = 128 << 10;
 
-/// Flushes the outboxes of a hub's clients and peers.
+/// Flushes the outboxes of a broker's clients and peers.
 pub struct SocketWriter {
     pub broker: Arc<Broker>,
     /// The number of open client sockets.

@@ -87,7 +87,7 @@ pub struct Services {
     pub deadline_changed: Event,
     /// While the server is draining, notified after each turn that completed a pending reply.
     pub reply_sent: Event,
-    /// The hub's reply counter at the end of the previous turn. Updated only while the server is
+    /// The broker's reply counter at the end of the previous turn. Updated only while the server is
     /// draining.
     last_reply_count: AtomicU64,
     /// Runs slow requests to built-in services.

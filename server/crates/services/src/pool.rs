@@ -1,7 +1,7 @@
 //! A worker pool that keeps CPU-heavy requests off the executor.
 //!
 //! The queue is bounded and serves callers round-robin. Threads start on demand, run at low
-//! priority by default, and take no hub locks. Results return to the executor through a channel.
+//! priority by default, and take no broker locks. Results return to the executor through a channel.
 //! Dropping a [`JobHandle`] cancels its job, even after it has started.
 
 use crate::builtin::CancellationFlag;

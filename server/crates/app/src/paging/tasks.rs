@@ -146,7 +146,7 @@ async fn keep_stamping(server: Arc<Server>) {
 }
 
 fn set_available(server: &Server, is_available: bool) {
-    let since_ms = &server.delivery.available_since;
+    let since_ms = &server.delivery.available_since_ms;
     if is_available {
         since_ms.fetch_min(clock::timestamp().unix_ms(), Ordering::Relaxed);
     } else {

@@ -264,7 +264,7 @@ pub trait ChannelFilter {
 
 /// The result of [`Handler::on_messages`].
 pub enum HandlerAction {
-    /// `Deliver(count, number)`: the hub queues the first `count` messages of the batch, encoded
+    /// `Deliver(count, number)`: the broker queues the first `count` messages of the batch, encoded
     /// with `number` as the subscription number. Clients can share the encoded bytes.
     Deliver(usize, u64),
     /// The handler has queued the messages itself.

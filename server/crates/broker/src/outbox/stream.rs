@@ -1,6 +1,6 @@
 //! The transport abstraction, implemented for TCP sockets, TLS sessions and in-memory pipes.
 //!
-//! The hub only stores each connection's stream. All I/O happens outside this crate.
+//! The broker only stores each connection's stream. All I/O happens outside this crate.
 
 use std::io::{self, IoSlice};
 use std::net::Shutdown;

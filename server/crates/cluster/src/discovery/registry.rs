@@ -1,7 +1,7 @@
 //! Peer discovery through the database.
 //!
-//! Each server registers a row under its run ID. It
-//! periodically reads the other servers' rows and the cluster secret.
+//! Each server registers a row under its run ID. It periodically reads the other servers' rows and
+//! the cluster secret.
 
 use super::db::peers::{self, PeerRow, RENEW_INTERVAL};
 use super::db::redundancy;

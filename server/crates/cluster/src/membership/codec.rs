@@ -2,8 +2,8 @@
 //!
 //! A member has two encodings. The full one is used for the sender and for membership updates. The
 //! short one, called the *key*, is used for the recipient and for the third server in an indirect
-//! probe. It holds only the run ID, the generation (the number
-//! of times that the server has rejoined) and the address.
+//! probe. It holds only the run ID, the generation (the number of times that the server has
+//! rejoined) and the address.
 //!
 //! Names, addresses and lengths are validated during decoding.
 

@@ -188,7 +188,7 @@ struct NtfyStream {
     awaits_pong: bool,
     is_done: bool,
     /// The charge for the request's scheduled messages against the tenant's memory quota.
-    scheduled_lease: QuotaPermit,
+    scheduled_permit: QuotaPermit,
 }
 
 /// A validated and authorized subscription request.
@@ -294,7 +294,7 @@ impl StreamRequest {
             NtfySince::Latest => Some(ReplayStart::At(turn.now.wall)),
         };
         client.begin_stream(&self.kind.format);
-        let scheduled_lease = client.reserve_memory(self.scheduled.capacity())?;
+        let scheduled_permit = client.reserve_memory(self.scheduled.capacity())?;
         if let Some(start) = start
             && !self.is_poll
         {
@@ -346,7 +346,7 @@ impl StreamRequest {
             decoder: websocket::WsDecoder::default(),
             last_activity: turn.now.instant,
             awaits_pong: false,
-            scheduled_lease,
+            scheduled_permit,
         };
         stream.send_scheduled(turn);
         Ok(Box::new(stream))
@@ -358,7 +358,7 @@ impl NtfyStream {
     fn send_scheduled(&mut self, turn: &mut TurnContext) {
         if self.command_slot.is_empty() && !self.request.scheduled.is_empty() {
             let scheduled = std::mem::take(&mut self.request.scheduled);
-            self.scheduled_lease = QuotaPermit::default();
+            self.scheduled_permit = QuotaPermit::default();
             turn.write(&self.client, 0, |out| out.extend(scheduled));
         }
     }

@@ -349,7 +349,7 @@ impl RetainedStore {
         }
     }
 
-    /// Saves the buffered updates that are not uncommitted, unless the database is failing.
+    /// Saves the buffered updates that are not held back, unless the database is failing.
     pub(super) async fn flush(&self) {
         let saved = {
             let mut state = self.state.lock();

@@ -17,6 +17,7 @@ use crate::messages::retention::policy::{self, RetentionPolicy};
 pub use flush::ALL_CHANNELS;
 pub use flush::to_stored_record;
 pub use health::{READ_TIMEOUT, read_error};
+use hubbub_net::writer::SocketWriter;
 pub use transaction::Pending;
 
 use crate::hints::Hints;
@@ -116,7 +117,7 @@ pub type Callback = Box<dyn FnOnce(&Broker, &mut TurnContext) + Send>;
 /// A closure that runs on the reader thread.
 type ReadOp = Box<dyn FnOnce(&mut dyn Reader) + Send>;
 
-/// Restores the hub's channels from the database and applies the `--keep` retention rules to them.
+/// Restores the broker's channels from the database and applies the `--keep` retention rules to them.
 /// Must be called before clients are accepted.
 pub fn restore(
     database: &mut dyn Database,
@@ -168,7 +169,7 @@ pub fn restore(
 }
 
 /// Runs the callbacks of completed database operations on the executor until the store is closed.
-pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<hubbub_net::writer::SocketWriter>) {
+pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<SocketWriter>) {
     while let Some(callbacks) = store.next_callbacks().await {
         let mut turn = writer.turn();
         for callback in callbacks {
@@ -255,7 +256,7 @@ impl WriteQueue {
 }
 
 impl Store {
-    /// Starts the threads. The hub must already have been restored from the database. `marker` is
+    /// Starts the threads. The broker must already have been restored from the database. `marker` is
     /// the data directory's marker file, or `None` for an in-memory database.
     pub fn start(
         database: Box<dyn Database>,

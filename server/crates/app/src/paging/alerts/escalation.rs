@@ -62,8 +62,8 @@ pub(crate) struct Pager<'a> {
     /// The database time.
     pub now: Timestamp,
     pub wakeups: &'a mut Wakeups,
-    /// See [`DeliveryService::available_since`].
-    available_since: Timestamp,
+    /// See [`DeliveryService::available_since_ms`].
+    available_since_ms: Timestamp,
 }
 
 /// The next page and the next timer of an open alert.
@@ -143,8 +143,8 @@ impl<'a> Pager<'a> {
             table,
             access: &service.access,
             wakeups,
-            available_since: Timestamp::from_unix_ms(
-                service.available_since.load(Ordering::Relaxed),
+            available_since_ms: Timestamp::from_unix_ms(
+                service.available_since_ms.load(Ordering::Relaxed),
             ),
         })
     }
@@ -400,7 +400,7 @@ impl<'a> Pager<'a> {
         let Some((PagingStatus::Active, next_page_at)) = alert.paging else {
             return 0;
         };
-        let outage = next_page_at..self.available_since.min(self.now);
+        let outage = next_page_at..self.available_since_ms.min(self.now);
         let starts = steps
             .iter()
             .map(|it| since.add_ms(it.starts_s as i64 * 1000));

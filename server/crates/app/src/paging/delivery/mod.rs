@@ -63,7 +63,7 @@ pub struct DeliveryService {
     has_people: AtomicBool,
     /// Since when this server has run and reached the database, in milliseconds since the Unix epoch.
     /// It is `i64::MAX` while it does not.
-    pub available_since: AtomicI64,
+    pub available_since_ms: AtomicI64,
     pub sender: Sender,
     store: Arc<Store>,
     follower: Follower,
@@ -117,7 +117,7 @@ impl DeliveryService {
             table: RwLock::new(DeliveryTable::empty(cluster.access.private.clone()).into()),
             generation: AtomicU32::new(0),
             has_people: AtomicBool::new(false),
-            available_since: AtomicI64::new(i64::MAX),
+            available_since_ms: AtomicI64::new(i64::MAX),
             sender: Sender::new(settings),
             wakeups: async_channel::unbounded(),
             pages: async_channel::bounded(MAX_PENDING_PAGES),

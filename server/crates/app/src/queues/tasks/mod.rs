@@ -231,7 +231,7 @@ async fn relay_dead_letters(server: Arc<Server>) {
     }
 }
 
-/// Publishes dead letters that were claimed from the queue of dead letters. Returns `false` if any
+/// Publishes the dead letters that were claimed. Returns `false` if any
 /// must be retried.
 async fn publish_dead_letters(server: &Server, consumer: &Consumer, jobs: Vec<Job>) -> bool {
     let mut publishes = Vec::new();

@@ -1,8 +1,8 @@
 //! The registry of running servers, and the secret with which they authenticate each other.
 //!
-//! Each server registers its run ID at startup. Peers
-//! admit a server only if they find that ID in their own database. A server that uses a restored
-//! copy of the database therefore cannot join, even though it has the secret.
+//! Each server registers its run ID at startup. Peers admit a server only if they find that ID in
+//! their own database. A server that uses a restored copy of the database therefore cannot join,
+//! even though it has the secret.
 
 use hubbub_shared::Timestamp;
 use hubbub_store::{Error, FromRow, Row, Sql, SqlExt};

@@ -14,8 +14,8 @@ use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::token_bucket::TokenBucket;
 use parking_lot::Mutex;
 
-/// Returns a hub with `limits`, and its writer on a database in memory.
-fn hub_and_writer(limits: Limits) -> (Arc<Broker>, DatabaseWriter) {
+/// Returns a broker with `limits`, and its writer on a database in memory.
+fn broker_and_writer(limits: Limits) -> (Arc<Broker>, DatabaseWriter) {
     let broker = Broker::new("alpha", "alpha-1", limits, Default::default(), Vec::new());
     let broker = Arc::new(broker);
     broker.channels.history.resume(7, Hlc::ZERO);
@@ -59,7 +59,7 @@ fn after(elapsed: Duration) -> Reading {
 
 #[test]
 fn concurrent_requests_share_one_transaction() {
-    let (broker, mut writer) = hub_and_writer(Limits::default());
+    let (broker, mut writer) = broker_and_writer(Limits::default());
     let channels = ["a", "b", "c"].map(|name| broker.channels.open(name, Now::read()).unwrap());
     let publisher = Publisher::named("ann", DeliveryScope::Cluster);
 
@@ -148,7 +148,7 @@ fn largest_flush_step(commit_time: Duration) -> u64 {
 }
 
 fn flush_between_commits(commit_time: Duration) -> u64 {
-    let (broker, mut writer) = hub_and_writer(Limits::default());
+    let (broker, mut writer) = broker_and_writer(Limits::default());
     for n in 0..500 {
         publish(&broker, &format!("sensor.{n}"), "x", 1);
     }
@@ -170,7 +170,7 @@ fn flush_yields_to_frequent_commits_after_each_small_batch() {
 
 #[test]
 fn long_backlog_is_saved_from_both_ends() {
-    let (broker, mut writer) = hub_and_writer(Limits::default());
+    let (broker, mut writer) = broker_and_writer(Limits::default());
     for n in 0..2 * batch::LONG_BACKLOG {
         publish(&broker, &format!("burst.{n}"), "x", 1);
     }
@@ -185,7 +185,7 @@ fn long_backlog_is_saved_from_both_ends() {
 fn batches_are_small_above_five_commits_a_second() {
     for (interval_ms, expected) in [(150, BatchSize::Small), (250, BatchSize::Large)] {
         clock::scope(after(Duration::ZERO), || {
-            let (_, mut writer) = hub_and_writer(Limits::default());
+            let (_, mut writer) = broker_and_writer(Limits::default());
             Observer::start(&mut writer, Duration::from_millis(interval_ms));
             assert_eq!(writer.shared.batch_size(), expected);
         });
@@ -205,7 +205,7 @@ fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
         history_messages: LIMIT,
         ..Limits::default()
     };
-    let (broker, mut writer) = hub_and_writer(limits);
+    let (broker, mut writer) = broker_and_writer(limits);
     let later = use_small_batches(&mut writer);
 
     let text = "x".repeat(32 << 10);
@@ -228,7 +228,7 @@ fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
 
 #[test]
 fn evicted_channels_stay_in_database_up_to_channel_limit() {
-    let (broker, mut writer) = hub_and_writer(Limits {
+    let (broker, mut writer) = broker_and_writer(Limits {
         max_channels: 4,
         ..Limits::default()
     });
@@ -238,7 +238,7 @@ fn evicted_channels_stay_in_database_up_to_channel_limit() {
         writer.flush_all().unwrap();
         channel.try_evict(true, &Default::default());
         broker.channels.history.mark_changed(&channel);
-        // Setting the metadata removes the evicted channel from the hub's in-memory table.
+        // Setting the metadata removes the evicted channel from the broker's in-memory table.
         broker
             .channels
             .set_metadata(&channel.name, Metadata::default(), 0, Now::read());
@@ -257,7 +257,7 @@ fn evicted_channels_stay_in_database_up_to_channel_limit() {
 
 #[test]
 fn large_messages_of_one_channel_are_saved_in_parts() {
-    let (broker, mut writer) = hub_and_writer(Limits::default());
+    let (broker, mut writer) = broker_and_writer(Limits::default());
     let later = use_small_batches(&mut writer);
     // Each costs almost two short messages.
     publish(&broker, "log", &"x".repeat(4_000), 150);
@@ -276,7 +276,7 @@ fn retry_after_failure_between_parts_stores_each_message_once() {
         });
         result.unwrap();
     };
-    let (broker, mut writer) = hub_and_writer(Limits::default());
+    let (broker, mut writer) = broker_and_writer(Limits::default());
     let later = use_small_batches(&mut writer);
     // More than a small batch, but few enough bytes to be staged.
     publish(&broker, "log", "x", 250);
@@ -297,7 +297,7 @@ fn retry_after_failure_between_parts_stores_each_message_once() {
 #[test]
 fn unfinished_cleanup_makes_up_for_new_messages() {
     clock::scope(after(Duration::ZERO), || {
-        let (broker, mut writer) = hub_and_writer(Limits {
+        let (broker, mut writer) = broker_and_writer(Limits {
             history_age_s: 1,
             ..Limits::default()
         });
