@@ -12,7 +12,7 @@
 //! # let dir = tempfile::tempdir()?;
 //! use hubbub_shared::Timestamp;
 //! use hubbub_shared::message::{Seq, id::Hlc};
-//! use messages::history;
+//! use hubbub_store::messages::history;
 //! use hubbub_store::{Database, Durability, Payload, HlcRange, Record, Sqlite};
 //!
 //! let now = Timestamp::from_unix_ms(1_797_532_800_000);
