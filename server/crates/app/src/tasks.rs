@@ -36,6 +36,7 @@ impl Tasks {
         turn.finish().await;
 
         rt::spawn(forward_hints(server.clone()));
+        rt::spawn(hubbub_store::hints::poll_database(server.store.clone()));
         if server.has_shared_database() {
             rt::spawn(follow_commits(server.store.clone(), writer.clone()));
         }

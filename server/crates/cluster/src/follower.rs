@@ -1,7 +1,7 @@
 //! Keeps caches in step with the database's change feeds.
 //!
 //! A cache is refreshed when a peer reports a change. That report can be lost, so the cache is also
-//! refreshed periodically.
+//! refreshed when the database is polled.
 
 use crate::ClusterView;
 use crate::rpc::{Procedure, Rpc};
@@ -25,11 +25,12 @@ pub const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
 pub enum RefreshTrigger {
     /// An invalidation hint arrived.
     Hint,
-    /// [`POLL_INTERVAL`] has passed since the last poll.
+    /// A poll is due, or has found a change.
     Poll,
 }
 
-/// The refresh schedule of a cache whose task has other work, and so cannot use a [`Follower`].
+/// The refresh schedule of a cache that holds leases or entries that expire. Unlike a [`Follower`],
+/// it is refreshed once per [`POLL_INTERVAL`] even if the database has not changed.
 pub struct Poller {
     hints: HintSubscription,
     poll_at: Instant,
@@ -40,7 +41,7 @@ impl Poller {
     pub fn new(store: &Store, hint: Hint) -> Poller {
         Poller {
             hints: store.hints.subscribe(move |received| *received == hint),
-            poll_at: clock::now() + POLL_INTERVAL,
+            poll_at: rt::next_tick(POLL_INTERVAL),
         }
     }
 
@@ -57,9 +58,8 @@ impl Poller {
             Some(Either::Left(_))
         );
 
-        let now = clock::now();
-        if self.poll_at <= now {
-            self.poll_at = now + POLL_INTERVAL;
+        if self.poll_at <= clock::now() {
+            self.poll_at = rt::next_tick(POLL_INTERVAL);
             return Some(RefreshTrigger::Poll);
         }
         is_hinted.then_some(RefreshTrigger::Hint)
@@ -88,7 +88,7 @@ impl Follower {
         }
     }
 
-    /// Calls `refresh` whenever a peer waits for it, and once per [`POLL_INTERVAL`]. Call this
+    /// Calls `refresh` whenever a peer waits for it, and after each [`Hint::Poll`]. Call this
     /// before the first peer connects.
     pub fn start<C, F>(&self, cache: &Arc<C>, refresh: fn(Arc<C>, RefreshTrigger) -> F)
     where
@@ -96,10 +96,13 @@ impl Follower {
         F: Future<Output = Result<(), ProtocolError>> + Send + 'static,
     {
         let polled = cache.clone();
+        let polls = self.cluster.peers.hints.follow(Hint::Poll);
         rt::spawn(async move {
             loop {
-                let poll = refresh(polled.clone(), RefreshTrigger::Poll);
-                let _ = futures::join!(poll, rt::sleep(POLL_INTERVAL));
+                match refresh(polled.clone(), RefreshTrigger::Poll).await {
+                    Ok(()) => drop(polls.next().await),
+                    Err(_) => rt::tick(POLL_INTERVAL).await,
+                }
             }
         });
 

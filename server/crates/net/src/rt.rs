@@ -4,6 +4,7 @@
 // This is the only module that may use the runtime's types and functions directly.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
+use event_listener::Event;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, Either};
 use hubbub_shared::clock;
@@ -63,6 +64,7 @@ pub fn init(threads: usize) {
         .with_min_threads(threads)
         .with_thread_name_fn(|| "async-std/runtime".to_owned());
     async_global_executor::init_with_config(config);
+    LazyLock::force(&FIRST_TICK);
 }
 
 /// Starts a detached task.
@@ -148,6 +150,22 @@ pub async fn sleep(duration: Duration) {
         Some(deadline) => timer(deadline).await,
         None => std::future::pending().await,
     };
+}
+
+/// Returns the deadline for work that recurs every `interval`, which is a whole number of seconds.
+///
+/// The deadline is up to a second early, so that all periodic work shares one wake-up per second
+/// (*timer coalescing*).
+pub fn next_tick(interval: Duration) -> Instant {
+    if INJECTED.get().is_some() {
+        return clock::now() + interval;
+    }
+    *FIRST_TICK + Duration::from_secs(clock::since(*FIRST_TICK).as_secs()) + interval
+}
+
+/// Waits until the [`next_tick`].
+pub async fn tick(interval: Duration) {
+    timer(next_tick(interval)).await;
 }
 
 /// Yields to all ready tasks, including those with pending I/O events.
@@ -236,7 +254,34 @@ type TimerFuture = Either<async_io::Timer, BoxTimer>;
 
 fn timer(deadline: Instant) -> TimerFuture {
     match INJECTED.get() {
-        None => Either::Left(async_io::Timer::at(deadline)),
         Some(runtime) => Either::Right(runtime.timer(deadline)),
+        None if deadline > *FIRST_TICK && (deadline - *FIRST_TICK).subsec_nanos() == 0 => {
+            Either::Right(Box::pin(await_tick(deadline)))
+        }
+        None => Either::Left(async_io::Timer::at(deadline)),
+    }
+}
+
+/// Notified at each whole second after [`FIRST_TICK`].
+static TICKS: Event = Event::new();
+/// Starts the thread that notifies [`TICKS`]. The reactor's timers would cost a dozen wake-ups per
+/// tick, because async-io's own thread polls with a backoff after each.
+static FIRST_TICK: LazyLock<Instant> = LazyLock::new(|| {
+    let run = || loop {
+        std::thread::sleep(next_tick(Duration::from_secs(1)) - clock::now());
+        TICKS.notify(usize::MAX);
+    };
+    let thread = std::thread::Builder::new().name("tick".to_owned());
+    thread.spawn(run).expect("failed to spawn a thread");
+    clock::now()
+});
+
+async fn await_tick(deadline: Instant) -> Instant {
+    loop {
+        let tick = TICKS.listen();
+        if deadline <= clock::now() {
+            return deadline;
+        }
+        tick.await;
     }
 }

@@ -1,17 +1,22 @@
 //! Cache invalidation hints: notices that something in the database has changed.
 //!
 //! A hint does not contain the changed data. It can be lost if the connection between two servers
-//! is down or the sending server crashes, so subscribers must also check the database periodically.
+//! is down or the sending server crashes, so subscribers must also react to [`Hint::Poll`].
 
 use crate::queue::QueueId;
+use crate::sql::SqlDialect;
+use crate::{SqlExt, Store};
 use event_listener::Event;
+use hubbub_broker::quota::Tenant;
+use hubbub_net::rt;
+use hubbub_shared::{Timestamp, clock};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// Interval at which caches and queue consumers poll the database. Changes are normally signaled
+/// Interval at which a server checks whether the database has changed. Changes are normally signaled
 /// immediately by an invalidation hint (a best-effort notification), but a hint can be lost.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,6 +35,38 @@ pub enum Hint {
     Retained,
     /// Persistent MQTT sessions or their queues have changed.
     Sessions,
+    /// Anything may have changed, or the database's clock has jumped. See [`poll_database`].
+    Poll,
+}
+
+/// Sends [`Hint::Poll`] to this server within [`POLL_INTERVAL`] of any commit by any process, and
+/// continuously while the database fails. Never returns.
+pub async fn poll_database(store: Arc<Store>) {
+    /// The database's clock has jumped if it deviates from the expected time by more than this.
+    const MAX_DRIFT_MS: i64 = 250;
+
+    let mut last: Option<(String, Timestamp, Instant)> = None;
+    loop {
+        rt::tick(POLL_INTERVAL).await;
+        let read = store.query(Tenant::default().id, |sql| {
+            let select = match sql.dialect() {
+                SqlDialect::Sqlite => {
+                    "SELECT CAST(data_version AS TEXT), now_ms() FROM pragma_data_version"
+                }
+                SqlDialect::Postgres => "SELECT pg_current_snapshot()::text, now_ms()",
+            };
+            sql.query_one::<(String, Timestamp)>(select, &[])
+        });
+        match (read.await, &last) {
+            (Ok((version, now)), Some((last_version, at, instant)))
+                if version == *last_version
+                    && now.ms_since(*at + clock::since(*instant)).abs() <= MAX_DRIFT_MS => {}
+            (result, _) => {
+                last = result.ok().map(|(version, at)| (version, at, clock::now()));
+                store.hints.notify_local(&Hint::Poll);
+            }
+        }
+    }
 }
 
 /// Distributes hints to subscribers on this server and its peers.
@@ -82,6 +119,11 @@ impl Hints {
         subscribers.retain(|(queue, _)| queue.strong_count() > 0);
         subscribers.push((Arc::downgrade(&queue), Box::new(filter)));
         HintSubscription(queue)
+    }
+
+    /// Subscribes to `hint` and to [`Hint::Poll`], which stands in for it if it is lost.
+    pub fn follow(&self, hint: Hint) -> HintSubscription {
+        self.subscribe(move |received| *received == hint || *received == Hint::Poll)
     }
 
     /// Returns a subscription to the hints that this server broadcasts, for the task that forwards

@@ -12,6 +12,7 @@ use hubbub_net::writer::SocketWriter;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Store;
+use hubbub_store::hints::POLL_INTERVAL;
 use hubbub_store::{Error, Transaction};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -24,9 +25,6 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the input gate stays open after each renewal. This is less than [`SYNC_TIMEOUT`], so a
 /// server that was suspended while a commit waited for it finds its gate closed.
 const GATE_TIMEOUT: Duration = Duration::from_millis(1_750);
-/// Much shorter than [`GATE_TIMEOUT`], so that a busy server does not mistake a delay for a
-/// suspension.
-const GATE_RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
 /// Minimum time between two writes of the same secret's last-used time, in milliseconds.
 const USE_INTERVAL_MS: i64 = 60_000;
 /// The number of different rejected secrets that a server remembers until it looks them up.
@@ -238,8 +236,9 @@ impl AclSync {
         let _ = receiver.await;
     }
 
-    /// Renews the input gate periodically. If it has closed, this server may have missed a change,
-    /// and first catches up. If the database does not respond in time, the cached ACLs apply.
+    /// Renews the input gate and saves the last-used times periodically. If the gate has closed, this
+    /// server may have missed a change, and first catches up. If the database does not respond in
+    /// time, the cached ACLs apply.
     async fn keep_gate_open(self: Arc<Self>, writer: Arc<SocketWriter>) {
         loop {
             let mut now = clock::wall();
@@ -252,15 +251,15 @@ impl AclSync {
                 now = clock::wall();
             }
             writer.input_gate.open_until(now + GATE_TIMEOUT);
-            rt::sleep(GATE_RENEWAL_INTERVAL).await;
+            self.save_uses();
+            rt::tick(POLL_INTERVAL).await;
         }
     }
 
     async fn handle_refresh(self: Arc<Self>, trigger: RefreshTrigger) -> Result<(), ProtocolError> {
         self.refresh().await?;
-        match trigger {
-            RefreshTrigger::Hint => self.await_local_enforcement().await,
-            RefreshTrigger::Poll => self.save_uses(),
+        if trigger == RefreshTrigger::Hint {
+            self.await_local_enforcement().await;
         }
         Ok(())
     }

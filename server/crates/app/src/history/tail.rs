@@ -5,18 +5,19 @@
 //! lost or arrives out of order, the server reads it from the database instead. See
 //! [`hubbub_broker::channel::tail`].
 
+use futures::future::select;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Broker, CloseReason, MessageBatch, Rfc3339, TurnContext};
 use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
-use hubbub_shared::clock;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::Store;
-use hubbub_store::hints::POLL_INTERVAL;
+use hubbub_store::hints::Hint;
 use hubbub_store::messages::history::{self, HistoryQuery};
 use hubbub_store::{Page, Record};
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,13 +30,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// polls so that the delivery path does not have to notify waiters.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Reads and delivers committed messages whenever this server is behind, and periodically in case
-/// it missed the latest commit.
+/// Reads and delivers committed messages whenever this server is behind, and whenever the database has
+/// changed, in case it missed the latest commit.
 pub async fn follow_commits(store: Arc<Store>, writer: Arc<SocketWriter>) {
     let tail = &writer.broker.channels.tail;
+    let polls = store.hints.follow(Hint::Poll);
+    let mut has_failed = false;
     loop {
-        let behind = poll_fn(|context| tail.poll_behind(context));
-        rt::timeout_at(clock::now() + POLL_INTERVAL, behind).await;
+        if !has_failed {
+            let behind = poll_fn(|context| tail.poll_behind(context));
+            select(behind, pin!(polls.next())).await;
+        }
 
         let after = tail.lock().position();
         let read = store.query(Tenant::default().id, move |reader| {
@@ -56,7 +61,9 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<SocketWriter>) {
             };
             Ok((last_position, history::read(reader, &query)?))
         });
-        match read.await {
+        let result = read.await;
+        has_failed = result.is_err();
+        match result {
             Ok((last_position, page)) => deliver_page(&writer, after, last_position, &page).await,
             Err(_) => rt::sleep(RETRY_DELAY).await,
         }

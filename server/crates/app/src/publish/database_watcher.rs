@@ -15,7 +15,7 @@ const REPLICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a database error.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Spawns the watcher thread, which exits when the server starts draining.
+/// Spawns the watcher thread, which exits when the server starts draining. SQLite needs none.
 pub fn watch_database(watch: Box<dyn Watch>, server: Arc<Server>) -> std::io::Result<()> {
     let mut watcher = Watcher {
         watch,
@@ -24,7 +24,9 @@ pub fn watch_database(watch: Box<dyn Watch>, server: Arc<Server>) -> std::io::Re
     };
     // Check once up front, so that the replication status is known before the first client
     // connects.
-    watcher.check_replication();
+    if watcher.check_replication() == Replication::LocalFile {
+        return Ok(());
+    }
     thread::Builder::new()
         .name("watch".to_owned())
         .spawn(|| watcher.run())
@@ -85,10 +87,10 @@ impl Watcher {
         Ok(())
     }
 
-    /// Updates the store's replication status.
-    fn check_replication(&mut self) {
-        self.server
-            .store
-            .set_replication(self.watch.replication().unwrap_or(Replication::Unavailable));
+    /// Updates the store's replication status, and returns it.
+    fn check_replication(&mut self) -> Replication {
+        let replication = self.watch.replication().unwrap_or(Replication::Unavailable);
+        self.server.store.set_replication(replication);
+        replication
     }
 }

@@ -13,13 +13,12 @@ use hubbub_net::rt;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::{RunId, Timestamp, clock};
 use hubbub_store::Store;
+use hubbub_store::hints::POLL_INTERVAL;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Interval between registry reads. A packet from an unregistered server triggers an earlier read.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum interval between reads, so that packets cannot trigger them too often.
+/// Minimum interval between reads of the registry. A packet from an unregistered server triggers one.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a server's packets are still accepted after its row disappears.
 ///
@@ -89,6 +88,7 @@ impl PeerRegistry {
     pub(crate) async fn run(mut self, driver: Arc<NodeDriver>) {
         let mut next_renewal = clock::now() + RENEW_INTERVAL;
         let mut unregistered = driver.unregistered_peer.listen();
+        let mut refreshed_at = clock::now();
         while !driver.broker.is_draining() {
             for peer in &self.peers {
                 if let Ok(address) = peer.address.parse() {
@@ -108,10 +108,13 @@ impl PeerRegistry {
                 rt::timeout_at(clock::now() + MIN_INTERVAL, registration).await;
             }
 
-            rt::sleep(MIN_INTERVAL).await;
-            rt::timeout_at(clock::now() + POLL_INTERVAL, unregistered).await;
+            rt::timeout_at(rt::next_tick(POLL_INTERVAL), unregistered).await;
+            if let Some(pause) = MIN_INTERVAL.checked_sub(clock::since(refreshed_at)) {
+                rt::sleep(pause).await;
+            }
             unregistered = driver.unregistered_peer.listen();
             let previous = self.peers.clone();
+            refreshed_at = clock::now();
             if self.refresh().await.is_ok() {
                 driver.registry_refreshed.notify(usize::MAX);
                 self.warn_about_unlinked_peers(&previous, &driver);

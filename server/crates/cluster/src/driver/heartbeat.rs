@@ -26,7 +26,7 @@ pub(super) async fn send_heartbeats(driver: Arc<NodeDriver>) {
     let mut last_tick = clock::now();
     let mut last_cpu = cpu_time();
     loop {
-        rt::sleep(HEARTBEAT_INTERVAL).await;
+        rt::tick(HEARTBEAT_INTERVAL).await;
         let now = Now::read();
         let elapsed = now.instant.saturating_duration_since(last_tick);
         let total_cpu = cpu_time();

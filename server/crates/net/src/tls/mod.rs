@@ -104,7 +104,7 @@ impl TlsAcceptor {
     pub async fn reload_on_change(self: Arc<Self>) {
         let mut last_seen = FileVersions::new();
         loop {
-            rt::sleep(RELOAD_POLL_INTERVAL).await;
+            rt::tick(RELOAD_POLL_INTERVAL).await;
             let this = self.clone();
             last_seen = rt::unblock(move || {
                 let version = this.files.version();

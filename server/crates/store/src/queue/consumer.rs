@@ -9,6 +9,7 @@ use crate::{Error, Sql, Urgency, lock_hub, queue};
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
 use hubbub_shared::clock;
+use hubbub_shared::duration::DAY;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,11 +127,10 @@ impl Queue {
 
     /// Returns a consumer, which competes with those on other servers.
     pub fn consumer(&self) -> Consumer {
-        let queue_hint = Hint::NamedQueue(self.name.to_owned());
-        let wakeups = self.store.hints.subscribe(move |hint| *hint == queue_hint);
+        let hints = &self.store.hints;
         Consumer {
             queue: self.clone(),
-            wakeups,
+            wakeups: hints.follow(Hint::NamedQueue(self.name.to_owned())),
             pauses_on_clock_jump: false,
             is_paging: false,
         }
@@ -177,8 +177,9 @@ impl Consumer {
         loop {
             let pause = match self.try_claim(claim).await {
                 Ok(ClaimOutcome::Jobs(jobs)) => return jobs,
-                Ok(ClaimOutcome::NotDue(delay)) => delay.min(POLL_INTERVAL),
-                Ok(ClaimOutcome::Empty) | Err(_) => POLL_INTERVAL,
+                Ok(ClaimOutcome::NotDue(delay)) => delay.min(DAY),
+                Ok(ClaimOutcome::Empty) => DAY,
+                Err(_) => POLL_INTERVAL,
             };
             rt::timeout_at(clock::now() + pause, self.wakeups.next()).await;
         }

@@ -17,6 +17,7 @@ use hubbub_auth::AccessControl;
 use hubbub_auth::records::EVERYONE;
 use hubbub_broker::{Broker, Now, SysEvent};
 use hubbub_net::files::data_dir::Marker;
+use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::token_bucket::{Rate, TokenBucket};
@@ -323,7 +324,7 @@ impl DatabaseWriter {
                 self.shared.defer_indexing(now + INDEX_INTERVAL);
                 now + pause
             }
-            Ok(false) => now + CLEANUP_INTERVAL,
+            Ok(false) => rt::next_tick(CLEANUP_INTERVAL),
             Err(error) => {
                 log::debug!("cannot delete old messages: {error}");
                 // The database has forgotten which channels it was going to shrink.

@@ -68,11 +68,10 @@ impl Indexer {
         }
 
         let has_more = !shared.is_failing.load(Ordering::Relaxed) && self.index(database, shared);
-        let mut pause = self.pacer.pause(started, broker);
+        self.next_run = clock::now() + self.pacer.pause(started, broker);
         if !has_more {
-            pause = pause.max(INDEX_INTERVAL);
+            self.next_run = self.next_run.max(rt::next_tick(INDEX_INTERVAL));
         }
-        self.next_run = clock::now() + pause;
     }
 
     /// Indexes a batch. Returns `true` if there may be another.

@@ -475,6 +475,7 @@ impl<'a> Replay<'a> {
 
         if self.database_skipped {
             tail.add_lagging(client, self.sent_position);
+            broker.channels.tail.request_catch_up();
         }
         for subscription in self.subscriptions {
             let flush = || {

@@ -96,7 +96,7 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
             }
         };
         detector.record(result.ok());
-        rt::sleep(INTERVAL).await;
+        rt::tick(INTERVAL).await;
     }
 }
 
@@ -120,7 +120,7 @@ async fn follow_configuration(server: Arc<Server>) {
             applied = current;
             pause = pause.max(PAUSE_PER_ALERT * count);
         }
-        rt::sleep(pause).await;
+        rt::tick(pause).await;
     }
 }
 

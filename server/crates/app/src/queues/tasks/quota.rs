@@ -29,7 +29,7 @@ const EVICTION_BATCH: usize = 256;
 /// Checks each group in sequence. Never returns.
 pub(super) async fn enforce_quota(server: Arc<Server>) {
     loop {
-        rt::sleep(POLL_INTERVAL).await;
+        rt::tick(POLL_INTERVAL).await;
         let cached_groups = server.broker.groups.all();
         let charged: Vec<_> = cached_groups
             .iter()

@@ -145,7 +145,7 @@ struct Outage {
 pub(crate) async fn watch(server: Arc<Server>) {
     let mut probed_at = Timestamp::EPOCH;
     while !server.broker.is_draining() {
-        rt::sleep(WATCH_INTERVAL).await;
+        rt::tick(WATCH_INTERVAL).await;
         let table = server.delivery.table();
         if table.providers.0.is_empty() {
             continue;

@@ -245,7 +245,7 @@ impl Dispatcher {
     fn poll_after(&mut self, delay: Duration) {
         let cache = self.service.clone();
         self.add_event(async move {
-            rt::sleep(delay).await;
+            rt::tick(delay).await;
             if cache.table().is_empty() {
                 return DispatchEvent::Polled(Vec::new());
             }
