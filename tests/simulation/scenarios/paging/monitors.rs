@@ -26,6 +26,7 @@ simulate!(
     healthy_jobs_raise_no_alarm_after_downtime,
     corrected_clock_postpones_nothing,
     hub_without_deadlines_writes_no_stamps,
+    lone_server_rarely_writes_its_stamp_but_notices_a_pause,
 );
 
 /// Adds a monitor, and returns the path of its ping URL.
@@ -495,4 +496,26 @@ fn hub_without_deadlines_writes_no_stamps(world: &World) {
     let _hub = world.hub().start();
     world.advance(5 * SECOND);
     assert_eq!(world.sql("SELECT alive_ms FROM hub"), ["0"]);
+}
+
+fn lone_server_rarely_writes_its_stamp_but_notices_a_pause(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    add(&mut f, "backup every=1d");
+    let mut stamps = Vec::new();
+    for _ in 0..30 {
+        world.advance(5 * SECOND);
+        stamps.push(world.sql("SELECT alive_ms FROM hub"));
+    }
+    stamps.dedup();
+    assert_eq!(stamps.len(), 3);
+
+    let outages = || world.sql("SELECT (end_ms - start_ms) / 10000 FROM outage WHERE start_ms > 0");
+    world.suspend(20 * SECOND);
+    world.advance(40 * SECOND);
+    assert_eq!(outages(), ["2"]);
+
+    // A server that joins does not mistake the old stamp for an outage.
+    let _beta = world.hub_named("beta").start();
+    world.advance(5 * SECOND);
+    assert_eq!(outages(), ["2"]);
 }

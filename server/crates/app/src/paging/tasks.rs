@@ -3,10 +3,10 @@
 
 use super::delivery::dispatcher;
 use super::delivery::emergency;
-use super::health::liveness;
+use super::health::liveness::{self, Liveness};
 use super::hub_message::HubMessage;
 use super::{alerts, monitors};
-use crate::context::{Result, Server};
+use crate::context::{Result, Server, SqlResult};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use hubbub_broker::Now;
@@ -15,6 +15,7 @@ use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::conversation::{ConversationChange, PageEvent};
 use hubbub_shared::protocol::limits::MAX_ROUTE_BACKLOG_BYTES;
+use hubbub_store::Sql;
 use hubbub_store::queue::{ClaimLimits, Job};
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
@@ -56,11 +57,22 @@ async fn dispatch_routes(server: Arc<Server>, _guard: oneshot::Sender<()>) {
 /// Starts the tasks that publish messages. Call this after the server has connected to its peers.
 pub(crate) async fn start_timers(server: &Arc<Server>) {
     let servers = server.cluster.list(&server.broker, Now::read());
-    let is_alone = servers
+    let peers = servers
         .iter()
-        .all(|peer| peer.is_self || peer.state != "alive");
+        .filter(|it| !it.is_self && it.state == "alive");
+    let peer_uptime_s = peers.map(|peer| peer.uptime_s).reduce(f64::max);
     // If this fails, the outage lasts until the next stamp.
-    let _ = stamp(server, is_alone).await;
+    let _ = stamp(server, move |liveness, sql| {
+        if let Some(seconds) = peer_uptime_s {
+            // The uptime is rounded down, and may be a few seconds old.
+            liveness::join(
+                sql,
+                Duration::from_secs_f64(seconds) + liveness::STAMP_INTERVAL,
+            )?;
+        }
+        liveness.stamp(sql, peer_uptime_s.is_none()).map(drop)
+    })
+    .await;
     set_available(server, true);
     rt::spawn(keep_stamping(server.clone()));
     rt::spawn(ring_clients(server.clone()));
@@ -136,11 +148,24 @@ async fn ring_clients(server: Arc<Server>) {
 
 /// Advances the hub's [`liveness`] stamp, for the last time when the server begins to drain.
 async fn keep_stamping(server: Arc<Server>) {
+    let failed_commits = &server.broker.counters.failed_commits;
     let mut was_down = false;
+    let mut known_failures = failed_commits.get();
     while server.drain_timeout().is_none() {
-        let next = clock::now() + liveness::STAMP_INTERVAL;
-        rt::timeout_at(next, server.drain_requested()).await;
-        was_down = server.store.is_replica_down() || stamp(&server, was_down).await.is_err();
+        let next = rt::next_tick(liveness::STAMP_INTERVAL);
+        let is_last = rt::timeout_at(next, server.drain_requested())
+            .await
+            .is_some();
+        // Only a write shows whether a database that has failed works again.
+        let has_failed = failed_commits.get() > known_failures;
+        known_failures = failed_commits.get();
+        let renewal = stamp(&server, move |liveness, sql| {
+            if was_down || has_failed || is_last {
+                return liveness.stamp(sql, was_down).map(drop);
+            }
+            liveness.renew(sql)
+        });
+        was_down = server.store.is_replica_down() || renewal.await.is_err();
         set_available(&server, !was_down);
     }
 }
@@ -154,11 +179,16 @@ fn set_available(server: &Server, is_available: bool) {
     }
 }
 
-async fn stamp(server: &Server, was_down: bool) -> Result<()> {
+/// Runs `write` in a transaction, unless the hub needs no stamps.
+async fn stamp(
+    server: &Server,
+    write: impl Fn(&Liveness, &mut dyn Sql) -> SqlResult<()> + Send + 'static,
+) -> Result<()> {
     let store = &server.store;
     let is_needed = store.query(Tenant::default().id, |sql| liveness::is_needed(sql));
     if is_needed.await? {
-        let write = store.transact_without_fsync(move |sql| liveness::stamp(sql, was_down));
+        let delivery = server.delivery.clone();
+        let write = store.transact_without_fsync(move |sql| write(&delivery.liveness, sql));
         write.await?;
     }
     Ok(())

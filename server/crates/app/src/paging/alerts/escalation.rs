@@ -11,7 +11,7 @@ use crate::paging::delivery::job::{
     AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
 };
 use crate::paging::delivery::{DeliveryService, DeliveryTable, Destination, Skip, Wakeups};
-use crate::paging::health::liveness;
+use crate::paging::health::liveness::Liveness;
 use crate::paging::monitors;
 use crate::paging::oncall::coverage::{Coverage, Reach, StepCoverage, paged_destinations};
 use crate::paging::oncall::policy::Policy;
@@ -64,6 +64,7 @@ pub(crate) struct Pager<'a> {
     pub wakeups: &'a mut Wakeups,
     /// See [`DeliveryService::available_since_ms`].
     available_since_ms: Timestamp,
+    liveness: &'a Liveness,
 }
 
 /// The next page and the next timer of an open alert.
@@ -142,6 +143,7 @@ impl<'a> Pager<'a> {
             sql,
             table,
             access: &service.access,
+            liveness: &service.liveness,
             wakeups,
             available_since_ms: Timestamp::from_unix_ms(
                 service.available_since_ms.load(Ordering::Relaxed),
@@ -314,7 +316,7 @@ impl<'a> Pager<'a> {
         let pages = match elapsed_ms {
             Some(_) => db::page_summaries(self.sql, alert)?,
             None => {
-                liveness::ensure_stamp(self.sql, now)?;
+                self.liveness.ensure_stamp(self.sql, now)?;
                 HashMap::new()
             }
         };

@@ -5,7 +5,6 @@ use super::escalation::{Pager, expiry_at};
 use super::{reminder, transition};
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
-use crate::paging::health::liveness;
 use crate::paging::hub_message::HubMessage;
 use crate::paging::oncall::hand_over;
 use hubbub_shared::clock;
@@ -38,7 +37,7 @@ impl Server {
             let rotations: Vec<_> = timers.iter().filter_map(hand_over::rotation_of).collect();
             if !rotations.is_empty() {
                 // If the clock is later set back, this stamp reveals it, and the timers fire again.
-                liveness::stamp(sql, false)?;
+                delivery.liveness.stamp(sql, false)?;
             }
             let table = delivery.current_table(sql)?;
             let mut wakeups = Wakeups::default();

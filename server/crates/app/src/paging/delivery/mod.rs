@@ -25,6 +25,7 @@ pub(crate) use enqueue::{
 pub use table::{DeliveryTable, SigningKeys};
 pub use wakeups::Wakeups;
 
+use crate::paging::health::liveness::Liveness;
 use db::destinations;
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, changes_channel};
@@ -64,6 +65,7 @@ pub struct DeliveryService {
     /// Since when this server has run and reached the database, in milliseconds since the Unix epoch.
     /// It is `i64::MAX` while it does not.
     pub available_since_ms: AtomicI64,
+    pub(crate) liveness: Liveness,
     pub sender: Sender,
     store: Arc<Store>,
     follower: Follower,
@@ -118,6 +120,7 @@ impl DeliveryService {
             generation: AtomicU32::new(0),
             has_people: AtomicBool::new(false),
             available_since_ms: AtomicI64::new(i64::MAX),
+            liveness: Liveness::default(),
             sender: Sender::new(settings),
             wakeups: async_channel::unbounded(),
             pages: async_channel::bounded(MAX_PENDING_PAGES),

@@ -1,18 +1,25 @@
 //! Detects outages of the hub, and corrections of the database clock.
 //!
-//! While anything has a deadline, every server regularly writes the time to one row. A gap between
-//! two such stamps is an outage, whether the servers were stopped or frozen, the database was down
-//! or the clock jumped forward. A stamp in the future shows that the clock was set back.
+//! While anything has a deadline, every server regularly *stamps* the time. A gap between two
+//! stamps is an outage, whether the servers were stopped or frozen, the database was down or the
+//! clock jumped forward. A stamp in the future shows that the clock was set back.
+//!
+//! Stamps are written to one row. To spare its disk, a server without peers keeps most of them in
+//! memory. If it crashes, the outage therefore seems to begin slightly earlier than it did.
 
 use crate::paging::delivery::db::destinations;
 use crate::paging::{alerts, monitors};
 use hubbub_shared::Timestamp;
 use hubbub_store::{Error, Sql, SqlExt, lock_hub};
+use parking_lot::Mutex;
 use std::ops::Range;
 use std::time::Duration;
 
-/// How often a server must call [`stamp`].
+/// How often a server must call [`Liveness::renew`].
 pub(crate) const STAMP_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest time for which stamps are kept in memory. It is also at most a tenth of any
+/// monitor's period and grace period.
+const MAX_UNWRITTEN_MS: i64 = 60_000;
 /// The largest distance between two stamps that is neither an outage nor a step of the clock.
 const MAX_GAP_MS: i64 = 3_000;
 /// A gap below this may be a slow commit, which only delays pings. It is an outage only if a grace
@@ -21,6 +28,88 @@ const MAX_STALL_MS: i64 = 15_000;
 /// The number of outages that are retained. An older one no longer extends the deadlines of
 /// monitors.
 const MAX_OUTAGES: usize = 100;
+
+/// A server's liveness stamps.
+#[derive(Default)]
+pub(crate) struct Liveness {
+    /// From the stored stamp to the latest one in memory. It is obsolete once another is stored.
+    unwritten: Mutex<Option<Range<Timestamp>>>,
+}
+
+impl Liveness {
+    /// Stamps the time, in memory if possible. Even then, it must run in a write transaction, so
+    /// that a database that blocks writes causes a gap.
+    pub(crate) fn renew(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        let select = "SELECT alive_ms, now_ms(), (SELECT count(*) FROM peer) > 1
+            OR EXISTS (SELECT 1 FROM silence WHERE until_ms <= now_ms())
+            OR EXISTS (
+                SELECT 1 FROM monitor
+                WHERE grace_s * 100 < now_ms() - alive_ms OR every_s * 100 < now_ms() - alive_ms)
+            FROM hub";
+        let (stored, now, is_due): (Timestamp, Timestamp, bool) = sql.query_one(select, &[])?;
+        if is_due
+            || now.ms_since(stored) >= MAX_UNWRITTEN_MS
+            || !(0..MAX_GAP_MS).contains(&now.ms_since(self.latest(stored)))
+        {
+            return self.stamp(sql, false).map(drop);
+        }
+        *self.unwritten.lock() = Some(stored..now);
+        Ok(())
+    }
+
+    /// Takes the hub lock, and stores a stamp. Returns the database time.
+    ///
+    /// If the caller knows that the hub `was_down`, even a short gap is recorded as an outage.
+    pub(crate) fn stamp(&self, sql: &mut dyn Sql, was_down: bool) -> Result<Timestamp, Error> {
+        lock_hub(sql)?;
+        let (stored, now) = sql.query_one("SELECT alive_ms, now_ms() FROM hub", &[])?;
+        let alive_at = self.latest(stored);
+        sql.execute("UPDATE hub SET alive_ms = $1", &[&now])?;
+
+        // A clock that is set back must not revive a silence that has ended.
+        if sql.execute("DELETE FROM silence WHERE until_ms <= $1", &[&now])? > 0 {
+            destinations::bump_version(sql, &[])?;
+        }
+        let step_ms = alive_at.ms_since(now);
+        if step_ms > MAX_GAP_MS {
+            log::warn!(seconds = step_ms / 1000; "the database clock was set back");
+            rewind(sql, now, step_ms)?;
+        } else if was_down || is_outage(sql, now.ms_since(alive_at))? {
+            let insert =
+                "INSERT INTO outage (start_ms, end_ms) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+            sql.execute(insert, &[&alive_at, &now])?;
+            let trim = "DELETE FROM outage
+                WHERE end_ms NOT IN (SELECT end_ms FROM outage ORDER BY end_ms DESC LIMIT $1)";
+            sql.execute(trim, &[&MAX_OUTAGES])?;
+        }
+        Ok(now)
+    }
+
+    /// Like [`Liveness::stamp`], but does nothing if the stored stamp is close to `now`. Call this
+    /// before storing a deadline that must survive a correction of the clock.
+    pub(crate) fn ensure_stamp(&self, sql: &mut dyn Sql, now: Timestamp) -> Result<(), Error> {
+        if now.ms_since(last_stamp(sql)?) > MAX_GAP_MS {
+            self.stamp(sql, false)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the latest stamp, given the one that is `stored`.
+    fn latest(&self, stored: Timestamp) -> Timestamp {
+        match &*self.unwritten.lock() {
+            Some(unwritten) if unwritten.start == stored => unwritten.end,
+            _ => stored,
+        }
+    }
+}
+
+/// Stands in for the stamps that a peer has kept in memory while it was alone, if it has been running
+/// since the stored one.
+pub(crate) fn join(sql: &mut dyn Sql, peer_uptime: Duration) -> Result<(), Error> {
+    let update = "UPDATE hub SET alive_ms = now_ms() WHERE now_ms() - alive_ms BETWEEN 0 AND $1";
+    let max_age_ms = (MAX_UNWRITTEN_MS + MAX_GAP_MS).min(peer_uptime.as_millis() as i64);
+    sql.execute(update, &[&max_age_ms]).map(drop)
+}
 
 /// Returns `true` if the hub has a monitor, a silence that has begun or an unresolved alert, or if
 /// the clock was set back. Otherwise it needs no stamps.
@@ -32,43 +121,7 @@ pub(crate) fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
     sql.query_one(select, &[&MAX_GAP_MS])
 }
 
-/// Takes the hub lock, and records that the hub is available. Returns the database time.
-///
-/// If the caller knows that the hub `was_down`, even a short gap is recorded as an outage.
-pub(crate) fn stamp(sql: &mut dyn Sql, was_down: bool) -> Result<Timestamp, Error> {
-    lock_hub(sql)?;
-    let (alive_at, now): (Timestamp, Timestamp) =
-        sql.query_one("SELECT alive_ms, now_ms() FROM hub", &[])?;
-    sql.execute("UPDATE hub SET alive_ms = $1", &[&now])?;
-
-    // A clock that is set back must not revive a silence that has ended.
-    if sql.execute("DELETE FROM silence WHERE until_ms <= $1", &[&now])? > 0 {
-        destinations::bump_version(sql, &[])?;
-    }
-    let step_ms = alive_at.ms_since(now);
-    if step_ms > MAX_GAP_MS {
-        log::warn!(seconds = step_ms / 1000; "the database clock was set back");
-        rewind(sql, now, step_ms)?;
-    } else if was_down || is_outage(sql, now.ms_since(alive_at))? {
-        let insert = "INSERT INTO outage (start_ms, end_ms) VALUES ($1, $2) ON CONFLICT DO NOTHING";
-        sql.execute(insert, &[&alive_at, &now])?;
-        let trim = "DELETE FROM outage
-            WHERE end_ms NOT IN (SELECT end_ms FROM outage ORDER BY end_ms DESC LIMIT $1)";
-        sql.execute(trim, &[&MAX_OUTAGES])?;
-    }
-    Ok(now)
-}
-
-/// Like [`stamp`], but does nothing if the latest stamp is close to `now`. Call this before storing
-/// a deadline that must survive a correction of the clock.
-pub(crate) fn ensure_stamp(sql: &mut dyn Sql, now: Timestamp) -> Result<(), Error> {
-    if now.ms_since(last_stamp(sql)?) > MAX_GAP_MS {
-        stamp(sql, false)?;
-    }
-    Ok(())
-}
-
-/// Returns the time of the latest [`stamp`]. If it is in the future, the stored times have yet to
+/// Returns the time of the stored stamp. If it is in the future, the stored times have yet to
 /// be corrected for a clock that was set back.
 pub(crate) fn last_stamp(sql: &mut dyn Sql) -> Result<Timestamp, Error> {
     sql.query_one("SELECT alive_ms FROM hub", &[])

@@ -267,7 +267,7 @@ fn write(
     call.authorize(Permission::Write, &requested.channel)?;
     // A hub without monitors writes no liveness stamps. Write one now, so that the new monitor does
     // not mistake that gap for an outage.
-    let now = liveness::stamp(sql, false)?;
+    let now = server.delivery.liveness.stamp(sql, false)?;
     let existing = db::get(sql, &requested.channel)?;
 
     let monitor = if let Some(existing) = &existing {

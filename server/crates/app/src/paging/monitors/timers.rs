@@ -23,10 +23,11 @@ impl Server {
         if self.store.is_replica_down() {
             return Ok(Vec::new());
         }
+        let delivery = self.delivery.clone();
         let handle = self.store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
             // An outage that has just ended must be known before any deadline is judged.
-            let now = liveness::stamp(sql, false)?;
+            let now = delivery.liveness.stamp(sql, false)?;
             let outages = liveness::outages(sql)?;
 
             let mut messages = Vec::new();

@@ -2,7 +2,7 @@
 //!
 //! Servers cache the silences together with the destinations, under [`destinations::version`].
 //! Functions that write require [`hubbub_store::lock_hub`].
-//! [`crate::paging::health::liveness::stamp`] deletes those that have ended.
+//! [`crate::paging::health::liveness::Liveness::stamp`] deletes those that have ended.
 
 use crate::paging::delivery::db::destinations;
 use hubbub_shared::Timestamp;
