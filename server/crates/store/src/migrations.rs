@@ -34,6 +34,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         sqlite: "",
         postgres: "",
     },
+    Migration {
+        common: include_str!("../schema/108.sql"),
+        sqlite: "",
+        postgres: "",
+    },
 ];
 
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the
@@ -85,6 +90,7 @@ pub(crate) const TABLES: &[&str] = &[
     "calendar",
     "secret_use",
     "paid_test",
+    "monitor_activity",
     // Append here.
 ];
 

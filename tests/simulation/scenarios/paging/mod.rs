@@ -1,5 +1,6 @@
 //! Routes, alerts, who is paged for them, silences and monitors, as seen by a webhook receiver.
 
+mod activity;
 mod alerts;
 mod calendar;
 mod changes;

@@ -46,6 +46,7 @@ macro_rules! on_backend {
 mod sqlite {
     on_backend!(Sqlite: released_databases_are_usable, released_schemas_are_frozen, recorder_works);
     on_backend!(Sqlite: tokens_that_a_ban_had_disabled_stay_dead, rotations_note_the_upgrade);
+    on_backend!(Sqlite: only_readings_stop_being_durable);
 }
 
 mod postgres {
@@ -54,6 +55,7 @@ mod postgres {
         #[ignore = "system test"] released_schemas_are_frozen,
         #[ignore = "system test"] recorder_works,
         #[ignore = "system test"] tokens_that_a_ban_had_disabled_stay_dead,
+        #[ignore = "system test"] only_readings_stop_being_durable,
         #[ignore = "system test"] rotations_note_the_upgrade
     );
 }
@@ -116,6 +118,31 @@ fn rotations_note_the_upgrade(backend: Backend) {
         let rotation: serde_json::Value = serde_json::from_str(stored).unwrap();
         assert!(rotation["upgraded_ms"].as_i64() > Some(0), "{stored}");
     });
+}
+
+/// In 0.3.0, every monitor made its channel durable. A retention that somebody has chosen stays.
+fn only_readings_stop_being_durable(backend: Backend) {
+    let path = fixtures_dir().join("0.3.0").join(file_name(backend));
+    let dump = std::fs::read_to_string(path).unwrap();
+    let schema = if backend == Backend::Postgres {
+        "hubbub."
+    } else {
+        ""
+    };
+    let choice =
+        format!("UPDATE {schema}channel SET max_bytes = NULL WHERE name = 'home.cellar';\n");
+    for (change, expected) in [
+        ("", &["backups"][..]),
+        (&choice, &["backups", "home.cellar"]),
+    ] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, dump.clone() + change).unwrap();
+        World::run_on_dump(backend, file.path(), |world| {
+            let select =
+                "SELECT name FROM channel WHERE monitored = 1 AND is_durable ORDER BY name";
+            assert_eq!(world.sql(select), expected);
+        });
+    }
 }
 
 /// Records a database and checks it. With `RECORD_FIXTURE=VERSION`, saves it as that release's.

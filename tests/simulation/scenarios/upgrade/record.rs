@@ -84,6 +84,11 @@ pub(super) fn everything(world: &World) -> String {
     bundle(world, &mut f);
     mqtt(&mut f, &token);
     ann.call("publish chat see you tomorrow").ok();
+    f.run("monitor add home/door every=7d");
+    for state in ["open", "closed"] {
+        f.run(&format!("publish home.door {state}"));
+        world.advance(3 * SECOND);
+    }
     world.advance(end.duration_since(clock::now()));
     f.hub.kill();
 
@@ -147,7 +152,7 @@ fn accounts(ann: &mut Client) {
 }
 
 fn messages(f: &Fixture, ann: &mut Client, bobs_token: &str) {
-    const INDEX_BATCH: usize = 128;
+    const INDEX_BATCH: usize = 512;
 
     let mut bob = f.login(bobs_token);
     run(

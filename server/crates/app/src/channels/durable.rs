@@ -1,4 +1,4 @@
-//! Makes a channel durable when it gets its first alert or monitor.
+//! Makes a channel durable when it gets its first alert or a ping monitor.
 
 use crate::context::usage::{self, StoredResource};
 use hubbub_broker::Broker;
@@ -7,10 +7,10 @@ use hubbub_shared::Retention;
 use hubbub_shared::protocol::limits::{
     Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, TEAM_HISTORY_BYTES,
 };
-use hubbub_store::messages::channels::{self, StoredChannel, TEAM_DISK_SHARE};
+use hubbub_store::messages::channels::{self, StoredChannel, StoredMetadata, TEAM_DISK_SHARE};
 use hubbub_store::{Error, Transaction};
 
-/// Makes a channel durable, as alerts and monitors require. It retains at least as much history as
+/// Makes a channel durable, as alerts and ping monitors require. It retains at least as much history as
 /// before. Returns the channel's new settings, or `None` if it was durable already.
 ///
 /// If `is_team`, the channel is a public default channel. It is then charged to nobody, and gets the
@@ -39,16 +39,7 @@ pub(crate) fn make_durable(
     let tenant = if is_team { Tenant::default() } else { tenant };
     let rule = broker.channels.rule_retention(channel);
     if rule.is_none() && !metadata.is_permanent {
-        let total = broker.channels.metadata.permanent_count();
-        let charged = tenant.is_limited().then_some(tenant);
-        let own = match charged {
-            Some(tenant) => usage::get(sql, StoredResource::Channels(tenant))?.own,
-            None => 0,
-        };
-        if !tenant.may_add(own, MAX_CHANNELS_PER_TENANT, total, MAX_PERMANENT_CHANNELS) {
-            return Err(exceeded("channels with alerts or monitors").into());
-        }
-        (metadata.is_permanent, metadata.tenant) = (true, charged);
+        charge(sql, broker, &mut metadata, tenant)?;
     }
 
     let limits = &broker.limits;
@@ -72,4 +63,41 @@ pub(crate) fn make_durable(
     metadata.retention = Some(retention);
     channels::put(sql, channel, &metadata)?;
     channels::get(sql, channel).map(Some)
+}
+
+/// Makes a channel permanent, as activity monitors require. The transaction must have locked it.
+/// Fails like [`make_durable`].
+pub(crate) fn make_permanent(
+    sql: &mut dyn Transaction,
+    broker: &Broker,
+    channel: &str,
+    tenant: Tenant,
+) -> Result<(), Error> {
+    sql.flush_channel(channel)?;
+    let mut metadata = channels::get(sql, channel)?.metadata;
+    if !metadata.is_permanent {
+        charge(sql, broker, &mut metadata, tenant)?;
+        channels::put(sql, channel, &metadata)?;
+    }
+    Ok(())
+}
+
+/// Marks a channel as permanent, and charges it to `tenant`.
+fn charge(
+    sql: &mut dyn Transaction,
+    broker: &Broker,
+    metadata: &mut StoredMetadata,
+    tenant: Tenant,
+) -> Result<(), Error> {
+    let total = broker.channels.metadata.permanent_count();
+    let charged = tenant.is_limited().then_some(tenant);
+    let own = match charged {
+        Some(tenant) => usage::get(sql, StoredResource::Channels(tenant))?.own,
+        None => 0,
+    };
+    if !tenant.may_add(own, MAX_CHANNELS_PER_TENANT, total, MAX_PERMANENT_CHANNELS) {
+        return Err(exceeded("channels with alerts or monitors").into());
+    }
+    (metadata.is_permanent, metadata.tenant) = (true, charged);
+    Ok(())
 }

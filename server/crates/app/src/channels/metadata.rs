@@ -369,7 +369,7 @@ impl UpdatePlan {
         let metadata = self.updated_metadata(stored, is_started, is_private)?;
         if metadata.retention.is_none()
             && stored.metadata.retention.is_some()
-            && monitors::db::get(sql, &stored.name)?.is_some()
+            && monitors::db::get(sql, &stored.name)?.is_some_and(|it| !it.counts_activity)
         {
             let message = format!(
                 "{} must stay durable while it has a monitor; delete the monitor first",

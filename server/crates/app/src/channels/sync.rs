@@ -244,6 +244,7 @@ impl ChannelSync {
         let tenant = metadata.tenant.unwrap_or_default();
         let metadata = hubbub_broker::Metadata {
             is_permanent: metadata.is_permanent,
+            is_monitored: channel.is_monitored,
             topic: metadata.topic,
             retention: metadata.retention,
             permit: self.quotas.record_shared(tenant, Resource::Channels, &name),

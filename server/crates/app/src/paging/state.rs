@@ -1,6 +1,7 @@
 //! The state that a server holds for the commands and tasks of paging.
 
 use super::health::status::PagingHealth;
+use super::monitors::activity::Activity;
 use hubbub_broker::quota::WindowQuota;
 use hubbub_shared::duration::{DAY, HOUR};
 use hubbub_shared::protocol::limits::{
@@ -11,10 +12,11 @@ use hubbub_shared::tenant::Tenant;
 use parking_lot::Mutex;
 use std::sync::Weak;
 
-/// The result of the self-check, and the limits on tests, verifications and snoozes.
+/// The result of the self-check, the activity of devices, and the limits on tests, verifications and snoozes.
 pub(crate) struct PagingState {
     /// The result of the latest self-check. See [`crate::Server::paging_health`].
     pub health: Mutex<PagingHealth>,
+    pub activity: Activity,
     /// The tenant of each command that is sending tests or verification codes. Each of its threads
     /// holds a strong reference, so the reference count is the number of threads.
     pub test_threads: Mutex<Vec<Weak<Tenant>>>,
@@ -33,6 +35,7 @@ impl Default for PagingState {
     fn default() -> PagingState {
         PagingState {
             health: Mutex::new(Err("the server is starting")),
+            activity: Activity::default(),
             test_threads: Mutex::default(),
             contact_test_quota: WindowQuota::new(MAX_CONTACT_TESTS_PER_HOUR, HOUR),
             paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, DAY),

@@ -38,6 +38,7 @@ const RING_INTERVAL: Duration = Duration::from_millis(500);
 /// have stopped in a drain. Fails with `storage` if the database cannot be read.
 pub(crate) async fn start(server: &Arc<Server>) -> Result<oneshot::Receiver<()>> {
     server.delivery.start().await?;
+    rt::spawn(monitors::activity::keep_saving(server.clone()));
     let (guard, stopped) = oneshot::channel();
     // In a drill, the deliveries stay in their queues, with all of their attempts left.
     if !server.is_drill() {
@@ -156,6 +157,8 @@ async fn keep_stamping(server: Arc<Server>) {
         let is_last = rt::timeout_at(next, server.drain_requested())
             .await
             .is_some();
+        // After a crash, the outage must cover the messages whose times are lost.
+        let _ = server.save_activity().await;
         // Only a write shows whether a database that has failed works again.
         let has_failed = failed_commits.get() > known_failures;
         known_failures = failed_commits.get();

@@ -187,8 +187,9 @@ impl BatchEffects {
         self.alert_count > 0 || self.source == monitors::state::Source::Ping
     }
 
-    /// Makes the batch's channel durable if it changes alerts. Returns `false` if the batch must be
-    /// skipped, because its precondition does not hold. Must be the first step of its transaction.
+    /// Makes the batch's channel durable if it changes alerts and has no monitor. Returns `false` if
+    /// the batch must be skipped, because its precondition does not hold. Must be the first step of
+    /// its transaction.
     ///
     /// A refusal, with `too-many` or `not-allowed`, precedes any write, so it needs no savepoint.
     pub(super) fn admit(
@@ -233,6 +234,10 @@ impl BatchEffects {
             return Ok(false);
         }
 
+        // The monitor has decided whether its channel is durable.
+        if transaction.channel_state(channel)?.is_monitored {
+            return Ok(true);
+        }
         let tenant = author.tenant.unwrap_or_default();
         let is_team = self.context.is_team_channel(channel);
         self.new_settings =

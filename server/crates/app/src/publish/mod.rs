@@ -23,6 +23,7 @@ use self::enqueue::EnqueueJobs;
 use self::submission::{Acks, Submission, submit};
 use super::context::{Caller, Outcome, Server, payload};
 use crate::mqtt::db::sessions::{Fence, Mutation};
+use crate::paging::monitors::state::Source;
 use hubbub_auth::changes_channel;
 use hubbub_auth::records::Account;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
@@ -32,7 +33,7 @@ use hubbub_broker::{
     TurnContext, check_size,
 };
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::alert::{AlertState, HEARTBEAT};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{strip_hash, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
@@ -122,6 +123,13 @@ impl<'a> Messages<'a> {
 #[inline]
 pub fn needs_own_batch(headers: Option<&str>) -> bool {
     AlertState::from_headers(headers).is_some()
+}
+
+/// Returns `true` if messages must be committed before they are delivered: their channel is durable,
+/// or one of them is a signal for its monitor, such as a failure.
+fn needs_commit(channel: &Channel, items: &[Item<'_>]) -> bool {
+    let is_signal = |item: &Item<'_>| Headers::trusted(item.headers).get(HEARTBEAT).is_some();
+    channel.is_durable() || channel.is_monitored() && items.iter().any(is_signal)
 }
 
 /// The state of a batch that [`Server::publish`] has accepted.
@@ -334,11 +342,19 @@ impl Server {
         let channel = if has_alert || grant.channel.needs_slow_path() {
             // The channel may have been removed and recreated as a durable channel.
             reopened = self.open_channel_for(caller, grant.name(), items.len(), turn.now)?;
-            if has_alert || reopened.is_durable() && !is_transient {
+            // A reading must not overtake an earlier signal. And if only this server has lost the
+            // database, a failed commit sends the device to another.
+            let must_wait = reopened.is_monitored()
+                && (client.is_some_and(|it| it.pending_commands() > 0) || !self.cluster.is_ready());
+            if has_alert || (must_wait || needs_commit(&reopened, items)) && !is_transient {
                 let acks = messages.acks.to_pending(offset..offset + items.len());
                 let batch = Submission::new(&reopened, &publisher, items, acks, turn.timestamp);
                 self.submit_durable(caller, batch, items, messages.session)?;
                 return Ok(Published::Committing);
+            }
+            if reopened.is_monitored() && !is_transient && self.source_of(caller) == Source::Program
+            {
+                self.record_activity(&reopened.name, turn.now.instant);
             }
             &reopened
         } else {

@@ -1,10 +1,10 @@
 //! Publishes one message for a task or a command, which can then await its commit.
 
-use super::deliver;
 use super::durable::DurableBatch;
 use super::effects::{AlertAuthor, BatchEffects, alert_state};
 use super::enqueue::EnqueueJobs;
 use super::submission::{PublishFuture, Submission};
+use super::{deliver, needs_commit};
 use crate::context::{Caller, Result, Server};
 use crate::paging::monitors::state::Source;
 use futures::future::FutureExt;
@@ -96,7 +96,7 @@ impl Server {
         };
         let is_alert = alert_state(&channel.name, &message.item).is_some();
         let items = [message.item];
-        if message.is_durable || channel.is_durable() || is_alert {
+        if message.is_durable || needs_commit(channel, &items) || is_alert {
             let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
             let effects = BatchEffects::new(&self.effects, &batch, &items, message.source, || {
                 message.author

@@ -569,6 +569,7 @@ impl ChannelManager {
         channel.configure(
             self.metadata.is_permanent(&channel.name),
             self.retention(&channel.name).is_some(),
+            self.metadata.is_monitored(&channel.name),
         )
     }
 

@@ -15,6 +15,8 @@ use std::collections::{HashMap, HashSet};
 pub struct Metadata {
     /// Whether the channel is exempt from eviction and exists until it is deleted.
     pub is_permanent: bool,
+    /// Whether a monitor must learn of the channel's messages.
+    pub is_monitored: bool,
     pub topic: Option<Topic>,
     /// The retention stored in the database. It overrides the `--keep` rules, which make all
     /// channels that match a pattern durable.
@@ -94,6 +96,11 @@ impl MetadataCache {
             .by_name
             .get(name)
             .is_some_and(|metadata| metadata.is_permanent)
+    }
+
+    pub(crate) fn is_monitored(&self, name: &str) -> bool {
+        let by_name = &self.0.read().by_name;
+        by_name.get(name).is_some_and(|it| it.is_monitored)
     }
 
     pub fn permanent_count(&self) -> usize {

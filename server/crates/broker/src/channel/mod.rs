@@ -78,6 +78,7 @@ pub struct Channel {
     pub is_discarded: AtomicBool,
     /// Whether messages are committed to the database before delivery.
     is_durable: AtomicBool,
+    is_monitored: AtomicBool,
     /// Whether the channel is no longer in the channel table. References to it may still exist.
     is_removed: AtomicBool,
     /// Number of groups that received the last batch.
@@ -164,6 +165,7 @@ impl Channel {
             is_dirty: AtomicBool::new(false),
             is_discarded: AtomicBool::new(false),
             is_durable: AtomicBool::new(false),
+            is_monitored: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             group_count: AtomicUsize::new(0),
             group_count_version: AtomicU64::new(UNKNOWN_VERSION),
@@ -436,10 +438,12 @@ impl Channel {
         &self,
         is_permanent: bool,
         is_durable: bool,
+        is_monitored: bool,
     ) -> Result<(), ChannelRemoved> {
         let mut state = self.lock_live()?;
         state.is_permanent = is_permanent;
         self.is_durable.store(is_durable, Ordering::Relaxed);
+        self.is_monitored.store(is_monitored, Ordering::Relaxed);
         Ok(())
     }
 
@@ -492,11 +496,17 @@ impl Channel {
         self.state.lock().seq
     }
 
-    /// Returns `true` if the channel is durable or removed, so that publishers cannot use the fast
-    /// path.
+    /// Returns `true` if the channel is durable, monitored or removed, so that publishers cannot use
+    /// the fast path.
     #[inline]
     pub fn needs_slow_path(&self) -> bool {
-        self.is_durable.load(Ordering::Relaxed) || self.is_removed.load(Ordering::Relaxed)
+        self.is_durable() || self.is_monitored() || self.is_removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns `true` if a monitor must learn of the channel's messages.
+    #[inline]
+    pub fn is_monitored(&self) -> bool {
+        self.is_monitored.load(Ordering::Relaxed)
     }
 
     /// Returns `true` if messages are committed to the database before delivery.

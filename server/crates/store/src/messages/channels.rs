@@ -56,6 +56,8 @@ pub struct StoredChannel {
     pub name: String,
     pub metadata: StoredMetadata,
     pub has_messages: bool,
+    /// Whether the channel has a monitor.
+    pub is_monitored: bool,
     /// The feed version at which the channel was last deleted, or 0 if it never was.
     pub deleted_version: i64,
 }
@@ -85,7 +87,8 @@ macro_rules! select {
         concat!(
             "SELECT name, is_permanent, topic, topic_by, topic_at_ms, is_durable,
                 max_age_ms, max_bytes,
-                owner, tenant, messages > 0 AS has_messages, deleted_version, disk_share, id
+                owner, tenant, messages > 0 AS has_messages, deleted_version, disk_share,
+                monitored <> 0 AS is_monitored, id
             FROM channel
             WHERE name IS NOT NULL AND ",
             $condition
@@ -233,6 +236,14 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &StoredMetadata) -> 
         ],
     )?;
     Ok(())
+}
+
+/// Records whether an existing channel has a monitor.
+pub fn set_monitored(sql: &mut dyn Transaction, name: &str, value: bool) -> Result<(), Error> {
+    sql.flush_channel(name)?;
+    let version = feed::advance(sql, FEED)?.number;
+    let update = "UPDATE channel SET monitored = $2, version = $3 WHERE name = $1";
+    sql.execute(update, &[&name, &value, &version]).map(drop)
 }
 
 /// Sets the retention of channels, skipping any that were changed after the feed version
@@ -401,6 +412,7 @@ impl FromRow for StoredChannel {
                 disk_share: row.take("disk_share")?,
             },
             has_messages: row.take("has_messages")?,
+            is_monitored: row.take("is_monitored")?,
             deleted_version: row.take("deleted_version")?,
         })
     }

@@ -4,9 +4,9 @@ use super::cron::CronSchedule;
 use super::db::{self, Monitor, Run, TIMER_QUEUE};
 use super::state;
 use crate::accounts::ownership::{already_owned, outranks};
-use crate::channels::durable::make_durable;
+use crate::channels::durable::{make_durable, make_permanent};
 use crate::context::usage::{self, StoredResource, StoredUsage};
-use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
+use crate::context::{OwnedCall, Result, Server, SqlResult, optional_pattern};
 use crate::interop::translate::TOPICS;
 use crate::paging::health::liveness;
 use crate::paging::oncall::coverage::Coverage;
@@ -38,6 +38,9 @@ use std::time::Duration;
 const DEFAULT_EVERY_S: u64 = 86_400;
 const DEFAULT_GRACE_S: u64 = 3_600;
 
+/// How long `monitors` waits until the latest activity is saved.
+const MAX_SAVE_WAIT: Duration = Duration::from_millis(500);
+
 /// The characters that are escaped in a URL's path segment (RFC 3986, section 2.3).
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -66,6 +69,8 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
     }
     let has_runs = patterns.last().is_some_and(|it| !it.has_wildcards());
 
+    // If this fails or takes long, the list lacks the latest messages of devices.
+    rt::timeout_at(clock::now() + MAX_SAVE_WAIT, call.server.save_activity()).await;
     let visibility = call.visibility();
     let max_bytes = lists::max_bytes(&call.caller)?;
     let read = call.query(move |sql, _| {
@@ -199,9 +204,8 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     }
 
     server.store.queue(TIMER_QUEUE).wake_consumers();
-    // Only durable messages count as signs of life, so every server must know that the channel
-    // is durable.
-    if reply.created {
+    // Messages count as signs of life only on servers that know of the monitor.
+    if is_change {
         server.channel_sync.propagate().await?;
     }
     Ok(Reply::Monitor(Box::new(reply)))
@@ -288,6 +292,7 @@ fn write(
             monitor.armed_at = now;
         }
         check_owner(call, existing, monitor != *existing)?;
+        prepare_channel(sql, call, &monitor)?;
         db::update(sql, &monitor)?;
         monitor
     } else {
@@ -298,8 +303,7 @@ fn write(
             return Err(exceeded("monitors").into());
         }
         let channel = &requested.channel;
-        let is_team = server.effects.is_team_channel(channel);
-        make_durable(sql, &server.broker, channel, tenant, is_team)?;
+        prepare_channel(sql, call, requested)?;
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
         let monitor = Monitor {
             created_at: now,
@@ -314,6 +318,23 @@ fn write(
     state::set_timer(sql, &monitor, now)?;
     let is_change = existing.as_ref() != Some(&monitor);
     Ok((reply(sql, call, monitor, existing.is_none())?, is_change))
+}
+
+/// Makes a monitor's channel durable, unless it has a device's readings, which can wait to be saved.
+fn prepare_channel(
+    sql: &mut dyn Transaction,
+    call: &OwnedCall,
+    monitor: &Monitor,
+) -> SqlResult<()> {
+    let Server {
+        broker, effects, ..
+    } = &*call.server;
+    let channel = &monitor.channel;
+    let is_team = effects.is_team_channel(channel);
+    if monitor.counts_activity && !is_team && broker.channels.rule_retention(channel).is_none() {
+        return make_permanent(sql, broker, channel, call.tenant());
+    }
+    make_durable(sql, broker, channel, call.tenant(), is_team).map(drop)
 }
 
 fn reply(

@@ -6,9 +6,11 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::RunStatus;
 use hubbub_shared::tenant::Tenant;
+use hubbub_store::messages::channels;
 use hubbub_store::queue::{self, NewJob};
-use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, Transaction};
+use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, ToParam, Transaction};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// The name of the queue of monitor timers. A timer's key is the monitor's channel.
 pub const TIMER_QUEUE: &str = "monitor-timers";
@@ -72,9 +74,9 @@ macro_rules! select {
     ($condition:literal) => {
         concat!(
             "SELECT channel, owner, tenant, ping_key, every_s, cron, tz, grace_s, priority,
-                created_ms, armed_ms, success_ms, excused_ms, failure, is_passing, is_down,
-                counts_activity, runs, token
-            FROM monitor WHERE ",
+                created_ms, armed_ms, coalesce(at_ms, success_ms) AS success_ms, excused_ms,
+                failure, is_passing, is_down, counts_activity, runs, token
+            FROM monitor LEFT JOIN monitor_activity USING (channel) WHERE ",
             $condition
         )
     };
@@ -116,7 +118,7 @@ pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error>
     sql.execute(insert, &[&monitor.channel, &tenant, &monitor.created_at])?;
     set_ping_key(sql, monitor)?;
     update(sql, monitor)?;
-    mark_channel(sql, &monitor.channel, true)
+    channels::set_monitored(sql, &monitor.channel, true)
 }
 
 /// Stores the schedule and state of an existing monitor.
@@ -144,8 +146,35 @@ pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
             &monitor.counts_activity,
             &runs,
         ],
-    )
-    .map(drop)
+    )?;
+    let delete = "DELETE FROM monitor_activity WHERE channel = $1";
+    sql.execute(delete, &[&monitor.channel]).map(drop)
+}
+
+/// Stores only [`Monitor::success_at`], which writes far less than [`update`].
+pub fn update_success(sql: &mut dyn Sql, monitors: &[Monitor]) -> Result<(), Error> {
+    let upsert = "INSERT INTO monitor_activity (channel, at_ms) VALUES ($1, $2)
+        ON CONFLICT (channel) DO UPDATE SET at_ms = $2";
+    let rows = monitors
+        .iter()
+        .map(|it| vec![it.channel.to_param(), it.success_at.to_param()]);
+    sql.execute_many(upsert, &rows.collect::<Vec<_>>())
+        .map(drop)
+}
+
+/// Returns the monitors of the first `limit` timers that are due within `period` and not leased.
+pub fn with_timer_in(
+    sql: &mut dyn Sql,
+    period: Range<Timestamp>,
+    limit: usize,
+) -> Result<Vec<Monitor>, Error> {
+    let select = "SELECT key FROM job
+        WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms > $2 AND due_ms < $3
+            AND NOT is_leased
+        ORDER BY due_ms LIMIT $4";
+    let channels: Vec<String> =
+        sql.query(select, &[&TIMER_QUEUE, &period.start, &period.end, &limit])?;
+    load(sql, &channels)
 }
 
 /// Sets a monitor's timer to `due_at`, or to now.
@@ -172,7 +201,7 @@ pub fn delete(sql: &mut dyn Transaction, channel: &str) -> Result<(), Error> {
     }
     sql.request_scrub();
     queue::cancel_timers(sql, TIMER_QUEUE, &[channel.to_owned()])?;
-    mark_channel(sql, channel, false)
+    channels::set_monitored(sql, channel, false)
 }
 
 /// Returns the channel, [`Monitor::owner`] and [`Monitor::token`] of every monitor.
@@ -194,12 +223,6 @@ pub fn transfer(sql: &mut dyn Sql, owner: &Principal, new_owner: &Principal) -> 
     let update = "UPDATE monitor SET owner = $2 WHERE owner = $1";
     sql.execute(update, &[&owner.to_json(), &new_owner.to_json()])
         .map(drop)
-}
-
-fn mark_channel(sql: &mut dyn Transaction, channel: &str, is_monitored: bool) -> Result<(), Error> {
-    sql.flush_channel(channel)?;
-    let update = "UPDATE channel SET monitored = $2 WHERE name = $1";
-    sql.execute(update, &[&channel, &is_monitored]).map(drop)
 }
 
 impl FromRow for Monitor {

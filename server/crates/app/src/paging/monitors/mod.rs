@@ -1,5 +1,6 @@
 //! Monitors, which open an alert when a job stops pinging or a device stops publishing.
 
+pub(crate) mod activity;
 pub(crate) mod commands;
 mod cron;
 pub mod db;

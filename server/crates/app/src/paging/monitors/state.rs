@@ -1,16 +1,16 @@
 //! The state machine of a monitor.
 //!
-//! The transaction that stores a message on a monitored channel also records it in the monitor's
-//! row. A success does not move the monitor's timer. When the timer fires, [`catch_up`] accounts for
-//! outages and clock corrections, and [`next_step`] decides whether to open the alert, resolve it or
-//! keep waiting.
+//! The transaction that commits a message on a monitored channel also records it in the monitor's
+//! row. Other messages are recorded later, by [`super::activity`]. A success does not move the
+//! monitor's timer. When the timer fires, [`catch_up`] accounts for outages and clock corrections,
+//! and [`next_step`] decides whether to open the alert, resolve it or keep waiting.
 
 use super::cron::CronSchedule;
 use super::db::{self, Monitor, Run, TIMER_QUEUE};
 use crate::paging::delivery::Wakeups;
 use crate::paging::time::Zone;
 use hubbub_broker::Item;
-use hubbub_shared::Timestamp;
+use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{HEARTBEAT, RUN_ID};
@@ -18,9 +18,11 @@ use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
 use hubbub_shared::protocol::limits::{
     MAX_CONCURRENT_RUNS, MAX_FINISHED_RUNS, MAX_SHORT_TEXT_BYTES,
 };
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Error, Sql, lock_hub};
+use std::collections::HashMap;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How far ahead the timer of a monitor is set if it has no deadline.
 const IDLE: Duration = Duration::from_secs(86_400);
@@ -71,6 +73,43 @@ pub(crate) fn record_messages<'a>(
         wake(sql, &monitor, wakeups)?;
     }
     Ok(())
+}
+
+/// Records when devices last published, by channel. Requires the hub lock.
+pub(super) fn record_activity(
+    sql: &mut dyn Sql,
+    times: &HashMap<String, Instant>,
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    let now = hubbub_store::now(sql)?;
+    let reading = Item::new(Payload::Text(""));
+    let mut steady = Vec::new();
+    for mut monitor in db::load(sql, &Vec::from_iter(times.keys().cloned()))? {
+        let at = now - clock::since(times[&monitor.channel]);
+        // Skip a message that a later one has overtaken, such as a failure. Times in the future
+        // are from a clock that was ahead.
+        let last_run_at = monitor.runs.last().map(|run| run.at);
+        if monitor
+            .success_at
+            .max(last_run_at)
+            .is_some_and(|last| at < last && last <= now)
+        {
+            continue;
+        }
+
+        let mut previous = monitor.clone();
+        if record(&mut monitor, Source::Program, &reading, at) {
+            wake(sql, &monitor, wakeups)?;
+        }
+        previous.success_at = monitor.success_at;
+        if monitor == previous {
+            steady.push(monitor);
+        } else {
+            db::update(sql, &monitor)?;
+        }
+    }
+    steady.retain(|monitor| monitor.counts_activity);
+    db::update_success(sql, &steady)
 }
 
 /// Restarts the clock of a monitor whose alert was resolved by hand, so that the next missed
@@ -421,7 +460,6 @@ fn wake(sql: &mut dyn Sql, monitor: &Monitor, wakeups: &mut Wakeups) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_shared::encoding::Payload;
 
     fn at(seconds: i64) -> Timestamp {
         Timestamp::from_unix_ms(seconds * 1000)

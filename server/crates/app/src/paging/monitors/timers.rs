@@ -2,15 +2,20 @@
 
 use super::db::{self, Monitor};
 use super::state::{self, Step};
-use crate::context::{Result, Server};
+use crate::context::{Result, Server, SqlResult};
 use crate::paging::health::liveness;
 use crate::paging::hub_message::HubMessage;
+use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::ClientName;
-use hubbub_store::Urgency;
 use hubbub_store::queue::{self, Job};
+use hubbub_store::{Sql, Urgency};
 use std::sync::Arc;
+use std::time::Duration;
+
+const LOOKAHEAD: Duration = Duration::from_secs(60);
+const MAX_MOVED_TIMERS: usize = 64;
 
 impl Server {
     /// Returns the messages that open or resolve the alerts of the monitors of `timers`, and sets
@@ -23,6 +28,7 @@ impl Server {
         if self.store.is_replica_down() {
             return Ok(Vec::new());
         }
+        self.save_activity().await?;
         let delivery = self.delivery.clone();
         let handle = self.store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
@@ -46,10 +52,22 @@ impl Server {
                     step => messages.push(monitor_message(&monitor, step)),
                 }
             }
+            if messages.is_empty() {
+                move_upcoming_timers(sql, now)?;
+            }
             Ok(messages)
         });
         handle.await
     }
+}
+
+/// Sets the timers that would fire within [`LOOKAHEAD`] to their monitors' current deadlines. Moving
+/// them one by one would cost two transactions each.
+fn move_upcoming_timers(sql: &mut dyn Sql, now: Timestamp) -> SqlResult<()> {
+    for monitor in db::with_timer_in(sql, now..now + LOOKAHEAD, MAX_MOVED_TIMERS)? {
+        state::set_timer(sql, &monitor, now)?;
+    }
+    Ok(())
 }
 
 /// Returns the message that carries out a monitor's `step`.
