@@ -312,7 +312,7 @@ fn search_continues_after_a_step_of_costly_comparisons() {
             let records = [message.record()];
             if is_staged {
                 let limits = (10_000, 4 << 20);
-                let staged = transaction.stage("quiet", &records, 1, limits, BatchSize::Large);
+                let staged = transaction.stage("quiet", &records, 1, limits);
                 assert!(staged.unwrap());
             } else {
                 transaction.save("quiet", &records[0]).unwrap();
@@ -348,7 +348,7 @@ fn staged_messages_are_found_before_and_after_the_merge() {
     let limits = (10_000, 4 << 20);
     assert!(
         transaction
-            .stage("other", &[late.record()], 1, limits, BatchSize::Large)
+            .stage("other", &[late.record()], 1, limits)
             .unwrap()
     );
     transaction.commit().unwrap();
@@ -356,6 +356,44 @@ fn staged_messages_are_found_before_and_after_the_merge() {
     model.check();
     model.database.finish().unwrap();
     model.check();
+}
+
+#[test]
+fn staged_words_are_found_in_any_spelling() {
+    let storage = Backend::Sqlite.storage();
+    let mut model = Model::new(storage.open("alpha"));
+    model.store_texts(["first"]);
+    let mut transaction = model.database.begin(Durability::Relaxed, &[]).unwrap();
+    let variants = [
+        ("CAFE", None),
+        ("café", None),
+        ("ca\x1b[1mfe", None),
+        (r#"{"a":"c\u0061fe"}"#, None),
+        ("open", Some(r#"{"title":"cafe"}"#)),
+        ("cafeteria", None),
+    ];
+    for (n, (text, headers)) in (1..).zip(variants) {
+        let message = Stored {
+            text: text.to_owned(),
+            ..Stored::new(n * 4)
+        };
+        let records = [Record {
+            headers,
+            ..message.record()
+        }];
+        assert!(
+            transaction
+                .stage("quiet", &records, 1, (10_000, 4 << 20))
+                .unwrap()
+        );
+    }
+    transaction.commit().unwrap();
+    let step = model.step(
+        "cafe",
+        MessageId::default(),
+        MessageId::durable(Position::MAX),
+    );
+    assert_eq!(step.page.iter().count(), 5);
 }
 
 const START_MS: i64 = 1_797_532_800_000;

@@ -45,23 +45,12 @@ fn save(
     record: Record<'_>,
     max_messages: u64,
 ) -> bool {
-    save_in_batch(transaction, channel, record, max_messages, BatchSize::Large)
-}
-
-fn save_in_batch(
-    transaction: &mut dyn Transaction,
-    channel: &str,
-    record: Record<'_>,
-    max_messages: u64,
-    size: BatchSize,
-) -> bool {
     let is_staged = transaction
         .stage(
             channel,
             &[record],
             record.seq.get(),
             (max_messages, 4 << 20),
-            size,
         )
         .unwrap();
     if !is_staged {
@@ -69,7 +58,13 @@ fn save_in_batch(
             .update_counters(channel, record.seq, record.seq.get(), NOW)
             .unwrap();
         transaction.save(channel, &record).unwrap();
-        retention::trim(transaction, channel, (max_messages, 4 << 20), size).unwrap();
+        retention::trim(
+            transaction,
+            channel,
+            (max_messages, 4 << 20),
+            BatchSize::Large,
+        )
+        .unwrap();
     }
     is_staged
 }
@@ -254,45 +249,6 @@ fn small_batch_trims_a_tenth_of_the_slack() {
             assert_eq!(trimmed.unwrap(), expected);
         });
     }
-}
-
-#[test]
-fn small_batches_merge_a_backlog_in_steps() {
-    const LIMIT: u64 = 200;
-    let dir = tempfile::tempdir().unwrap();
-    let mut database = Sqlite::open(dir.path()).unwrap();
-    let flush = |database: &mut Sqlite, seq: u64, size| {
-        commit(database, |transaction| {
-            for n in 0..50 {
-                let record = record(seq * 50 + n, seq);
-                save_in_batch(transaction, &format!("home.{n}"), record, LIMIT, size);
-            }
-        });
-    };
-    for seq in 1..=41 {
-        flush(&mut database, seq, BatchSize::Large);
-    }
-    assert_eq!(staged_count(&database), 2_000);
-
-    for seq in 42..=400 {
-        let before = staged_count(&database);
-        flush(&mut database, seq, BatchSize::Small);
-        assert!(staged_count(&database) + 512 >= before, "{seq}");
-    }
-
-    assert!(staged_count(&database) <= 512);
-    let mut reader = database.reader().unwrap();
-    for n in 0..50 {
-        let channel = format!("home.{n}");
-        let page = history::newest(&mut *reader, &channel, HlcRange::ALL, 1_000, 1 << 24).unwrap();
-        let count = page.len() as u64;
-        assert!((LIMIT..=LIMIT * 3 / 2).contains(&count), "{count}");
-        assert_eq!(seqs(&page), Vec::from_iter(401 - count..=400));
-    }
-    assert_eq!(
-        check(dir.path()).unwrap().inconsistencies,
-        Vec::<String>::new()
-    );
 }
 
 fn staged_count(database: &Sqlite) -> u64 {

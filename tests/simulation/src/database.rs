@@ -253,7 +253,7 @@ impl Transaction for Faulty<dyn Transaction + '_> {
         fn channel_last_hlc(channel: &str) -> Hlc;
         fn init_durable_seq(channel: &str, seq: Seq) -> ();
         fn save(channel: &str, record: &Record<'_>) -> ();
-        fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64), size: BatchSize) -> bool;
+        fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64)) -> bool;
         fn update_counters(channel: &str, last_seq: Seq, published: u64, now: Timestamp) -> ();
         fn channel_state(name: &str) -> ChannelState;
         fn flush_channel(name: &str) -> ();

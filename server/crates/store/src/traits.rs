@@ -203,14 +203,13 @@ pub trait Transaction: Sql {
     ///
     /// This is a cheaper equivalent of calling [`Transaction::save`] for each record, then
     /// [`Transaction::update_counters`] with `published`, and then
-    /// [`crate::messages::retention::trim`] with `limits` and `size`.
+    /// [`crate::messages::retention::trim`] with `limits`.
     fn stage(
         &mut self,
         _channel: &str,
         _records: &[Record<'_>],
         _published: u64,
         _limits: (u64, u64),
-        _size: BatchSize,
     ) -> Result<bool, Error> {
         Ok(false)
     }

@@ -98,6 +98,7 @@ impl Sqlite {
         connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
         schema::upgrade(&connection, MIGRATIONS)?;
         connection.pragma_update(None, "foreign_keys", true)?;
+        connection.pragma_update(None, "temp_store", "MEMORY")?;
         connection.pragma_update(None, "max_page_count", (max_bytes / 4096) as i64)?;
         Sqlite::from_connection(connection, files, None)
     }
@@ -176,6 +177,7 @@ impl Sqlite {
             let inserted = connection.execute(insert, [slot]);
             inserted.map_err(|error| files.convert_error(error))?;
         };
+        staging::prepare(&connection)?;
         let stores_publish_counts = slot == 0;
         let space = SpaceLimit::new(&connection)?;
         let last_hlc = Hlc::new(last_hlc as u64);

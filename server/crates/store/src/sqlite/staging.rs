@@ -12,15 +12,13 @@ use super::dialect::ConnectionExt;
 use super::transaction::MESSAGE_BYTES_SQL;
 use crate::messages::retention::{MESSAGE_OVERHEAD_BYTES, disk_usage, needs_trim, trim_now};
 use crate::page::to_columns;
-use crate::{BatchSize, Budget, Error, Expiry, Record, SqlExt};
+use crate::{Budget, Error, Expiry, Record, SqlExt};
 use hubbub_shared::Timestamp;
 use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 
 /// The row count that triggers a merge. With 200 channels, a merge of this size was measured to
 /// write about 1 kB per row.
 const MAX_ROWS: i64 = 24_000;
-/// The number of rows in a merge that publishers wait for, which takes about 3 ms.
-const SMALL_MERGE_ROWS: i64 = 512;
 /// A channel's new messages are staged only if they total at most this many bytes. Larger batches
 /// are not worth writing twice.
 pub(super) const MAX_BYTES: u64 = 1_024;
@@ -33,12 +31,19 @@ const INSERT: &str = "INSERT INTO staged_message (id, published, channel, hlc, s
         seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes)
     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14)";
 
+/// The columns that a merge copies.
+const COLUMNS: &str = "channel, hlc, server, seq, origin, at_ms, sender, headers, reply, is_json,
+    payload, payload_bytes";
+
+/// Creates the temporary table that holds the messages during a merge.
+pub(super) fn prepare(connection: &Connection) -> Result<()> {
+    connection.execute_batch(&format!("CREATE TEMP TABLE merging ({COLUMNS})"))
+}
+
 /// The staged messages that a merge moves.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum MergeScope<'a> {
     All,
-    /// The first [`SMALL_MERGE_ROWS`].
-    Oldest,
     Channel(&'a str),
 }
 
@@ -63,7 +68,6 @@ impl SqliteTransaction<'_> {
         records: &[Record<'_>],
         published: u64,
         limits @ (max_messages, max_bytes): (u64, u64),
-        size: BatchSize,
     ) -> Result<bool, Error> {
         let bytes: u64 = records.iter().map(Record::bytes).sum();
         let last = match records.last() {
@@ -86,15 +90,7 @@ impl SqliteTransaction<'_> {
         // Staged messages are not trimmed, so cap them at a quarter of the limits.
         let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
         let is_channel_full = last.seq.distance_from(cached.last_seq) > capacity;
-        if size == BatchSize::Small {
-            if is_channel_full || self.count_staged()? >= SMALL_MERGE_ROWS {
-                // The caller trims the channels one at a time.
-                if !std::mem::replace(&mut self.has_merged_oldest, true) {
-                    self.run(|this| this.merge_staged(MergeScope::Oldest))?;
-                }
-                return Ok(false);
-            }
-        } else if is_channel_full || self.count_staged()? >= MAX_ROWS {
+        if is_channel_full || self.count_staged()? >= MAX_ROWS {
             self.make_room(limits)?;
             // Merge all channels together, because they share the pages of the HLC index.
             let names = self.run(|this| this.merge_staged(MergeScope::All))?;
@@ -197,17 +193,9 @@ impl SqliteTransaction<'_> {
         }
         self.writer.channels.flush(self.connection)?;
 
-        let oldest;
         let (staged, channel) = match scope {
             // Without a condition, `DELETE` frees the pages instead of rewriting them.
             MergeScope::All => ("staged_message", None),
-            MergeScope::Oldest => {
-                oldest = format!(
-                    "staged_message WHERE id <= (SELECT max(id)
-                    FROM (SELECT id FROM staged_message ORDER BY id LIMIT {SMALL_MERGE_ROWS}))"
-                );
-                (oldest.as_str(), None)
-            }
             MergeScope::Channel(name) => (
                 "staged_message WHERE channel = (SELECT id FROM channel WHERE name = ?1)",
                 Some(name),
@@ -239,21 +227,19 @@ impl SqliteTransaction<'_> {
             return Ok(names);
         }
 
-        // Insert in sorted order, so that the rows of each channel end up on the same pages.
-        let columns = "channel, hlc, server, seq, origin, at_ms, sender, headers,
-                reply, is_json, payload, payload_bytes";
-        let insert = format!(
-            "INSERT OR IGNORE INTO message ({columns}) SELECT {columns} FROM {staged} ORDER BY \
-             channel, hlc"
-        );
-        let enqueue = format!(
-            "INSERT OR IGNORE INTO search_queue
-            SELECT * FROM (SELECT hlc, server, channel FROM {staged})
-            WHERE hlc <= (SELECT write_behind_hlc FROM search_progress)"
-        );
-        for statement in [insert, enqueue, format!("DELETE FROM {staged}")] {
+        // The rows wait in memory, so that `message` can reuse their pages, which would otherwise be
+        // zeroed. They are sorted, so that the rows of each channel end up on the same pages.
+        let copy =
+            format!("INSERT INTO merging SELECT {COLUMNS} FROM {staged} ORDER BY channel, hlc");
+        for statement in [copy, format!("DELETE FROM {staged}")] {
             self.connection
                 .execute_cached(&statement, params_from_iter(channel))?;
+        }
+        let insert = format!("INSERT OR IGNORE INTO message ({COLUMNS}) SELECT * FROM merging");
+        let enqueue = "INSERT OR IGNORE INTO search_queue SELECT hlc, server, channel FROM merging
+            WHERE hlc <= (SELECT write_behind_hlc FROM search_progress)";
+        for statement in [&insert, enqueue, "DELETE FROM merging"] {
+            self.connection.execute_cached(statement, [])?;
         }
         self.staged_rows = None;
         self.writer.channels.clear();

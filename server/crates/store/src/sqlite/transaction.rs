@@ -10,8 +10,8 @@ use crate::messages::search::Watermarks;
 use crate::page::to_columns;
 use crate::sql::SqlDialect;
 use crate::{
-    BatchSize, ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql,
-    SqlExt, Transaction, Urgency,
+    ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql, SqlExt,
+    Transaction, Urgency,
 };
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
@@ -118,8 +118,6 @@ pub(crate) struct SqliteTransaction<'a> {
     pub(super) last_hlc: Hlc,
     /// The number of rows in the staging table, once they have been counted.
     pub(super) staged_rows: Option<i64>,
-    /// Whether the transaction has merged [`MergeScope::Oldest`].
-    pub(super) has_merged_oldest: bool,
     /// The watermarks of the search index, once they have been read.
     watermarks: Option<Watermarks>,
     /// The number of rows that the connection had changed when the savepoint was set.
@@ -159,7 +157,6 @@ impl<'a> SqliteTransaction<'a> {
             insert,
             last_hlc,
             staged_rows: None,
-            has_merged_oldest: false,
             watermarks: None,
             changes_at_savepoint: 0,
             state: TransactionState::Open,
@@ -418,9 +415,8 @@ impl Transaction for SqliteTransaction<'_> {
         records: &[Record<'_>],
         published: u64,
         limits: (u64, u64),
-        size: BatchSize,
     ) -> Result<bool, Error> {
-        self.try_stage(channel, records, published, limits, size)
+        self.try_stage(channel, records, published, limits)
     }
 
     fn update_counters(

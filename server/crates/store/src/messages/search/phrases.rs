@@ -71,6 +71,12 @@ impl Phrases {
         })
     }
 
+    /// Returns the longest [folded](words::fold) word, which every matching text contains.
+    pub(super) fn longest_word(&self) -> &str {
+        let words = self.0.iter().flatten().map(|word| word.text.as_str());
+        words.max_by_key(|text| text.len()).unwrap_or_default()
+    }
+
     /// Returns groups of terms, such that every matching text has a term of each group. There are
     /// none if all words are short prefixes.
     pub(super) fn required_terms(&self) -> Vec<Vec<Term>> {

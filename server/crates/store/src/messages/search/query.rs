@@ -10,6 +10,7 @@ use super::inverted_index::{Candidates, Scan};
 use super::phrases::Phrases;
 use super::terms::Term;
 use crate::page::{StoredMessage, count_fitting, is_live, select_messages};
+use crate::sql::SqlDialect;
 use crate::{Error, Expiry, HlcRange, Page, Reader, Sql, SqlExt};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::{Hlc, MessageId};
@@ -106,7 +107,9 @@ impl IndexSearch<'_> {
             }
         }
 
-        self.scan_staged(channel)?;
+        if self.sql.dialect() == SqlDialect::Sqlite {
+            self.scan_staged(channel)?;
+        }
         let mut terms = self.query.phrases.required_terms();
         terms.extend(self.query.from.map(|name| vec![Term::sender(name)]));
         if terms.is_empty() && channel.is_none() {
@@ -124,12 +127,18 @@ impl IndexSearch<'_> {
 
     /// Scans SQLite's staging table. Its `id` is never less than `hlc`.
     fn scan_staged(&mut self, channel: Option<i64>) -> Result<(), Error> {
+        // A message of plain ASCII, without escapes, title or attachment, must have each word.
         let select = concat!(
             select_documents!("id"),
-            "staged_message AS message
+            r"staged_message AS message
             WHERE id > $2 AND id < $3 AND hlc < $4 AND channel = coalesce($5, channel)
+                AND (payload LIKE $7 OR headers GLOB '*title*' OR headers GLOB '*attachment*'
+                    OR payload GLOB '*\*' OR payload GLOB $8
+                    OR length(payload) < octet_length(payload))
             ORDER BY id DESC LIMIT $6"
         );
+        let word = format!("%{}%", self.query.phrases.longest_word());
+        let escape = "*\x1b*";
         let mut before_id = i64::MAX;
         let mut work = 0;
         loop {
@@ -138,7 +147,9 @@ impl IndexSearch<'_> {
             let limit = STEP_MESSAGES;
             let rows: Vec<(Document, i64)> = self.sql.query(
                 select,
-                &[&max_chars, &after, &before_id, &before, &channel, &limit],
+                &[
+                    &max_chars, &after, &before_id, &before, &channel, &limit, &word, &escape,
+                ],
             )?;
             let (documents, ids): (_, Vec<_>) = rows.into_iter().unzip();
             self.check(documents, &mut work)?;

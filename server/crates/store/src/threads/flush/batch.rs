@@ -12,9 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// A flush may use SQLite's staging table, which makes small writes cheaper, if at most this many
-/// channels have changed.
-pub(super) const MAX_STAGED_CHANNELS: usize = 256;
 /// The [`cost`] of a large and of a small batch. Writing them takes about 10 and 1 ms, or four times
 /// as long if the messages are large.
 const LARGE_FLUSH: usize = 2_000;
@@ -42,7 +39,7 @@ impl DatabaseWriter {
     pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let broker = self.broker.clone();
         let mut backlog = broker.channels.history.backlog();
-        let may_stage = backlog.len() <= MAX_STAGED_CHANNELS;
+        let may_stage = may_stage(&broker, backlog.len());
         loop {
             self.flush_batch(&mut backlog, may_stage)?;
             if backlog.is_empty() || self.background_time() > deadline {
@@ -170,15 +167,8 @@ impl DatabaseWriter {
                     continue;
                 }
                 if !unsaved.is_removed || channel.is_durable() {
-                    let is_staged = write_channel(
-                        transaction,
-                        channel,
-                        unsaved,
-                        new,
-                        may_stage,
-                        size,
-                        &broker,
-                    )?;
+                    let is_staged =
+                        write_channel(transaction, channel, unsaved, new, may_stage, &broker)?;
                     if trimmed < max_trimmed && !is_staged && !channel.is_durable() {
                         trimmed +=
                             retention::trim(transaction, name, history_limits(&broker), size)?;
@@ -210,6 +200,14 @@ impl DatabaseWriter {
         self.schedule_sync();
         Ok(())
     }
+}
+
+/// Returns `true` if a flush of `changed` channels may use SQLite's staging table.
+///
+/// Staging makes small writes cheaper, but commits wait during a merge. It must therefore be rare,
+/// and cover several messages of each channel.
+pub(super) fn may_stage(broker: &Broker, changed: usize) -> bool {
+    changed <= 256 || changed <= 2_000 && broker.channels.count() <= 10_000
 }
 
 fn unsaved_cost(unsaved: &UnsavedState) -> usize {
@@ -255,7 +253,6 @@ fn write_channel(
     unsaved: &UnsavedState,
     new: &[(Seq, CachedRecord<'_>)],
     may_stage: bool,
-    size: BatchSize,
     broker: &Broker,
 ) -> Result<bool, Error> {
     let name = &*channel.name;
@@ -271,7 +268,7 @@ fn write_channel(
         && includes_latest
         && unsaved.dropped_until.is_none()
         && !channel.is_durable()
-        && transaction.stage(name, &records, unsaved.message_count, limits, size)?
+        && transaction.stage(name, &records, unsaved.message_count, limits)?
     {
         return Ok(true);
     }
