@@ -4,6 +4,7 @@
 
 mod failover;
 mod faults;
+mod maintenance;
 mod migration;
 mod ordering;
 mod outages;

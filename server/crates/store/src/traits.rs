@@ -156,6 +156,11 @@ pub trait Database: Send {
     fn scrub(&mut self) -> Result<(), Error> {
         Ok(())
     }
+    /// Rebuilds the indexes that have become bloated, if the backend has such indexes. This can
+    /// take minutes, but blocks no other connection.
+    fn rebuild_indexes(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
     /// Finalizes the database at shutdown. Must be the last call.
     fn finish(&mut self) -> Result<(), Error>;
 }

@@ -330,7 +330,12 @@ impl PgConnection {
 
     /// Runs one or more statements without parameters.
     pub(super) fn execute_batch(&mut self, sql: &str) -> Result<(), Error> {
-        self.run(STATEMENT_TIMEOUT, |client| client.batch_execute(sql))
+        self.execute_within(STATEMENT_TIMEOUT, sql)
+    }
+
+    /// Like [`PgConnection::execute_batch`], with another timeout.
+    pub(super) fn execute_within(&mut self, timeout: Duration, sql: &str) -> Result<(), Error> {
+        self.run(timeout, |client| client.batch_execute(sql))
     }
 
     /// Queues a statement without parameters. It is sent ahead of the next request, in the same round

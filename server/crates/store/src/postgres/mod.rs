@@ -6,12 +6,14 @@
 //!
 //! All advisory locks use 7411 as their first key. While a server is connected, it holds the lock
 //! whose second key is its server number. The second key -1 guards schema migrations, -2 guards
-//! cleanup, and -3 guards the processing of messages that applications publish through SQL.
+//! cleanup, -3 guards the processing of messages that applications publish through SQL, and -4
+//! guards the rebuilding of indexes.
 
 mod columns;
 mod connection;
 mod dialect;
 mod reader;
+mod reindex;
 mod schema;
 mod socket;
 mod timeline;
@@ -260,6 +262,10 @@ impl Database for Postgres {
             BatchSize::Small => 1_000,
             BatchSize::Large => 20_000,
         }
+    }
+
+    fn rebuild_indexes(&mut self) -> Result<(), Error> {
+        reindex::rebuild_indexes(&self.url)
     }
 
     fn finish(&mut self) -> Result<(), Error> {

@@ -31,6 +31,21 @@ const PAUSE_FACTORS: [(f64, f64); 4] = [
 /// one, and small ones write several times as much.
 const MAX_QUIET_RATE: f64 = 1_000.0;
 
+/// Interval between checks for bloated indexes.
+const REBUILD_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Rebuilds bloated indexes on the current thread, until the store closes.
+pub(super) async fn rebuild_indexes(mut database: Box<dyn Database>, shared: Arc<StoreShared>) {
+    while !shared.queue.lock().is_closing {
+        rt::tick(REBUILD_INTERVAL).await;
+        if !shared.is_failing.load(Ordering::Relaxed)
+            && let Err(error) = database.rebuild_indexes()
+        {
+            log::warn!("cannot rebuild an index, so the database may keep growing: {error}");
+        }
+    }
+}
+
 impl StoreShared {
     pub(super) fn defer_indexing(&self, until: Instant) {
         let mut deferred_until = self.indexing_deferred_until.lock();

@@ -1,5 +1,5 @@
 //! Runs database work on one writer thread and one reader thread. On PostgreSQL,
-//! a third updates the search index.
+//! a third updates the search index, and a fourth rebuilds indexes.
 //!
 //! The writer applies all queued [`WriteOp`]s in one transaction (a group commit) and reports their
 //! results only afterward. Between commits, it saves the buffered messages of non-durable channels.
@@ -283,6 +283,12 @@ impl Store {
             // Nothing is lost if the process exits during a batch, so the thread is not joined.
             let run = indexer.run(database, shared.clone(), broker.clone());
             drop(rt::spawn_thread("index", None, run).expect("failed to spawn a database thread"));
+        }
+        if let Some(database) = writer.database.concurrent_writer() {
+            let run = indexer::rebuild_indexes(database, shared.clone());
+            drop(
+                rt::spawn_thread("reindex", None, run).expect("failed to spawn a database thread"),
+            );
         }
         let writer = WriterThread {
             writer,
