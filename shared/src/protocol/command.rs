@@ -229,6 +229,9 @@ commands! {
     Ip "ip" [] "" "show your IP address" [] Public + Scripts -> Ip, ReadOnly;
     Connected "connected" [] "" "show your connection's start time and duration" [] Public + Scripts
         -> Connected, ConnectionScoped;
+    Watch "watch" [] "[KIND…]"
+        "get a notice when alerts, clients or other lists change, instead of polling them"
+        [opt("kinds", Words)] AnyPermission -> Done, ConnectionScoped;
     Whois "whois" [] "NAME" "show the details of another client" [req("name", Word)]
         Read(Person) + Scripts -> Whoami, ReadOnly;
     Clients "clients" ["list clients"] "[open|closed|all] [PATTERN]"

@@ -98,6 +98,7 @@ const USES: &[(Level, &[&str])] = &[
         &[
             "publish ops x",
             "whois root",
+            "watch alerts",
             "clients",
             "servers",
             "channels",

@@ -18,3 +18,4 @@ mod schedules;
 mod sso;
 mod texts;
 mod upgrade;
+mod watch;

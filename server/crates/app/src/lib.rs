@@ -101,6 +101,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Whoami => clients::whoami(call),
         Op::Ip => clients::ip(call),
         Op::Connected => clients::connected(call),
+        Op::Watch => clients::watch::watch(call),
         Op::Whois => call.spawn(clients::whois),
         Op::Clients => call.spawn(clients::list::clients),
         Op::Msg => call.spawn(chat::direct::msg),

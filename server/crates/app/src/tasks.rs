@@ -42,6 +42,7 @@ impl Tasks {
         }
         serve_procedures(server);
         services::start(server);
+        clients::watch::start(server);
         accounts::tasks::start(server);
         chat::tasks::start(server).await?;
         let routes_stopped = paging::tasks::start(server).await?;

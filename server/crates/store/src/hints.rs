@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// immediately by an invalidation hint (a best-effort notification), but a hint can be lost.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The part of the database that has changed.
+/// What has changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Hint {
     /// The queue of a consumer group has new or released jobs.
@@ -37,6 +37,8 @@ pub enum Hint {
     Sessions,
     /// Anything may have changed, or the database's clock has jumped. See [`poll_database`].
     Poll,
+    /// Clients have come, gone, or changed their names or subscriptions.
+    Clients,
 }
 
 /// Sends [`Hint::Poll`] to this server within [`POLL_INTERVAL`] of any commit by any process, and

@@ -405,7 +405,7 @@ fn read_commands() -> impl Iterator<Item = String> {
 fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
     match spec.name {
         _ if spec.required_access == RequiredAccess::Admin => &[],
-        "calendar" => &[],
+        "calendar" | "watch" => &[],
         "publish" | "hello" | "create" | "delete" | "unsubscribe" | "ack" | "nack" | "working"
         | "group" | "msg" | "edit" | "redact" | "conversation" | "read" | "private"
         | "schedule" | "cancel" | "contact" | "rotation" | "alert" | "silence" | "monitor"

@@ -1,6 +1,7 @@
 //! Commands for client names and client lists.
 
 pub(crate) mod list;
+pub(crate) mod watch;
 
 use self::list::client_bytes;
 use super::context::{
@@ -422,7 +423,9 @@ pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {
     let text = match (scope.unwrap_or("me"), text) {
         ("me", None) => call.caller.client()?.welcome().unwrap_or_default(),
         ("me", Some(text)) => {
-            call.caller.client()?.set_welcome(&text);
+            let client = call.caller.client()?;
+            client.set_welcome(&text);
+            call.server.broker.clients.record_change(client);
             text
         }
         (_, None) => call.server.access.welcome(),

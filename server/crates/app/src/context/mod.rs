@@ -18,6 +18,7 @@ use crate::accounts::sync::AclSync;
 use crate::channels::sync::ChannelSync;
 use crate::chat::state::ChatState;
 use crate::chat::sync::Conversations;
+use crate::clients::watch::Watchers;
 use crate::paging::delivery::DeliveryService;
 use crate::paging::state::PagingState;
 use crate::schedules::timers::Schedules;
@@ -127,6 +128,8 @@ pub struct Server {
     pub accounts: AccountsState,
     pub(crate) chat: ChatState,
     pub(crate) paging: PagingState,
+    /// The clients that are told when lists change.
+    pub(crate) watchers: Watchers,
     pub schedules: Schedules,
     /// The index of MQTT's retained messages, which registers itself when that protocol starts.
     pub retained_channels: OnceLock<Arc<dyn RetainedChannels>>,
@@ -230,6 +233,7 @@ impl Server {
             ),
             chat: ChatState::new(conversations),
             paging: PagingState::default(),
+            watchers: Watchers::default(),
             schedules: Schedules::new(&store),
             writer,
             broker,

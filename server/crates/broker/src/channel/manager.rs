@@ -121,6 +121,8 @@ pub struct ChannelManager {
     /// more often.
     inbox_watermark: AtomicU64,
     subscription_count: AtomicU64,
+    /// The number of subscriptions that have ever been removed.
+    removed_subscriptions: AtomicU64,
     /// The subscriptions of peers (other servers) by channel name, including channels that do not
     /// exist locally.
     remote: DashMap<Arc<str>, RemoteInterests, foldhash::fast::RandomState>,
@@ -154,6 +156,7 @@ impl ChannelManager {
             channel_watermark: AtomicU64::new(0),
             inbox_watermark: AtomicU64::new(0),
             subscription_count: AtomicU64::new(0),
+            removed_subscriptions: AtomicU64::new(0),
             remote: DashMap::default(),
             interest: InterestLog::default(),
             metadata: MetadataCache::new(limits.max_channels.min(MAX_PERMANENT_CHANNELS)),
@@ -712,6 +715,7 @@ impl ChannelManager {
     /// Unregisters a subscription that was already removed from the client's own list.
     pub fn remove_subscription(&self, client: &Client, subscription: &ClientSubscription) {
         self.subscription_count.fetch_sub(1, Ordering::Relaxed);
+        self.removed_subscriptions.fetch_add(1, Ordering::Relaxed);
         self.remove_subscriber(client, subscription);
         self.interest.record(&subscription.pattern);
     }
@@ -743,6 +747,11 @@ impl ChannelManager {
 
     pub fn subscription_count(&self) -> u64 {
         self.subscription_count.load(Ordering::Relaxed)
+    }
+
+    /// Returns a number that grows by one whenever a subscription is added or removed.
+    pub fn subscription_version(&self) -> u64 {
+        self.subscription_count() + 2 * self.removed_subscriptions.load(Ordering::Relaxed)
     }
 
     /// Returns `inbox_watermark` if `name` is an inbox, and `channel_watermark` otherwise.

@@ -40,6 +40,7 @@ pub struct ClientManager {
     by_name: DashMap<Arc<str>, NamedClients, foldhash::fast::RandomState>,
     client_count: AtomicUsize,
     next_key: AtomicU64,
+    version: AtomicU64,
     closed: Mutex<VecDeque<Arc<ClientInfo>>>,
     max_queue: usize,
 }
@@ -50,6 +51,7 @@ impl ClientManager {
             by_name: DashMap::default(),
             client_count: AtomicUsize::new(0),
             next_key: AtomicU64::new(1),
+            version: AtomicU64::new(0),
             closed: Mutex::new(VecDeque::new()),
             max_queue,
         }
@@ -124,6 +126,7 @@ impl ClientManager {
     }
 
     fn unregister_name(&self, client: &Client, name: &ClientName) {
+        self.record_change(client);
         if let Entry::Occupied(mut connections) = self.by_name.entry(name.folded()) {
             connections
                 .get_mut()
@@ -157,6 +160,25 @@ impl ClientManager {
 
     pub fn count(&self) -> usize {
         self.client_count.load(Ordering::Relaxed)
+    }
+
+    /// Advances [`ClientManager::version`], unless `client` only makes HTTP requests.
+    pub fn record_change(&self, client: &Client) {
+        if !client.is_plain_http() {
+            self.version.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns a number that grows whenever a client is renamed or closed, or sets its welcome text.
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes that are queued for all clients.
+    pub fn queued_bytes(&self) -> u64 {
+        let queued = |client: &Arc<Client>| client.outbox.queued() as u64;
+        let by_name = self.by_name.iter();
+        by_name.map(|it| it.iter().map(queued).sum::<u64>()).sum()
     }
 
     /// Returns all connected clients, oldest first.

@@ -107,16 +107,12 @@ fn cpu_time() -> Duration {
 pub(super) fn measure_load(driver: &NodeDriver, cpu: u16, now: Now) -> Load {
     let broker = &driver.broker;
     let view = &driver.view;
-    let clients = broker.clients.all();
     Load {
         seq: 0, // assigned when the report is gossiped
-        clients: clients.len() as u32,
+        clients: broker.clients.count() as u32,
         max_clients: u32::try_from(broker.limits.max_clients).unwrap_or(u32::MAX),
         channels: broker.channels.count() as u32,
-        queued: clients
-            .iter()
-            .map(|client| client.outbox.queued() as u64)
-            .sum(),
+        queued: broker.clients.queued_bytes(),
         cpu,
         uptime_s: view.uptime_s(now) as u32,
         draining: broker.is_draining() || view.is_leaving(),

@@ -1,0 +1,141 @@
+//! The `watch` command, which tells clients when their copies of lists are out of date.
+//!
+//! A notice names only a kind of data, and the client asks for what it may see. Changes are found by
+//! comparing versions once a second, so commands need not announce them.
+
+use crate::context::{Call, Outcome, Result, Server, reply_done};
+use hubbub_broker::Client;
+use hubbub_broker::quota::Tenant;
+use hubbub_net::rt;
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::SqlExt;
+use hubbub_store::hints::{Hint, POLL_INTERVAL};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+/// What can be watched. [`SELECT_VERSIONS`] covers all but the first two.
+const KINDS: [&str; 9] = [
+    "clients",
+    "database",
+    "accounts",
+    "alerts",
+    "channels",
+    "edits",
+    "monitors",
+    "paging",
+    "schedules",
+];
+
+/// Selects each kind with two numbers, of which one differs after a change.
+const SELECT_VERSIONS: &str = "
+    SELECT CASE name WHEN 'acl' THEN 'accounts' WHEN 'amendments' THEN 'edits' ELSE name END,
+        version, 0 FROM feed WHERE name IN ('acl', 'amendments', 'channels')
+    UNION ALL SELECT 'alerts', coalesce((SELECT max(id) FROM alert), 0),
+        CAST(coalesce(sum(id * (round + priority + open_count) + coalesce(acked_ms, 0)), 0) AS BIGINT)
+        FROM alert WHERE resolved_ms IS NULL
+    UNION ALL SELECT 'monitors', count(*), count(CASE WHEN is_down THEN 1 END) FROM monitor
+    UNION ALL SELECT 'paging', coalesce((SELECT version FROM feed WHERE name = 'destinations'), 0),
+        (SELECT count(*) FROM silence WHERE since_ms <= now_ms()) - count(*)
+        FROM destination WHERE is_failing
+    UNION ALL SELECT 'schedules', coalesce((SELECT max(job) FROM schedule), 0), coalesce(max(used), 0)
+        FROM quota_usage WHERE resource = 'schedules' AND tenant = '*'";
+
+/// The clients that watch anything, by key, each with its [`KINDS`].
+#[derive(Default)]
+pub(crate) struct Watchers(Mutex<BTreeMap<u64, Watcher>>);
+
+type Watcher = (Weak<Client>, Vec<&'static str>);
+
+/// Replaces what the caller's connection watches.
+pub(crate) fn watch(call: Call<'_>) -> Result<Outcome> {
+    let words = call.command.words("kinds")?;
+    if !words.iter().all(|word| KINDS.contains(&&**word)) {
+        let message = format!("you can watch any of: {}", KINDS.join(", "));
+        return Err(ProtocolError::bad_argument(message));
+    }
+    let mut kinds = KINDS.to_vec();
+    kinds.retain(|kind| words.iter().any(|word| word == kind));
+    let reply = match &kinds[..] {
+        [] => "watching nothing".to_owned(),
+        kinds => format!("watching {}", kinds.join(", ")),
+    };
+    let client = call.caller.client()?;
+    let mut watchers = call.server.watchers.0.lock();
+    watchers.insert(client.key, (Arc::downgrade(client), kinds));
+    reply_done(reply)
+}
+
+/// Starts to send the notices.
+pub(crate) fn start(server: &Arc<Server>) {
+    rt::spawn(follow_clients(server.clone()));
+    rt::spawn(send_notices(server.clone()));
+}
+
+/// Tells all servers when the clients of this one have changed.
+async fn follow_clients(server: Arc<Server>) {
+    let mut last = None;
+    loop {
+        rt::tick(POLL_INTERVAL).await;
+        let version = (
+            server.broker.clients.version(),
+            server.broker.channels.subscription_version(),
+            server.cluster.peers.all().len(),
+        );
+        if last.replace(version) != Some(version) {
+            server.store.hints.broadcast(Hint::Clients);
+        }
+    }
+}
+
+async fn send_notices(server: Arc<Server>) {
+    let hints = server.store.hints.follow(Hint::Clients);
+    let mut versions = Vec::<(String, i64, i64)>::new();
+    loop {
+        let received = hints.next().await;
+        let watchers = &server.watchers.0;
+        watchers
+            .lock()
+            .retain(|_, (client, kinds)| client.strong_count() > 0 && !kinds.is_empty());
+        if watchers.lock().is_empty() {
+            versions.clear();
+            continue;
+        }
+
+        let mut changed = Vec::new();
+        if received.contains(&Hint::Clients) {
+            changed.push("clients".to_owned());
+        }
+        if received.contains(&Hint::Poll) {
+            let store = &server.store;
+            let read = store.query(Tenant::default().id, |sql| sql.query(SELECT_VERSIONS, &[]));
+            let old = std::mem::replace(&mut versions, read.await.unwrap_or_default());
+            if versions.is_empty() {
+                // Once the database works again, everything counts as changed.
+                rt::tick(POLL_INTERVAL).await;
+                store.hints.notify_local(&Hint::Poll);
+            }
+            let new = versions.iter().filter(|version| !old.contains(version));
+            changed.extend(new.map(|(kind, ..)| kind.clone()));
+            changed.push("database".to_owned());
+        }
+
+        let recipients = Vec::from_iter(watchers.lock().values().cloned());
+        let mut turn = server.writer.turn();
+        for (client, mut kinds) in recipients {
+            kinds.retain(|kind| changed.iter().any(|changed| changed == kind));
+            if let Some(client) = client.upgrade().filter(|_| !kinds.is_empty())
+                && (server
+                    .access
+                    .require_any_permission(client.login().as_deref()))
+                .is_ok()
+            {
+                let notice = Outgoing::Notice("changed", &kinds.join(" "));
+                server.broker.send(&client, &notice, 0, &mut turn);
+            }
+            turn.yield_if_needed().await;
+        }
+        turn.finish().await;
+    }
+}
