@@ -341,6 +341,29 @@ def worker_shows_push_until_it_is_read(page):
     expect_shown("disk full,Acknowledge", "second")
 
 
+def tab_is_told_of_changes_and_does_not_poll(page):
+    tab = page.context.browser.new_page()
+    sent = []
+    tab.on("websocket", lambda socket: socket.on("framesent", lambda frame: sent.append(json.loads(frame)["op"])))
+    tab.clock.install()
+    log_in(tab, f"{HUB}/news", "ann")
+    expect(tab.locator(".session .online")).to_be_attached()
+
+    command("topic", channel="news", topic="Frozen until Monday")
+    expect(tab.get_by_text("Frozen until Monday").first).to_be_visible()
+    command("schedule", channel="news", at="1h", data="stand-up in the kitchen")
+    expect(tab.get_by_text("stand-up in the kitchen")).to_be_attached()
+
+    # Let the reloads that are waiting finish, and then let two minutes pass.
+    for _ in range(2):
+        sent.clear()
+        for _ in range(24):
+            tab.clock.run_for(5_000)
+            tab.wait_for_timeout(50)
+    assert set(sent) == {"ping"} and len(sent) <= 8, sent
+    tab.close()
+
+
 receiver = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
 threading.Thread(target=receiver.serve_forever, daemon=True).start()
 command("account", action="add", name="ann", role="admin", password="correct-horse")
@@ -363,6 +386,7 @@ with sync_playwright() as playwright:
         chat_acknowledges_alerts_and_links_channels,
         device_stays_registered_until_it_is_deleted,
         worker_shows_push_until_it_is_read,
+        tab_is_told_of_changes_and_does_not_poll,
     ):
         step(page)
         assert not errors, errors

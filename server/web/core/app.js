@@ -5,6 +5,7 @@
 /** @import { On, State } from "./store.js" */
 
 import { Attention } from "./attention.js";
+import { Changes } from "./changes.js";
 import { Connection } from "./connection.js";
 import { AdminController } from "./controllers/admin.js";
 import { ChannelController } from "./controllers/channels.js";
@@ -51,8 +52,8 @@ import { Store } from "./store.js";
  * @property {Pick<PeopleController, "refresh" | "setDisplayName">} people
  * @property {Pick<SignupController, "check" | "accept">} signup
  * @property {Omit<SetupController, "start">} setup
- * @property {Omit<AdminController, "refresh">} admin
- * @property {Omit<DeliveryController, "refresh" | `handle${string}`>} delivery
+ * @property {Omit<AdminController, "start" | "refresh">} admin
+ * @property {Omit<DeliveryController, "start" | "refresh" | `handle${string}`>} delivery
  * @property {OncallController} oncall
  * @property {Pick<DeviceController, "enable" | "disable" | "sendTest">} device
  */
@@ -62,7 +63,8 @@ import { Store } from "./store.js";
  * @typedef {Readonly<{ state: ReadonlyState, actions: Readonly<Actions>, on: On }>} ViewContext
  */
 
-const DETAILS_POLL_INTERVAL_MS = 10_000;
+/** How often times such as "5 minutes ago" are rendered again. */
+const CLOCK_INTERVAL_MS = 5000;
 
 /**
  * Creates the application. Call `start` once the views have subscribed to its events.
@@ -77,6 +79,7 @@ export function createApp(isScrolledToEnd) {
       return session.handshake(request);
     },
     onReady() {
+      changes.handleReady();
       sync.handleReady();
       history.handleReady(isWatchingEnd());
       search.handleReady();
@@ -91,6 +94,7 @@ export function createApp(isScrolledToEnd) {
       device.renew();
     },
     onEvent(event, size) {
+      if (changes.handleEvent(event)) return;
       if (!sync.handleEvent(event)) messages.handleEvent(event, size);
       session.handleEvent(event);
       delivery.handleEvent(event);
@@ -104,6 +108,7 @@ export function createApp(isScrolledToEnd) {
 
   const snapshot = loadSnapshot();
   const store = new Store(snapshot, connection);
+  const changes = new Changes(connection);
   const subscriptions = new SubscriptionController(store, connection);
   const sync = new SyncController(store, connection, subscriptions);
   const history = new HistoryController(store, connection, sync);
@@ -143,11 +148,15 @@ export function createApp(isScrolledToEnd) {
   function start() {
     const ssoLogin = sso.finish();
     session.start();
-    people.start();
-    search.start();
-    channels.start();
+    subscriptions.start(changes);
+    people.start(changes);
+    search.start(changes);
+    channels.start(changes);
     signup.start();
-    setup.start();
+    setup.start(changes);
+    delivery.start(changes);
+    admin.start(changes);
+    store.on("change", () => changes.update());
     store.on("route", () => delivery.handleRoute());
     addEventListener("popstate", () => navigation.route());
     attention.start();
@@ -157,11 +166,11 @@ export function createApp(isScrolledToEnd) {
     });
     document.addEventListener("visibilitychange", () => {
       sync.sendMarkers();
-      delivery.refresh();
+      changes.update();
     });
     setInterval(() => {
-      if (!document.hidden) subscriptions.refreshDetails();
-    }, DETAILS_POLL_INTERVAL_MS);
+      if (!document.hidden) store.notify();
+    }, CLOCK_INTERVAL_MS);
 
     for (const message of snapshot.unsent) messages.resend(message);
     navigation.route();

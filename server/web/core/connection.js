@@ -48,15 +48,16 @@ import { diagnoseConnection } from "./http.js";
  */
 
 const PING_TIMEOUT_MS = 10_000;
-const PING_INTERVAL_MS = 5000;
+const CHECK_INTERVAL_MS = 5000;
 /** The shorter ping timeout after the device wakes up or the network returns. */
 const WAKE_PING_TIMEOUT_MS = 3000;
-/** A connection that receives nothing for this long is considered dead. */
+/** After this much silence, the hub is pinged, or an unfinished connection is given up. */
 const IDLE_TIMEOUT_MS = 15_000;
 /** Slightly less than the two minutes for which the hub retains idempotency keys. */
 const RETRY_WINDOW_MS = 110_000;
 const BACKOFF_MS = [500, 1000, 2000, 4000, 8000, 15_000];
 const MAX_BACKOFF_MS = 30_000;
+const TRANSIENT_CODES = ["storage", "timeout", "too-many", "rate-limited"];
 
 /** The client-side error code for a missing or lost connection. */
 export const DISCONNECTED = "disconnected";
@@ -81,6 +82,9 @@ export const hasCode = (error, code) => error instanceof ProtocolError && error.
 export class Connection {
   /** @type {ConnectionStatus} */
   status = { isOnline: false, lostAt: null, retryAt: null, failure: null, latencyMs: null };
+
+  /** The number of requests that the hub has been unable to answer for the moment. */
+  transientErrors = 0;
 
   #url;
   #handlers;
@@ -114,7 +118,7 @@ export class Connection {
     this.#handlers = handlers;
     addEventListener("online", () => this.#onWake());
     document.addEventListener("visibilitychange", () => this.#onWake());
-    setInterval(() => this.#checkLiveness(), PING_INTERVAL_MS);
+    setInterval(() => this.#checkLiveness(), CHECK_INTERVAL_MS);
   }
 
   /** Opens a new connection immediately, replacing the current one. */
@@ -260,6 +264,7 @@ export class Connection {
   #settle({ re: id, ok, error }) {
     const command = this.#pending.get(id);
     this.#pending.delete(id);
+    if (error && TRANSIENT_CODES.includes(error.code)) this.transientErrors++;
     if (error) command?.reject(new ProtocolError(error));
     else command?.resolve(ok);
   }
@@ -289,6 +294,8 @@ export class Connection {
       if (isExpired) this.#settle({ re: id, error: CONNECTION_LOST });
       else this.#send(id, command);
     }
+    // Measures the latency.
+    this.#ping(PING_TIMEOUT_MS);
     this.#handlers.onReady();
   }
 
@@ -341,8 +348,12 @@ export class Connection {
 
   #checkLiveness() {
     if (!this.#socket || this.status.retryAt) return;
-    if (Date.now() - this.#lastReceivedAt > IDLE_TIMEOUT_MS) this.#reconnectLater();
-    else if (this.status.isOnline && !document.hidden) this.#ping(PING_TIMEOUT_MS);
+    const idleMs = Date.now() - this.#lastReceivedAt;
+    if (!this.status.isOnline) {
+      if (idleMs > IDLE_TIMEOUT_MS) this.#reconnectLater();
+    } else if (idleMs > (this.#pending.size ? CHECK_INTERVAL_MS : IDLE_TIMEOUT_MS)) {
+      this.#ping(PING_TIMEOUT_MS);
+    }
   }
 
   /** @param {number} timeoutMs */

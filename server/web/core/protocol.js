@@ -509,6 +509,7 @@
  * @property {Command<{ channel: string, topic?: string }, { topic: string }>} topic
  * @property {Command<{ target: string }>} unban
  * @property {Command<{ channels: string[] }>} unsubscribe
+ * @property {Command<{ kinds: string[] }>} watch
  * @property {Command<{ channel: string }, { clients: ClientInfo[] }>} who
  * @property {Command<{ name: string }, ClientInfo>} whois
  */

@@ -54,7 +54,7 @@ export function announce(text) {
  * @param {ReadonlyState} state
  */
 function receivesPushes({ device, delivery }) {
-  if (Date.now() - delivery.contactsLoadedAt > MAX_CONTACT_AGE_MS) return false;
+  if (Date.now() - delivery.contactsCurrentAt > MAX_CONTACT_AGE_MS) return false;
   const contact = delivery.contacts.items.find(({ id }) => id === device.contactId);
   if (!contact || !canBePaged(contact)) return false;
   return !contact.after_s && !contact.hours && (contact.priority ?? 1) === 1;

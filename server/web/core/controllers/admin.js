@@ -1,6 +1,7 @@
-// Polls the hub while the admin area is open, derives rates from its counters, and runs the commands
+// Loads the data of the admin area, derives rates from its counters, and runs the commands
 // for accounts, tokens, rules, bans and servers.
 
+/** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { AccessArgs, AccessInfo, AccountArgs, BanArgs, ChannelInfo } from "../protocol.js" */
 /** @import { ClientInfo, Request, Rule, ServerInfo, TokenArgs } from "../protocol.js" */
@@ -42,7 +43,6 @@ export const createAdminData = () => ({
 });
 
 const LOAD_POLL_INTERVAL_MS = 2000;
-const ACCESS_POLL_INTERVAL_MS = 10_000;
 /**
  * The poll interval is at least this multiple of the last poll's duration, which limits the load on
  * a busy hub.
@@ -109,7 +109,19 @@ export class AdminController {
     });
   }
 
-  /** Polls now, and then periodically for as long as a tab that needs it is open. */
+  /** @param {Changes} changes */
+  start(changes) {
+    const { state } = this.#store;
+    changes.watch({
+      kinds: ["database", "clients"],
+      intervalMs: 10_000,
+      reload: () => this.refresh(),
+      isNeeded: () =>
+        !document.hidden && state.page === "admin" && adminTabOf(state.query) !== "servers",
+    });
+  }
+
+  /** Reloads the open tab. The charts of the servers' load keep taking samples. */
   async refresh() {
     const { state } = this.#store;
     const tab = state.page === "admin" && adminTabOf(state.query);
@@ -126,8 +138,9 @@ export class AdminController {
     }
     this.#store.emit("change");
 
+    if (!showsLoad) return;
     const interval = Math.max(
-      showsLoad ? LOAD_POLL_INTERVAL_MS : ACCESS_POLL_INTERVAL_MS,
+      LOAD_POLL_INTERVAL_MS,
       (performance.now() - start) * POLL_DURATION_MULTIPLIER,
     );
     clearTimeout(this.#pollTimer);

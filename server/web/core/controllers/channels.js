@@ -1,5 +1,6 @@
 // The hub's channel list, retained values, and the settings and members of channels.
 
+/** @import { Changes } from "../changes.js" */
 /** @import { MessageHeaders } from "../../lib/sanitize.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
@@ -13,7 +14,7 @@ import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
 import { mentionedChannels, TEAM_RETENTION } from "../channels.js";
 import { hasCode } from "../connection.js";
-import { channelArgument, channelKey, kindOf, nameOf, showsConversation } from "../names.js";
+import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
 import { foldName } from "../people.js";
 
 /**
@@ -27,7 +28,6 @@ import { foldName } from "../people.js";
  *   value of the current channel.
  */
 
-const MEMBERS_POLL_INTERVAL_MS = 15_000;
 /** How long after a message the retained value is reloaded. The hub stores it asynchronously. */
 const RETAINED_DELAY_MS = 2000;
 /** The least time between two searches for channels that messages mention. */
@@ -67,7 +67,8 @@ export class ChannelController {
     this.#navigation = navigation;
   }
 
-  start() {
+  /** @param {Changes} changes */
+  start(changes) {
     const { state, on } = this.#store;
     on("route", () => {
       state.channels.values = new Map();
@@ -89,9 +90,11 @@ export class ChannelController {
       if (!state.channels.retained) return;
       this.#retainedTimer ??= setTimeout(() => this.#loadRetained(), RETAINED_DELAY_MS);
     });
-    setInterval(() => {
-      if (!document.hidden && showsConversation(state.page)) this.#loadMembership();
-    }, MEMBERS_POLL_INTERVAL_MS);
+    changes.watch({
+      kinds: ["accounts"],
+      intervalMs: 15_000,
+      reload: () => this.#loadMembership(),
+    });
   }
 
   /**

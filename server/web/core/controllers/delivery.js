@@ -1,6 +1,7 @@
-// Polls the hub for the state of alerts and on-call duty, and runs the commands for alerts, silences,
+// Loads the state of alerts and on-call duty, and runs the commands for alerts, silences,
 // monitors and routes.
 
+/** @import { Changes } from "../changes.js" */
 /** @import { KnownAlert } from "../alerts.js" */
 /** @import { Outcome } from "../responses.js" */
 /** @import { Connection } from "../connection.js" */
@@ -41,31 +42,29 @@ import { describeOutcome } from "../responses.js";
  * @property {Listing<RotationInfo>} onCall The rotations, with who is on call and who is next.
  * @property {Listing<RotationInfo>} rotations With their shifts in the next two weeks.
  * @property {Listing<ContactInfo>} contacts The user's own.
- * @property {number} contactsLoadedAt When `contacts` was last fetched, in Unix milliseconds.
+ * @property {number} contactsCurrentAt When `contacts` was last known to be current, in Unix milliseconds.
  * @property {Listing<ContactInfo>} othersContacts For an admin: those of the person in the URL, or
  *   else everybody's.
  * @property {string[]} contactKinds The kinds of contact method that are set up on this hub.
  * @property {PageEvent[]} pages The pages of the user whose alerts are still open, worst first. One
- *   that another has only counted lacks its channel until the next poll.
+ *   that another has only counted lacks its channel until the next reload.
  * @property {Outcome | null} outcome What the user's last response has done, unless that is obvious.
  */
 
-const PAGE_POLL_INTERVAL_MS = 3000;
-const MAX_PAGE_POLL_INTERVAL_MS = 15_000;
+/** The time between reloads of a page that keeps changing. */
+const PAGE_INTERVAL_MS = 3000;
 /** Other pages need only the numbers in the sidebar, and the silences. */
-const BACKGROUND_POLL_INTERVAL_MS = 30_000;
+const SIDEBAR_INTERVAL_MS = 30_000;
 /** `oncall` computes a two-week forecast, which is expensive on a large hub. */
-const COVERAGE_POLL_INTERVAL_MS = 600_000;
+const COVERAGE_INTERVAL_MS = 600_000;
 /** Alert messages that arrive within this time cause one refresh. */
 const MESSAGE_REFRESH_DELAY_MS = 1000;
-/** The poll interval is at least this multiple of the last poll's duration. */
-const POLL_DURATION_MULTIPLIER = 20;
 
 /** How long the outcome of a response is displayed, if all went as expected. */
 const OUTCOME_DURATION_MS = 8000;
 
 const MAX_PAGES = 1000;
-/** How many pages a poll checks, with one request each. */
+/** How many pages a reload checks, with one request each. */
 const MAX_PAGE_CHECKS = 20;
 /** How many open alerts a new connection checks for pages, with one request each. */
 const MAX_PAGE_LOOKUPS = 100;
@@ -102,7 +101,7 @@ export const createDeliveryData = () => ({
   onCall: emptyListing(),
   rotations: emptyListing(),
   contacts: emptyListing(),
-  contactsLoadedAt: 0,
+  contactsCurrentAt: 0,
   othersContacts: emptyListing(),
   contactKinds: [],
   pages: [],
@@ -112,13 +111,12 @@ export const createDeliveryData = () => ({
 export class DeliveryController {
   #store;
   #connection;
-  #pollTimer = 0;
   /** @type {number | undefined} */
   #messageTimer;
   /** @type {string | undefined} The account that the lists were fetched for. */
   #account;
-  /** When the lists that only the sidebar needs are due again, in Unix milliseconds. */
-  #backgroundDueAt = 0;
+  /** Whether the lists that only the sidebar needs may have changed. */
+  #isSidebarStale = true;
   /** When the problems of coverage are due again, in Unix milliseconds. */
   #coverageDueAt = 0;
   /** @type {Map<number, KnownAlert>} The alerts whose messages are on display, by ID. */
@@ -136,6 +134,45 @@ export class DeliveryController {
     this.#connection = connection;
     store.on("paged", (page) => this.#addPage(page));
     store.on("silencesChanged", () => this.#refreshSoon());
+  }
+
+  /** @param {Changes} changes */
+  start(changes) {
+    const { state } = this.#store;
+    changes.watch({
+      kinds: ["alerts"],
+      intervalMs: SIDEBAR_INTERVAL_MS,
+      reload: async () => {
+        await this.#loadAlerts();
+        this.#store.emit("change");
+      },
+    });
+    changes.watch({
+      kinds: ["monitors", "paging", "accounts"],
+      intervalMs: SIDEBAR_INTERVAL_MS,
+      reload: () => {
+        this.#isSidebarStale = true;
+        return this.refresh();
+      },
+    });
+    // The forecast moves with time, which nothing announces.
+    setInterval(() => {
+      if (Date.now() >= this.#coverageDueAt) this.refresh();
+    }, SIDEBAR_INTERVAL_MS);
+    this.#store.on("change", () => {
+      const { delivery, connection } = state;
+      const isWatching = !document.hidden && connection.isOnline && !delivery.contacts.error;
+      if (isWatching && delivery.contactsCurrentAt) delivery.contactsCurrentAt = Date.now();
+    });
+    // No message announces the changes of an alert in a channel that the user has not joined.
+    const showsDetails = () =>
+      isDeliveryPage(state.page) || (!!state.search && this.#watched.size > 0);
+    changes.watch({
+      kinds: ["database"],
+      intervalMs: PAGE_INTERVAL_MS,
+      reload: () => this.refresh(),
+      isNeeded: () => state.delivery.pages.length > 0 || (!document.hidden && showsDetails()),
+    });
   }
 
   /** Fetches the data for a new connection, which may belong to another account. */
@@ -199,7 +236,7 @@ export class DeliveryController {
         this.#store.emit("change");
       }
     } catch {
-      // The next poll tries again.
+      // The next reload tries again.
     } finally {
       this.#isLookingUp = false;
     }
@@ -256,30 +293,18 @@ export class DeliveryController {
   }
 
   /**
-   * Polls now, and then periodically. A hidden tab skips this, unless its title shows a page.
-   * @param {{ isComplete?: boolean }} options Whether to include the sidebar's lists before they are due.
+   * Reloads the lists. A hidden tab skips this, unless its title shows a page.
+   * @param {{ isComplete?: boolean }} options Whether to include the sidebar's lists.
    */
   async refresh({ isComplete = false } = {}) {
     const { state } = this.#store;
     if (isComplete) {
-      this.#backgroundDueAt = 0;
+      this.#isSidebarStale = true;
       this.#coverageDueAt = 0;
     }
     if ((document.hidden && !state.delivery.pages.length) || !state.connection.isOnline) return;
-    const start = performance.now();
     await Promise.all(this.#fetchForPage());
     this.#store.emit("change");
-
-    // No message announces the changes of an alert in a channel that the user has not joined.
-    const showsFoundAlerts = state.search && this.#watched.size > 0;
-    const isWatched =
-      isDeliveryPage(state.page) || state.delivery.pages.length > 0 || showsFoundAlerts;
-    const interval = Math.max(
-      isWatched ? PAGE_POLL_INTERVAL_MS : BACKGROUND_POLL_INTERVAL_MS,
-      Math.min((performance.now() - start) * POLL_DURATION_MULTIPLIER, MAX_PAGE_POLL_INTERVAL_MS),
-    );
-    clearTimeout(this.#pollTimer);
-    this.#pollTimer = setTimeout(() => this.refresh(), interval);
   }
 
   /**
@@ -444,12 +469,12 @@ export class DeliveryController {
   #fetchForPage() {
     const { page, alertsView, query, delivery, user, isAdmin } = this.#store.state;
     const { request } = this.#connection;
-    const isDue = Date.now() >= this.#backgroundDueAt;
-    if (isDue) this.#backgroundDueAt = Date.now() + BACKGROUND_POLL_INTERVAL_MS;
+    const isDue = this.#isSidebarStale;
+    this.#isSidebarStale = false;
     const listsPeople = showsPeople(this.#store.state);
     const showsDuty = DUTY_PAGES.includes(page) || listsPeople;
 
-    const requests = [this.#pollAlerts(), load(delivery.silences, "silences", request("silences"))];
+    const requests = [this.#loadAlerts(), load(delivery.silences, "silences", request("silences"))];
     if (page === "alerts" && alertsView.id) {
       const reply = this.fetchAlerts({ alert_id: alertsView.id });
       requests.push(load(delivery.selected, "alerts", reply));
@@ -463,7 +488,7 @@ export class DeliveryController {
     }
     const needsRetry = isDue && delivery.problems.error;
     if (page === "oncall" || needsRetry || Date.now() >= this.#coverageDueAt) {
-      this.#coverageDueAt = Date.now() + COVERAGE_POLL_INTERVAL_MS;
+      this.#coverageDueAt = Date.now() + COVERAGE_INTERVAL_MS;
       const reply = request("oncall");
       requests.push(
         load(delivery.policies, "policies", reply),
@@ -483,7 +508,7 @@ export class DeliveryController {
   }
 
   /** Fetches the unresolved alerts, and ends the pages that no longer need an acknowledgment. */
-  async #pollAlerts() {
+  async #loadAlerts() {
     const { delivery } = this.#store.state;
     /**
      * @param {PageEvent} page
@@ -526,7 +551,7 @@ export class DeliveryController {
     await load(delivery.contacts, "contacts", reply);
     const { contacts, available } = (await reply.catch(() => null)) ?? {};
     if (!contacts || !available) return;
-    delivery.contactsLoadedAt = Date.now();
+    delivery.contactsCurrentAt = Date.now();
     delivery.contactKinds = available;
     this.#store.emit("contactsLoaded", contacts);
   }

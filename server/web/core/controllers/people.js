@@ -1,12 +1,10 @@
 // Loads the accounts into `state.people`. Views read them through core/people.js.
 
+/** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Store } from "../store.js" */
 
 import { foldName } from "../people.js";
-
-/** The hub does not announce changes of presence, so the client polls. */
-const POLL_INTERVAL_MS = 15_000;
 
 export class PeopleController {
   #store;
@@ -21,10 +19,13 @@ export class PeopleController {
     this.#connection = connection;
   }
 
-  start() {
-    setInterval(() => {
-      if (!document.hidden) this.refresh();
-    }, POLL_INTERVAL_MS);
+  /** @param {Changes} changes */
+  start(changes) {
+    changes.watch({
+      kinds: ["accounts", "clients"],
+      intervalMs: 15_000,
+      reload: () => this.refresh(),
+    });
   }
 
   /**

@@ -1,5 +1,6 @@
 // Full-text search on the hub, merged with the messages that only this device has.
 
+/** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Message } from "../conversations.js" */
 /** @import { StoredMessage } from "../protocol.js" */
@@ -35,8 +36,6 @@ import { messagesOf } from "../timeline.js";
 const PAGE_SIZE = 50;
 /** Beyond this number of results, the user has to narrow the search. */
 const MAX_RESULTS = 1000;
-/** The hub announces edits and deletions only to subscribers, so the client polls. */
-const REFRESH_INTERVAL_MS = 15_000;
 const MAX_REFRESH_PAGES = (2 * MAX_RESULTS) / PAGE_SIZE;
 
 /** @param {Message} message */
@@ -64,11 +63,14 @@ export class SearchController {
     });
   }
 
-  start() {
+  /** @param {Changes} changes */
+  start(changes) {
     addEventListener("focus", () => this.#refresh());
-    setInterval(() => {
-      if (!document.hidden) this.#refresh();
-    }, REFRESH_INTERVAL_MS);
+    changes.watch({
+      kinds: ["edits", "channels", "accounts"],
+      intervalMs: 15_000,
+      reload: () => this.#refresh(),
+    });
   }
 
   /**

@@ -1,5 +1,6 @@
 // Runs the commands of the set-up checklist and of invitations.
 
+/** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { InviteArgs } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
@@ -7,8 +8,6 @@
 
 import { firstChannel } from "../setup.js";
 
-/** The open checklist waits for things that happen elsewhere, so it polls. */
-const POLL_INTERVAL_MS = 3000;
 /** How far back to look for a message among those of test pages. */
 const HISTORY_LIMIT = 30;
 const TEST_PAGE_KEY = "test-page";
@@ -29,15 +28,14 @@ export class SetupController {
     this.#people = people;
   }
 
-  start() {
-    const poll = () => {
-      const { page, connection } = this.#store.state;
-      if (page !== "setup" || document.hidden || !connection.isOnline) return;
-      this.refresh();
-      this.#people.refresh();
-    };
-    this.#store.on("route", poll);
-    setInterval(poll, POLL_INTERVAL_MS);
+  /** @param {Changes} changes */
+  start(changes) {
+    changes.watch({
+      kinds: ["database", "clients"],
+      intervalMs: 3000,
+      reload: () => Promise.all([this.refresh(), this.#people.refresh()]),
+      isNeeded: () => !document.hidden && this.#store.state.page === "setup",
+    });
   }
 
   /** Reloads `state.setup`. On failure, the previous data stays. */

@@ -206,6 +206,7 @@ export class SlashCommandController {
 
     // These commands also change the client's state, so they cannot simply be forwarded.
     if (op === "subscribe") return this.#subscribe(args);
+    if (op === "watch") throw new Error("This page already watches for changes.");
     if (op === "login") return session.logIn(/** @type {Credentials} */ (args));
     if (op === "unsubscribe") {
       const channels = Array.isArray(args.channels) ? args.channels : [current.key];

@@ -1,5 +1,6 @@
 // Subscribes to conversations and fetches their members, topic and scheduled messages.
 
+/** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
 /** @import { ClientInfo, Request } from "../protocol.js" */
@@ -33,6 +34,15 @@ export class SubscriptionController {
   constructor(store, connection) {
     this.#store = store;
     this.#connection = connection;
+  }
+
+  /** @param {Changes} changes */
+  start(changes) {
+    changes.watch({
+      kinds: ["clients", "channels", "schedules"],
+      intervalMs: 10_000,
+      reload: () => this.refreshDetails(),
+    });
   }
 
   /**
