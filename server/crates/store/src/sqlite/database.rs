@@ -24,12 +24,12 @@ const MAX_FULL_CHECK_BYTES: u64 = 32 << 20;
 /// Pragmas for the write connection: cache 16,000 KiB, and shrink an oversized log to 128 MiB.
 ///
 /// The page size applies only to a new file. Even a tiny commit writes four or five pages, so
-/// halving the default was measured to save a tenth of the disk writes at low traffic. It costs a
-/// third more CPU time to write a large message.
+/// small pages save disk writes at low traffic. They cost more CPU time for a large message. See
+/// `docs/internals/performance-notes.md#database`.
 ///
 /// `secure_delete` applies to all writes, because a row that moves would otherwise leave a copy.
 const SETTINGS: &str = "
-PRAGMA page_size = 2048;
+PRAGMA page_size = 1024;
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
 PRAGMA foreign_keys = ON;
