@@ -20,8 +20,8 @@ pub(crate) fn dashboard(servers: &Servers, number: usize) -> Result<Socket> {
     Ok(client.socket)
 }
 
-/// Opens a WebSocket that is subscribed to the browser's channels.
-pub(crate) fn browser(servers: &Servers, number: usize) -> Result<Socket> {
+/// Opens a WebSocket that is subscribed to the browser's channels, and may watch for changes.
+pub(crate) fn browser(servers: &Servers, number: usize, is_watching: bool) -> Result<Socket> {
     let mut socket = Socket::connect(servers.http);
     let mut channels = workload::followed_channels(number);
     let Some(credentials) = &servers.credentials else {
@@ -47,6 +47,10 @@ pub(crate) fn browser(servers: &Servers, number: usize) -> Result<Socket> {
     channels.push(serde_json::from_value(reply["changes"].take())?);
     channels.extend(serde_json::from_value::<Vec<_>>(reply["direct"].take())?);
     call(json!({ "op": "subscribe", "channels": channels }))?;
+    if is_watching {
+        let kinds = workload::RELOADS.map(|(kinds, ..)| kinds).concat();
+        call(json!({ "op": "watch", "kinds": kinds }))?;
+    }
     Ok(socket)
 }
 

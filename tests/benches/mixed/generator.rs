@@ -6,8 +6,8 @@
 use crate::clients;
 use crate::servers::Servers;
 use crate::workload::{
-    self, ALERT_CHANNEL, BROWSERS, DASHBOARDS, Kind, OPEN_ALERTS, ROOMS, ROOMS_PER_BROWSER,
-    SENSORS, SOURCES, Source, VISIBLE_BROWSERS,
+    self, ALERT_CHANNEL, BROWSERS, DASHBOARDS, Kind, OPEN_ALERTS, RELOADS, ROOMS,
+    ROOMS_PER_BROWSER, SENSORS, SOURCES, Source, VISIBLE_BROWSERS,
 };
 use anyhow::{Context, Result, ensure};
 use hubbub_benches::net::{Net, READ_BYTES, ReadOutcome};
@@ -54,6 +54,8 @@ pub(crate) struct Generator<'a> {
     sensors: Vec<usize>,
     /// The connection on which each visible browser sends.
     senders: Vec<usize>,
+    /// When each visible browser may next perform each of the [`RELOADS`].
+    reloads_due: Vec<[Instant; RELOADS.len()]>,
     /// The closed connections, which new requests replace.
     free_slots: Vec<usize>,
     requests_in_flight: usize,
@@ -119,7 +121,9 @@ impl<'a> Generator<'a> {
         }
         let mut senders = Vec::new();
         for number in 0..BROWSERS {
-            let websocket = adopt(clients::browser(servers, number)?, Role::Browser(number))?;
+            let is_watching = number < VISIBLE_BROWSERS && kinds.contains(&Kind::Reload);
+            let socket = clients::browser(servers, number, is_watching)?;
+            let websocket = adopt(socket, Role::Browser(number))?;
             if number < VISIBLE_BROWSERS && is_hub {
                 senders.push(websocket);
             } else if number < VISIBLE_BROWSERS {
@@ -137,6 +141,7 @@ impl<'a> Generator<'a> {
             roles,
             sensors,
             senders,
+            reloads_due: vec![[Instant::now(); RELOADS.len()]; VISIBLE_BROWSERS],
             free_slots: Vec::new(),
             requests_in_flight: 0,
             counts: [0; SOURCES.len()],
@@ -247,17 +252,7 @@ impl<'a> Generator<'a> {
                 let number = self.begin(Kind::Monitor, due, 1);
                 self.request(servers.http, path, "", "", Some(number))
             }
-            Kind::Poll => source.commands.iter().try_for_each(|&op| {
-                let room = workload::room(client);
-                let command = match op {
-                    "who" | "topic" | "members" => json!({ "op": op, "channel": room }),
-                    "schedules" => json!({ "op": op, "match": room }),
-                    "contacts" => json!({ "op": op, "person": workload::account(client) }),
-                    _ => json!({ "op": op }),
-                };
-                self.call(Kind::Poll, due, client, command)
-            }),
-            Kind::Marker => unreachable!("read markers follow chat messages"),
+            Kind::Marker | Kind::Reload => unreachable!("these follow events"),
         }
     }
 
@@ -479,6 +474,9 @@ impl<'a> Generator<'a> {
 
     /// Records a message, and marks it as read if the browser shows its room.
     fn handle_event(&mut self, browser: usize, event: &[u8]) -> Result<()> {
+        if event.starts_with(br#"{"event":"notice","code":"changed""#) {
+            return self.reload(browser, &serde_json::from_slice(event)?);
+        }
         let Some(number) = workload::find_number(event) else {
             return Ok(());
         };
@@ -489,6 +487,30 @@ impl<'a> Generator<'a> {
             if message["channel"] == room {
                 let read = json!({ "op": "read", "channel": room, "message_id": message["id"] });
                 self.call(Kind::Marker, Instant::now(), browser, read)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reloads the lists that a notice names, unless they were reloaded recently.
+    fn reload(&mut self, browser: usize, notice: &Value) -> Result<()> {
+        let changed = notice["message"].as_str().context("invalid notice")?;
+        let now = Instant::now();
+        for (index, (kinds, interval_s, commands)) in RELOADS.into_iter().enumerate() {
+            let due = &mut self.reloads_due[browser][index];
+            if now < *due || !changed.split(' ').any(|kind| kinds.contains(&kind)) {
+                continue;
+            }
+            *due = now + Duration::from_secs(interval_s);
+            for &op in commands {
+                let room = workload::room(browser);
+                let command = match op {
+                    "who" | "topic" | "members" => json!({ "op": op, "channel": room }),
+                    "schedules" => json!({ "op": op, "match": room }),
+                    "contacts" => json!({ "op": op, "person": workload::account(browser) }),
+                    _ => json!({ "op": op }),
+                };
+                self.call(Kind::Reload, now, browser, command)?;
             }
         }
         Ok(())

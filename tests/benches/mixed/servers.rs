@@ -3,17 +3,16 @@
 use crate::workload::{self, ALERT_CHANNEL, BROWSERS, HISTORY_MESSAGES, MONITORS, ROOMS};
 use anyhow::{Context, Result, anyhow};
 use clap::ValueEnum;
-use hubbub_benches::peers::{Launch, Peer, peer};
+use hubbub_benches::peers::{Peer, peer};
 use hubbub_benches::server;
 use hubbub_tests::environment::postgres::Postgres;
 use hubbub_tests::process::Process;
 use hubbub_tests::process::third_party::{install_dir, program};
-use hubbub_tests::{Client, Hub, Program, hub, port, wait};
+use hubbub_tests::{Client, Hub, hub, port, wait};
 use serde_json::{Value, json};
 use std::any::Any;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
 
 /// The keys of servers of the `peers` benchmark.
 const NTFY: &str = "ntfy-sqlite";
@@ -204,20 +203,8 @@ fn store_history(operator: &mut Client) {
 
 fn start_peers(webhook: &str) -> Result<Servers> {
     let dir = tempfile::tempdir()?;
-    let start_peer = |key| {
-        let mut command = Command::new(find(peer(key))?);
-        let addr = port::reserve();
-        let launch = Launch {
-            dir: dir.path(),
-            port: addr.port(),
-            certificate: None,
-            pair: None,
-        };
-        (peer(key).configure)(&mut command, &launch)?;
-        anyhow::Ok((addr, listen(command, addr)))
-    };
-    let (http, ntfy) = start_peer(NTFY)?;
-    let (mqtt, mosquitto) = start_peer(MOSQUITTO)?;
+    let (http, ntfy) = server::start_peer(NTFY, dir.path())?;
+    let (mqtt, mosquitto) = server::start_peer(MOSQUITTO, dir.path())?;
 
     // Each alert is a group of its own. Its resolution is sent after `group_interval`.
     let config = json!({
@@ -240,7 +227,7 @@ fn start_peers(webhook: &str) -> Result<Servers> {
         .arg(format!("--storage.path={}", dir.path().display()))
         .arg(format!("--web.listen-address={alerts}"))
         .arg("--cluster.listen-address=");
-    let alertmanager = listen(command, alerts);
+    let alertmanager = server::listen(command, alerts);
 
     Ok(Servers {
         mqtt,
@@ -258,14 +245,6 @@ fn start_peers(webhook: &str) -> Result<Servers> {
 
 fn find(peer: &Peer) -> Result<PathBuf> {
     server::find(peer).map_err(|error| anyhow!("{}: {error}", peer.title))
-}
-
-/// Starts a server, and waits until it listens on `addr`.
-fn listen(command: Command, addr: SocketAddr) -> Program {
-    let description = format!("{command:?} to listen");
-    let server = Program::start(command);
-    wait::until(&description, || TcpStream::connect(addr).ok());
-    server
 }
 
 fn string(value: &Value) -> Result<String> {

@@ -42,8 +42,8 @@ pub(crate) enum Kind {
     Monitor,
     /// From a read marker to the reply.
     Marker,
-    /// From a periodic command of the web client to the reply.
-    Poll,
+    /// From a command with which the web client reloads a changed list to the reply.
+    Reload,
 }
 
 /// A Poisson process of operations, which its clients perform in turn.
@@ -53,22 +53,36 @@ pub(crate) struct Source {
     pub clients: usize,
     /// The mean time between two operations of one client, in seconds.
     pub period_s: f64,
-    /// The commands of a [`Kind::Poll`].
-    pub commands: &'static [&'static str],
 }
 
-/// The sources at a multiple of 1. The polls are those of a visible tab in `server/web/core/`.
-pub(crate) const SOURCES: [Source; 10] = [
+/// The sources at a multiple of 1.
+pub(crate) const SOURCES: [Source; 6] = [
     Source::new(Kind::Chat, VISIBLE_BROWSERS, 12.0),
     Source::new(Kind::Sensor, SENSORS, 10.0),
     Source::new(Kind::Page, 1, 1.0),
     Source::new(Kind::Script, ROOMS, 2.0),
     Source::new(Kind::Search, VISIBLE_BROWSERS, 60.0),
     Source::new(Kind::Monitor, MONITORS, 60.0),
-    Source::poll(5.0, &["ping"]),
-    Source::poll(10.0, &["who", "topic", "schedules"]),
-    Source::poll(15.0, &["people", "members"]),
-    Source::poll(30.0, &["alerts", "silences", "monitors", "contacts"]),
+];
+
+/// What a visible tab that shows a channel watches: the kinds of change, the seconds between two
+/// reloads while they continue, and the commands of a reload. See the calls of `changes.watch` in
+/// `server/web/core/controllers/`. A tab that keeps receiving messages sends no pings.
+pub(crate) const RELOADS: [(&[&str], u64, &[&str]); 6] = [
+    (
+        &["clients", "channels", "schedules"],
+        10,
+        &["who", "topic", "schedules"],
+    ),
+    (&["accounts", "clients"], 15, &["people"]),
+    (&["edits", "channels", "accounts"], 15, &[]),
+    (&["accounts"], 15, &["members"]),
+    (&["alerts"], 30, &["alerts"]),
+    (
+        &["monitors", "paging", "accounts"],
+        30,
+        &["alerts", "silences", "monitors", "contacts"],
+    ),
 ];
 
 impl Source {
@@ -77,14 +91,6 @@ impl Source {
             kind,
             clients,
             period_s,
-            commands: &[],
-        }
-    }
-
-    const fn poll(period_s: f64, commands: &'static [&'static str]) -> Source {
-        Source {
-            commands,
-            ..Source::new(Kind::Poll, VISIBLE_BROWSERS, period_s)
         }
     }
 }

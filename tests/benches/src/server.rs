@@ -449,6 +449,30 @@ pub(crate) fn parse_version(version: &str) -> [u32; 2] {
     [0; 2].map(|_: u32| numbers.next().unwrap_or(0))
 }
 
+/// Starts the peer with this key, with its files in `dir`. Returns its address and its process.
+pub fn start_peer(key: &str, dir: &Path) -> Result<(SocketAddr, hubbub_tests::Program)> {
+    let peer = crate::peers::peer(key);
+    let program = find(peer).map_err(|error| anyhow::anyhow!("{}: {error}", peer.title))?;
+    let mut command = Command::new(program);
+    let addr = hubbub_tests::port::reserve();
+    let launch = Launch {
+        dir,
+        port: addr.port(),
+        certificate: None,
+        pair: None,
+    };
+    (peer.configure)(&mut command, &launch)?;
+    Ok((addr, listen(command, addr)))
+}
+
+/// Starts a server, and waits until it listens on `addr`.
+pub fn listen(command: Command, addr: SocketAddr) -> hubbub_tests::Program {
+    let description = format!("{command:?} to listen");
+    let server = hubbub_tests::Program::start(command);
+    hubbub_tests::wait::until(&description, || TcpStream::connect(addr).ok());
+    server
+}
+
 /// Pins the calling thread to one core. Processes that it spawns inherit the affinity.
 pub fn pin(core: usize) -> Result<()> {
     let mut cores = CpuSet::new();

@@ -97,6 +97,17 @@ impl Process {
             .count()
     }
 
+    /// Returns how often the process's current threads have gone to sleep, and so have been woken.
+    pub fn wakeups(self) -> u64 {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.0)).unwrap();
+        let count = |thread: std::fs::DirEntry| {
+            let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
+            let (_, rest) = status.split_once("\nvoluntary_ctxt_switches:")?;
+            rest.split_whitespace().next()?.parse::<u64>().ok()
+        };
+        threads.flatten().filter_map(count).sum()
+    }
+
     /// Returns the number of threads.
     pub fn threads(self) -> usize {
         self.proc_path("task")
