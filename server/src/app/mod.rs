@@ -24,6 +24,7 @@ use hubbub_net::listener::Listener;
 use hubbub_net::{logging, rt, supervisor};
 use hubbub_shared::clock;
 use hubbub_shared::fingerprint::Fingerprint;
+use hubbub_store::Replication;
 use sd_notify::NotifyState;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -62,10 +63,6 @@ async fn serve(
     // exhaust the file descriptors.
     rt::yield_now().await;
     let has_shared_state = !matches!(config.store, StoreConfig::MemoryCluster);
-    let watch = has_shared_state
-        .then(|| resources.database.watch())
-        .transpose()
-        .context("cannot watch the database")?;
     let server =
         Instance::restore(&mut config, resources).map_err(|error| match error.downcast() {
             Ok(error) => {
@@ -115,13 +112,15 @@ async fn serve(
     let accepting = async {
         server_manager.wait_for_links().await;
         instance.on_peers_connected().await;
-        if let Some(watch) = watch {
+        if let Some(url) = config.store.postgres().cloned() {
             // Start the watcher only after connecting to the peers, so that messages published
             // through SQL also reach queue groups on those peers.
             let server = server.clone();
-            rt::unblock(move || hubbub_app::watch_database(watch, server))
+            rt::unblock(move || hubbub_app::watch_database(url, server))
                 .await
                 .context("cannot start the database watcher")?;
+        } else if has_shared_state {
+            server.store.set_replication(Replication::LocalFile);
         }
         let info = &bound.ready_info;
         let addr = info.client_addr;

@@ -13,7 +13,9 @@ use hubbub_cluster::discovery::db::peers;
 use hubbub_net::files;
 use hubbub_net::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use hubbub_shared::clock;
-use hubbub_store::{Database, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
+use hubbub_store::{
+    Database, ErrorKind, Postgres, PostgresUrl, PostgresWatch, Sqlite, SqliteReader,
+};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -98,7 +100,8 @@ pub fn migrate_from(
         return point_directories_to(&other_dirs, &db_dir, out);
     }
 
-    if !postgres.watch()?.channels_with_sql_messages(1)?.is_empty() {
+    let pending = PostgresWatch::new(store.clone()).channels_with_sql_messages(1)?;
+    if !pending.is_empty() {
         bail!(
             "{store} has pending messages from hubbub_publish; stop the publishing applications \
              and run a server until hubbub.incoming is empty"

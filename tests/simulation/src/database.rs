@@ -7,7 +7,7 @@ use hubbub_store::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     BatchSize, Budget, ChannelRow, ChannelState, Database, DedupRecord, DiskSpace, Durability,
-    Error, ErrorKind, Expiry, Param, Reader, Record, Row, Sql, Transaction, Watch, WriteIntent,
+    Error, ErrorKind, Expiry, Param, Reader, Record, Row, Sql, Transaction, WriteIntent,
 };
 use hubbub_tests::Storage;
 use parking_lot::Mutex;
@@ -146,10 +146,6 @@ impl Database for Faulty<dyn Database> {
 
     fn reader(&self) -> Result<Box<dyn Reader>> {
         Ok(Faulty::new(self.inner.reader()?, &self.injector))
-    }
-
-    fn watch(&self) -> Result<Box<dyn Watch>> {
-        self.inner.watch()
     }
 
     fn concurrent_writer(&self) -> Option<Box<dyn Database>> {

@@ -8,7 +8,6 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The durability guarantee of a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,8 +97,6 @@ pub trait Database: Send {
     fn origin(&self) -> &str;
     /// Opens a reader, which can run on any thread concurrently with this writer.
     fn reader(&self) -> Result<Box<dyn Reader>, Error>;
-    /// Opens a connection that monitors replication and messages published through SQL.
-    fn watch(&self) -> Result<Box<dyn Watch>, Error>;
     /// Returns a handle for [`crate::messages::search::index`], whose transactions run concurrently
     /// with this writer's. It connects on first use. Returns `None` if the backend allows only one
     /// write transaction at a time.
@@ -371,15 +368,4 @@ pub enum Replication {
     Async,
     /// Synchronous replication. Commits survive the loss of either machine.
     Sync,
-}
-
-/// Monitors a database's replication state and the messages that applications publish through SQL.
-pub trait Watch: Send {
-    /// Blocks until an application may have published a message, or `timeout` elapses.
-    fn wait(&mut self, timeout: Duration) -> Result<(), Error>;
-    /// Returns the channels of the oldest `limit` messages published through SQL. Returns nothing
-    /// if another server is responsible for processing them.
-    fn channels_with_sql_messages(&mut self, limit: usize) -> Result<Vec<String>, Error>;
-    /// Returns the current replication state.
-    fn replication(&mut self) -> Result<Replication, Error>;
 }

@@ -7,7 +7,7 @@ use hubbub_shared::message::id::Hlc;
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     BatchSize, Budget, ChannelRow, Database, Durability, Error, Expiry, Param, Reader, Row, Sql,
-    Transaction, Watch, WriteIntent,
+    Transaction, WriteIntent,
 };
 use std::sync::Arc;
 use std::time::Instant;
@@ -52,10 +52,6 @@ impl Database for Inert {
     }
 
     fn origin(&self) -> &str {
-        unreachable!()
-    }
-
-    fn watch(&self) -> Result<Box<dyn Watch>, Error> {
         unreachable!()
     }
 

@@ -5,7 +5,7 @@ use crate::context::Server;
 use crate::publish::incoming::PublishIncoming;
 use hubbub_broker::Now;
 use hubbub_shared::clock;
-use hubbub_store::{Error, Replication, Watch};
+use hubbub_store::{Error, PostgresUrl, PostgresWatch, Replication};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
@@ -15,18 +15,16 @@ const REPLICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a database error.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Spawns the watcher thread, which exits when the server starts draining. SQLite needs none.
-pub fn watch_database(watch: Box<dyn Watch>, server: Arc<Server>) -> std::io::Result<()> {
+/// Spawns the watcher thread, which exits when the server starts draining.
+pub fn watch_database(url: PostgresUrl, server: Arc<Server>) -> std::io::Result<()> {
     let mut watcher = Watcher {
-        watch,
+        watch: PostgresWatch::new(url),
         server,
         in_flight: None,
     };
     // Check once up front, so that the replication status is known before the first client
     // connects.
-    if watcher.check_replication() == Replication::LocalFile {
-        return Ok(());
-    }
+    watcher.check_replication();
     thread::Builder::new()
         .name("watch".to_owned())
         .spawn(|| watcher.run())
@@ -34,7 +32,7 @@ pub fn watch_database(watch: Box<dyn Watch>, server: Arc<Server>) -> std::io::Re
 }
 
 struct Watcher {
-    watch: Box<dyn Watch>,
+    watch: PostgresWatch,
     server: Arc<Server>,
     /// Receives the result of the [`PublishIncoming`] job in flight: `true` on success. `None` if
     /// no job is in flight.
@@ -87,10 +85,9 @@ impl Watcher {
         Ok(())
     }
 
-    /// Updates the store's replication status, and returns it.
-    fn check_replication(&mut self) -> Replication {
+    /// Updates the store's replication status.
+    fn check_replication(&mut self) {
         let replication = self.watch.replication().unwrap_or(Replication::Unavailable);
         self.server.store.set_replication(replication);
-        replication
     }
 }

@@ -24,18 +24,18 @@ mod watch;
 
 pub use timeline::{Timeline, TimelineFence};
 pub use url::PostgresUrl;
+pub use watch::PostgresWatch;
 
 use crate::messages::retention::Cleaner;
 use crate::{
     BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Sql, SqlExt,
-    Transaction, Watch, WriteIntent,
+    Transaction, WriteIntent,
 };
 use connection::PgConnection;
 use hubbub_shared::message::id::Hlc;
 use reader::PostgresReader;
 use std::sync::Arc;
 use transaction::PostgresTransaction;
-use watch::PostgresWatch;
 
 /// A server's write connection to a PostgreSQL database.
 pub struct Postgres {
@@ -188,10 +188,6 @@ impl Database for Postgres {
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
         Ok(Box::new(PostgresReader::new(self.url.clone(), self.server)))
-    }
-
-    fn watch(&self) -> Result<Box<dyn Watch>, Error> {
-        Ok(Box::new(PostgresWatch::new(self.url.clone())))
     }
 
     fn fence(&self) -> Arc<TimelineFence> {

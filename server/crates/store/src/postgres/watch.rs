@@ -4,11 +4,11 @@
 
 use super::connection::PgConnection;
 use super::url::PostgresUrl;
-use crate::{Error, Replication, SqlExt, Watch};
+use crate::{Error, Replication, SqlExt};
 use std::time::Duration;
 
-/// The [`Watch`] implementation for PostgreSQL.
-pub(super) struct PostgresWatch {
+/// A connection that monitors PostgreSQL. It connects on first use.
+pub struct PostgresWatch {
     url: PostgresUrl,
     connection: Option<PgConnection>,
     /// Whether this server processes the messages published through SQL. Any server could, but they
@@ -17,7 +17,7 @@ pub(super) struct PostgresWatch {
 }
 
 impl PostgresWatch {
-    pub(super) fn new(url: PostgresUrl) -> PostgresWatch {
+    pub fn new(url: PostgresUrl) -> PostgresWatch {
         PostgresWatch {
             url,
             connection: None,
@@ -25,27 +25,14 @@ impl PostgresWatch {
         }
     }
 
-    fn connection(&mut self) -> Result<&mut PgConnection, Error> {
-        self.connection.take_if(|connection| !connection.is_open());
-        let connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => {
-                self.is_leader = false;
-                let mut connection = PgConnection::open(&self.url)?;
-                connection.execute_batch("LISTEN hubbub")?;
-                connection
-            }
-        };
-        Ok(self.connection.insert(connection))
-    }
-}
-
-impl Watch for PostgresWatch {
-    fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
+    /// Blocks until an application may have published a message, or `timeout` elapses.
+    pub fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
         self.connection()?.wait_for_notification(timeout).map(drop)
     }
 
-    fn channels_with_sql_messages(&mut self, limit: usize) -> Result<Vec<String>, Error> {
+    /// Returns the channels of the oldest `limit` messages published through SQL. Returns nothing
+    /// if another server is responsible for processing them.
+    pub fn channels_with_sql_messages(&mut self, limit: usize) -> Result<Vec<String>, Error> {
         // The server that holds this advisory lock is the leader.
         if !self.is_leader {
             let lock = "SELECT pg_try_advisory_lock(7411, -3)";
@@ -59,7 +46,8 @@ impl Watch for PostgresWatch {
         self.connection()?.query(select, &[&limit, &is_leader])
     }
 
-    fn replication(&mut self) -> Result<Replication, Error> {
+    /// Returns the current replication state.
+    pub fn replication(&mut self) -> Result<Replication, Error> {
         // Without the `pg_monitor` role, the state columns are null, and any connected replica is
         // assumed to be synchronous. That affects only the reported state, not which replica a
         // commit waits for.
@@ -79,5 +67,19 @@ impl Watch for PostgresWatch {
             (false, _, true) => Replication::Async,
             (false, _, false) => Replication::Standalone,
         })
+    }
+
+    fn connection(&mut self) -> Result<&mut PgConnection, Error> {
+        self.connection.take_if(|connection| !connection.is_open());
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => {
+                self.is_leader = false;
+                let mut connection = PgConnection::open(&self.url)?;
+                connection.execute_batch("LISTEN hubbub")?;
+                connection
+            }
+        };
+        Ok(self.connection.insert(connection))
     }
 }

@@ -11,7 +11,7 @@ use crate::messages::retention::Cleaner;
 use crate::migrations::{LATEST_VERSION, MIGRATIONS, check_version};
 use crate::{
     BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction,
-    Urgency, Watch, WriteIntent,
+    Urgency, WriteIntent,
 };
 use hubbub_shared::message::id::Hlc;
 use rusqlite::config::DbConfig;
@@ -276,11 +276,6 @@ impl Database for Sqlite {
 
     fn origin(&self) -> &str {
         &self.origin
-    }
-
-    fn watch(&self) -> Result<Box<dyn Watch>, Error> {
-        let reader = SqliteReader::connect(self.writer.files.clone(), None)?;
-        Ok(Box::new(reader))
     }
 
     fn begin<'a>(

@@ -11,7 +11,6 @@ mod schema;
 mod space;
 mod staging;
 mod transaction;
-mod watch;
 
 pub use check::{CheckReport, check};
 pub use database::Sqlite;
