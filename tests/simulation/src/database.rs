@@ -1,7 +1,7 @@
 //! Fault injection for a real database.
 
 use hubbub_shared::message::Seq;
-use hubbub_shared::message::id::{Hlc, MessageId, Position};
+use hubbub_shared::message::id::{Hlc, Position};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
@@ -260,7 +260,6 @@ impl Transaction for Faulty<dyn Transaction + '_> {
         fn groups_version() -> i64;
         fn sessions_version() -> i64;
         fn enqueue_for_groups(groups: &[QueueId], jobs: &[NewJob<'_>]) -> ();
-        fn set_message_size(channel: &str, id: MessageId, size: u64) -> ();
         fn skip_zeroing() -> ();
         fn savepoint() -> ();
         fn release_savepoint() -> ();

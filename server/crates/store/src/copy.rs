@@ -86,7 +86,9 @@ pub fn copy(
             SqlDialect::Postgres => "UPDATE durable_position SET position = $1 WHERE position < $1",
         };
         sql.execute(raise, &[&position])?;
-        sql.advance_sequences()?;
+        if sql.dialect() == SqlDialect::Postgres {
+            advance_sequences(sql)?;
+        }
         sql.execute("UPDATE hub SET copying_from = NULL", &[])
             .map(drop)
     })?;
@@ -125,6 +127,18 @@ fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> 
     sql.execute(update, &[&origin])?;
     sql.execute("UPDATE hub SET origin = $1, copying_from = $1", &[&origin])
         .map(drop)
+}
+
+/// Advances PostgreSQL's id sequences past the rows that were inserted with explicit ids.
+fn advance_sequences(sql: &mut dyn Sql) -> Result<(), Error> {
+    let select = "SELECT table_name::text FROM information_schema.columns
+        WHERE table_schema = 'hubbub' AND column_name = 'id' AND column_default LIKE 'nextval%'";
+    for table in sql.query::<String>(select, &[])? {
+        let advance =
+            format!("SELECT setval(pg_get_serial_sequence('{table}', 'id'), max(id)) FROM {table}");
+        sql.execute(leak_statement(advance), &[])?;
+    }
+    Ok(())
 }
 
 fn copy_channel(

@@ -6,7 +6,7 @@ use crate::{
 };
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
-use hubbub_shared::message::id::{Hlc, MessageId, Position};
+use hubbub_shared::message::id::{Hlc, Position};
 use std::sync::Arc;
 
 /// The durability guarantee of a commit.
@@ -265,30 +265,6 @@ pub trait Transaction: Sql {
     fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
         crate::queue::enqueue_for_groups(self, groups, jobs)
     }
-    /// Dequeues the oldest messages that applications have published to `channels` through SQL, and
-    /// passes each to `visit` with its channel name.
-    ///
-    /// Dequeues at most `max_messages`, totaling about `max_bytes`. The messages have no HLC value,
-    /// timestamp or sequence number yet. The transaction must have declared a [`WriteIntent`] for
-    /// each channel.
-    fn take_incoming(
-        &mut self,
-        _channels: &[&str],
-        _max_messages: usize,
-        _max_bytes: usize,
-        _visit: &mut dyn FnMut(&str, Record<'_>),
-    ) -> Result<(), Error> {
-        Ok(())
-    }
-    /// Records the new [`Record::bytes`] of a rewritten message, if the backend stores that size.
-    fn set_message_size(
-        &mut self,
-        _channel: &str,
-        _id: MessageId,
-        _size: u64,
-    ) -> Result<(), Error> {
-        Ok(())
-    }
     /// Lets this transaction free pages without zeroing them, which saves disk writes. It must not
     /// change any table that holds the content of messages.
     fn skip_zeroing(&mut self) -> Result<(), Error> {
@@ -303,10 +279,6 @@ pub trait Transaction: Sql {
     /// cannot see its disk.
     fn check_disk(&mut self) -> Result<Option<DiskSpace>, Error> {
         Ok(None)
-    }
-    /// Advances id sequences past rows that were inserted with explicit ids.
-    fn advance_sequences(&mut self) -> Result<(), Error> {
-        Ok(())
     }
     /// Sets a savepoint, which lasts until it is released or rolled back to. Savepoints do not nest.
     fn savepoint(&mut self) -> Result<(), Error>;

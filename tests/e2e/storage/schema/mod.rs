@@ -21,6 +21,8 @@ const POSTGRES_ONLY: &[&str] = &[
     "/postgres/",
     "tsvector",
     "tsquery",
+    "information_schema",
+    "UPDATE message SET bytes",
     "search_index WHERE hlc",
     "hlc + 1 FROM search_index",
     "UPDATE durable_position",

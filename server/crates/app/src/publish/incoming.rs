@@ -22,7 +22,7 @@ use hubbub_shared::message::headers::{Headers, RESERVED};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::WriteOp;
-use hubbub_store::{Error, Record, Transaction, WriteIntent};
+use hubbub_store::{Error, Record, Transaction, WriteIntent, take_incoming};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
@@ -96,7 +96,8 @@ impl WriteOp for PublishIncoming {
             });
             self.batches.push(DurableBatch::new(batch, from, effects));
         };
-        transaction.take_incoming(&names, Self::MAX_MESSAGES, MAX_BYTES, &mut add_batch)?;
+        let max_messages = Self::MAX_MESSAGES;
+        take_incoming(transaction, &names, max_messages, MAX_BYTES, &mut add_batch)?;
         self.batches
             .iter_mut()
             .try_for_each(|batch| batch.write(transaction, broker))

@@ -7,6 +7,7 @@
 use super::search;
 use crate::feed::{self, FeedCursor};
 use crate::page::{is_live, select_messages, to_columns};
+use crate::sql::SqlDialect;
 use crate::{
     Error, Expiry, FromRow, Page, Reader, Record, Row, Sql, SqlExt, ToParam, Transaction,
     prefix_end,
@@ -100,7 +101,12 @@ pub fn rewrite(
             &new.reply,
         ],
     )?;
-    sql.set_message_size(channel, id, new.bytes())?;
+    // SQLite computes a message's size, and PostgreSQL stores it.
+    if sql.dialect() == SqlDialect::Postgres {
+        let update = "UPDATE message SET bytes = $4
+            WHERE channel = (SELECT id FROM channel WHERE name = $1) AND hlc = $2 AND server + 0 = $3";
+        sql.execute(update, &[&channel, &id.hlc, &id.server, &new.bytes()])?;
+    }
     let growth = new.bytes() as i64 - old.bytes() as i64;
     let update = "UPDATE channel SET bytes = bytes + $2, revision = revision + 1 WHERE name = $1";
     sql.execute(update, &[&channel, &growth])?;

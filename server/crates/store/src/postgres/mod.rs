@@ -24,7 +24,7 @@ mod watch;
 
 pub use timeline::{Timeline, TimelineFence};
 pub use url::PostgresUrl;
-pub use watch::PostgresWatch;
+pub use watch::{PostgresWatch, take_incoming};
 
 use crate::messages::retention::Cleaner;
 use crate::{

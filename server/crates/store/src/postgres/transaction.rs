@@ -8,13 +8,12 @@ use super::columns::{
     CounterRows, DedupLookups, DedupRows, INSERT_NEW_MESSAGES, JobRows, MessageRows,
 };
 use super::connection::{PgConnection, Values};
-use crate::messages::history::to_strings;
-use crate::page::{from_columns, to_columns};
+use crate::page::to_columns;
 use crate::queue::{NewJob, QueueId};
 use crate::sql::{SqlDialect, decode_rows};
 use crate::{
     ChannelState, DedupRecord, Durability, Error, ErrorKind, FromRow, Param, Payload, Record, Row,
-    Sql, SqlExt, ToParam, Transaction, WriteIntent,
+    Sql, SqlExt, Transaction, WriteIntent,
 };
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
@@ -418,14 +417,6 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn set_message_size(&mut self, channel: &str, id: MessageId, size: u64) -> Result<(), Error> {
-        let update = "UPDATE message SET bytes = $4
-            WHERE channel = (SELECT id FROM channel WHERE name = $1)
-                AND hlc = $2 AND server + 0 = $3";
-        self.execute(update, &[&channel, &id.hlc, &id.server, &size])
-            .map(drop)
-    }
-
     fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         let id = self.channel(name)?.id;
         self.flush_channel(name)?;
@@ -486,53 +477,6 @@ impl Transaction for PostgresTransaction<'_> {
             now.unix_ms(),
         );
         self.cache_dedup_record(channel, prefix, *record);
-        Ok(())
-    }
-
-    fn take_incoming(
-        &mut self,
-        channels: &[&str],
-        max_messages: usize,
-        max_bytes: usize,
-        visit: &mut dyn FnMut(&str, Record<'_>),
-    ) -> Result<(), Error> {
-        let dequeue = "WITH first AS (
-                SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
-                    SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes
-                    FROM hubbub.incoming
-                    WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
-            ), taken AS (
-                DELETE FROM hubbub.incoming
-                WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
-            SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
-        let params: [&dyn ToParam; 3] = [&to_strings(channels), &max_messages, &max_bytes];
-        for mut row in self.connection.query_rows(dequeue, &params)? {
-            let text: String = row.take("payload")?;
-            let headers: Option<String> = row.take("headers")?;
-            let reply: Option<String> = row.take("reply")?;
-            let record = Record {
-                from: &row.take::<String>("sender")?,
-                headers: headers.as_deref(),
-                reply: reply.as_deref(),
-                payload: from_columns(row.take("is_json")?, &text, None),
-                ..Record::default()
-            };
-            visit(&row.take::<String>("channel")?, record);
-        }
-        Ok(())
-    }
-
-    fn advance_sequences(&mut self) -> Result<(), Error> {
-        self.flush()?;
-        let select = "SELECT table_name::text
-            FROM information_schema.columns
-            WHERE table_schema = 'hubbub' AND column_name = 'id'
-                AND column_default LIKE 'nextval%'";
-        for table in self.connection.query::<String>(select, &[])? {
-            self.connection.execute_batch(&format!(
-                "SELECT setval(pg_get_serial_sequence('{table}', 'id'), max(id)) FROM {table}"
-            ))?;
-        }
         Ok(())
     }
 

@@ -4,7 +4,9 @@
 
 use super::connection::PgConnection;
 use super::url::PostgresUrl;
-use crate::{Error, Replication, SqlExt};
+use crate::messages::history::to_strings;
+use crate::page::from_columns;
+use crate::{Error, Record, Replication, Sql, SqlExt, ToParam};
 use std::time::Duration;
 
 /// A connection that monitors PostgreSQL. It connects on first use.
@@ -82,4 +84,43 @@ impl PostgresWatch {
         };
         Ok(self.connection.insert(connection))
     }
+}
+
+/// Dequeues the oldest messages that applications have published to `channels` through SQL, and
+/// passes each to `visit` with its channel name. Only PostgreSQL has such messages.
+///
+/// Dequeues at most `max_messages`, totaling about `max_bytes`. The messages have no HLC value,
+/// timestamp or sequence number yet. The transaction must have declared a [`crate::WriteIntent`]
+/// for each channel.
+pub fn take_incoming(
+    sql: &mut dyn Sql,
+    channels: &[&str],
+    max_messages: usize,
+    max_bytes: usize,
+    visit: &mut dyn FnMut(&str, Record<'_>),
+) -> Result<(), Error> {
+    let dequeue = "WITH first AS (
+            SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
+                SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes
+                FROM hubbub.incoming
+                WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
+        ), taken AS (
+            DELETE FROM hubbub.incoming
+            WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
+        SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
+    let params: [&dyn ToParam; 3] = [&to_strings(channels), &max_messages, &max_bytes];
+    for mut row in sql.query_rows(dequeue, &params)? {
+        let text: String = row.take("payload")?;
+        let headers: Option<String> = row.take("headers")?;
+        let reply: Option<String> = row.take("reply")?;
+        let record = Record {
+            from: &row.take::<String>("sender")?,
+            headers: headers.as_deref(),
+            reply: reply.as_deref(),
+            payload: from_columns(row.take("is_json")?, &text, None),
+            ..Record::default()
+        };
+        visit(&row.take::<String>("channel")?, record);
+    }
+    Ok(())
 }
