@@ -7,7 +7,7 @@ use hubbub_store::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     BatchSize, Budget, ChannelRow, ChannelState, Database, DedupRecord, DiskSpace, Durability,
-    Error, ErrorKind, Expiry, Param, Reader, Record, Row, Sql, Transaction, WriteIntent,
+    Error, ErrorKind, Execution, Expiry, Param, Reader, Record, Sql, Transaction, WriteIntent,
 };
 use hubbub_tests::Storage;
 use parking_lot::Mutex;
@@ -202,8 +202,7 @@ impl<T: Sql + ?Sized> Sql for Faulty<T> {
     }
 
     delegate! {
-        fn query_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<Vec<Row>>;
-        fn execute_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<u64>;
+        fn execute_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<Execution>;
     }
 }
 

@@ -55,7 +55,7 @@ pub use messages::retention::{Budget, ChannelPredicate, Expiry};
 pub use page::{Page, count_fitting};
 pub use postgres::{Postgres, PostgresUrl, PostgresWatch, Timeline, TimelineFence, take_incoming};
 pub use queries::{PAGE_ROWS, first_accepted, lock_hub, now, prefix_end};
-pub use sql::{FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};
+pub use sql::{Execution, FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check, make_room};
 pub use threads::{
     ALL_CHANNELS, Callback, CommitHook, Pending, READ_TIMEOUT, Store, WriteOp, read_error, restore,

@@ -46,21 +46,13 @@ pub trait Sql {
     /// Routine deletions, such as those of acknowledged jobs, are too frequent for that.
     fn request_scrub(&mut self) {}
 
-    /// Runs a query once per parameter list, in one round trip, and returns the rows of each
+    /// Runs a statement once per parameter list, in one round trip, and returns the result of each
     /// execution.
-    fn query_many(
-        &mut self,
-        sql: &'static str,
-        rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<Row>>, Error>;
-
-    /// Runs a statement once per parameter list, in one round trip, and returns the number of rows
-    /// affected by each execution.
     fn execute_many(
         &mut self,
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<u64>, Error>;
+    ) -> Result<Vec<Execution>, Error>;
 
     /// Runs a statement and returns its rows, undecoded. See [`SqlExt::query`].
     fn query_rows(
@@ -68,19 +60,29 @@ pub trait Sql {
         sql: &'static str,
         params: &[&dyn ToParam],
     ) -> Result<Vec<Row>, Error> {
-        let mut results = self.query_many(sql, &[to_params(params)])?;
-        Ok(results.pop().unwrap_or_default())
+        let mut results = self.execute_many(sql, &[to_params(params)])?;
+        Ok(results.pop().unwrap_or_default().rows)
     }
 
-    /// Runs a statement that returns no rows, and returns the number of affected rows.
+    /// Runs a statement and returns the number of [affected](Execution::affected) rows.
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        Ok(self.execute_many(sql, &[to_params(params)])?.iter().sum())
+        let mut results = self.execute_many(sql, &[to_params(params)])?;
+        Ok(results.pop().unwrap_or_default().affected)
     }
 
     /// Runs a query and returns `true` if it has any row.
     fn exists(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<bool, Error> {
         Ok(!self.query_rows(sql, params)?.is_empty())
     }
+}
+
+/// The result of running a statement once.
+#[derive(Debug, Default)]
+pub struct Execution {
+    pub rows: Vec<Row>,
+    /// The number of rows that an `INSERT`, `UPDATE` or `DELETE` has changed. It has no meaning for
+    /// other statements.
+    pub affected: u64,
 }
 
 /// Queries that decode their rows. They are separate from [`Sql`], because generic methods would

@@ -8,8 +8,8 @@ use hubbub_store::messages::channels::sequence_watermark;
 use hubbub_store::messages::history::{self, HistoryQuery};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    Budget, ChannelRow, Database, Durability, Error, Expiry, HlcRange, Param, Payload, Reader,
-    Record, Row, Sql, WriteIntent,
+    Budget, ChannelRow, Database, Durability, Error, Execution, Expiry, HlcRange, Param, Payload,
+    Reader, Record, Sql, WriteIntent,
 };
 use hubbub_tests::{Encoding, Storage, on_every_store, wait};
 use std::cell::Cell;
@@ -569,19 +569,15 @@ impl Sql for RacingReader<'_> {
         self.reader.dialect()
     }
 
-    fn query_many(
+    fn execute_many(
         &mut self,
         sql: &'static str,
         params: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<Row>>, Error> {
-        let rows = self.reader.query_many(sql, params);
+    ) -> Result<Vec<Execution>, Error> {
+        let rows = self.reader.execute_many(sql, params);
         *self.commits += 1;
         save(self.writer, &[("ops".into(), record(*self.commits))]);
         rows
-    }
-
-    fn execute_many(&mut self, _: &'static str, _: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
-        unreachable!()
     }
 }
 

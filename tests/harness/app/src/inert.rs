@@ -6,8 +6,8 @@ use hubbub_net::rt;
 use hubbub_shared::message::id::Hlc;
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    BatchSize, Budget, ChannelRow, Database, Durability, Error, Expiry, Param, Reader, Row, Sql,
-    Transaction, WriteIntent,
+    BatchSize, Budget, ChannelRow, Database, Durability, Error, Execution, Expiry, Param, Reader,
+    Sql, Transaction, WriteIntent,
 };
 use std::sync::Arc;
 use std::time::Instant;
@@ -106,15 +106,11 @@ impl Sql for Inert {
         unreachable!()
     }
 
-    fn query_many(
+    fn execute_many(
         &mut self,
         _: &'static str,
         _: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<Row>>, Error> {
-        unreachable!()
-    }
-
-    fn execute_many(&mut self, _: &'static str, _: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+    ) -> Result<Vec<Execution>, Error> {
         unreachable!()
     }
 }

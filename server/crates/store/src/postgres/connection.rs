@@ -9,7 +9,7 @@ use super::timeline::{Timeline, TimelineFence};
 use super::tls::Connector;
 use super::url::{Host, PostgresUrl};
 use crate::sql::SqlDialect;
-use crate::{Error, ErrorKind, Param, Row, Sql};
+use crate::{Error, ErrorKind, Execution, Param, Row, Sql};
 use futures::future::{join, poll_fn};
 use futures::stream::FuturesOrdered;
 use futures::{StreamExt, TryStreamExt};
@@ -398,25 +398,20 @@ impl Sql for PgConnection {
         &mut self,
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<u64>, Error> {
+    ) -> Result<Vec<Execution>, Error> {
         let statement = &self.prepare(sql)?;
-        self.run(STATEMENT_TIMEOUT, |client| async move {
-            send_all(rows.iter().map(|row| client.execute_raw(statement, row))).await
-        })
-    }
-
-    fn query_many(
-        &mut self,
-        sql: &'static str,
-        rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<Row>>, Error> {
-        let statement = &self.prepare(sql)?;
-        let results: Vec<Vec<_>> = self.run(STATEMENT_TIMEOUT, |client| async move {
-            let query =
-                |row| async move { client.query_raw(statement, row).await?.try_collect().await };
-            send_all(rows.iter().map(query)).await
+        let results = self.run(STATEMENT_TIMEOUT, |client| async move {
+            let execute = |params| async move {
+                let mut stream = pin!(client.query_raw(statement, params).await?);
+                let rows: Vec<_> = stream.as_mut().try_collect().await?;
+                Ok::<_, PgError>((rows, stream.rows_affected().unwrap_or(0)))
+            };
+            send_all(rows.iter().map(execute)).await
         })?;
-        results.iter().map(|rows| dialect::decode(rows)).collect()
+        let decode = |(rows, affected): (Vec<_>, u64)| {
+            dialect::decode(&rows).map(|rows| Execution { rows, affected })
+        };
+        results.into_iter().map(decode).collect()
     }
 }
 

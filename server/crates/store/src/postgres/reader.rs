@@ -4,7 +4,7 @@ use super::connection::PgConnection;
 use super::url::PostgresUrl;
 use crate::messages::channels::take_retention;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, Expiry, Param, Reader, Row, Sql};
+use crate::{ChannelRow, Error, Execution, Expiry, Param, Reader, Sql};
 use hubbub_shared::clock;
 use std::time::{Duration, Instant};
 
@@ -62,19 +62,11 @@ impl Sql for PostgresReader {
         SqlDialect::Postgres
     }
 
-    fn query_many(
-        &mut self,
-        sql: &'static str,
-        rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<Row>>, Error> {
-        self.connection()?.query_many(sql, rows)
-    }
-
     fn execute_many(
         &mut self,
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<u64>, Error> {
+    ) -> Result<Vec<Execution>, Error> {
         self.connection()?.execute_many(sql, rows)
     }
 }

@@ -12,8 +12,8 @@ use crate::page::to_columns;
 use crate::queue::{NewJob, QueueId};
 use crate::sql::{SqlDialect, decode_rows};
 use crate::{
-    ChannelState, DedupRecord, Durability, Error, ErrorKind, FromRow, Param, Payload, Record, Row,
-    Sql, SqlExt, Transaction, WriteIntent,
+    ChannelState, DedupRecord, Durability, Error, ErrorKind, Execution, FromRow, Param, Payload,
+    Record, Row, Sql, SqlExt, Transaction, WriteIntent,
 };
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
@@ -275,16 +275,8 @@ impl Sql for PostgresTransaction<'_> {
         &mut self,
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<u64>, Error> {
+    ) -> Result<Vec<Execution>, Error> {
         self.flush()?.execute_many(sql, rows)
-    }
-
-    fn query_many(
-        &mut self,
-        sql: &'static str,
-        rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<Row>>, Error> {
-        self.flush()?.query_many(sql, rows)
     }
 }
 

@@ -241,9 +241,9 @@ pub fn claim_many(
         .map(|(queue, max_jobs)| vec![queue.to_param(), max_jobs.to_param()])
         .collect();
     let mut selected = Vec::new();
-    for rows in sql.query_many(select, &params)? {
-        let (mut ids, sizes): (Vec<i64>, Vec<usize>) =
-            decode_rows::<(i64, usize)>(rows)?.into_iter().unzip();
+    for result in sql.execute_many(select, &params)? {
+        let rows = decode_rows::<(i64, usize)>(result.rows)?;
+        let (mut ids, sizes): (Vec<i64>, Vec<usize>) = rows.into_iter().unzip();
         ids.truncate(count_fitting(sizes.into_iter(), usize::MAX, max_bytes));
         selected.push(ids);
     }
@@ -496,8 +496,8 @@ fn execute_per_lease(
         params.extend(duration.as_ref().map(Duration::to_param));
         params
     });
-    let changed = sql.execute_many(statement, &rows.collect::<Vec<_>>())?;
-    Ok(changed.into_iter().map(|rows| rows > 0).collect())
+    let results = sql.execute_many(statement, &rows.collect::<Vec<_>>())?;
+    Ok(results.iter().map(|result| result.affected > 0).collect())
 }
 
 /// Adds `jobs` to each group, skipping any job whose key is already in that group's queue. See

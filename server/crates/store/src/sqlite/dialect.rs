@@ -2,7 +2,7 @@
 //! runs them.
 
 use crate::sql::ColumnNames;
-use crate::{Param, Row, SqlValue};
+use crate::{Execution, Param, Row, SqlValue};
 use hubbub_shared::clock;
 use rusqlite::types::{FromSql, Null, ValueRef};
 use rusqlite::{CachedStatement, Connection, Params, Result};
@@ -32,18 +32,23 @@ impl ConnectionExt for Connection {
     }
 }
 
-/// Implements [`crate::Sql::query_many`].
-pub(super) fn query(
+/// Implements [`crate::Sql::execute_many`].
+pub(super) fn execute(
     connection: &Connection,
     sql: &'static str,
     rows: &[Vec<Param<'_>>],
-) -> Result<Vec<Vec<Row>>> {
+) -> Result<Vec<Execution>> {
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
     let (mut statement, names) = prepare(connection, sql)?;
     let mut results = Vec::with_capacity(rows.len());
     for params in rows {
         set_params(&mut statement, params)?;
         let decoded = statement.raw_query().mapped(|row| decode(row, &names));
-        results.push(decoded.collect::<Result<_>>()?);
+        let rows = decoded.collect::<Result<_>>()?;
+        let affected = connection.changes();
+        results.push(Execution { rows, affected });
     }
     Ok(results)
 }
@@ -60,24 +65,6 @@ fn decode(row: &rusqlite::Row<'_>, names: &ColumnNames) -> Result<Row> {
     }
     let names = names.clone();
     Ok(Row { names, values })
-}
-
-/// Implements [`crate::Sql::execute_many`].
-pub(super) fn execute(
-    connection: &Connection,
-    sql: &'static str,
-    rows: &[Vec<Param<'_>>],
-) -> Result<Vec<u64>> {
-    if rows.is_empty() {
-        return Ok(Vec::new());
-    }
-    let (mut statement, _) = prepare(connection, sql)?;
-    let mut counts = Vec::with_capacity(rows.len());
-    for params in rows {
-        set_params(&mut statement, params)?;
-        counts.push(statement.raw_execute()? as u64);
-    }
-    Ok(counts)
 }
 
 /// Prepares a shared statement. Its translation and the names of its columns are cached per thread.

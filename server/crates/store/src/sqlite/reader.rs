@@ -4,7 +4,7 @@ use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, Expiry, Param, Reader, Row, Sql};
+use crate::{ChannelRow, Error, Execution, Expiry, Param, Reader, Sql};
 use hubbub_shared::message::Seq;
 use hubbub_shared::{Retention, Timestamp};
 use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
@@ -121,19 +121,11 @@ impl Sql for SqliteReader {
         SqlDialect::Sqlite
     }
 
-    fn query_many(
-        &mut self,
-        sql: &'static str,
-        rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<Row>>, Error> {
-        dialect::query(&self.connection, sql, rows).map_err(|error| self.files.convert_error(error))
-    }
-
     fn execute_many(
         &mut self,
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<u64>, Error> {
+    ) -> Result<Vec<Execution>, Error> {
         dialect::execute(&self.connection, sql, rows)
             .map_err(|error| self.files.convert_error(error))
     }

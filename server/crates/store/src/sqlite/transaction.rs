@@ -10,7 +10,7 @@ use crate::messages::search::Watermarks;
 use crate::page::to_columns;
 use crate::sql::SqlDialect;
 use crate::{
-    ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Param, Record, Row, Sql, SqlExt,
+    ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Execution, Param, Record, Sql, SqlExt,
     Transaction, Urgency,
 };
 use hubbub_shared::Timestamp;
@@ -340,20 +340,11 @@ impl Sql for SqliteTransaction<'_> {
         self.writer.needs_scrub = true;
     }
 
-    fn query_many(
-        &mut self,
-        sql: &'static str,
-        rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<Vec<Row>>, Error> {
-        self.writer.versions = None;
-        self.run(|this| dialect::query(this.connection, sql, rows))
-    }
-
     fn execute_many(
         &mut self,
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
-    ) -> Result<Vec<u64>, Error> {
+    ) -> Result<Vec<Execution>, Error> {
         self.writer.versions = None;
         self.run(|this| dialect::execute(this.connection, sql, rows))
     }
