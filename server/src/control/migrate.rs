@@ -13,6 +13,7 @@ use hubbub_cluster::discovery::db::peers;
 use hubbub_net::files;
 use hubbub_net::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use hubbub_shared::clock;
+use hubbub_store::messages::channels::for_each_row;
 use hubbub_store::{
     Database, ErrorKind, Postgres, PostgresUrl, PostgresWatch, Sqlite, SqliteReader,
 };
@@ -72,9 +73,7 @@ pub fn migrate_from(
     let old_sqlite = path.exists().then(|| open_sqlite(&db_dir)).transpose()?;
     let postgres = open_postgres(selector, store)?;
     let mut channels = 0;
-    postgres
-        .reader()?
-        .for_each_channel(&mut |_| channels += 1)?;
+    for_each_row(&postgres, |_| channels += 1)?;
     if channels == 0 {
         bail!("{store} contains no Hubbub data; check the database URL");
     }

@@ -129,7 +129,7 @@ impl Seeder {
     fn open(storage: &Storage) -> Result<Seeder> {
         let database = storage.open("alpha");
         let mut counters = HashMap::new();
-        database.reader()?.for_each_channel(&mut |row| {
+        channels::for_each_row(&*database, |row| {
             let stored = Counters {
                 last_seq: row.last_seq,
                 published: row.published,

@@ -129,15 +129,14 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     drop(database);
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut counts = Vec::new();
-    reader
-        .for_each_channel(&mut |channel| {
-            counts.push((
-                channel.name.to_owned(),
-                channel.last_seq.get(),
-                channel.published,
-            ))
-        })
-        .unwrap();
+    channels::for_each_row(&database, |channel| {
+        counts.push((
+            channel.name.to_owned(),
+            channel.last_seq.get(),
+            channel.published,
+        ))
+    })
+    .unwrap();
     counts.sort();
     assert_eq!(counts, [("a".to_owned(), 6, 6), ("b".to_owned(), 6, 0)]);
     assert_eq!(database.last_hlc(), record(11, 6).hlc);

@@ -6,8 +6,8 @@ use hubbub_shared::{Timestamp, clock};
 use hubbub_store::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    BatchSize, Budget, ChannelRow, ChannelState, Database, DedupRecord, DiskSpace, Durability,
-    Error, ErrorKind, Execution, Expiry, Param, Reader, Record, Sql, Transaction, WriteIntent,
+    BatchSize, Budget, ChannelState, Database, DedupRecord, DiskSpace, Durability, Error,
+    ErrorKind, Execution, Expiry, Param, Reader, Record, Sql, Transaction, WriteIntent,
 };
 use hubbub_tests::Storage;
 use parking_lot::Mutex;
@@ -217,7 +217,6 @@ impl Reader for Faulty<dyn Reader> {
 
     delegate! {
         fn with_snapshot(work: &mut dyn FnMut(&mut dyn Reader) -> Result<()>) -> ();
-        fn for_each_channel(visit: &mut dyn FnMut(ChannelRow<'_>)) -> ();
     }
 }
 

@@ -44,8 +44,6 @@ pub fn copy(
     target: &mut dyn Database,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<CopyStats, Error> {
-    // One reader iterates over the channels while the other reads their messages.
-    let mut channel_reader = source.reader()?;
     let mut reader = source.reader()?;
     check_complete(&mut *reader)?;
     target.transact(Durability::Sync, &[], |sql| {
@@ -57,7 +55,7 @@ pub fn copy(
     let total: u64 = reader.query_one(select, &[])?;
     let mut stats = CopyStats::default();
     let mut result = Ok(());
-    channel_reader.for_each_channel(&mut |channel| {
+    channels::for_each_row(source, |channel| {
         if result.is_ok() {
             stats.channels += 1;
             result = copy_channel(&mut *reader, &channel, target, &mut |messages| {

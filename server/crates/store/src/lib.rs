@@ -120,7 +120,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// A channel's stored counters and settings, as listed by [`Reader::for_each_channel`].
+/// A channel's stored counters and settings, as listed by [`messages::channels::for_each_row`].
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct ChannelRow<'a> {
     pub name: &'a str,

@@ -1,9 +1,7 @@
 //! The traits implemented by the [`crate::Sqlite`] and [`crate::Postgres`] backends.
 
 use crate::queue::{NewJob, QueueId};
-use crate::{
-    Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql, TimelineFence,
-};
+use crate::{Budget, ChannelState, DedupRecord, Error, Expiry, Record, Sql, TimelineFence};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, Position};
@@ -308,8 +306,6 @@ pub trait Reader: Sql + Send {
     fn set_expiry(&mut self, expiry: Expiry);
     /// Returns the value last passed to [`Reader::set_expiry`], or [`Expiry::NEVER`].
     fn expiry(&self) -> Expiry;
-    /// Calls `visit` for every channel, including deleted ones.
-    fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error>;
 }
 
 /// Runs `work` on one consistent snapshot of the database. Snapshots must not be nested.

@@ -330,22 +330,21 @@ impl Model {
 
     fn compare(&self, database: &Sqlite, reader: &mut dyn Reader) {
         let mut channels = BTreeMap::new();
-        reader
-            .for_each_channel(&mut |channel| {
-                let index = CHANNELS
-                    .iter()
-                    .position(|name| *name == channel.name)
-                    .unwrap();
-                let state = ModelChannel {
-                    last_seq: channel.last_seq.get(),
-                    published: channel.published,
-                    is_permanent: channel.is_permanent,
-                    retention: channel.retention,
-                    ..ModelChannel::default()
-                };
-                channels.insert(index, state);
-            })
-            .unwrap();
+        channels::for_each_row(database, |channel| {
+            let index = CHANNELS
+                .iter()
+                .position(|name| *name == channel.name)
+                .unwrap();
+            let state = ModelChannel {
+                last_seq: channel.last_seq.get(),
+                published: channel.published,
+                is_permanent: channel.is_permanent,
+                retention: channel.retention,
+                ..ModelChannel::default()
+            };
+            channels.insert(index, state);
+        })
+        .unwrap();
         for (index, state) in &mut channels {
             let page = history::newest(
                 reader,

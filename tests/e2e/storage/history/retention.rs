@@ -8,8 +8,8 @@ use hubbub_store::messages::channels::sequence_watermark;
 use hubbub_store::messages::history::{self, HistoryQuery};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    Budget, ChannelRow, Database, Durability, Error, Execution, Expiry, HlcRange, Param, Payload,
-    Reader, Record, Sql, WriteIntent,
+    Budget, Database, Durability, Error, Execution, Expiry, HlcRange, Param, Payload, Reader,
+    Record, Sql, WriteIntent,
 };
 use hubbub_tests::{Encoding, Storage, on_every_store, wait};
 use std::cell::Cell;
@@ -601,10 +601,6 @@ impl Reader for RacingReader<'_> {
 
     fn expiry(&self) -> Expiry {
         self.reader.expiry()
-    }
-
-    fn for_each_channel(&mut self, _: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
-        unreachable!()
     }
 }
 

@@ -15,6 +15,7 @@ const SQLITE_ONLY: &[&str] = &[
     "pragma_table_info",
     "UPDATE deleted_position",
     "SELECT durable_seq",
+    "slot > 0",
 ];
 /// Fragments that identify the statements that only PostgreSQL runs.
 const POSTGRES_ONLY: &[&str] = &[
@@ -26,6 +27,7 @@ const POSTGRES_ONLY: &[&str] = &[
     "search_index WHERE hlc",
     "hlc + 1 FROM search_index",
     "UPDATE durable_position",
+    "JOIN channel_counter",
 ];
 
 /// Covers the statements that are complete at compile time. The few others belong to startup, the

@@ -6,8 +6,8 @@ use hubbub_net::rt;
 use hubbub_shared::message::id::Hlc;
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
-    BatchSize, Budget, ChannelRow, Database, Durability, Error, Execution, Expiry, Param, Reader,
-    Sql, Transaction, WriteIntent,
+    BatchSize, Budget, Database, Durability, Error, Execution, Expiry, Param, Reader, Sql,
+    Transaction, WriteIntent,
 };
 use std::sync::Arc;
 use std::time::Instant;
@@ -93,10 +93,6 @@ impl Reader for Inert {
     }
 
     fn expiry(&self) -> Expiry {
-        unreachable!()
-    }
-
-    fn for_each_channel(&mut self, _: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
         unreachable!()
     }
 }

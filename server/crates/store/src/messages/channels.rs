@@ -9,15 +9,16 @@ use super::amendments;
 use crate::feed::{self, FeedCursor};
 use crate::sql::SqlDialect;
 use crate::{
-    Error, FromRow, Param, Reader, Row, Sql, SqlExt, SqlValue, ToParam, Transaction, prefix_end,
+    ChannelRow, Database, Error, FromRow, Param, Reader, Row, Sql, SqlExt, SqlValue, ToParam,
+    Transaction, prefix_end,
 };
 use hubbub_shared::message::Seq;
 use hubbub_shared::tenant::Tenant;
 use hubbub_shared::{Retention, Timestamp, Topic};
 
 const FEED: &str = "channels";
-/// The maximum number of rows per page in [`for_each`] and [`with_messages`]. Rows are small,
-/// because a topic is at most a kilobyte.
+/// The maximum number of rows per page in [`for_each`], [`for_each_row`] and [`with_messages`]. Rows
+/// are small, because a topic is at most a kilobyte.
 const PAGE_ROWS: usize = 1_000;
 /// The largest retention limit. Small enough that an age in milliseconds fits in a hybrid logical
 /// clock (HLC) value.
@@ -152,6 +153,59 @@ pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Resu
         for (channel, id) in rows {
             visit(channel);
             after = id;
+        }
+    }
+}
+
+/// Calls `visit` for every channel, including deleted ones, with the counters of the server that has
+/// opened `database`.
+pub fn for_each_row(
+    database: &dyn Database,
+    mut visit: impl FnMut(ChannelRow<'_>),
+) -> Result<(), Error> {
+    macro_rules! select_rows {
+        ($counters:literal) => {
+            concat!(
+                "SELECT id, name, created_ms, is_permanent, is_durable, max_age_ms, max_bytes,
+                    messages > 0 AS has_messages, disk_share IS NOT NULL AS has_disk_share, ",
+                $counters,
+                " WHERE id > $2 AND name IS NOT NULL ORDER BY id LIMIT $3"
+            )
+        };
+    }
+    let mut sql = database.reader()?;
+    let select = match sql.dialect() {
+        // Only the first server on the file (slot 0) restores the `published` counts, because
+        // channel lists add up the counts of all running servers.
+        SqlDialect::Sqlite => select_rows!(
+            "last_seq, CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = $1 AND slot > 0)
+                THEN 0 ELSE published END AS published FROM channel"
+        ),
+        SqlDialect::Postgres => select_rows!(
+            "coalesce(channel_counter.last_seq, 0) AS last_seq, coalesce(published, 0) AS published
+            FROM channel LEFT JOIN channel_counter
+                ON channel_counter.channel = id AND channel_counter.channel > $2 AND server = $1"
+        ),
+    };
+
+    let mut after = 0_i64;
+    loop {
+        let rows = sql.query_rows(select, &[&database.server(), &after, &PAGE_ROWS])?;
+        if rows.is_empty() {
+            return Ok(());
+        }
+        for mut row in rows {
+            after = row.take("id")?;
+            visit(ChannelRow {
+                name: &row.take::<String>("name")?,
+                created_at: row.take("created_ms")?,
+                last_seq: row.take("last_seq")?,
+                published: row.take("published")?,
+                is_permanent: row.take("is_permanent")?,
+                retention: take_retention(&mut row)?,
+                has_messages: row.take("has_messages")?,
+                has_disk_share: row.take("has_disk_share")?,
+            });
         }
     }
 }
@@ -383,7 +437,7 @@ fn retention_params(retention: Retention) -> [Param<'static>; 2] {
 }
 
 /// Takes a channel's retention limits from its row. Returns `None` if it is not durable.
-pub(crate) fn take_retention(row: &mut Row) -> Result<Option<Retention>, Error> {
+fn take_retention(row: &mut Row) -> Result<Option<Retention>, Error> {
     let retention = Retention {
         seconds: row.take::<Option<u64>>("max_age_ms")?.map(|ms| ms / 1000),
         bytes: row.take("max_bytes")?,

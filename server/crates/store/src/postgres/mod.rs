@@ -187,7 +187,7 @@ impl Database for Postgres {
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
-        Ok(Box::new(PostgresReader::new(self.url.clone(), self.server)))
+        Ok(Box::new(PostgresReader::new(self.url.clone())))
     }
 
     fn fence(&self) -> Arc<TimelineFence> {

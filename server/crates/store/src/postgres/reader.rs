@@ -2,17 +2,14 @@
 
 use super::connection::PgConnection;
 use super::url::PostgresUrl;
-use crate::messages::channels::take_retention;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, Execution, Expiry, Param, Reader, Sql};
+use crate::{Error, Execution, Expiry, Param, Reader, Sql};
 use hubbub_shared::clock;
 use std::time::{Duration, Instant};
 
 /// How long reads fail fast after a failed connect. Otherwise, each queued read would block for
 /// seconds.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// The number of channels that [`Reader::for_each_channel`] fetches at a time. Bounds memory use.
-const PAGE_CHANNELS: i64 = 10_000;
 
 pub(super) struct PostgresReader {
     url: PostgresUrl,
@@ -23,12 +20,10 @@ pub(super) struct PostgresReader {
     /// Prevents a reconnect, which would silently leave the snapshot.
     is_in_snapshot: bool,
     expiry: Expiry,
-    /// The number that identifies this server in message ids.
-    server: u16,
 }
 
 impl PostgresReader {
-    pub(super) fn new(url: PostgresUrl, server: u16) -> PostgresReader {
+    pub(super) fn new(url: PostgresUrl) -> PostgresReader {
         PostgresReader {
             url,
             connection: None,
@@ -36,7 +31,6 @@ impl PostgresReader {
             connect_failed_at: None,
             is_in_snapshot: false,
             expiry: Expiry::NEVER,
-            server,
         }
     }
 
@@ -97,38 +91,5 @@ impl Reader for PostgresReader {
 
     fn expiry(&self) -> Expiry {
         self.expiry
-    }
-
-    fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
-        let select =
-            "SELECT id, name, created_ms, coalesce(channel_counter.last_seq, 0) AS last_seq,
-                coalesce(published, 0) AS published, is_permanent, is_durable, max_age_ms, max_bytes,
-                messages > 0 AS has_messages, disk_share IS NOT NULL AS has_disk_share
-            FROM hubbub.channel
-            LEFT JOIN hubbub.channel_counter
-                ON channel_counter.channel = id AND channel_counter.channel > $2 AND server = $1
-            WHERE id > $2 AND name IS NOT NULL
-            ORDER BY id LIMIT $3";
-        let server = self.server;
-        let mut after = 0_i64;
-        loop {
-            let rows = self.query_rows(select, &[&server, &after, &PAGE_CHANNELS])?;
-            if rows.is_empty() {
-                return Ok(());
-            }
-            for mut row in rows {
-                after = row.take("id")?;
-                visit(ChannelRow {
-                    name: &row.take::<String>("name")?,
-                    created_at: row.take("created_ms")?,
-                    last_seq: row.take("last_seq")?,
-                    published: row.take("published")?,
-                    is_permanent: row.take("is_permanent")?,
-                    retention: take_retention(&mut row)?,
-                    has_messages: row.take("has_messages")?,
-                    has_disk_share: row.take("has_disk_share")?,
-                });
-            }
-        }
     }
 }

@@ -270,7 +270,7 @@ impl Database for Sqlite {
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
-        let reader = SqliteReader::connect(self.writer.files.clone(), Some(self.writer.server))?;
+        let reader = SqliteReader::connect(self.writer.files.clone())?;
         Ok(Box::new(reader))
     }
 

@@ -4,10 +4,8 @@ use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use crate::sql::SqlDialect;
-use crate::{ChannelRow, Error, Execution, Expiry, Param, Reader, Sql};
-use hubbub_shared::message::Seq;
-use hubbub_shared::{Retention, Timestamp};
-use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
+use crate::{Error, Execution, Expiry, Param, Reader, Sql};
+use rusqlite::{Connection, OpenFlags};
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -17,16 +15,13 @@ use std::path::Path;
 pub struct SqliteReader {
     pub(super) connection: Connection,
     files: Files,
-    /// The number that identifies this server in message ids, or `None` if the reader does not
-    /// belong to a server.
-    server: Option<u16>,
     expiry: Expiry,
 }
 
 impl SqliteReader {
     /// Opens the database in `dir` for reading. Other processes may be writing to it.
     pub fn open(dir: &Path) -> Result<SqliteReader, Error> {
-        let reader = SqliteReader::connect(Files::new(dir), None)?;
+        let reader = SqliteReader::connect(Files::new(dir))?;
         if check_compatibility(&reader.connection, &reader.files)? == 0 {
             let path = reader.files.database.display();
             return Err(Error::other(format!("{path} is empty")));
@@ -34,7 +29,7 @@ impl SqliteReader {
         Ok(reader)
     }
 
-    pub(crate) fn connect(files: Files, server: Option<u16>) -> Result<SqliteReader, Error> {
+    pub(crate) fn connect(files: Files) -> Result<SqliteReader, Error> {
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
             | OpenFlags::SQLITE_OPEN_URI
             | OpenFlags::SQLITE_OPEN_NO_MUTEX;
@@ -49,41 +44,8 @@ impl SqliteReader {
         Ok(SqliteReader {
             connection,
             files,
-            server,
             expiry: Expiry::NEVER,
         })
-    }
-
-    /// Implements [`Reader::for_each_channel`], without holding all rows in memory.
-    fn visit_channels(&self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> SqliteResult<()> {
-        // Only the first server on the file (slot 0) restores the `published` counts, because
-        // channel lists add up the counts of all running servers.
-        let select = "SELECT name, created_ms, last_seq,
-                CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0)
-                    THEN 0 ELSE published END,
-                is_permanent, is_durable, max_age_ms, max_bytes, messages > 0,
-                    disk_share IS NOT NULL
-            FROM channel
-            WHERE name IS NOT NULL";
-        let mut select = self.connection.prepare(select)?;
-        let mut rows = select.query([self.server])?;
-        while let Some(row) = rows.next()? {
-            let retention = Retention {
-                seconds: row.get::<_, Option<i64>>(6)?.map(|ms| ms as u64 / 1000),
-                bytes: row.get::<_, Option<i64>>(7)?.map(|bytes| bytes as u64),
-            };
-            visit(ChannelRow {
-                name: row.get_ref(0)?.as_str()?,
-                created_at: Timestamp::from_unix_ms(row.get(1)?),
-                last_seq: Seq::new(row.get::<_, i64>(2)? as u64),
-                published: row.get::<_, i64>(3)? as u64,
-                is_permanent: row.get(4)?,
-                retention: row.get::<_, bool>(5)?.then_some(retention),
-                has_messages: row.get(8)?,
-                has_disk_share: row.get(9)?,
-            });
-        }
-        Ok(())
     }
 
     /// Writes a consistent copy to a new file without blocking the writer. Fails if `target`
@@ -147,10 +109,5 @@ impl Reader for SqliteReader {
 
     fn expiry(&self) -> Expiry {
         self.expiry
-    }
-
-    fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
-        self.visit_channels(visit)
-            .map_err(|error| self.files.convert_error(error))
     }
 }

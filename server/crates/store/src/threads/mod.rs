@@ -133,7 +133,7 @@ pub fn restore(
     let mut new_retention = Vec::new();
     let metadata_version = channels::cursor(&mut *reader)?.version;
     broker.channels.set_metadata_version(metadata_version);
-    reader.for_each_channel(&mut |row| {
+    channels::for_each_row(&*database, |row| {
         if let Some(retention) = policy.new_retention(&row, &broker.channels.history) {
             new_retention.push((row.name.to_owned(), retention));
         }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::messages::channels::for_each_row;
 use crate::threads::{StoreShared, WriteOp};
 use crate::{BatchSize, Durability, SqlExt, Sqlite, Transaction};
 use hubbub_broker::{Broker, DeliveryScope, Item, Metadata, Now, Publisher, TurnContext};
@@ -246,12 +247,7 @@ fn evicted_channels_stay_in_database_up_to_channel_limit() {
     }
 
     let mut names = Vec::new();
-    writer
-        .database
-        .reader()
-        .unwrap()
-        .for_each_channel(&mut |channel| names.push(channel.name.to_owned()))
-        .unwrap();
+    for_each_row(&*writer.database, |row| names.push(row.name.to_owned())).unwrap();
     assert_eq!(names, ["c0", "c1", "c2", "c3"]);
 }
 
