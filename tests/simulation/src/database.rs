@@ -244,7 +244,6 @@ impl Transaction for Faulty<dyn Transaction + '_> {
     delegate! {
         fn append(channel: &str, floor: Seq, record: &Record<'_>) -> Seq;
         fn last_position() -> Position;
-        fn channel_last_hlc(channel: &str) -> Hlc;
         fn init_durable_seq(channel: &str, seq: Seq) -> ();
         fn save(channel: &str, record: &Record<'_>) -> ();
         fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64)) -> bool;

@@ -144,8 +144,10 @@ pub struct ChannelRow<'a> {
 /// The channel state that a transaction checks before adding messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ChannelState {
-    /// Whether the database has assigned a sequence number to any of the channel's messages.
-    pub has_durable_seq: bool,
+    /// The last sequence number that the database has assigned to a durable message, or 0.
+    pub durable_seq: Seq,
+    /// The HLC value of the last message, or 0. New messages must have a greater one.
+    pub last_hlc: Hlc,
     /// Whether the channel has stored retention limits.
     pub is_durable: bool,
     /// Whether the channel has a monitor.

@@ -188,9 +188,6 @@ pub trait Transaction: Sql {
     /// A *position* is the HLC value of a durable message, which orders it across all channels.
     /// Adding a message with the server number `MessageId::DURABLE` advances the position.
     fn last_position(&mut self) -> Result<Position, Error>;
-    /// Returns the HLC value of a channel's last message, or 0. New messages must have a greater
-    /// one.
-    fn channel_last_hlc(&mut self, channel: &str) -> Result<Hlc, Error>;
     /// Makes a durable channel's sequence numbers start after `seq`, unless any have already been
     /// assigned.
     fn init_durable_seq(&mut self, channel: &str, seq: Seq) -> Result<(), Error>;

@@ -205,7 +205,7 @@ impl WriteOp for DurableBatch {
         // channel has only just become durable.
         let history = &broker.channels.history;
         let mut previous_position = transaction.last_position()?;
-        let last_hlc = transaction.channel_last_hlc(name)?;
+        let last_hlc = transaction.channel_state(name)?.last_hlc;
         history.observe(previous_position.hlc().max(last_hlc));
         let reserved = history.next_id(clock::timestamp(), batch.messages.len());
         let first_position = Position::from_hlc(reserved.hlc);
@@ -213,7 +213,7 @@ impl WriteOp for DurableBatch {
         // A database failover may have lost messages that were already delivered. Do not reuse
         // their sequence numbers.
         let mut min_seq = batch.channel.durable_seq();
-        if !state.has_durable_seq {
+        if state.durable_seq == Seq::ZERO {
             min_seq = min_seq.max(channels::sequence_watermark(transaction, name)?);
         }
 

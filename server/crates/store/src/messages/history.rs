@@ -64,8 +64,8 @@ pub fn import(
     mut record: Record<'_>,
     limits: Option<(u64, u64)>,
 ) -> Result<bool, Error> {
-    if record.hlc <= sql.channel_last_hlc(channel)? {
-        let state = sql.channel_state(channel)?;
+    let state = sql.channel_state(channel)?;
+    if record.hlc <= state.last_hlc {
         let is_full =
             |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
         let select_is_oldest = "SELECT coalesce(min(hlc), 0) > $2

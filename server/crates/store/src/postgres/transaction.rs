@@ -56,13 +56,7 @@ struct LockedRows {
 #[derive(Debug, Clone, Default)]
 struct LockedChannel {
     id: i64,
-    last_seq: i64,
-    last_hlc: i64,
-    messages: i64,
-    bytes: i64,
-    is_durable: bool,
-    is_monitored: bool,
-    deleted_version: i64,
+    state: ChannelState,
 }
 
 /// Rows that have not been sent yet.
@@ -284,9 +278,9 @@ impl Transaction for PostgresTransaction<'_> {
     /// `floor` is the last sequence number in the server's memory. It exceeds the stored one if a
     /// database failover lost messages that had already been delivered.
     fn append(&mut self, channel: &str, floor: Seq, record: &Record<'_>) -> Result<Seq, Error> {
-        let locked = self.channel(channel)?;
-        locked.last_seq = locked.last_seq.max(floor.get() as i64) + 1;
-        let seq = Seq::new(locked.last_seq as u64);
+        let state = &mut self.channel(channel)?.state;
+        let seq = state.durable_seq.max(floor) + 1;
+        state.durable_seq = seq;
         self.save(channel, &Record { seq, ..*record }).map(|()| seq)
     }
 
@@ -336,10 +330,6 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(position)
     }
 
-    fn channel_last_hlc(&mut self, channel: &str) -> Result<Hlc, Error> {
-        Ok(Hlc::new(self.channel(channel)?.last_hlc as u64))
-    }
-
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
         if record.server == Some(MessageId::DURABLE) && record.hlc > self.last_position()?.hlc() {
             self.locked_mut().position = Some((Position::from_hlc(record.hlc), true));
@@ -350,18 +340,17 @@ impl Transaction for PostgresTransaction<'_> {
         let origin = self.origin_id(record.origin)?;
         let server = record.server.map_or(self.server, i32::from);
         let (is_json, payload, payload_bytes) = to_owned_columns(record.payload);
-        let hlc = record.hlc.get() as i64;
         let bytes = i32::try_from(record.bytes()).unwrap_or(i32::MAX);
 
         let locked = self.channel(channel)?;
-        locked.last_hlc = locked.last_hlc.max(hlc);
-        locked.messages += 1;
-        locked.bytes += i64::from(bytes);
+        locked.state.last_hlc = locked.state.last_hlc.max(record.hlc);
+        locked.state.messages += 1;
+        locked.state.bytes += record.bytes();
 
         let id = locked.id;
         self.rows.messages.push(
             id,
-            hlc,
+            record.hlc.get() as i64,
             server,
             record.seq.get() as i64,
             origin,
@@ -392,15 +381,7 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error> {
-        let locked = self.channel(name)?;
-        Ok(ChannelState {
-            has_durable_seq: locked.last_seq > 0,
-            is_durable: locked.is_durable,
-            is_monitored: locked.is_monitored,
-            deleted_version: locked.deleted_version,
-            messages: locked.messages as u64,
-            bytes: locked.bytes as u64,
-        })
+        Ok(self.channel(name)?.state)
     }
 
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
@@ -431,7 +412,7 @@ impl Transaction for PostgresTransaction<'_> {
         let id = self.channel(name)?.id;
         self.deferred
             .push((update, vec![Box::new(id), Box::new(self.server)]));
-        self.channel_last_hlc(name)
+        Ok(self.channel(name)?.state.last_hlc)
     }
 
     fn find_dedup_records(
@@ -545,13 +526,16 @@ impl FromRow for LockedChannel {
     fn from_row(row: &mut Row) -> Result<LockedChannel, Error> {
         Ok(LockedChannel {
             id: row.take("id")?,
-            last_seq: row.take("last_seq")?,
-            last_hlc: row.take("last_hlc")?,
-            messages: row.take("messages")?,
-            bytes: row.take("bytes")?,
-            is_durable: row.take("is_durable")?,
-            is_monitored: row.take("is_monitored")?,
-            deleted_version: row.take("deleted_version")?,
+            state: ChannelState {
+                durable_seq: row.take("last_seq")?,
+                last_hlc: row.take("last_hlc")?,
+                // Manual edits can make a counter negative, which must not fail every commit.
+                messages: row.take::<i64>("messages")?.max(0) as u64,
+                bytes: row.take::<i64>("bytes")?.max(0) as u64,
+                is_durable: row.take("is_durable")?,
+                is_monitored: row.take("is_monitored")?,
+                deleted_version: row.take("deleted_version")?,
+            },
         })
     }
 }

@@ -17,22 +17,10 @@ const MAX_CHANNELS: usize = 12_000;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CachedChannel {
     pub id: i64,
+    pub state: ChannelState,
     pub last_seq: Seq,
-    /// The last sequence number assigned to a durable message, or 0.
-    pub durable_seq: Seq,
-    /// Whether the channel is stored as durable.
-    pub is_durable: bool,
-    /// Whether the channel has a monitor.
-    pub is_monitored: bool,
-    /// The version of the channel metadata at which the channel was last deleted, or 0 if it never
-    /// was.
-    pub deleted_version: i64,
     /// The total number of messages ever published.
     pub published: u64,
-    /// The number of stored messages. `bytes` is their total size.
-    pub messages: u64,
-    pub bytes: u64,
-    pub last_hlc: Hlc,
     /// The HLC value of the last non-durable message. Such messages are stored after their delivery
     /// (write-behind).
     pub write_behind_hlc: Hlc,
@@ -46,17 +34,6 @@ pub(crate) struct CachedChannel {
 }
 
 impl CachedChannel {
-    pub(crate) fn state(&self) -> ChannelState {
-        ChannelState {
-            has_durable_seq: self.durable_seq > Seq::ZERO,
-            is_durable: self.is_durable,
-            is_monitored: self.is_monitored,
-            deleted_version: self.deleted_version,
-            messages: self.messages,
-            bytes: self.bytes,
-        }
-    }
-
     /// Returns `true` if the counters have changes that must be written.
     pub(crate) fn is_modified(&self) -> bool {
         self.counters() != self.stored_counters
@@ -66,10 +43,10 @@ impl CachedChannel {
         [
             self.last_seq.get(),
             self.published,
-            self.messages,
-            self.bytes,
-            self.last_hlc.get(),
-            self.durable_seq.get(),
+            self.state.messages,
+            self.state.bytes,
+            self.state.last_hlc.get(),
+            self.state.durable_seq.get(),
             self.write_behind_hlc.get(),
         ]
     }
@@ -188,15 +165,17 @@ fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
             id: row.get(0)?,
             last_seq: Seq::new(number(1)?),
             published: number(2)?,
-            messages: number(3)?,
-            bytes: number(4)?,
-            last_hlc: Hlc::new(number(5)?),
             write_behind_hlc: Hlc::new(number(6)?),
-            durable_seq: Seq::new(number(7)?),
-            is_durable: row.get(8)?,
-            deleted_version: row.get(9)?,
             oldest: row.get::<_, Option<i64>>(10)?.map(Timestamp::from_unix_ms),
-            is_monitored: row.get(11)?,
+            state: ChannelState {
+                messages: number(3)?,
+                bytes: number(4)?,
+                last_hlc: Hlc::new(number(5)?),
+                durable_seq: Seq::new(number(7)?),
+                is_durable: row.get(8)?,
+                deleted_version: row.get(9)?,
+                is_monitored: row.get(11)?,
+            },
             ..CachedChannel::default()
         };
         channel.stored_counters = channel.counters();

@@ -81,9 +81,9 @@ impl SqliteTransaction<'_> {
         // The channel's row does not count staged messages, but must keep showing that the channel
         // has messages. So stage only if the row counts a message that is recent enough to outlive
         // the next merge. `>> 13` converts an HLC difference to milliseconds.
-        let has_recent_message = cached.messages > 0
-            && last.hlc.distance_from(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
-        if cached.is_durable || !has_recent_message || needs_trim(cached.state(), limits) {
+        let has_recent_message = cached.state.messages > 0
+            && last.hlc.distance_from(cached.state.last_hlc) >> 13 < MAX_AGE_MS as u64;
+        if cached.state.is_durable || !has_recent_message || needs_trim(cached.state, limits) {
             return Ok(false);
         }
 

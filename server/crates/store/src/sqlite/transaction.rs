@@ -232,7 +232,7 @@ impl<'a> SqliteTransaction<'a> {
             }
             let seq = assign_seq(cached);
             cached.last_seq = cached.last_seq.max(seq);
-            cached.last_hlc = cached.last_hlc.max(record.hlc);
+            cached.state.last_hlc = cached.state.last_hlc.max(record.hlc);
             this.last_hlc = this.last_hlc.max(record.hlc);
 
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
@@ -266,8 +266,8 @@ impl<'a> SqliteTransaction<'a> {
                 this.connection
                     .execute_cached(update, [cached.id, record.at.unix_ms()])?;
             }
-            cached.messages += 1;
-            cached.bytes += record.bytes();
+            cached.state.messages += 1;
+            cached.state.bytes += record.bytes();
             Ok(seq)
         })
     }
@@ -301,7 +301,7 @@ impl<'a> SqliteTransaction<'a> {
         };
         self.writer.channels.remove(name);
 
-        let statement = match cached.messages {
+        let statement = match cached.state.messages {
             0 => "DELETE FROM channel WHERE id = ?1",
             _ => "UPDATE channel SET name = NULL, is_durable = 0 WHERE id = ?1",
         };
@@ -309,8 +309,8 @@ impl<'a> SqliteTransaction<'a> {
 
         let update = "UPDATE server SET last_hlc = max(last_hlc, ?1)";
         self.connection
-            .execute_cached(update, [cached.last_hlc.get() as i64])?;
-        Ok((cached.last_seq, cached.durable_seq))
+            .execute_cached(update, [cached.state.last_hlc.get() as i64])?;
+        Ok((cached.last_seq, cached.state.durable_seq))
     }
 
     fn versions(&mut self) -> Result<Versions, Error> {
@@ -357,22 +357,22 @@ impl Transaction for SqliteTransaction<'_> {
         self.insert_message(channel, record, |cached| {
             cached.published += u64::from(stores_publish_counts);
             // A channel that becomes durable continues its sequence numbers.
-            let last = if cached.durable_seq == Seq::ZERO {
+            let last = if cached.state.durable_seq == Seq::ZERO {
                 cached.last_seq
             } else {
-                cached.durable_seq
+                cached.state.durable_seq
             };
-            cached.durable_seq = last.max(floor) + 1;
-            cached.durable_seq
+            cached.state.durable_seq = last.max(floor) + 1;
+            cached.state.durable_seq
         })
     }
 
     fn init_durable_seq(&mut self, channel: &str, seq: Seq) -> Result<(), Error> {
         self.run(|this| {
             if let Some(cached) = this.channel(channel)?
-                && cached.durable_seq == Seq::ZERO
+                && cached.state.durable_seq == Seq::ZERO
             {
-                cached.durable_seq = seq;
+                cached.state.durable_seq = seq;
                 cached.last_seq = cached.last_seq.max(seq);
             }
             Ok(())
@@ -389,10 +389,6 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn sessions_version(&mut self) -> Result<i64, Error> {
         Ok(self.versions()?.sessions)
-    }
-
-    fn channel_last_hlc(&mut self, channel: &str) -> Result<Hlc, Error> {
-        self.run(|this| Ok(this.channel(channel)?.map_or(Hlc::ZERO, |it| it.last_hlc)))
     }
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
@@ -431,13 +427,13 @@ impl Transaction for SqliteTransaction<'_> {
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error> {
         self.run(|this| {
             let cached = this.channel(name)?;
-            Ok(cached.map(|cached| cached.state()).unwrap_or_default())
+            Ok(cached.map(|cached| cached.state).unwrap_or_default())
         })
     }
 
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
         self.run(|this| {
-            if this.channel(name)?.is_some_and(|cached| !cached.is_durable) {
+            if this.channel(name)?.is_some_and(|it| !it.state.is_durable) {
                 this.merge_staged(MergeScope::Channel(name))?;
             }
             this.writer.channels.flush(this.connection)
@@ -467,7 +463,7 @@ impl Transaction for SqliteTransaction<'_> {
         if self.exists(select_is_used, &[&name, &server])? {
             return Ok(Hlc::ZERO);
         }
-        let last_hlc = self.channel_last_hlc(name)?;
+        let last_hlc = self.channel_state(name)?.last_hlc;
         self.run(|this| this.unlink_channel(name).map(|_| last_hlc))
     }
 
@@ -607,7 +603,7 @@ fn find_seq(
     hlc: Hlc,
     server: u16,
 ) -> SqliteResult<Option<Seq>> {
-    if hlc > cached.last_hlc {
+    if hlc > cached.state.last_hlc {
         return Ok(None);
     }
     let select = "SELECT seq FROM message WHERE channel = ?1 AND hlc = ?2 AND server = ?3";
