@@ -1,4 +1,4 @@
-//! Makes a channel durable when it gets its first alert or a ping monitor.
+//! Makes a channel permanent, and usually durable, when it gets its first alert or a monitor.
 
 use crate::context::usage::{self, StoredResource};
 use hubbub_broker::Broker;
@@ -7,11 +7,14 @@ use hubbub_shared::Retention;
 use hubbub_shared::protocol::limits::{
     Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, TEAM_HISTORY_BYTES,
 };
-use hubbub_store::messages::channels::{self, StoredChannel, StoredMetadata, TEAM_DISK_SHARE};
+use hubbub_store::messages::channels::{self, StoredChannel, TEAM_DISK_SHARE};
 use hubbub_store::{Error, Transaction};
 
-/// Makes a channel durable, as alerts and ping monitors require. It retains at least as much history as
-/// before. Returns the channel's new settings, or `None` if it was durable already.
+/// Makes a channel durable, as alerts and ping monitors require. It retains at least as much history
+/// as before. Returns the channel's new settings, or `None` if nothing has changed.
+///
+/// Without `needs_durable`, the channel only becomes permanent, unless a rule or `is_team` applies.
+/// That suits a device's readings, which can wait to be saved.
 ///
 /// If `is_team`, the channel is a public default channel. It is then charged to nobody, and gets the
 /// retention that a person's message would have given it.
@@ -20,12 +23,13 @@ use hubbub_store::{Error, Transaction};
 ///
 /// # Errors
 /// `too-many`, without a write, if another permanent channel would exceed the quota of `tenant`.
-pub(crate) fn make_durable(
+pub(crate) fn make_persistent(
     sql: &mut dyn Transaction,
     broker: &Broker,
     channel: &str,
     tenant: Tenant,
     is_team: bool,
+    needs_durable: bool,
 ) -> Result<Option<StoredChannel>, Error> {
     if sql.channel_state(channel)?.is_durable {
         return Ok(None);
@@ -33,71 +37,47 @@ pub(crate) fn make_durable(
     sql.flush_channel(channel)?;
     let mut metadata = channels::get(sql, channel)?.metadata;
 
+    let rule = broker.channels.rule_retention(channel);
+    let becomes_durable = needs_durable || is_team || rule.is_some();
+    if metadata.is_permanent && !becomes_durable {
+        return Ok(None);
+    }
+
     let team_share = is_team.then(|| TEAM_DISK_SHARE.to_owned());
     // A permanent channel was configured by hand, so it does not get the team's retention.
     let is_team = is_team && !metadata.is_permanent;
     let tenant = if is_team { Tenant::default() } else { tenant };
-    let rule = broker.channels.rule_retention(channel);
     if rule.is_none() && !metadata.is_permanent {
-        charge(sql, broker, &mut metadata, tenant)?;
+        let total = broker.channels.metadata.permanent_count();
+        let charged = tenant.is_limited().then_some(tenant);
+        let own = match charged {
+            Some(tenant) => usage::get(sql, StoredResource::Channels(tenant))?.own,
+            None => 0,
+        };
+        if !tenant.may_add(own, MAX_CHANNELS_PER_TENANT, total, MAX_PERMANENT_CHANNELS) {
+            return Err(exceeded("channels with alerts or monitors").into());
+        }
+        (metadata.is_permanent, metadata.tenant) = (true, charged);
     }
 
     let limits = &broker.limits;
-    let retention = if let Some(rule) = rule {
-        rule
+    if rule.is_some() {
+        metadata.retention = rule;
     } else if is_team {
         metadata.disk_share = team_share;
-        Retention {
+        metadata.retention = Some(Retention {
             seconds: None,
             bytes: Some(TEAM_HISTORY_BYTES.max(limits.history_bytes as u64)),
-        }
-    } else {
+        });
+    } else if becomes_durable {
         // The channel counts toward the disk share of its creator, not of the alert's sender.
         metadata.disk_share = metadata.tenant.and_then(Tenant::disk_share).or(team_share);
         let defaults = Limits::default();
-        Retention {
+        metadata.retention = Some(Retention {
             seconds: Some(limits.history_age_s.max(defaults.history_age_s) as u64),
             bytes: Some(limits.history_bytes.max(defaults.history_bytes) as u64),
-        }
-    };
-    metadata.retention = Some(retention);
+        });
+    }
     channels::put(sql, channel, &metadata)?;
     channels::get(sql, channel).map(Some)
-}
-
-/// Makes a channel permanent, as activity monitors require. The transaction must have locked it.
-/// Fails like [`make_durable`].
-pub(crate) fn make_permanent(
-    sql: &mut dyn Transaction,
-    broker: &Broker,
-    channel: &str,
-    tenant: Tenant,
-) -> Result<(), Error> {
-    sql.flush_channel(channel)?;
-    let mut metadata = channels::get(sql, channel)?.metadata;
-    if !metadata.is_permanent {
-        charge(sql, broker, &mut metadata, tenant)?;
-        channels::put(sql, channel, &metadata)?;
-    }
-    Ok(())
-}
-
-/// Marks a channel as permanent, and charges it to `tenant`.
-fn charge(
-    sql: &mut dyn Transaction,
-    broker: &Broker,
-    metadata: &mut StoredMetadata,
-    tenant: Tenant,
-) -> Result<(), Error> {
-    let total = broker.channels.metadata.permanent_count();
-    let charged = tenant.is_limited().then_some(tenant);
-    let own = match charged {
-        Some(tenant) => usage::get(sql, StoredResource::Channels(tenant))?.own,
-        None => 0,
-    };
-    if !tenant.may_add(own, MAX_CHANNELS_PER_TENANT, total, MAX_PERMANENT_CHANNELS) {
-        return Err(exceeded("channels with alerts or monitors").into());
-    }
-    (metadata.is_permanent, metadata.tenant) = (true, charged);
-    Ok(())
 }

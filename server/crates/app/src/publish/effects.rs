@@ -3,7 +3,7 @@
 
 use super::submission::Submission;
 use crate::accounts::db::acl;
-use crate::channels::durable::make_durable;
+use crate::channels::durable::make_persistent;
 use crate::channels::sync::ChannelSync;
 use crate::chat::db::conversations;
 use crate::paging::alerts::escalation::Pager;
@@ -67,7 +67,7 @@ pub struct EffectContext {
 }
 
 impl EffectContext {
-    /// Returns `true` for a public default channel. See [`make_durable`].
+    /// Returns `true` for a public default channel. See [`make_persistent`].
     pub(crate) fn is_team_channel(&self, name: &str) -> bool {
         self.default_channels.iter().any(|channel| channel == name)
             && self.access.has_accounts()
@@ -241,7 +241,7 @@ impl BatchEffects {
         let tenant = author.tenant.unwrap_or_default();
         let is_team = self.context.is_team_channel(channel);
         self.new_settings =
-            make_durable(transaction, broker, channel, tenant, is_team)?.map(Box::new);
+            make_persistent(transaction, broker, channel, tenant, is_team, true)?.map(Box::new);
         Ok(true)
     }
 

@@ -4,9 +4,9 @@ use super::cron::CronSchedule;
 use super::db::{self, Monitor, Run, TIMER_QUEUE};
 use super::state;
 use crate::accounts::ownership::{already_owned, outranks};
-use crate::channels::durable::{make_durable, make_permanent};
+use crate::channels::durable::make_persistent;
 use crate::context::usage::{self, StoredResource, StoredUsage};
-use crate::context::{OwnedCall, Result, Server, SqlResult, optional_pattern};
+use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use crate::interop::translate::TOPICS;
 use crate::paging::health::liveness;
 use crate::paging::oncall::coverage::Coverage;
@@ -268,11 +268,13 @@ fn write(
     counts_activity: Option<bool>,
 ) -> SqlResult<(MonitorReply, bool)> {
     let server = &call.server;
-    call.authorize(Permission::Write, &requested.channel)?;
+    let channel = &requested.channel;
+    let tenant = call.tenant();
+    call.authorize(Permission::Write, channel)?;
     // A hub without monitors writes no liveness stamps. Write one now, so that the new monitor does
     // not mistake that gap for an outage.
     let now = server.delivery.liveness.stamp(sql, false)?;
-    let existing = db::get(sql, &requested.channel)?;
+    let existing = db::get(sql, channel)?;
 
     let monitor = if let Some(existing) = &existing {
         check_reuse(&server.access, call.login(), existing)?;
@@ -292,49 +294,32 @@ fn write(
             monitor.armed_at = now;
         }
         check_owner(call, existing, monitor != *existing)?;
-        prepare_channel(sql, call, &monitor)?;
-        db::update(sql, &monitor)?;
         monitor
     } else {
         let StoredUsage { total, own } =
             usage::get(sql, StoredResource::Monitors(requested.tenant))?;
-        let tenant = call.tenant();
         if !tenant.may_add(own, MAX_MONITORS_PER_TENANT, total, MAX_MONITORS) {
             return Err(exceeded("monitors").into());
         }
-        let channel = &requested.channel;
-        prepare_channel(sql, call, requested)?;
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
-        let monitor = Monitor {
+        Monitor {
             created_at: now,
             armed_at: now,
             is_down: alerts::db::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some(),
             ..requested.clone()
-        };
-        db::create(sql, &monitor)?;
-        monitor
+        }
     };
 
+    let is_team = server.effects.is_team_channel(channel);
+    let needs_durable = !monitor.counts_activity;
+    make_persistent(sql, &server.broker, channel, tenant, is_team, needs_durable)?;
+    match existing {
+        Some(_) => db::update(sql, &monitor)?,
+        None => db::create(sql, &monitor)?,
+    }
     state::set_timer(sql, &monitor, now)?;
     let is_change = existing.as_ref() != Some(&monitor);
     Ok((reply(sql, call, monitor, existing.is_none())?, is_change))
-}
-
-/// Makes a monitor's channel durable, unless it has a device's readings, which can wait to be saved.
-fn prepare_channel(
-    sql: &mut dyn Transaction,
-    call: &OwnedCall,
-    monitor: &Monitor,
-) -> SqlResult<()> {
-    let Server {
-        broker, effects, ..
-    } = &*call.server;
-    let channel = &monitor.channel;
-    let is_team = effects.is_team_channel(channel);
-    if monitor.counts_activity && !is_team && broker.channels.rule_retention(channel).is_none() {
-        return make_permanent(sql, broker, channel, call.tenant());
-    }
-    make_durable(sql, broker, channel, call.tenant(), is_team).map(drop)
 }
 
 fn reply(
