@@ -3,6 +3,7 @@
 //! Everything that a client receives is parsed and checked against the invariants.
 
 use crate::checks::DeliveryLog;
+use crate::connections::take_bytes;
 use crate::world::{Event, MS, World, trace};
 use hubbub_broker::outbox::{Chunk, NextWrite, format};
 use hubbub_broker::{Client, CloseReason};
@@ -199,10 +200,8 @@ impl World {
             match client.outbox.next_chunk(written_chunk) {
                 NextWrite::Idle => break false,
                 NextWrite::Ended => break true,
-                NextWrite::Chunk(chunk) => {
-                    for slice in chunk.all_slices().iter() {
-                        bytes.extend_from_slice(slice);
-                    }
+                NextWrite::Chunk(mut chunk) => {
+                    bytes.extend(take_bytes(&mut chunk));
                     written_chunk = chunk;
                 }
             }

@@ -298,8 +298,8 @@ impl World {
                 NextWrite::Idle => return,
                 NextWrite::Ended if open => return self.send_segment(conn, side, Segment::Fin),
                 NextWrite::Ended => return,
-                NextWrite::Chunk(chunk) => {
-                    let bytes = chunk.all_slices().concat();
+                NextWrite::Chunk(mut chunk) => {
+                    let bytes = take_bytes(&mut chunk);
                     if open {
                         self.write(conn, side, bytes);
                     }
@@ -584,4 +584,17 @@ impl World {
             }
         }
     }
+}
+
+/// Returns the remaining bytes of a chunk, and marks them as written.
+pub(crate) fn take_bytes(chunk: &mut Chunk) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while chunk.remaining() > 0 {
+        let start = bytes.len();
+        for slice in chunk.slices().0 {
+            bytes.extend_from_slice(&slice);
+        }
+        chunk.advance(bytes.len() - start);
+    }
+    bytes
 }

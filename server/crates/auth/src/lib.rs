@@ -118,14 +118,6 @@ impl AccessControl {
         }
     }
 
-    /// Creates an instance that allows everything, for tests.
-    pub fn allow_all() -> AccessControl {
-        AccessControl::new(
-            OperatorToken::generate().expect("failed to generate a random token"),
-            AnonymousPolicy::Open,
-        )
-    }
-
     /// Records that single sign-on is configured. The hub then counts as having accounts, even
     /// before the first login.
     pub fn enable_sso(&mut self) {

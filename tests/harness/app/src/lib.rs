@@ -5,7 +5,8 @@ mod inert;
 pub use inert::inert_server;
 
 use hubbub_app::{Server, ServerConfig};
-use hubbub_auth::AccessControl;
+use hubbub_auth::operator::OperatorToken;
+use hubbub_auth::{AccessControl, AnonymousPolicy};
 use hubbub_broker::Now;
 use hubbub_cluster::LocalServer;
 use hubbub_shared::RunId;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 /// Returns the configuration of a server that admits anonymous clients and shares no database.
 pub fn config(name: &str) -> ServerConfig {
+    let token = OperatorToken::generate().expect("failed to generate a random token");
     ServerConfig {
         local: LocalServer {
             name: name.to_owned(),
@@ -25,7 +27,7 @@ pub fn config(name: &str) -> ServerConfig {
             tls: None,
             peer_timeout: Duration::from_secs(1),
         },
-        access: AccessControl::allow_all(),
+        access: AccessControl::new(token, AnonymousPolicy::Open),
         limits: Default::default(),
         retention: Default::default(),
         has_shared_database: false,

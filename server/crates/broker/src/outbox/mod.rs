@@ -80,15 +80,6 @@ impl Chunk {
         self.remaining
     }
 
-    /// Returns all slices, including any that were already written.
-    pub fn all_slices(&self) -> Vec<&[u8]> {
-        self.blocks
-            .iter()
-            .flat_map(|block| block.slices())
-            .chain([self.tail.as_slice()])
-            .collect()
-    }
-
     /// Returns the slices for the next vectored write, and their total length.
     pub fn slices(&self) -> (SmallVec<[IoSlice<'_>; 4]>, usize) {
         let mut slices = SmallVec::new();
