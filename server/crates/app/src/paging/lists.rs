@@ -1,11 +1,11 @@
 //! Helpers for building the replies of this module.
 
 use crate::context::{Caller, Result};
-use hubbub_broker::{Principal, Rfc3339};
-use hubbub_shared::Timestamp;
+use hubbub_broker::Principal;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::DEFAULT_LIST_ROWS;
 use hubbub_shared::protocol::reply::Done;
+use hubbub_store::count_fitting;
 use serde::Serialize;
 
 /// The number of rows to read for a list. The extra one shows whether the list is truncated.
@@ -19,21 +19,11 @@ pub(super) fn max_bytes(caller: &Caller) -> Result<usize> {
 /// Shortens a list to [`DEFAULT_LIST_ROWS`] rows and about `max_bytes`, but keeps its first row.
 /// Returns `true` if any row was removed.
 pub(super) fn truncate<T: Serialize>(rows: &mut Vec<T>, max_bytes: usize) -> bool {
-    let mut bytes = 0;
-    let fitting = rows.iter().take(DEFAULT_LIST_ROWS).take_while(|row| {
-        bytes += serde_json::to_string(row).map_or(0, |json| json.len());
-        bytes <= max_bytes
-    });
-    let fitting = fitting.count().max(1);
-
+    let size = |row: &T| serde_json::to_string(row).map_or(0, |json| json.len());
+    let fitting = count_fitting(rows.iter().map(size), DEFAULT_LIST_ROWS, max_bytes);
     let is_truncated = fitting < rows.len();
     rows.truncate(fitting);
     is_truncated
-}
-
-/// Formats a time as RFC 3339.
-pub(super) fn time(at: Timestamp) -> String {
-    Rfc3339::new(at).to_string()
 }
 
 /// Returns the account name in a principal, if it has one.

@@ -8,7 +8,7 @@ use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
 use super::timers::reopening;
 use super::transition::{self, key_of, normalize_key};
-use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, optional_pattern};
+use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, format_time, optional_pattern};
 use crate::paging::delivery::{DeliveryTable, Skip, Wakeups, ack_denial, respond_permission};
 use crate::paging::hub_message::{HubMessage, alert_item};
 use crate::paging::oncall::coverage::Coverage;
@@ -79,7 +79,7 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
     info.skipped.extend(skips.map(|skip| SkipInfo {
         recipient: skip.recipient,
         obstacle: skip.obstacle,
-        at: lists::time(skip.at),
+        at: format_time(skip.at),
     }));
     for delivery in db::deliveries(sql, alert.id, TIMELINE_ROWS)? {
         let details = delivery.details;
@@ -91,8 +91,8 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
             kind: details.kind,
             reason: details.reason,
             state: delivery.state,
-            queued_at: lists::time(delivery.queued_at),
-            updated_at: lists::time(delivery.updated_at),
+            queued_at: format_time(delivery.queued_at),
+            updated_at: format_time(delivery.updated_at),
             attempts: delivery.attempts,
             error: if shows_error { delivery.error } else { None },
             person: details.person,
@@ -150,18 +150,18 @@ pub(crate) fn describe(
         priority: alert.priority,
         count: alert.open_count,
         opened_by: alert.opened_by.clone(),
-        opened_at: lists::time(alert.opened_at),
+        opened_at: format_time(alert.opened_at),
         escalated_by: alert.escalated_by.clone(),
-        escalated_at: alert.escalated_at.map(lists::time),
+        escalated_at: alert.escalated_at.map(format_time),
         acked_by: alert.acked_by.clone(),
-        acked_at: alert.acked_at.map(lists::time),
-        acked_until: reopening_at.map(lists::time),
+        acked_at: alert.acked_at.map(format_time),
+        acked_until: reopening_at.map(format_time),
         resolved_by: alert.resolved_by.clone(),
-        resolved_at: alert.resolved_at.map(lists::time),
-        silenced_until: silence.map(|silence| lists::time(silence.until)),
+        resolved_at: alert.resolved_at.map(format_time),
+        silenced_until: silence.map(|silence| format_time(silence.until)),
         silenced_by: silence.map(|silence| silence.author.clone()),
         paging: paging.map(|(status, _)| status),
-        next_page_at: next_page_at.map(lists::time),
+        next_page_at: next_page_at.map(format_time),
         can_escalate,
         policy: paging.and(policy).map(|policy| policy.name.clone()),
         successor_id: None,

@@ -6,7 +6,7 @@ use super::state;
 use crate::accounts::ownership::{already_owned, outranks};
 use crate::channels::durable::make_persistent;
 use crate::context::usage::{self, StoredResource, StoredUsage};
-use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
+use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern};
 use crate::interop::translate::TOPICS;
 use crate::paging::health::liveness;
 use crate::paging::oncall::coverage::Coverage;
@@ -415,7 +415,7 @@ fn describe(
     // Show a run that an outage excuses as such, before the monitor's timer has stored that.
     state::excuse(&mut monitor, outages);
     let describe_run = |run: &Run| RunInfo {
-        at: lists::time(run.at),
+        at: format_time(run.at),
         status: run.status,
         duration_ms: run.duration_ms,
     };
@@ -434,9 +434,9 @@ fn describe(
         grace_s: monitor.grace_s,
         priority: monitor.priority,
         owner: monitor.owner.as_ref().and_then(lists::owner_name),
-        last_success_at: monitor.success_at.map(lists::time),
-        deadline: state::deadline(&monitor).map(lists::time),
-        created_at: lists::time(monitor.created_at),
+        last_success_at: monitor.success_at.map(format_time),
+        deadline: state::deadline(&monitor).map(format_time),
+        created_at: format_time(monitor.created_at),
         runs: runs.iter().rev().map(describe_run).collect(),
     }
 }

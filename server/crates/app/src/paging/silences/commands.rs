@@ -4,7 +4,9 @@ use super::db::{self, Silence};
 use crate::accounts::db::acl;
 use crate::accounts::revocation::silence_permissions;
 use crate::chat::db::conversations;
-use crate::context::{Call, Outcome, OwnedCall, Result, Server, SqlResult, validate_short_text};
+use crate::context::{
+    Call, Outcome, OwnedCall, Result, Server, SqlResult, format_time, validate_short_text,
+};
 use crate::paging::time::{Zone, parse_next_time};
 use crate::paging::{alerts, arguments, lists};
 use hubbub_auth::records::Account;
@@ -85,8 +87,8 @@ pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted:
                 channel: silence.pattern.clone(),
                 by,
                 reason: silence.reason.clone(),
-                since: lists::time(silence.since),
-                until: (!is_lifted).then(|| lists::time(silence.until)),
+                since: format_time(silence.since),
+                until: (!is_lifted).then(|| format_time(silence.until)),
             };
             events.push((name, event));
         }
@@ -106,7 +108,7 @@ pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted:
 pub(crate) fn lift_command(silence: &Silence) -> String {
     let mut command = format!("silence {} off", silence.pattern);
     if silence.is_planned {
-        command += &format!(" from={}", lists::time(silence.since));
+        command += &format!(" from={}", format_time(silence.since));
     }
     command
 }
@@ -410,15 +412,15 @@ fn describe(silence: &Silence) -> SilenceInfo {
         channel: silence.pattern.clone(),
         by: silence.author.clone(),
         reason: silence.reason.clone(),
-        since: lists::time(silence.since),
-        until: lists::time(silence.until),
+        since: format_time(silence.since),
+        until: format_time(silence.until),
     }
 }
 
 fn describe_period(silence: &Silence) -> String {
-    let until = lists::time(silence.until);
+    let until = format_time(silence.until);
     if silence.is_planned {
-        format!("from {} until {until}", lists::time(silence.since))
+        format!("from {} until {until}", format_time(silence.since))
     } else {
         format!("until {until}")
     }

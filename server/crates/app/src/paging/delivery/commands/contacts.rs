@@ -2,7 +2,7 @@
 
 use super::targets;
 use crate::accounts::by_other;
-use crate::context::{OwnedCall, Result, SqlResult, validate_short_text};
+use crate::context::{OwnedCall, Result, SqlResult, format_time, validate_short_text};
 use crate::paging::change::{Draft, change, to_json};
 use crate::paging::delivery::db::destinations::{self, Definition, DestinationId};
 use crate::paging::delivery::{DeliveryTable, Destination, Notice, Purpose, SigningKeys};
@@ -190,7 +190,7 @@ fn describe(
             after_s: stored.definition.after_s,
             conditions: contact.filter.conditions(),
             status: targets::status(sql, table, &stored)?,
-            created_at: lists::time(stored.created_at),
+            created_at: format_time(stored.created_at),
             label: stored.definition.label,
         });
     }

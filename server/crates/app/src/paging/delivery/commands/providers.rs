@@ -1,7 +1,7 @@
 //! The `provider` and `providers` commands, and the task that notices when a provider works again.
 
 use super::targets;
-use crate::context::{OwnedCall, Result, Server, SqlResult};
+use crate::context::{OwnedCall, Result, Server, SqlResult, format_time};
 use crate::paging::change::{Draft, change};
 use crate::paging::delivery::db::destinations::{
     self, Definition, DestinationId, StoredDestination,
@@ -106,7 +106,7 @@ fn describe(
             Some((_, None)) => TargetState::Ok,
             Some((_, Some(_))) => TargetState::Failing,
         },
-        checked_at: attempt.as_ref().map(|(at, _)| lists::time(*at)),
+        checked_at: attempt.as_ref().map(|(at, _)| format_time(*at)),
         last_error: attempt.and_then(|(_, error)| error),
         targets: ids.len() as u64,
     })

@@ -1,7 +1,7 @@
 //! The `route` and `routes` commands.
 
 use super::targets;
-use crate::context::{OwnedCall, Result, SqlResult, optional_pattern, text_reply};
+use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern, text_reply};
 use crate::paging::change::{Draft, change, to_json};
 use crate::paging::delivery::db::destinations::{self, Definition, DestinationId};
 use crate::paging::delivery::{DeliveryTable, Destination};
@@ -102,7 +102,7 @@ fn describe(
             added_by: lists::owner_name(&stored.definition.author),
             conditions: route.filter.conditions(),
             status: targets::status(sql, table, &stored)?,
-            created_at: lists::time(stored.created_at),
+            created_at: format_time(stored.created_at),
             source: stored.definition.source.unwrap_or_default(),
         });
     }

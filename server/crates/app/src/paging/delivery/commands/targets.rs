@@ -1,11 +1,11 @@
 //! The status, tests and retries of routes, contact methods and the outside targets of policies.
 
-use crate::context::{OwnedCall, Result, SqlResult, text_reply};
+use crate::context::{OwnedCall, Result, SqlResult, format_time, text_reply};
+use crate::paging::alerts;
 use crate::paging::change::change;
 use crate::paging::delivery::db::destinations::{self, DestinationId, StoredDestination};
 use crate::paging::delivery::db::providers;
 use crate::paging::delivery::{DeliveryTable, Destination};
-use crate::paging::{alerts, lists};
 use futures::future::join_all;
 use hubbub_broker::Item;
 use hubbub_broker::quota::{QuotaPermit, Resource, Tenant};
@@ -86,9 +86,9 @@ pub(crate) fn status(
             TargetState::Untested
         },
         waiting: destinations::count_jobs(sql, stored.id)?,
-        last_success_at: status.success_at.map(lists::time),
+        last_success_at: status.success_at.map(format_time),
         last_error: missing_provider.map(|it| it.0).or(status.error.clone()),
-        last_error_at: status.error_at.map(lists::time),
+        last_error_at: status.error_at.map(format_time),
     })
 }
 

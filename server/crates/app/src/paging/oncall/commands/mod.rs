@@ -8,7 +8,7 @@ use super::coverage::{Coverage, Reach};
 use super::forecast::{Forecast, Observations, example_channel, is_shadowed};
 use super::policy::{Policy, Recipient};
 use super::rotation::{Rotation, Shift};
-use crate::context::{OwnedCall, Result, optional_pattern};
+use crate::context::{OwnedCall, Result, format_time, optional_pattern};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::time::{Filter, Zone};
 use crate::paging::{arguments, lists};
@@ -118,11 +118,11 @@ fn describe(
     let forecast = Forecast::new(table, &call.server.access, viewer.observations, now);
     let silenced_until = channel.and_then(|channel| table.silenced_until(channel, at));
     Ok(OncallReply {
-        at: lists::time(at),
+        at: format_time(at),
         policies: policies.into_iter().map(describe_policy).collect(),
         rotations: rotations.into_iter().map(describe_rotation).collect(),
         problems: viewer.problems(&forecast, &relevant),
-        silenced_until: silenced_until.map(lists::time),
+        silenced_until: silenced_until.map(format_time),
         truncated: false,
     })
 }
@@ -245,8 +245,8 @@ impl<'a> Viewer<'a> {
                 .and_then(|_| rotation.scheduled_at(shift.period.start).person);
             Some(ShiftInfo {
                 person: self.name(shift.person?),
-                start: lists::time(shift.period.start),
-                end: lists::time(shift.period.end),
+                start: format_time(shift.period.start),
+                end: format_time(shift.period.end),
                 methods: self.method_kinds(shift.person?),
                 override_id: shift.override_id,
                 replaces: scheduled.map(|person| self.name(person)),
@@ -255,8 +255,8 @@ impl<'a> Viewer<'a> {
         let overrides = rotation.overrides(self.now).map(|it| OverrideInfo {
             id: it.id,
             person: self.name(&it.person),
-            start: lists::time(it.period.start),
-            end: lists::time(it.period.end),
+            start: format_time(it.period.start),
+            end: format_time(it.period.end),
             keeps_hours: it.keeps_hours,
         });
         let policies = &self.coverage.table.policies;
@@ -267,7 +267,7 @@ impl<'a> Viewer<'a> {
             from: schedule.from.to_string(),
             tz: schedule.zone.name().to_owned(),
             hours: schedule.hours.map(|hours| hours.to_string()),
-            applies_at: (applies_at > self.now).then(|| lists::time(applies_at)),
+            applies_at: (applies_at > self.now).then(|| format_time(applies_at)),
             shifts: shifts.collect(),
             overrides: overrides.collect(),
             unused: policies.user_of(&rotation.name).is_none(),
