@@ -1,12 +1,14 @@
 //! The hub keeps its indexes from growing without bounds.
 
+use hubbub_store::rebuild_indexes;
 use hubbub_tests::Backend;
 
 #[test]
 #[ignore = "system test"]
 fn bloated_indexes_are_rebuilt() {
     let storage = Backend::Postgres.storage();
-    let mut database = storage.open("alpha");
+    let database = storage.open("alpha");
+    let url = database.postgres_url().unwrap();
     let number = |select: &str| storage.sql(select)[0].parse::<u64>().unwrap();
     let indexes = ["search_index_terms", "channel_name_key"];
     let sizes = || indexes.map(|name| number(&format!("SELECT pg_relation_size('{name}')")));
@@ -26,7 +28,7 @@ fn bloated_indexes_are_rebuilt() {
         UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'channel_oldest_ccnew'::regclass",
     );
     let bloated = sizes();
-    database.rebuild_indexes().unwrap();
+    rebuild_indexes(url).unwrap();
     for (before, after) in bloated.into_iter().zip(sizes()) {
         assert!(after < before / 5, "{before} and then {after} bytes");
     }
@@ -39,8 +41,8 @@ fn bloated_indexes_are_rebuilt() {
     storage.sql(
         "INSERT INTO channel (name, created_ms) SELECT 'room.' || n, 0 FROM generate_series(1, 30000) n",
     );
-    database.rebuild_indexes().unwrap();
+    rebuild_indexes(url).unwrap();
     let rebuilt = files();
-    database.rebuild_indexes().unwrap();
+    rebuild_indexes(url).unwrap();
     assert_eq!(files(), rebuilt);
 }

@@ -53,7 +53,9 @@ pub use error::{Error, ErrorKind};
 pub use hubbub_shared::encoding::Payload;
 pub use messages::retention::{Budget, ChannelPredicate, Expiry};
 pub use page::{Page, count_fitting};
-pub use postgres::{Postgres, PostgresUrl, PostgresWatch, Timeline, TimelineFence, take_incoming};
+pub use postgres::{
+    Postgres, PostgresUrl, PostgresWatch, Timeline, TimelineFence, rebuild_indexes, take_incoming,
+};
 pub use queries::{PAGE_ROWS, first_accepted, lock_hub, now, prefix_end};
 pub use sql::{Execution, FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check, make_room};

@@ -1,11 +1,10 @@
 //! The traits implemented by the [`crate::Sqlite`] and [`crate::Postgres`] backends.
 
 use crate::queue::{NewJob, QueueId};
-use crate::{Budget, ChannelState, DedupRecord, Error, Expiry, Record, Sql, TimelineFence};
+use crate::{Budget, ChannelState, DedupRecord, Error, Expiry, PostgresUrl, Record, Sql};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, Position};
-use std::sync::Arc;
 
 /// The durability guarantee of a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,9 +100,9 @@ pub trait Database: Send {
     fn concurrent_writer(&self) -> Option<Box<dyn Database>> {
         None
     }
-    /// Returns the fence that keeps this database's connections away from an old primary.
-    fn fence(&self) -> Arc<TimelineFence> {
-        Arc::default()
+    /// Returns the URL if this is PostgreSQL.
+    fn postgres_url(&self) -> Option<&PostgresUrl> {
+        None
     }
     /// Begins a transaction.
     fn begin<'a>(
@@ -149,11 +148,6 @@ pub trait Database: Send {
     /// [`Sql::request_scrub`] has been called. If another connection prevents that, the request
     /// stays pending.
     fn scrub(&mut self) -> Result<(), Error> {
-        Ok(())
-    }
-    /// Rebuilds the indexes that have become bloated, if the backend has such indexes. This can
-    /// take minutes, but blocks no other connection.
-    fn rebuild_indexes(&mut self) -> Result<(), Error> {
         Ok(())
     }
     /// Finalizes the database at shutdown. Must be the last call.

@@ -22,6 +22,7 @@ mod transaction;
 mod url;
 mod watch;
 
+pub use reindex::rebuild_indexes;
 pub use timeline::{Timeline, TimelineFence};
 pub use url::PostgresUrl;
 pub use watch::{PostgresWatch, take_incoming};
@@ -34,7 +35,6 @@ use crate::{
 use connection::PgConnection;
 use hubbub_shared::message::id::Hlc;
 use reader::PostgresReader;
-use std::sync::Arc;
 use transaction::PostgresTransaction;
 
 /// A server's write connection to a PostgreSQL database.
@@ -190,8 +190,8 @@ impl Database for Postgres {
         Ok(Box::new(PostgresReader::new(self.url.clone())))
     }
 
-    fn fence(&self) -> Arc<TimelineFence> {
-        self.url.fence.clone()
+    fn postgres_url(&self) -> Option<&PostgresUrl> {
+        Some(&self.url)
     }
 
     fn concurrent_writer(&self) -> Option<Box<dyn Database>> {
@@ -258,10 +258,6 @@ impl Database for Postgres {
             BatchSize::Small => 1_000,
             BatchSize::Large => 20_000,
         }
-    }
-
-    fn rebuild_indexes(&mut self) -> Result<(), Error> {
-        reindex::rebuild_indexes(&self.url)
     }
 
     fn finish(&mut self) -> Result<(), Error> {

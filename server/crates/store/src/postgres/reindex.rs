@@ -19,8 +19,9 @@ const SELECT: &str = "SELECT indexrelid::regclass::text, indisvalid FROM pg_inde
             ELSE indexrelid::regclass::text ~ '_cc(new|old)[0-9]*$' END
     ORDER BY indisvalid";
 
-/// Implements [`crate::Database::rebuild_indexes`].
-pub(super) fn rebuild_indexes(url: &PostgresUrl) -> Result<(), Error> {
+/// Rebuilds the indexes that have become bloated. This can take minutes, but blocks no other
+/// connection.
+pub fn rebuild_indexes(url: &PostgresUrl) -> Result<(), Error> {
     // The settings and the lock end with this connection.
     let mut connection = PgConnection::open(url)?;
     if !connection.query_one::<bool>("SELECT pg_try_advisory_lock(7411, -4)", &[])? {

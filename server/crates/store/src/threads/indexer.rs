@@ -7,7 +7,7 @@
 use super::StoreShared;
 use super::pacer::Pacer;
 use crate::messages::search;
-use crate::{BatchSize, Database};
+use crate::{BatchSize, Database, PostgresUrl};
 use hubbub_broker::Broker;
 use hubbub_net::rt;
 use hubbub_shared::clock;
@@ -35,11 +35,11 @@ const MAX_QUIET_RATE: f64 = 1_000.0;
 const REBUILD_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Rebuilds bloated indexes on the current thread, until the store closes.
-pub(super) async fn rebuild_indexes(mut database: Box<dyn Database>, shared: Arc<StoreShared>) {
+pub(super) async fn rebuild_indexes(url: PostgresUrl, shared: Arc<StoreShared>) {
     while !shared.queue.lock().is_closing {
         rt::tick(REBUILD_INTERVAL).await;
         if !shared.is_failing.load(Ordering::Relaxed)
-            && let Err(error) = database.rebuild_indexes()
+            && let Err(error) = crate::rebuild_indexes(&url)
         {
             log::warn!("cannot rebuild an index, so the database may keep growing: {error}");
         }

@@ -274,7 +274,7 @@ impl Store {
         let (read_signal, pending_reads) = async_channel::unbounded();
         let mut reader = database.reader()?;
         let server = database.server();
-        let fence = database.fence();
+        let url = database.postgres_url().cloned();
 
         let mut writer = DatabaseWriter::new(database, broker, shared.clone(), marker, callbacks);
         if let Some(database) = writer.database.concurrent_writer()
@@ -284,8 +284,8 @@ impl Store {
             let run = indexer.run(database, shared.clone(), broker.clone());
             drop(rt::spawn_thread("index", None, run).expect("failed to spawn a database thread"));
         }
-        if let Some(database) = writer.database.concurrent_writer() {
-            let run = indexer::rebuild_indexes(database, shared.clone());
+        if let Some(url) = &url {
+            let run = indexer::rebuild_indexes(url.clone(), shared.clone());
             drop(
                 rt::spawn_thread("reindex", None, run).expect("failed to spawn a database thread"),
             );
@@ -317,7 +317,7 @@ impl Store {
         Ok(Store {
             is_in_memory,
             server,
-            fence,
+            fence: url.map(|url| url.fence).unwrap_or_default(),
             hints,
             shared,
             broker: broker.clone(),
