@@ -231,7 +231,7 @@ commands! {
         -> Connected, ConnectionScoped;
     Watch "watch" [] "[KIND…]"
         "get a notice when alerts, clients or other lists change, instead of polling them"
-        [opt("kinds", Words)] AnyPermission -> Done, ConnectionScoped;
+        [opt("kinds", Words)] AnyPermission + Scripts -> Done, ConnectionScoped;
     Whois "whois" [] "NAME" "show the details of another client" [req("name", Word)]
         Read(Person) + Scripts -> Whoami, ReadOnly;
     Clients "clients" ["list clients"] "[open|closed|all] [PATTERN]"

@@ -1,6 +1,7 @@
 //! Commands for client names and client lists.
 
 pub(crate) mod list;
+pub(crate) mod state;
 pub(crate) mod watch;
 
 use self::list::client_bytes;

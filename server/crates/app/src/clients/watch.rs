@@ -4,16 +4,13 @@
 //! comparing versions once a second, so commands need not announce them.
 
 use crate::context::{Call, Outcome, Result, Server, reply_done};
-use hubbub_broker::Client;
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::SqlExt;
 use hubbub_store::hints::{Hint, POLL_INTERVAL};
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 /// What can be watched. [`SELECT_VERSIONS`] covers all but the first two.
 const KINDS: [&str; 9] = [
@@ -42,12 +39,6 @@ const SELECT_VERSIONS: &str = "
     UNION ALL SELECT 'schedules', coalesce((SELECT max(job) FROM schedule), 0), coalesce(max(used), 0)
         FROM quota_usage WHERE resource = 'schedules' AND tenant = '*'";
 
-/// The clients that watch anything, by key, each with its [`KINDS`].
-#[derive(Default)]
-pub(crate) struct Watchers(Mutex<BTreeMap<u64, Watcher>>);
-
-type Watcher = (Weak<Client>, Vec<&'static str>);
-
 /// Replaces what the caller's connection watches.
 pub(crate) fn watch(call: Call<'_>) -> Result<Outcome> {
     let words = call.command.words("kinds")?;
@@ -62,7 +53,7 @@ pub(crate) fn watch(call: Call<'_>) -> Result<Outcome> {
         kinds => format!("watching {}", kinds.join(", ")),
     };
     let client = call.caller.client()?;
-    let mut watchers = call.server.watchers.0.lock();
+    let mut watchers = call.server.watchers.lock();
     watchers.insert(client.key, (Arc::downgrade(client), kinds));
     reply_done(reply)
 }
@@ -94,7 +85,7 @@ async fn send_notices(server: Arc<Server>) {
     let mut versions = Vec::<(String, i64, i64)>::new();
     loop {
         let received = hints.next().await;
-        let watchers = &server.watchers.0;
+        let watchers = &server.watchers;
         watchers
             .lock()
             .retain(|_, (client, kinds)| client.strong_count() > 0 && !kinds.is_empty());

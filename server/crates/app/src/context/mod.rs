@@ -18,7 +18,7 @@ use crate::accounts::sync::AclSync;
 use crate::channels::sync::ChannelSync;
 use crate::chat::state::ChatState;
 use crate::chat::sync::Conversations;
-use crate::clients::watch::Watchers;
+use crate::clients::state::Watchers;
 use crate::paging::delivery::DeliveryService;
 use crate::paging::state::PagingState;
 use crate::schedules::timers::Schedules;

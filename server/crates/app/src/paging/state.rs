@@ -1,7 +1,7 @@
 //! The state that a server holds for the commands and tasks of paging.
 
 use super::health::status::PagingHealth;
-use super::monitors::activity::Activity;
+use event_listener::Event;
 use hubbub_broker::quota::WindowQuota;
 use hubbub_shared::duration::{DAY, HOUR};
 use hubbub_shared::protocol::limits::{
@@ -10,7 +10,9 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::tenant::Tenant;
 use parking_lot::Mutex;
-use std::sync::Weak;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 /// The result of the self-check, the activity of devices, and the limits on tests, verifications and snoozes.
 pub(crate) struct PagingState {
@@ -44,4 +46,17 @@ impl Default for PagingState {
             snooze_quota: WindowQuota::new(MAX_READER_SNOOZE_BYTES_PER_DAY, DAY),
         }
     }
+}
+
+/// The recent messages that devices have published through this server to monitored channels.
+#[derive(Default)]
+pub(crate) struct Activity {
+    pub by_channel: Mutex<HashMap<Arc<str>, LastMessage>>,
+    /// Notified when a message must be saved at once.
+    pub urgent: Event,
+}
+
+pub(crate) struct LastMessage {
+    pub at: Instant,
+    pub is_saved: bool,
 }

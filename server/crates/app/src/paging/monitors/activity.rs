@@ -6,11 +6,10 @@
 use super::state;
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
-use event_listener::Event;
+use crate::paging::state::LastMessage;
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_store::{Urgency, lock_hub};
-use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,19 +19,6 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// A message that follows this much silence is recorded at once. A crash then sets no deadline back
 /// by more than that.
 const QUIET_PERIOD: Duration = Duration::from_secs(15);
-
-/// The recent messages that devices have published through this server.
-#[derive(Default)]
-pub(crate) struct Activity {
-    by_channel: Mutex<HashMap<Arc<str>, LastMessage>>,
-    /// Notified when a message must be saved at once.
-    urgent: Event,
-}
-
-struct LastMessage {
-    at: Instant,
-    is_saved: bool,
-}
 
 /// Saves the times. Never returns.
 pub(crate) async fn keep_saving(server: Arc<Server>) {
