@@ -10,8 +10,13 @@ use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use std::time::{Duration, Instant};
 
 /// Background work uses small batches while synchronous commits have used more than half of a token
-/// bucket with this rate.
-const COMMIT_RATE: Rate = Rate {
+/// bucket with this rate. Small batches write several times as much, so on SQLite, where a large one
+/// is brief, that takes more commits than people cause.
+const SQLITE_COMMIT_RATE: Rate = Rate {
+    burst: 100,
+    interval: Duration::from_millis(20),
+};
+const POSTGRES_COMMIT_RATE: Rate = Rate {
     burst: 20,
     interval: Duration::from_millis(200),
 };
@@ -23,7 +28,8 @@ impl StoreShared {
     /// Returns how much the next transaction of background work may do.
     pub(super) fn batch_size(&self) -> BatchSize {
         let commits = *self.commits.lock();
-        if commits.is_some_and(|it| it.used(COMMIT_RATE, clock::now()) > COMMIT_RATE.burst / 2) {
+        let rate = self.commit_rate();
+        if commits.is_some_and(|it| it.used(rate, clock::now()) > rate.burst / 2) {
             BatchSize::Small
         } else {
             BatchSize::Large
@@ -35,7 +41,15 @@ impl StoreShared {
         let now = clock::now();
         let mut commits = self.commits.lock();
         let bucket = commits.get_or_insert(TokenBucket::new(now));
-        bucket.saturating_take(COMMIT_RATE, now);
+        bucket.saturating_take(self.commit_rate(), now);
+    }
+
+    fn commit_rate(&self) -> Rate {
+        if self.is_postgres {
+            POSTGRES_COMMIT_RATE
+        } else {
+            SQLITE_COMMIT_RATE
+        }
     }
 }
 

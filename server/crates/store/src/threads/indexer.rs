@@ -7,7 +7,7 @@
 use super::StoreShared;
 use super::pacer::Pacer;
 use crate::messages::search;
-use crate::{BatchSize, Database, PostgresUrl};
+use crate::{Database, PostgresUrl};
 use hubbub_broker::Broker;
 use hubbub_net::rt;
 use hubbub_shared::clock;
@@ -26,10 +26,6 @@ const PAUSE_FACTORS: [(f64, f64); 4] = [
     (10_000.0, 4.0),
     (f64::INFINITY, 49.0),
 ];
-
-/// Up to this publish rate, in messages per second, batches are always large. Commits rarely wait for
-/// one, and small ones write several times as much.
-const MAX_QUIET_RATE: f64 = 1_000.0;
 
 /// Interval between checks for bloated indexes.
 const REBUILD_INTERVAL: Duration = Duration::from_secs(300);
@@ -95,12 +91,7 @@ impl Indexer {
 
     /// Indexes a batch. Returns `true` if there may be another.
     fn index(&mut self, database: &mut dyn Database, shared: &StoreShared) -> bool {
-        let size = if self.pacer.rate() <= MAX_QUIET_RATE {
-            BatchSize::Large
-        } else {
-            shared.batch_size()
-        };
-        let result = search::index(database, size);
+        let result = search::index(database, shared.batch_size());
         self.failures = if result.is_ok() { 0 } else { self.failures + 1 };
         // The first failure may be an outage, which the writer is about to report.
         if let Err(error) = &result

@@ -212,6 +212,7 @@ struct StoreShared {
     saw_replica: AtomicBool,
     /// Whether the last transaction failed.
     is_failing: AtomicBool,
+    is_postgres: bool,
     /// Measures the rate of synchronous commits. `None` before the first one.
     commits: Mutex<Option<TokenBucket>>,
     /// The time before which the search index is not updated.
@@ -267,6 +268,7 @@ impl Store {
     ) -> Result<Store, Error> {
         let shared = Arc::new(StoreShared {
             access,
+            is_postgres: database.postgres_url().is_some(),
             ..StoreShared::default()
         });
         let is_in_memory = marker.is_none();

@@ -49,11 +49,6 @@ impl Pacer {
         now < self.pause_end()
     }
 
-    /// Returns the latest publish rate, in messages per second.
-    pub(super) fn rate(&self) -> f64 {
-        self.rate
-    }
-
     /// Returns when to call [`Pacer::is_paused`] next.
     pub(super) fn next_check(&self) -> Instant {
         self.pause_end()

@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+/// A flush may use SQLite's staging table, which makes small writes cheaper, if at most this many
+/// channels have changed. With more, merges would be frequent, and commits wait for each.
+pub(super) const MAX_STAGED_CHANNELS: usize = 256;
 /// The [`cost`] of a large and of a small batch. Writing them takes about 10 and 1 ms, or four times
 /// as long if the messages are large.
 const LARGE_FLUSH: usize = 2_000;
@@ -39,7 +42,7 @@ impl DatabaseWriter {
     pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let broker = self.broker.clone();
         let mut backlog = broker.channels.history.backlog();
-        let may_stage = may_stage(&broker, backlog.len());
+        let may_stage = backlog.len() <= MAX_STAGED_CHANNELS;
         loop {
             self.flush_batch(&mut backlog, may_stage)?;
             if backlog.is_empty() || self.background_time() > deadline {
@@ -200,14 +203,6 @@ impl DatabaseWriter {
         self.schedule_sync();
         Ok(())
     }
-}
-
-/// Returns `true` if a flush of `changed` channels may use SQLite's staging table.
-///
-/// Staging makes small writes cheaper, but commits wait during a merge. It must therefore be rare,
-/// and cover several messages of each channel.
-pub(super) fn may_stage(broker: &Broker, changed: usize) -> bool {
-    changed <= 256 || changed <= 2_000 && broker.channels.count() <= 10_000
 }
 
 fn unsaved_cost(unsaved: &UnsavedState) -> usize {

@@ -6,6 +6,7 @@
 
 mod batch;
 
+use self::batch::MAX_STAGED_CHANNELS;
 pub(crate) use self::batch::history_limits;
 pub use self::batch::to_stored_record;
 use super::Store;
@@ -105,7 +106,7 @@ fn run_round(
             .flat_map(|request| std::iter::from_fn(|| request.channels.pop()))
             .filter(|channel| seen.insert(Arc::as_ptr(channel)) && channel.has_unsaved())
             .inspect(|channel| broker.channels.history.prepare_early_save(channel));
-        writer.flush_batch(&mut unsaved, batch::may_stage(&broker, named))?;
+        writer.flush_batch(&mut unsaved, named <= MAX_STAGED_CHANNELS)?;
         drop(unsaved);
         respond(requests, true, |request| {
             !has_channels(request) && !request.includes_backlog

@@ -111,7 +111,7 @@ struct Observer {
 }
 
 impl Observer {
-    /// Makes 60 commits, and leaves the next one queued.
+    /// Makes 200 commits, and leaves the next one queued.
     fn start(writer: &mut DatabaseWriter, commit_time: Duration) -> Observer {
         let observer = Observer {
             shared: writer.shared.clone(),
@@ -119,7 +119,7 @@ impl Observer {
             commit_time,
         };
         writer.commit(vec![Box::new(observer.clone())]);
-        for _ in 1..60 {
+        for _ in 1..200 {
             writer.yield_to_commits();
         }
         observer
@@ -142,7 +142,7 @@ impl WriteOp for Observer {
     fn finish(self: Box<Self>, _: Result<(), ProtocolError>, _: &Broker, _: &mut TurnContext) {}
 }
 
-/// Flushes 2,000 messages after 60 commits, while a publisher always has an operation queued. Only
+/// Flushes 2,000 messages after 200 commits, while a publisher always has an operation queued. Only
 /// commits take time. Returns the most messages that were saved between two of them.
 fn largest_flush_step(commit_time: Duration) -> u64 {
     clock::scope(after(Duration::ZERO), || flush_between_commits(commit_time))
@@ -150,6 +150,11 @@ fn largest_flush_step(commit_time: Duration) -> u64 {
 
 fn flush_between_commits(commit_time: Duration) -> u64 {
     let (broker, mut writer) = broker_and_writer(Limits::default());
+    // With PostgreSQL's threshold, even slow commits are frequent enough.
+    writer.shared = Arc::new(StoreShared {
+        is_postgres: true,
+        ..StoreShared::default()
+    });
     for n in 0..500 {
         publish(&broker, &format!("sensor.{n}"), "x", 1);
     }
@@ -183,10 +188,19 @@ fn long_backlog_is_saved_from_both_ends() {
 }
 
 #[test]
-fn batches_are_small_above_five_commits_a_second() {
-    for (interval_ms, expected) in [(150, BatchSize::Small), (250, BatchSize::Large)] {
+fn batches_are_small_while_commits_are_frequent() {
+    for (is_postgres, interval_ms, expected) in [
+        (false, 10, BatchSize::Small),
+        (false, 25, BatchSize::Large),
+        (true, 150, BatchSize::Small),
+        (true, 250, BatchSize::Large),
+    ] {
         clock::scope(after(Duration::ZERO), || {
             let (_, mut writer) = broker_and_writer(Limits::default());
+            writer.shared = Arc::new(StoreShared {
+                is_postgres,
+                ..StoreShared::default()
+            });
             Observer::start(&mut writer, Duration::from_millis(interval_ms));
             assert_eq!(writer.shared.batch_size(), expected);
         });
