@@ -16,11 +16,11 @@ use std::collections::BTreeMap;
 const LONG_RETENTION: [(&str, &str); 9] = [
     (
         "database: channel and feed indexes",
-        "each retained row can pin a page of each B-tree",
+        "they cover retained rows, and are rebuilt when they have grown by half",
     ),
     (
         "database: search terms",
-        "GIN keeps the hashes of expired words",
+        "the index is rebuilt when it has grown by half",
     ),
     (
         "database: write-ahead log",

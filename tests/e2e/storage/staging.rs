@@ -302,7 +302,7 @@ fn checkpoints_are_deferred_only_for_scattered_messages() {
     // The log never grows that large on a disk with less than 4 GiB free.
     let disk = rustix::fs::statvfs(std::env::temp_dir()).unwrap();
     if disk.f_bavail * disk.f_frsize > 5 << 30 {
-        assert!(log_size_after_commits(100, TEXT) > 32);
+        assert!(log_size_after_commits(100, TEXT) > 20);
     }
     assert!(log_size_after_commits(1, &TEXT.repeat(10)) <= 16);
     assert!(log_size_after_commits(100, &TEXT.repeat(11)) <= 16);

@@ -28,13 +28,14 @@ fn changes_on_any_server_are_announced(world: &World) {
     let mut beta = Fixture::start(world.hub_named("beta"));
     ann.call("watch accounts alerts channels clients edits monitors paging schedules")
         .ok();
+    beta.run("create notes");
     let id = text(&beta.run("publish notes tpyo")["id"]);
     changes(world, &mut ann);
 
     for (command, kind) in [
         ("subscribe ops", "clients"),
         ("unsubscribe ops", "clients"),
-        ("topic ops Release day", "channels"),
+        ("create ops Release day", "channels"),
         ("account add bob", "accounts"),
         (&format!("edit notes {id} typo"), "edits"),
         ("schedule ops 10s stand-up", "schedules"),

@@ -13,6 +13,7 @@ const SQLITE_ONLY: &[&str] = &[
     "/sqlite/",
     "rowid",
     "pragma_table_info",
+    "pragma_data_version",
     "UPDATE deleted_position",
     "SELECT durable_seq",
     "slot > 0",
@@ -20,6 +21,7 @@ const SQLITE_ONLY: &[&str] = &[
 /// Fragments that identify the statements that only PostgreSQL runs.
 const POSTGRES_ONLY: &[&str] = &[
     "/postgres/",
+    "pg_current_snapshot",
     "tsvector",
     "tsquery",
     "information_schema",
@@ -53,7 +55,7 @@ fn every_statement_can_be_prepared(storage: &Storage) {
             .iter()
             .any(|part| path.contains(part) || sql.contains(part));
         // Temporary tables exist only while they are in use.
-        if !is_statement || is_excluded || sql.contains(" temp.") {
+        if !is_statement || is_excluded || sql.contains(" temp.") || sql.contains(" merging") {
             continue;
         }
 

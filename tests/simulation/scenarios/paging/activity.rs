@@ -42,8 +42,9 @@ fn readings_stay_write_behind_and_alerts_are_durable(world: &World) {
             publish_reading(&f.hub);
             world.advance(10 * SECOND);
         }
+        world.advance(9 * SECOND);
         assert_eq!(f.monitor("cellar")["state"], "late");
-        world.advance(11 * SECOND);
+        world.advance(2 * SECOND);
         assert_eq!(f.monitor("cellar")["state"], "down");
     }
 
