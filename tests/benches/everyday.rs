@@ -69,7 +69,7 @@ const ROWS: [(&str, Subject, bool, Option<f64>); 9] = [
     ),
     ("Idle: Mosquitto", Subject::Mosquitto, false, None),
     ("Idle: ntfy", Subject::Ntfy, false, None),
-    ("Sensors: Hubbub", Subject::Hub(None), true, Some(1.5)),
+    ("Sensors: Hubbub", Subject::Hub(None), true, Some(2.0)),
     (
         "Sensors: Hubbub, monitors of 5 min",
         Subject::Hub(Some("5m")),

@@ -2,6 +2,7 @@
 
 use hubbub_store::rebuild_indexes;
 use hubbub_tests::Backend;
+use hubbub_tests::environment::postgres;
 
 #[test]
 #[ignore = "system test"]
@@ -21,7 +22,7 @@ fn bloated_indexes_are_rebuilt() {
         DELETE FROM search_index WHERE hlc % 100 > 0;
         DELETE FROM channel WHERE id % 100 > 0",
     );
-    storage.sql("VACUUM");
+    postgres::shared().sql(storage.postgres_url().unwrap(), "VACUUM");
     // An interrupted rebuild leaves an invalid copy.
     storage.sql(
         "CREATE INDEX channel_oldest_ccnew ON channel (oldest_ms);

@@ -14,6 +14,7 @@ const SQLITE_ONLY: &[&str] = &[
     "rowid",
     "pragma_table_info",
     "pragma_data_version",
+    " GLOB ",
     "UPDATE deleted_position",
     "SELECT durable_seq",
     "slot > 0",

@@ -99,7 +99,7 @@ impl Process {
 
     /// Returns how often the process's current threads have gone to sleep, and so have been woken.
     pub fn wakeups(self) -> u64 {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", self.0)).unwrap();
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.0)).expect("no such process");
         let count = |thread: std::fs::DirEntry| {
             let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
             let (_, rest) = status.split_once("\nvoluntary_ctxt_switches:")?;
