@@ -179,6 +179,8 @@ def queue_is_sent_only_by_its_author(_, page):
     log_in_by_command(page, "ann battery-stäple")
     expect_delivery(page)
     queue_and_reload("queued before the operator", OPERATOR_TOKEN)
+    # Until the handshake, the sidebar has ann's link, and the page then leaves her conversations.
+    expect(page.locator(".session .online")).to_be_attached()
     page.get_by_role("link", name="ops").click()
     expect_delivery(page)
     expect(page.locator("textarea")).to_be_empty()
