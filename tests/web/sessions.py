@@ -47,12 +47,16 @@ def submit(field, text):
     field.press("Enter")
 
 
+def expect_online(page):
+    """Waits for the end of the handshake. The page is rendered before that, but rejects commands."""
+    expect(page.locator(".session .online")).to_be_attached()
+
+
 def expect_delivery(page):
     marker = uuid.uuid4().hex
     command("publish", channel="ops", data=marker)
     expect(page.locator(".log").get_by_text(marker)).to_be_visible()
-    # Messages are rendered before the page is online, but the composer rejects commands until then.
-    expect(page.locator(".session .online")).to_be_attached()
+    expect_online(page)
 
 
 def log_in(page, password):
@@ -95,6 +99,7 @@ def anonymous_access_works_without_accounts(page, other):
 def first_account_forces_anonymous_users_to_log_in(page, other):
     log_in_by_command(page, OPERATOR_TOKEN)
     page.goto(f"{HUB}/?admin")
+    expect_online(page)
     accounts = page.locator("#delivery")
     accounts.get_by_role("button", name="Add a person").click()
     accounts.get_by_label("User name").fill("ann")
@@ -130,7 +135,7 @@ def password_change_revokes_only_other_sessions(page, other):
     submit(page.locator("#new-password"), "battery-stäple")
     expect(page.locator("#settings")).to_contain_text("password has been changed")
     expect_delivery(page)
-    expect(tab.locator(".session .online")).to_be_attached()
+    expect_online(tab)
     tab.close()
     page.reload()
     expect_delivery(page)
@@ -141,6 +146,7 @@ def password_change_revokes_only_other_sessions(page, other):
 
 def token_survives_logout(page, other):
     page.goto(f"{HUB}/?admin=tokens")
+    expect_online(page)
     tokens = page.get_by_role("region", name="Tokens")
     tokens.get_by_role("button", name="New token").click()
     tokens.get_by_role("button", name="Create token").click()
@@ -180,7 +186,7 @@ def queue_is_sent_only_by_its_author(_, page):
     expect_delivery(page)
     queue_and_reload("queued before the operator", OPERATOR_TOKEN)
     # Until the handshake, the sidebar has ann's link, and the page then leaves her conversations.
-    expect(page.locator(".session .online")).to_be_attached()
+    expect_online(page)
     page.get_by_role("link", name="ops").click()
     expect_delivery(page)
     expect(page.locator("textarea")).to_be_empty()
@@ -253,7 +259,7 @@ def news_waits_for_a_person(page, _):
 
 def connection_failure_is_explained(_, page):
     page.goto(f"{HUB}/?alerts")
-    expect(page.locator(".session .online")).to_be_attached()
+    expect_online(page)
     page.evaluate("goOffline()")
     failure = page.locator("#connection-failure")
     expect(failure).to_contain_text("does not forward WebSockets")
