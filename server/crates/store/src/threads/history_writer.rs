@@ -99,6 +99,8 @@ pub(super) struct DatabaseWriter {
     pub last_error: Option<ErrorKind>,
     /// The earliest time for the next flush.
     next_flush: Instant,
+    /// The earliest time at which a flush may stage messages.
+    pub(super) next_staging: Instant,
     /// Limits complete flushes to [`FLUSH_RATE`].
     flushes: TokenBucket,
     flush_pacer: Pacer,
@@ -160,6 +162,7 @@ impl DatabaseWriter {
             yielded: Duration::ZERO,
             last_error: None,
             next_flush: clock::now(),
+            next_staging: clock::now(),
             flushes: TokenBucket::new(clock::now()),
             flush_pacer: Pacer::new(&PAUSE_FACTORS),
             indexer: Some(Indexer::new()),

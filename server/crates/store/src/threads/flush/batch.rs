@@ -5,16 +5,20 @@ use crate::messages::retention::{self, cost};
 use crate::threads::history_writer::DatabaseWriter;
 use crate::{BatchSize, Durability, Error, Record, Transaction, WriteIntent};
 use hubbub_broker::{Broker, CachedRecord, Channel, RecordBuffer, UnsavedState};
+use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::Hlc;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A flush may use SQLite's staging table, which makes small writes cheaper, if at most this many
 /// channels have changed. With more, merges would be frequent, and commits wait for each.
-pub(super) const MAX_STAGED_CHANNELS: usize = 256;
+const MAX_STAGED_CHANNELS: usize = 256;
+/// How long nothing is staged after more channels have changed. A flush that is short only because
+/// it is early, as for a search, would gain nothing.
+const STAGING_PAUSE: Duration = Duration::from_secs(10);
 /// The [`cost`] of a large and of a small batch. Writing them takes about 10 and 1 ms, or four times
 /// as long if the messages are large.
 const LARGE_FLUSH: usize = 2_000;
@@ -32,7 +36,7 @@ impl DatabaseWriter {
         let broker = self.broker.clone();
         let history = &broker.channels.history;
         if history.backlog().len() >= LONG_BACKLOG {
-            self.flush_batch(&mut std::iter::from_fn(|| history.newest_changed()), false)?;
+            self.flush_batch(&mut std::iter::from_fn(|| history.newest_changed()))?;
         }
         Ok(())
     }
@@ -42,9 +46,8 @@ impl DatabaseWriter {
     pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let broker = self.broker.clone();
         let mut backlog = broker.channels.history.backlog();
-        let may_stage = backlog.len() <= MAX_STAGED_CHANNELS;
         loop {
-            self.flush_batch(&mut backlog, may_stage)?;
+            self.flush_batch(&mut backlog)?;
             if backlog.is_empty() || self.background_time() > deadline {
                 return Ok(backlog.is_empty());
             }
@@ -56,8 +59,10 @@ impl DatabaseWriter {
     pub(super) fn flush_batch(
         &mut self,
         source: &mut dyn Iterator<Item = Arc<Channel>>,
-        may_stage: bool,
     ) -> Result<(), Error> {
+        if self.broker.channels.history.backlog().len() > MAX_STAGED_CHANNELS {
+            self.next_staging = clock::now() + STAGING_PAUSE;
+        }
         let max_cost = flush_limit(self.batch_size());
         let mut channels = Vec::new();
         let mut total = 0;
@@ -79,7 +84,7 @@ impl DatabaseWriter {
         // A channel with more messages than fit in a batch is the last, and is saved on its own.
         let mut result = Ok(());
         for group in channels.chunk_by(|_, (_, next)| unsaved_cost(next) <= max_cost) {
-            result = result.and_then(|()| self.write_in_parts(group, may_stage));
+            result = result.and_then(|()| self.write_in_parts(group));
             self.mark_written(group, result.is_ok());
             if result.is_ok() {
                 self.yield_to_commits();
@@ -103,11 +108,7 @@ impl DatabaseWriter {
     }
 
     /// Saves `channels`, with up to a batch of each one's messages in one transaction.
-    fn write_in_parts(
-        &mut self,
-        channels: &[(Arc<Channel>, UnsavedState)],
-        may_stage: bool,
-    ) -> Result<(), Error> {
+    fn write_in_parts(&mut self, channels: &[(Arc<Channel>, UnsavedState)]) -> Result<(), Error> {
         let mut remaining: Vec<_> = channels
             .iter()
             .map(|(_, unsaved)| unsaved.records.iter().flat_map(|new| new.iter()).peekable())
@@ -118,7 +119,7 @@ impl DatabaseWriter {
                 .iter_mut()
                 .map(|records| take_part(records, flush_limit(size)));
             let records: Vec<Vec<_>> = records.collect();
-            self.write(channels, &records, may_stage, size)?;
+            self.write(channels, &records, size)?;
             if remaining.iter_mut().all(|records| records.peek().is_none()) {
                 break;
             }
@@ -141,7 +142,6 @@ impl DatabaseWriter {
         &mut self,
         channels: &[(Arc<Channel>, UnsavedState)],
         records: &[Vec<(Seq, CachedRecord<'_>)>],
-        may_stage: bool,
         size: BatchSize,
     ) -> Result<(), Error> {
         let broker = self.broker.clone();
@@ -149,9 +149,10 @@ impl DatabaseWriter {
             .iter()
             .map(|(channel, _)| WriteIntent::new(&channel.name))
             .collect();
-        let max_trimmed = match size {
-            BatchSize::Small => SMALL_TRIM,
-            BatchSize::Large => usize::MAX,
+        // Staging leads to merges, which take too long for a small batch.
+        let (max_trimmed, may_stage) = match size {
+            BatchSize::Small => (SMALL_TRIM, false),
+            BatchSize::Large => (usize::MAX, self.next_staging <= clock::now()),
         };
         let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
             unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)

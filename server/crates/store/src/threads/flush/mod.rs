@@ -6,7 +6,6 @@
 
 mod batch;
 
-use self::batch::MAX_STAGED_CHANNELS;
 pub(crate) use self::batch::history_limits;
 pub use self::batch::to_stored_record;
 use super::Store;
@@ -94,7 +93,6 @@ fn run_round(
 ) -> Result<(), Error> {
     // Serve the smallest requests first, so that a large one cannot delay them.
     requests.sort_by_key(|request| request.channels.len());
-    let named: usize = requests.iter().map(|request| request.channels.len()).sum();
     let broker = writer.broker.clone();
     // A transaction that contained a channel twice would stage its messages twice.
     let mut seen = HashSet::new();
@@ -106,7 +104,7 @@ fn run_round(
             .flat_map(|request| std::iter::from_fn(|| request.channels.pop()))
             .filter(|channel| seen.insert(Arc::as_ptr(channel)) && channel.has_unsaved())
             .inspect(|channel| broker.channels.history.prepare_early_save(channel));
-        writer.flush_batch(&mut unsaved, named <= MAX_STAGED_CHANNELS)?;
+        writer.flush_batch(&mut unsaved)?;
         drop(unsaved);
         respond(requests, true, |request| {
             !has_channels(request) && !request.includes_backlog

@@ -102,6 +102,33 @@ fn concurrent_requests_share_one_transaction() {
     }
 }
 
+#[test]
+fn nothing_is_staged_among_many_channels_or_frequent_commits() {
+    let (broker, mut writer) = broker_and_writer(Limits::default());
+    let staged_after_flush = |writer: &mut DatabaseWriter, channels: u32| -> u64 {
+        for n in 0..channels {
+            publish(&broker, &format!("sensor.{n}"), "x", 1);
+        }
+        let deadline = clock::now() + Duration::from_secs(6_000);
+        assert!(writer.flush_until(deadline).unwrap());
+        let mut reader = writer.database.reader().unwrap();
+        let select = "SELECT count(*) FROM staged_message";
+        reader.query_one(select, &[]).unwrap()
+    };
+
+    clock::scope(after(Duration::ZERO), || {
+        // A channel's first message is never staged.
+        assert_eq!(staged_after_flush(&mut writer, 10), 0);
+        assert_eq!(staged_after_flush(&mut writer, 10), 10);
+        assert_eq!(staged_after_flush(&mut writer, 300), 10);
+        assert_eq!(staged_after_flush(&mut writer, 10), 10);
+        clock::set(after(Duration::from_secs(10)));
+        assert_eq!(staged_after_flush(&mut writer, 10), 20);
+        use_small_batches(&mut writer);
+        assert_eq!(staged_after_flush(&mut writer, 10), 20);
+    });
+}
+
 /// A publisher that always has an operation queued. It records how many messages each one finds.
 #[derive(Clone)]
 struct Observer {
