@@ -11,6 +11,7 @@ use hubbub_shared::clock;
 use rusqlite::{Connection, Result};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::geteuid;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -152,10 +153,12 @@ impl SpaceLimit {
             let file = private_file_options().open(path)?;
             fallocate(file, FallocateFlags::empty(), 0, size)?;
         }
-        // If root fills the disk, the log can use only the space that it already has.
-        if self.free > self.reserve() {
-            let log = private_file_options().open(files.companion("-wal"))?;
-            fallocate(log, FallocateFlags::KEEP_SIZE, 0, self.reserve() / 8)?;
+        // If root fills the disk, the log can use only the space that it already has. Allocating
+        // that again would write the inode.
+        let (log, size) = (files.companion("-wal"), self.reserve() / 8);
+        if self.free > self.reserve() && fs::metadata(&log)?.blocks() * 512 < size {
+            let log = private_file_options().open(log)?;
+            fallocate(log, FallocateFlags::KEEP_SIZE, 0, size)?;
         }
         Ok(())
     }
