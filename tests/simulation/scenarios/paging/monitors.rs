@@ -502,7 +502,7 @@ fn lone_server_rarely_writes_its_stamp_but_notices_a_pause(world: &World) {
     let mut f = Fixture::start(world.hub());
     add(&mut f, "backup every=1d");
     let mut stamps = Vec::new();
-    for _ in 0..30 {
+    for _ in 0..50 {
         world.advance(5 * SECOND);
         stamps.push(world.sql("SELECT alive_ms FROM hub"));
     }

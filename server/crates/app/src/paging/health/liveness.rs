@@ -19,7 +19,7 @@ use std::time::Duration;
 pub(crate) const STAMP_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time for which stamps are kept in memory. It is also at most a tenth of any
 /// monitor's period and grace period.
-const MAX_UNWRITTEN_MS: i64 = 60_000;
+const MAX_UNWRITTEN_MS: i64 = 120_000;
 /// The largest distance between two stamps that is neither an outage nor a step of the clock.
 const MAX_GAP_MS: i64 = 3_000;
 /// A gap below this may be a slow commit, which only delays pings. It is an outage only if a grace
