@@ -13,7 +13,6 @@ use crate::paging::delivery::commands::providers;
 use hubbub_broker::quota::{Tenant, memory};
 use hubbub_cluster::discovery::db::redundancy::{self, Sighting};
 use hubbub_net::rt;
-use hubbub_shared::clock;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::protocol::limits::MAX_PERMANENT_CHANNELS;
@@ -90,7 +89,7 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
         });
         // Waiting for the same check keeps work from piling up behind a hanging database.
         let result = loop {
-            match rt::timeout_at(clock::now() + INTERVAL, &mut check).await {
+            match rt::timeout_at(rt::next_tick(INTERVAL), &mut check).await {
                 Some(result) => break result,
                 None => detector.record(None),
             }
@@ -113,14 +112,13 @@ async fn follow_configuration(server: Arc<Server>) {
     let mut applied = None;
     while !server.broker.is_draining() {
         let current = Some(configuration_version(&server));
-        let mut pause = INTERVAL;
         if current != applied
             && let Ok(count) = expedite_alerts(&server, ">").await
         {
             applied = current;
-            pause = pause.max(PAUSE_PER_ALERT * count);
+            rt::sleep((PAUSE_PER_ALERT * count).saturating_sub(INTERVAL)).await;
         }
-        rt::tick(pause).await;
+        rt::tick(INTERVAL).await;
     }
 }
 
