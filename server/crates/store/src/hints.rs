@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// immediately by an invalidation hint (a best-effort notification), but a hint can be lost.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What has changed.
+/// The kind of data that has changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Hint {
     /// The queue of a consumer group has new or released jobs.

@@ -12,7 +12,7 @@ use hubbub_store::SqlExt;
 use hubbub_store::hints::{Hint, POLL_INTERVAL};
 use std::sync::Arc;
 
-/// What can be watched. [`SELECT_VERSIONS`] covers all but the first two.
+/// The kinds of data that can be watched. [`SELECT_VERSIONS`] covers all but the first two.
 const KINDS: [&str; 9] = [
     "clients",
     "database",
@@ -25,7 +25,10 @@ const KINDS: [&str; 9] = [
     "schedules",
 ];
 
-/// Selects each kind with two numbers, of which one differs after a change.
+/// A kind of data with two numbers, of which one differs after a change.
+type Version = (String, i64, i64);
+
+/// Selects the [`Version`] of each kind.
 const SELECT_VERSIONS: &str = "
     SELECT CASE name WHEN 'acl' THEN 'accounts' WHEN 'amendments' THEN 'edits' ELSE name END,
         version, 0 FROM feed WHERE name IN ('acl', 'amendments', 'channels')
@@ -82,10 +85,10 @@ async fn follow_clients(server: Arc<Server>) {
 
 async fn send_notices(server: Arc<Server>) {
     let hints = server.store.hints.follow(Hint::Clients);
-    let mut versions = Vec::<(String, i64, i64)>::new();
+    let (access, watchers) = (&server.access, &server.watchers);
+    let mut versions = Vec::<Version>::new();
     loop {
         let received = hints.next().await;
-        let watchers = &server.watchers;
         watchers
             .lock()
             .retain(|_, (client, kinds)| client.strong_count() > 0 && !kinds.is_empty());
@@ -99,28 +102,20 @@ async fn send_notices(server: Arc<Server>) {
             changed.push("clients".to_owned());
         }
         if received.contains(&Hint::Poll) {
-            let store = &server.store;
-            let read = store.query(Tenant::default().id, |sql| sql.query(SELECT_VERSIONS, &[]));
-            let old = std::mem::replace(&mut versions, read.await.unwrap_or_default());
-            if versions.is_empty() {
-                // Once the database works again, everything counts as changed.
-                rt::tick(POLL_INTERVAL).await;
-                store.hints.notify_local(&Hint::Poll);
-            }
-            let new = versions.iter().filter(|version| !old.contains(version));
+            let latest = read_versions(&server).await;
+            let new = latest.iter().filter(|version| !versions.contains(version));
             changed.extend(new.map(|(kind, ..)| kind.clone()));
             changed.push("database".to_owned());
+            versions = latest;
         }
 
         let recipients = Vec::from_iter(watchers.lock().values().cloned());
         let mut turn = server.writer.turn();
         for (client, mut kinds) in recipients {
             kinds.retain(|kind| changed.iter().any(|changed| changed == kind));
-            if let Some(client) = client.upgrade().filter(|_| !kinds.is_empty())
-                && (server
-                    .access
-                    .require_any_permission(client.login().as_deref()))
-                .is_ok()
+            if !kinds.is_empty()
+                && let Some(client) = client.upgrade()
+                && let Ok(()) = access.require_any_permission(client.login().as_deref())
             {
                 let notice = Outgoing::Notice("changed", &kinds.join(" "));
                 server.broker.send(&client, &notice, 0, &mut turn);
@@ -128,5 +123,17 @@ async fn send_notices(server: Arc<Server>) {
             turn.yield_if_needed().await;
         }
         turn.finish().await;
+    }
+}
+
+/// Runs [`SELECT_VERSIONS`] until it succeeds. Without a database, clients could reload little.
+async fn read_versions(server: &Server) -> Vec<Version> {
+    let store = &server.store;
+    loop {
+        let read = store.query(Tenant::default().id, |sql| sql.query(SELECT_VERSIONS, &[]));
+        match read.await {
+            Ok(versions) => return versions,
+            Err(_) => rt::tick(POLL_INTERVAL).await,
+        }
     }
 }
