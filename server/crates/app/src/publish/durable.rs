@@ -205,8 +205,7 @@ impl WriteOp for DurableBatch {
         // channel has only just become durable.
         let history = &broker.channels.history;
         let mut previous_position = transaction.last_position()?;
-        let last_hlc = transaction.channel_state(name)?.last_hlc;
-        history.observe(previous_position.hlc().max(last_hlc));
+        history.observe(previous_position.hlc().max(state.last_hlc));
         let reserved = history.next_id(clock::timestamp(), batch.messages.len());
         let first_position = Position::from_hlc(reserved.hlc);
         self.first_id = MessageId::durable(first_position);
