@@ -56,7 +56,7 @@ fn every_statement_can_be_prepared(storage: &Storage) {
             .iter()
             .any(|part| path.contains(part) || sql.contains(part));
         // Temporary tables exist only while they are in use.
-        if !is_statement || is_excluded || sql.contains(" temp.") || sql.contains(" merging") {
+        if !is_statement || is_excluded || sql.contains(" temp.") {
             continue;
         }
 

@@ -229,16 +229,19 @@ impl SqliteTransaction<'_> {
 
         // The rows wait in memory, so that `message` can reuse their pages, which would otherwise be
         // zeroed. They are sorted, so that the rows of each channel end up on the same pages.
-        let copy =
-            format!("INSERT INTO merging SELECT {COLUMNS} FROM {staged} ORDER BY channel, hlc");
+        let copy = format!(
+            "INSERT INTO temp.merging SELECT {COLUMNS} FROM {staged} ORDER BY channel, hlc"
+        );
         for statement in [copy, format!("DELETE FROM {staged}")] {
             self.connection
                 .execute_cached(&statement, params_from_iter(channel))?;
         }
-        let insert = format!("INSERT OR IGNORE INTO message ({COLUMNS}) SELECT * FROM merging");
-        let enqueue = "INSERT OR IGNORE INTO search_queue SELECT hlc, server, channel FROM merging
+        let insert =
+            format!("INSERT OR IGNORE INTO message ({COLUMNS}) SELECT * FROM temp.merging");
+        let enqueue =
+            "INSERT OR IGNORE INTO search_queue SELECT hlc, server, channel FROM temp.merging
             WHERE hlc <= (SELECT write_behind_hlc FROM search_progress)";
-        for statement in [&insert, enqueue, "DELETE FROM merging"] {
+        for statement in [&insert, enqueue, "DELETE FROM temp.merging"] {
             self.connection.execute_cached(statement, [])?;
         }
         self.staged_rows = None;
