@@ -277,12 +277,12 @@ fn imported_message_does_not_renumber_a_channel() {
     });
 }
 
-/// Makes 200 commits of 100 durable messages, which go to `channels` in turn. Returns the size of
+/// Makes 300 commits of 100 durable messages, which go to `channels` in turn. Returns the size of
 /// the write-ahead log in MiB.
 fn log_size_after_commits(channels: u64, payload: &str) -> u64 {
     let dir = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();
-    for first in (0..20_000).step_by(100) {
+    for first in (0..30_000).step_by(100) {
         let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
         for n in first..first + 100 {
             let record = Record {
@@ -302,7 +302,7 @@ fn checkpoints_are_deferred_only_for_scattered_messages() {
     // The log never grows that large on a disk with less than 4 GiB free.
     let disk = rustix::fs::statvfs(std::env::temp_dir()).unwrap();
     if disk.f_bavail * disk.f_frsize > 5 << 30 {
-        assert!(log_size_after_commits(100, TEXT) > 20);
+        assert!(log_size_after_commits(100, TEXT) > 32);
     }
     assert!(log_size_after_commits(1, &TEXT.repeat(10)) <= 16);
     assert!(log_size_after_commits(100, &TEXT.repeat(11)) <= 16);
