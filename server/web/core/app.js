@@ -169,7 +169,7 @@ export function createApp(isScrolledToEnd) {
       changes.update();
     });
     setInterval(() => {
-      if (!document.hidden) store.notify();
+      if (!document.hidden) store.emit("change");
     }, CLOCK_INTERVAL_MS);
 
     for (const message of snapshot.unsent) messages.resend(message);
