@@ -191,8 +191,9 @@ fn messages(world: &World, transcript: &mut Transcript) {
 
     for number in 1..=40 {
         f.publish("nas", &format!("Copied file {number}"), json!({}));
+        // Otherwise the last notification of the burst may count some of the others.
+        world.advance(SECOND / 20);
     }
-    world.advance(SECOND);
     take_sent();
     transcript.record(world, "The end of a flood");
 }
