@@ -92,7 +92,7 @@ const ROWS: [(&str, Subject, bool, Option<f64>); 9] = [
 ];
 const MAX_IDLE_WAKEUPS: f64 = 15.0;
 
-/// What a server has used.
+/// The resources that a server has used.
 struct Usage {
     wakeups: u64,
     cpu: Duration,

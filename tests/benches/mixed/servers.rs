@@ -1,7 +1,7 @@
 //! Starts and configures the servers, and reads their resource usage.
 
 use crate::workload::{self, ALERT_CHANNEL, BROWSERS, HISTORY_MESSAGES, MONITORS, ROOMS};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use clap::ValueEnum;
 use hubbub_benches::peers::{Peer, peer};
 use hubbub_benches::server;
@@ -12,7 +12,6 @@ use hubbub_tests::{Client, Hub, hub, port, wait};
 use serde_json::{Value, json};
 use std::any::Any;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 /// The keys of servers of the `peers` benchmark.
 const NTFY: &str = "ntfy-sqlite";
@@ -75,7 +74,7 @@ impl Stack {
         };
         let mut versions = Vec::new();
         for peer in peers {
-            let version = server::version(peer, &find(peer)?);
+            let version = server::version(peer, &server::require(peer)?);
             versions.push(format!("{} {version}", peer.program));
         }
         if self == Stack::Peers {
@@ -241,10 +240,6 @@ fn start_peers(webhook: &str) -> Result<Servers> {
         ],
         _guards: Box::new((ntfy, mosquitto, alertmanager, dir)),
     })
-}
-
-fn find(peer: &Peer) -> Result<PathBuf> {
-    server::find(peer).map_err(|error| anyhow!("{}: {error}", peer.title))
 }
 
 fn string(value: &Value) -> Result<String> {

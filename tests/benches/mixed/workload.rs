@@ -65,7 +65,7 @@ pub(crate) const SOURCES: [Source; 6] = [
     Source::new(Kind::Monitor, MONITORS, 60.0),
 ];
 
-/// What a visible tab that shows a channel watches: the kinds of change, the seconds between two
+/// The watches of a visible tab that shows a channel: the kinds of change, the seconds between two
 /// reloads while they continue, and the commands of a reload. See the calls of `changes.watch` in
 /// `server/web/core/controllers/`. A tab that keeps receiving messages sends no pings.
 pub(crate) const RELOADS: [(&[&str], u64, &[&str]); 6] = [

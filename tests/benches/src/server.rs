@@ -421,6 +421,11 @@ pub fn find(peer: &Peer) -> Result<PathBuf, String> {
         })
 }
 
+/// Like [`find`], but the error names the server.
+pub fn require(peer: &Peer) -> Result<PathBuf> {
+    find(peer).map_err(|error| anyhow::anyhow!("{}: {error}", peer.title))
+}
+
 /// Returns a program's version number, such as `2.15.1`.
 pub fn version(peer: &Peer, program: &Path) -> String {
     let output = Command::new(program)
@@ -452,8 +457,7 @@ pub(crate) fn parse_version(version: &str) -> [u32; 2] {
 /// Starts the peer with this key, with its files in `dir`. Returns its address and its process.
 pub fn start_peer(key: &str, dir: &Path) -> Result<(SocketAddr, hubbub_tests::Program)> {
     let peer = crate::peers::peer(key);
-    let program = find(peer).map_err(|error| anyhow::anyhow!("{}: {error}", peer.title))?;
-    let mut command = Command::new(program);
+    let mut command = Command::new(require(peer)?);
     let addr = hubbub_tests::port::reserve();
     let launch = Launch {
         dir,
