@@ -1,13 +1,14 @@
 //! The `watch` command.
 
 use crate::fixture::{Fixture, NOTHING, text};
-use hubbub_simulation::{MINUTE, SECOND, World, simulate};
+use hubbub_simulation::{DatabaseFault, MINUTE, SECOND, World, simulate};
 use hubbub_tests::Client;
 use std::collections::BTreeSet;
 
 simulate!(
     changes_on_any_server_are_announced,
     only_watched_kinds_are_announced,
+    clients_are_announced_without_the_database,
 );
 
 /// Returns the kinds that are announced within three seconds.
@@ -74,4 +75,17 @@ fn only_watched_kinds_are_announced(world: &World) {
     ann.call("watch").ok();
     f.run("alert resolve ops key=a");
     assert_eq!(changes(world, &mut ann), NOTHING);
+}
+
+fn clients_are_announced_without_the_database(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    ann.call("watch alerts clients").ok();
+    f.run("alert open ops key=a fire");
+    changes(world, &mut ann);
+
+    world.set_database_fault(Some(DatabaseFault::Down));
+    assert_eq!(changes(world, &mut ann), NOTHING);
+    f.run("subscribe builds");
+    assert_eq!(changes(world, &mut ann), ["clients"]);
 }

@@ -86,7 +86,7 @@ async fn follow_clients(server: Arc<Server>) {
 async fn send_notices(server: Arc<Server>) {
     let hints = server.store.hints.follow(Hint::Clients);
     let (access, watchers) = (&server.access, &server.watchers);
-    let mut versions = Vec::<Version>::new();
+    let mut versions: Vec<Version> = Vec::new();
     loop {
         let received = hints.next().await;
         watchers
@@ -102,11 +102,20 @@ async fn send_notices(server: Arc<Server>) {
             changed.push("clients".to_owned());
         }
         if received.contains(&Hint::Poll) {
-            let latest = read_versions(&server).await;
-            let new = latest.iter().filter(|version| !versions.contains(version));
-            changed.extend(new.map(|(kind, ..)| kind.clone()));
-            changed.push("database".to_owned());
-            versions = latest;
+            let store = &server.store;
+            let read = store.query(Tenant::default().id, |sql| {
+                sql.query::<Version>(SELECT_VERSIONS, &[])
+            });
+            if let Ok(latest) = read.await {
+                let new = latest.iter().filter(|version| !versions.contains(version));
+                changed.extend(new.map(|(kind, ..)| kind.clone()));
+                changed.push("database".to_owned());
+                versions = latest;
+            } else {
+                // Try again in the next round. Notices about clients need no database.
+                rt::tick(POLL_INTERVAL).await;
+                store.hints.notify_local(&Hint::Poll);
+            }
         }
 
         let recipients = Vec::from_iter(watchers.lock().values().cloned());
@@ -123,17 +132,5 @@ async fn send_notices(server: Arc<Server>) {
             turn.yield_if_needed().await;
         }
         turn.finish().await;
-    }
-}
-
-/// Runs [`SELECT_VERSIONS`] until it succeeds. Without a database, clients could reload little.
-async fn read_versions(server: &Server) -> Vec<Version> {
-    let store = &server.store;
-    loop {
-        let read = store.query(Tenant::default().id, |sql| sql.query(SELECT_VERSIONS, &[]));
-        match read.await {
-            Ok(versions) => return versions,
-            Err(_) => rt::tick(POLL_INTERVAL).await,
-        }
     }
 }
