@@ -9,6 +9,7 @@ use std::time::Duration;
 simulate!(
     readings_stay_write_behind_and_alerts_are_durable,
     crash_causes_no_false_alarm_and_hides_no_dead_device,
+    device_has_time_to_reconnect,
     rare_reading_is_recorded_at_once,
     reading_just_before_the_deadline_counts_on_any_server,
     unsaved_reading_does_not_undo_a_failure,
@@ -77,6 +78,21 @@ fn crash_causes_no_false_alarm_and_hides_no_dead_device(world: &World) {
         f.hub.kill();
         f = Fixture::start(world.hub());
     }
+    assert_eq!(f.monitor("cellar")["state"], "down");
+}
+
+fn device_has_time_to_reconnect(world: &World) {
+    let mut f = start(world, "every=10s grace=5s");
+    for (downtime_s, backoff_s) in [(33, 30), (600, 120)] {
+        publish_reading(&f.hub);
+        world.advance(5 * SECOND);
+        f.hub.kill();
+        world.advance(downtime_s * SECOND);
+        f = Fixture::start(world.hub());
+        world.advance((backoff_s + 5) * SECOND);
+        assert_eq!(alert_count(world), ["0"]);
+    }
+    world.advance(15 * SECOND);
     assert_eq!(f.monitor("cellar")["state"], "down");
 }
 

@@ -28,6 +28,9 @@ use std::time::{Duration, Instant};
 const IDLE: Duration = Duration::from_secs(86_400);
 /// How far from its due time a punctual job may report, because of clock skew and jitter.
 const MAX_JITTER_MS: i64 = 60_000;
+/// The longest pause between a device's attempts to reconnect, as in Eclipse Paho. Up to this limit,
+/// exponential backoff makes the pause about as long as the outage.
+const MAX_BACKOFF_MS: i64 = 120_000;
 
 /// The origin of a message, which decides whether a monitor counts it as a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,7 +144,7 @@ pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<Timestamp>], now:
         monitor.armed_at = now;
     }
     monitor.success_at = monitor.success_at.map(|at| at.min(now));
-    if monitor.excused_at > Some(now.add_ms(MAX_JITTER_MS)) {
+    if monitor.excused_at > Some(now.add_ms(MAX_JITTER_MS + MAX_BACKOFF_MS)) {
         monitor.excused_at = None;
     }
     for run in &mut monitor.runs {
@@ -155,7 +158,7 @@ pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<Timestamp>], now:
 
 /// Excuses the runs whose reports were probably lost in one of the `outages`: it covers their due
 /// time, or the end or most of their grace period. The monitor then expects the first run after
-/// that outage.
+/// that outage, once a device has had time to reconnect.
 ///
 /// Only one outage counts between two successes, so that frequent ones cannot hide a dead job.
 /// `outages` must be sorted.
@@ -186,7 +189,12 @@ pub(crate) fn excuse(monitor: &mut Monitor, outages: &[Range<Timestamp>]) {
         return;
     };
 
-    monitor.excused_at = Some(outage.end.add_ms(jitter_ms));
+    let backoff_ms = if monitor.counts_activity {
+        outage.end.ms_since(outage.start).min(MAX_BACKOFF_MS)
+    } else {
+        0
+    };
+    monitor.excused_at = Some(outage.end.add_ms(jitter_ms + backoff_ms));
     if !abandon_runs(monitor, outage.end, RunStatus::Excused) {
         add_run(monitor, due_at, RunStatus::Excused, None);
     }
