@@ -268,8 +268,9 @@ fn measure_hub(monitor: Option<&str>, has_sensors: bool, duration: Duration) -> 
     }
     run(&mut sensors, SETTLE_TIME);
 
-    // A change to access control makes the hub write a checkpoint.
+    // A change to access control makes the hub write a checkpoint, at once unless it is busy.
     operator.call("ban 192.0.2.1").ok();
+    run(&mut sensors, SETTLE_TIME);
     let before = Usage::read(hub.process());
     run(&mut sensors, duration);
     if has_sensors {
