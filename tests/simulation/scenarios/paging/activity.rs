@@ -10,6 +10,7 @@ simulate!(
     readings_stay_write_behind_and_alerts_are_durable,
     crash_causes_no_false_alarm_and_hides_no_dead_device,
     device_has_time_to_reconnect,
+    reading_that_is_due_before_the_reconnect_is_excused,
     rare_reading_is_recorded_at_once,
     reading_just_before_the_deadline_counts_on_any_server,
     unsaved_reading_does_not_undo_a_failure,
@@ -92,6 +93,20 @@ fn device_has_time_to_reconnect(world: &World) {
         world.advance((backoff_s + 5) * SECOND);
         assert_eq!(alert_count(world), ["0"]);
     }
+    world.advance(15 * SECOND);
+    assert_eq!(f.monitor("cellar")["state"], "down");
+}
+
+fn reading_that_is_due_before_the_reconnect_is_excused(world: &World) {
+    let mut f = start(world, "every=5m grace=1m");
+    publish_reading(&f.hub);
+    world.advance(100 * SECOND);
+    f.hub.kill();
+    world.advance(150 * SECOND);
+    f = Fixture::start(world.hub());
+    // The reading at 300 s is lost, and the next is due at 600 s.
+    world.advance(400 * SECOND);
+    assert_eq!(alert_count(world), ["0"]);
     world.advance(15 * SECOND);
     assert_eq!(f.monitor("cellar")["state"], "down");
 }

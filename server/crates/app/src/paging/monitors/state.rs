@@ -158,7 +158,7 @@ pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<Timestamp>], now:
 
 /// Excuses the runs whose reports were probably lost in one of the `outages`: it covers their due
 /// time, or the end or most of their grace period. The monitor then expects the first run after
-/// that outage, once a device has had time to reconnect.
+/// that outage.
 ///
 /// Only one outage counts between two successes, so that frequent ones cannot hide a dead job.
 /// `outages` must be sorted.
@@ -177,7 +177,7 @@ pub(crate) fn excuse(monitor: &mut Monitor, outages: &[Range<Timestamp>]) {
     let first = started_at(monitor).unwrap_or(due_at).min(due_at);
     let grace_ms = grace_ms(monitor);
     let grace_end = first.add_ms(grace_ms);
-    let explains = |outage: &&Range<Timestamp>| {
+    let explains = |outage: &Range<Timestamp>| {
         let covered_ms = outage.end.min(grace_end).ms_since(outage.start.max(first));
         let covers_due =
             (outage.start.sub_ms(jitter_ms)..=outage.end.add_ms(jitter_ms)).contains(&due_at);
@@ -185,19 +185,24 @@ pub(crate) fn excuse(monitor: &mut Monitor, outages: &[Range<Timestamp>]) {
         let covers_end = outage.end >= grace_end && 10 * covered_ms > grace_ms;
         covers_due || covers_end || 2 * covered_ms > grace_ms
     };
-    let Some(outage) = outages.iter().rfind(explains) else {
+    let mut outages = outages.iter().map(|it| until_reconnected(monitor, it));
+    let Some(outage) = outages.rfind(explains) else {
         return;
     };
 
-    let backoff_ms = if monitor.counts_activity {
-        outage.end.ms_since(outage.start).min(MAX_BACKOFF_MS)
-    } else {
-        0
-    };
-    monitor.excused_at = Some(outage.end.add_ms(jitter_ms + backoff_ms));
+    monitor.excused_at = Some(outage.end.add_ms(jitter_ms));
     if !abandon_runs(monitor, outage.end, RunStatus::Excused) {
         add_run(monitor, due_at, RunStatus::Excused, None);
     }
+}
+
+/// Extends an outage by the time that a monitored device may take to reconnect.
+fn until_reconnected(monitor: &Monitor, outage: &Range<Timestamp>) -> Range<Timestamp> {
+    if !monitor.counts_activity {
+        return outage.clone();
+    }
+    let backoff_ms = outage.end.ms_since(outage.start).min(MAX_BACKOFF_MS);
+    outage.start..outage.end.add_ms(backoff_ms)
 }
 
 /// Decides what a monitor must do at `now`.
