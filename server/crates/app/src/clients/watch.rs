@@ -85,7 +85,8 @@ async fn follow_clients(server: Arc<Server>) {
 
 async fn send_notices(server: Arc<Server>) {
     let hints = server.store.hints.follow(Hint::Clients);
-    let (access, watchers) = (&server.access, &server.watchers);
+    let access = &server.access;
+    let watchers = &server.watchers;
     let mut versions: Vec<Version> = Vec::new();
     loop {
         let received = hints.next().await;

@@ -155,7 +155,8 @@ impl SpaceLimit {
         }
         // If root fills the disk, the log can use only the space that it already has. Allocating
         // that again would write the inode.
-        let (log, size) = (files.companion("-wal"), self.reserve() / 8);
+        let log = files.companion("-wal");
+        let size = self.reserve() / 8;
         if self.free > self.reserve() && fs::metadata(&log)?.blocks() * 512 < size {
             let log = private_file_options().open(log)?;
             fallocate(log, FallocateFlags::KEEP_SIZE, 0, size)?;

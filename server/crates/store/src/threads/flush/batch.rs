@@ -150,9 +150,10 @@ impl DatabaseWriter {
             .map(|(channel, _)| WriteIntent::new(&channel.name))
             .collect();
         // Staging leads to merges, which take too long for a small batch.
-        let (max_trimmed, may_stage) = match size {
-            BatchSize::Small => (SMALL_TRIM, false),
-            BatchSize::Large => (usize::MAX, self.next_staging <= clock::now()),
+        let may_stage = size == BatchSize::Large && self.next_staging <= clock::now();
+        let max_trimmed = match size {
+            BatchSize::Small => SMALL_TRIM,
+            BatchSize::Large => usize::MAX,
         };
         let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
             unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)
