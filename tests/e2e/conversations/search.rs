@@ -5,7 +5,10 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::messages::search::{self, Phrases, SearchMatches, SearchQuery};
 use hubbub_store::messages::{channels, retention};
-use hubbub_store::{BatchSize, Database, Durability, Expiry, Payload, Reader, Record};
+use hubbub_store::sql::SqlDialect;
+use hubbub_store::{
+    BatchSize, Database, Durability, Error, Execution, Expiry, Param, Payload, Reader, Record, Sql,
+};
 use hubbub_tests::{Backend, Client, Storage, on_every_store, wait};
 use serde_json::json;
 
@@ -275,6 +278,78 @@ fn index_keeps_every_message_that_matches(storage: &Storage) {
     model.index_all();
     for (query, expected) in queries.iter().zip(checked) {
         assert_eq!(find(&mut model, query), expected, "{query}");
+    }
+}
+
+/// Each lookup in PostgreSQL's GIN index reads its whole pending list, which takes up to 20 ms.
+#[test]
+#[ignore = "system test"]
+fn uncommon_word_does_not_need_a_lookup_per_match() {
+    let storage = Backend::Postgres.storage();
+    let mut model = Model::new(storage.open("alpha"));
+    let mut rng = fastrand::Rng::with_seed(1);
+    let older = (0..12_000).map(|_| if rng.u8(..150) == 0 { "needle" } else { "hay" });
+    model.store_texts(older.chain(["hay"; 3_000]));
+    model.index_all();
+
+    let mut reader = CountingReader {
+        inner: &mut *model.reader,
+        lookups: 0,
+    };
+    let mut query = SearchQuery {
+        phrases: &Phrases::parse("needle").unwrap(),
+        from: None,
+        channel: None,
+        accept: &|_| true,
+        after: MessageId::default(),
+        before: MessageId::durable(Position::MAX),
+        max_messages: 50,
+        max_bytes: 1 << 20,
+    };
+    while query.max_messages > 0 {
+        // A slow lookup ends the page early.
+        let matches = search::find(&mut reader, &query).unwrap();
+        query.max_messages -= matches.page.iter().count();
+        query.before = matches.next.unwrap();
+    }
+    assert_eq!(reader.lookups, 1);
+}
+
+/// Counts the lookups in PostgreSQL's GIN index.
+struct CountingReader<'a> {
+    inner: &'a mut dyn Reader,
+    lookups: usize,
+}
+
+impl Sql for CountingReader<'_> {
+    fn dialect(&self) -> SqlDialect {
+        self.inner.dialect()
+    }
+
+    fn execute_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Execution>, Error> {
+        self.lookups += usize::from(sql.contains("search_window"));
+        self.inner.execute_many(sql, rows)
+    }
+}
+
+impl Reader for CountingReader<'_> {
+    fn with_snapshot(
+        &mut self,
+        work: &mut dyn FnMut(&mut dyn Reader) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        work(self)
+    }
+
+    fn set_expiry(&mut self, expiry: Expiry) {
+        self.inner.set_expiry(expiry);
+    }
+
+    fn expiry(&self) -> Expiry {
+        self.inner.expiry()
     }
 }
 

@@ -222,17 +222,19 @@ impl Scan {
     }
 }
 
-/// Samples the entries at 64 points of `window`. Returns its start, moved up to the newest match.
+/// Samples the entries at 64 points of `window`. Returns its start, moved up to the third newest
+/// match. One match can be chance, and a window that ended there would hold hardly any other.
 fn narrow(sql: &mut dyn Sql, query: &str, mut window: HlcRange) -> Result<Hlc, Error> {
-    let select = "SELECT max(hlc) - 1
+    let select = "SELECT DISTINCT hlc - 1
         FROM generate_series(0, 63) AS point, LATERAL (
             SELECT hlc, terms FROM search_index
             WHERE hlc > $2::bigint + ($3::bigint - $2) / 64 * point AND hlc < $3
             ORDER BY hlc LIMIT 4) AS sample
-        WHERE terms @@ (SELECT $1::text::tsquery)";
+        WHERE terms @@ (SELECT $1::text::tsquery)
+        ORDER BY 1 DESC OFFSET 2 LIMIT 1";
     for _ in 0..SAMPLING_ROUNDS {
-        let newest = sql.query_one(select, &[&query, &window.after, &window.before])?;
-        let Some(after) = newest else { break };
+        let dense = sql.query_opt(select, &[&query, &window.after, &window.before])?;
+        let Some(after) = dense else { break };
         window.after = after;
     }
     Ok(window.after)
