@@ -73,9 +73,9 @@ fn move_upcoming_timers(sql: &mut dyn Sql, now: Timestamp) -> SqlResult<()> {
 /// Returns the message that carries out a monitor's `step`.
 fn monitor_message(monitor: &Monitor, step: Step) -> HubMessage {
     let recovery = if monitor.counts_activity {
-        "Resolved: messages are arriving again"
+        "Messages are arriving again"
     } else {
-        "Resolved: the job has reported a success"
+        "The job has reported a success"
     };
     let (state, condition, priority, text) = match &step {
         Step::Open(text) => (AlertState::Open, "down", monitor.priority, text.clone()),
