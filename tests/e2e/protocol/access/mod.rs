@@ -579,6 +579,28 @@ fn wildcards_and_replay_do_not_bypass_acls() {
 }
 
 #[test]
+fn rules_for_one_subject_are_combined() {
+    let hub = restricted_hub();
+    let mut admin = hub.operator();
+    let can = "can=read=both,write=both,read=twice,read=twice,read-write=denied,none=denied";
+    admin.call(&format!("account add nas {can}")).ok();
+
+    for create in ["token create nas", &format!("token create root {can}")] {
+        let token = admin.call(create).json()["token"].clone();
+        let mut client = hub.client(Encoding::Text);
+        client
+            .call(&format!("login {}", token.as_str().unwrap()))
+            .ok();
+        for command in ["publish both hi", "subscribe both", "subscribe twice"] {
+            client.call(command).ok();
+        }
+        for command in ["publish twice hi", "publish denied hi", "subscribe denied"] {
+            assert_eq!(client.call(command).code(), "not-allowed", "{command}");
+        }
+    }
+}
+
+#[test]
 fn token_scope_is_evaluated_like_acl_rules() {
     let hub = restricted_hub();
     let mut admin = hub.operator();

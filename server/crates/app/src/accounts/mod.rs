@@ -100,6 +100,18 @@ fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
         ));
     }
     sort(&mut rules);
+    // A subject has one rule, so `read=ops,write=ops` means `read-write=ops`. A denial prevails.
+    rules.dedup_by(|next, kept| {
+        if next.subject != kept.subject {
+            return false;
+        }
+        kept.access = match (kept.access, next.access) {
+            (Access::None, _) | (_, Access::None) => Access::None,
+            (first, second) if first == second => first,
+            _ => Access::ReadWrite,
+        };
+        true
+    });
     Ok((!rules.is_empty()).then_some(rules))
 }
 
