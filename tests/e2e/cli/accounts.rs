@@ -246,7 +246,7 @@ fn account_errors_are_reported_before_password_prompt() {
     assert!(
         first
             .failed(EXIT_USAGE)
-            .contains("hubbub account add ann --admin"),
+            .contains("hubbub account add NAME --admin"),
         "{first:?}"
     );
     run_as_operator(&hub, &["account", "add", "ann", "--admin"], PASSWORD).ok();

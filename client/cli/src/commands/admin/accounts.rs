@@ -141,9 +141,8 @@ async fn add(globals: &Globals, args: AddAccountArgs) -> Result<(), Failure> {
     // Check for predictable errors before prompting for a password.
     let existing: AccessReply = hub.client.command("access", ()).await?;
     if !args.role.admin && existing.accounts.is_empty() {
-        let name = escape_text(&args.account);
-        let message =
-            format!("the first account must be an admin: hubbub account add {name} --admin");
+        let message = "the first account must be an admin; create yours with hubbub account add \
+                       NAME --admin";
         return Err(Failure::usage(message));
     }
     if existing
