@@ -69,7 +69,10 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
 
     let hub = Runner::connect(globals, TokenUse::Author).await?;
     if time == "off" {
-        let message = format!("ended the silence of {}", args.pattern);
+        let message = match args.from {
+            Some(_) => format!("canceled the planned silence of {}", args.pattern),
+            None => format!("ended the silence of {}", args.pattern),
+        };
         return hub.confirm(Op::Silence, params, &message).await;
     }
 
