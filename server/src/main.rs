@@ -54,6 +54,9 @@ fn run(matches: ArgMatches, host: HostInfo) -> anyhow::Result<u8> {
     // A bad option must not prevent a backup or a check of the database.
     let store_or_default = || store().unwrap_or(config::StoreConfig::Sqlite);
     let out = &mut SafeStdout;
+    if matches.subcommand().is_some() {
+        logging::print_warnings();
+    }
     match matches.subcommand() {
         Some(("check", options)) if options.get_flag("database") => {
             let json = options.get_flag("json");

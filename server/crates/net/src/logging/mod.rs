@@ -90,6 +90,28 @@ pub fn print_plain(text: &str) {
     }
 }
 
+/// Prints warnings and errors to standard error. For subcommands, which call it instead of [`start`]
+/// because their standard output is not a log.
+pub fn print_warnings() {
+    struct Stderr;
+
+    impl log::Log for Stderr {
+        fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+            true
+        }
+
+        fn log(&self, record: &log::Record<'_>) {
+            let _ = writeln!(io::stderr(), "hubbubd: {}", record.args());
+        }
+
+        fn flush(&self) {}
+    }
+
+    if log::set_logger(&Stderr).is_ok() {
+        log::set_max_level(LevelFilter::Warn);
+    }
+}
+
 /// Flushes the log, waiting up to [`FLUSH_TIMEOUT`], and discards all later events. Does nothing if
 /// logging is not running.
 pub fn finish() {
