@@ -16,3 +16,4 @@ mod shared_database;
 mod size_limits;
 mod sqlite_failures;
 mod staging;
+mod upgrade;

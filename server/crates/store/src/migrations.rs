@@ -123,3 +123,23 @@ pub(crate) fn check_version(name: &str, version: u32) -> Result<(), Error> {
     };
     Err(Error::new(ErrorKind::Incompatible, message))
 }
+
+/// Returns `true` if a database at `version` has data, and needs a migration.
+pub(crate) fn is_outdated(version: u32) -> bool {
+    (BASELINE_VERSION..LATEST_VERSION).contains(&version)
+}
+
+/// Returns the error for an outdated database that the servers in `names` have open. They belong to
+/// an older release, because a server migrates its database before it uses it.
+pub(crate) fn in_use_error(names: &[String]) -> Error {
+    let servers = match names {
+        [] => "another process".to_owned(),
+        [name] => format!("the server {name}"),
+        _ => format!("the servers {}", names.join(", ")),
+    };
+    let message = format!(
+        "an older release of Hubbub is still using the database, so it cannot be upgraded; first \
+         stop {servers}"
+    );
+    Error::new(ErrorKind::InUse, message)
+}

@@ -21,7 +21,7 @@ use std::time::Duration;
 /// removed.
 const LOCK_FILE: &str = "lock";
 /// How long to wait for the lock on [`LOCK_FILE`]. A starting server holds it for only
-/// milliseconds, but a busy host or a slow disk can stretch that.
+/// milliseconds, but a busy host, a slow disk or an upgrade can stretch that.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -98,8 +98,8 @@ impl RuntimeDir {
                 Err(_) if clock::now() < deadline => std::thread::sleep(LOCK_RETRY_INTERVAL),
                 Err(_) => {
                     let message = format!(
-                        "{} has been locked for {} s: another server is stuck or suspended during \
-                         startup",
+                        "{} has been locked for {} s: another server is upgrading the database, or \
+                         is stuck or suspended during startup",
                         path.display(),
                         LOCK_TIMEOUT.as_secs()
                     );

@@ -35,6 +35,7 @@ use crate::{
 use connection::PgConnection;
 use hubbub_shared::message::id::Hlc;
 use reader::PostgresReader;
+use schema::RUNNING_SERVERS;
 use transaction::PostgresTransaction;
 
 /// A server's write connection to a PostgreSQL database.
@@ -77,11 +78,9 @@ impl Postgres {
 
         // Remove stopped servers from the `peer` table. If this also removes a server that is
         // merely reconnecting, that server registers again.
-        let delete_stopped =
-            "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
-            ON locktype = 'advisory' AND classid = 7411 AND objid = number::oid
-            AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))";
-        connection.execute_batch(delete_stopped)?;
+        connection.execute_batch(&format!(
+            "DELETE FROM peer WHERE name NOT IN ({RUNNING_SERVERS})"
+        ))?;
         connection.execute_batch("RESET synchronous_commit")?;
 
         let select = "SELECT number, (SELECT origin FROM hubbub.hub),

@@ -7,7 +7,13 @@ use crate::{Error, SqlExt};
 /// Serializes the migrations of servers that start concurrently.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
 
-/// Creates the schema or migrates it to the latest version.
+/// Selects the names of the servers that are connected, each of which holds its advisory lock.
+pub(super) const RUNNING_SERVERS: &str = "SELECT name FROM hubbub.server JOIN pg_locks
+    ON locktype = 'advisory' AND classid = 7411 AND objid = number::oid
+    AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
+
+/// Creates the schema or migrates it to the latest version, in one transaction. Fails with
+/// [`crate::ErrorKind::InUse`] if a server of an older release is connected.
 pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
     // After an error, the caller drops the connection, which ends the transaction.
     connection.execute_batch("BEGIN")?;
@@ -20,6 +26,13 @@ pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
     };
 
     migrations::check_version("the database", version)?;
+    if migrations::is_outdated(version) {
+        let names: Vec<String> = connection.query(RUNNING_SERVERS, &[])?;
+        if !names.is_empty() {
+            return Err(migrations::in_use_error(&names));
+        }
+    }
+
     for (version, migration) in migrations::pending(MIGRATIONS, version) {
         connection.execute_batch(migration.common)?;
         connection.execute_batch(migration.postgres)?;

@@ -6,9 +6,9 @@ use super::lock::{Slot, WriteGuard, WriteLock};
 use super::schema::{self, APPLICATION_ID};
 use super::space::{BALLAST_SUFFIX, Purpose, SpaceLimit, length};
 use super::transaction::WriterState;
-use super::{SqliteReader, SqliteTransaction, staging};
+use super::{SqliteReader, SqliteTransaction, backup, staging};
 use crate::messages::retention::Cleaner;
-use crate::migrations::{LATEST_VERSION, MIGRATIONS, check_version};
+use crate::migrations::{LATEST_VERSION, MIGRATIONS, check_version, in_use_error, is_outdated};
 use crate::{
     BatchSize, Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction,
     Urgency, WriteIntent,
@@ -66,6 +66,10 @@ impl Sqlite {
     /// [`ErrorKind::Corrupt`] if the integrity check fails, in which case the file is left
     /// unchanged. The check covers the whole file if it is small or was previously reported as
     /// corrupt, and otherwise only the access control tables.
+    ///
+    /// A database of an older release is first copied to `hubbub-before-VERSION.db`, and then
+    /// migrated. It is left unchanged if the copy fails ([`ErrorKind::Io`]), or if a server of that
+    /// release is running ([`ErrorKind::InUse`]).
     pub fn open(dir: &Path) -> Result<Sqlite, Error> {
         Sqlite::open_with(dir, true, "unix")
     }
@@ -411,7 +415,12 @@ fn connect(
     let version = check_compatibility(&connection, files)?;
     // Release the write lock unless migrations are pending, so that other servers do not wait for
     // the integrity check.
-    let _guard = (version < LATEST_VERSION).then_some(guard);
+    let guard = (version < LATEST_VERSION).then_some(guard);
+    if let Some(guard) = &guard
+        && is_outdated(version)
+    {
+        check_no_older_server(&connection, files, guard)?;
+    }
     let is_new = version == 0;
     if is_new && !may_create {
         return Err(missing_error(files));
@@ -422,6 +431,9 @@ fn connect(
     if !is_new && (files.is_suspect() || bytes as u64 <= MAX_FULL_CHECK_BYTES) {
         check_integrity(&connection, "PRAGMA integrity_check(1)")?;
         files.clear_suspect();
+    }
+    if is_outdated(version) {
+        backup::save_before_upgrade(&connection, files)?;
     }
 
     connection.execute_batch(SETTINGS)?;
@@ -445,6 +457,20 @@ fn connect(
     check_consistency(&connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
     Ok(connection)
+}
+
+/// Fails with [`ErrorKind::InUse`] if another process has the outdated database open.
+fn check_no_older_server(
+    connection: &Connection,
+    files: &Files,
+    guard: &WriteGuard,
+) -> Result<(), Error> {
+    if Slot::acquire(files, guard)?.is_alone(files, guard) {
+        return Ok(());
+    }
+    let mut select = connection.prepare("SELECT DISTINCT name FROM peer ORDER BY name")?;
+    let names: Result<Vec<String>, _> = select.query_map([], |row| row.get(0))?.collect();
+    Err(in_use_error(&names?))
 }
 
 /// Checkpoints the whole write-ahead log and empties it. Returns `true` if another connection has

@@ -46,14 +46,19 @@ impl Files {
         with_suffix(&self.database, suffix)
     }
 
+    /// Returns the path of the database with all symbolic links resolved, if it exists.
+    pub(crate) fn canonical_path(&self) -> PathBuf {
+        let resolved = self.database.canonicalize();
+        resolved.unwrap_or_else(|_| self.database.clone())
+    }
+
     /// Syncs the write-ahead log to disk. SQLite holds no locks on that file.
     pub(crate) fn sync_log(&self) -> Result<(), Error> {
         if self.is_in_memory() {
             return Ok(());
         }
         // If the database is a symbolic link, its log is next to the link's target.
-        let database = self.database.canonicalize();
-        let path = with_suffix(database.as_ref().unwrap_or(&self.database), "-wal");
+        let path = with_suffix(&self.canonical_path(), "-wal");
         File::open(&path)
             .and_then(|file| file.sync_data())
             .map_err(|error| Error::io(format!("cannot sync {}", path.display()), error))

@@ -131,8 +131,8 @@ impl FileLock {
             None => "another process".to_owned(),
         };
         let message = format!(
-            "{holder} has held the write lock {} for {} s; it may be suspended, so resume or \
-             stop it",
+            "{holder} has held the write lock {} for {} s; unless it is upgrading the \
+             database, it may be suspended, so resume or stop it",
             self.path.display(),
             timeout.as_secs()
         );

@@ -1,5 +1,6 @@
 //! The SQLite backend: a single file, `hubbub.db`, shared by the servers on one machine.
 
+mod backup;
 mod channel_cache;
 pub(crate) mod check;
 mod database;

@@ -1,13 +1,12 @@
 //! Read-only SQLite connections.
 
+use super::backup;
 use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
 use crate::sql::SqlDialect;
 use crate::{Error, Execution, Expiry, Param, Reader, Sql};
 use rusqlite::{Connection, OpenFlags};
-use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// A read-only connection.
@@ -51,30 +50,7 @@ impl SqliteReader {
     /// Writes a consistent copy to a new file without blocking the writer. Fails if `target`
     /// already exists.
     pub fn backup(&self, target: &Path) -> Result<(), Error> {
-        let write_error = |error| Error::io(format!("cannot write {}", target.display()), error);
-        // Create the file first to make it private to its owner. `VACUUM INTO` accepts an empty
-        // file.
-        File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(target)
-            .map_err(write_error)?;
-        let result = (|| {
-            let path = target
-                .to_str()
-                .ok_or_else(|| Error::other("the path is not UTF-8"))?;
-            // This may run as root, so it must not create a marker for corruption.
-            self.connection.execute("VACUUM INTO ?1", [path])?;
-            File::open(target)
-                .and_then(|file| file.sync_all())
-                .map_err(write_error)
-        })();
-        if result.is_err() {
-            // Remove the incomplete copy.
-            let _ = std::fs::remove_file(target);
-        }
-        result
+        backup::write(&self.connection, target)
     }
 }
 

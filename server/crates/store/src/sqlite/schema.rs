@@ -12,8 +12,10 @@ pub(super) fn version(connection: &Connection) -> Result<u32> {
     connection.query_row("PRAGMA user_version", [], |row| row.get(0))
 }
 
-/// Applies those of `migrations` that are pending, each in its own transaction.
+/// Applies those of `migrations` that are pending. They share one transaction, because no release
+/// could use a version in between.
 pub(super) fn upgrade(connection: &Connection, migrations: &[Migration]) -> Result<()> {
+    let transaction = connection.unchecked_transaction()?;
     for (version, migration) in migrations::pending(migrations, version(connection)?) {
         // Like a PostgreSQL sequence, `AUTOINCREMENT` never reuses an id.
         let common = migration
@@ -21,14 +23,12 @@ pub(super) fn upgrade(connection: &Connection, migrations: &[Migration]) -> Resu
             .replace("BIGSERIAL PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT")
             .replace("BYTEA", "BLOB")
             .replace("now_ms()", &clock::timestamp().unix_ms().to_string());
-        let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(&common)?;
         transaction.execute_batch(migration.sqlite)?;
         transaction.pragma_update(None, "user_version", version)?;
         transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
-        transaction.commit()?;
     }
-    Ok(())
+    transaction.commit()
 }
 
 #[cfg(test)]

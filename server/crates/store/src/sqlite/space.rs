@@ -141,7 +141,7 @@ impl SpaceLimit {
 
     /// Returns the number of bytes that messages leave free. The ballast holds half as many again.
     fn reserve(&self) -> u64 {
-        MAX_RESERVE.min(self.total / 4)
+        reserve(self.total)
     }
 
     /// Grows the ballast towards its full size. If `is_stopping`, it may use the reserve for that,
@@ -279,6 +279,20 @@ pub fn make_room(dir: &Path) {
         // There may be no ballast.
         let _ = release_space(&Files::new(dir).companion(BALLAST_SUFFIX), START_BYTES);
     }
+}
+
+/// Returns how many more bytes must be free on the disk of `dir`, for a new file of `bytes` to leave
+/// room for the reserve and some messages. Returns `None` if it fits, or if the disk's size is unknown.
+pub(super) fn shortfall(dir: &Path, bytes: u64) -> Option<u64> {
+    let disk = statvfs(dir).ok().filter(|disk| disk.f_blocks > 0)?;
+    let needed = bytes + reserve(disk.f_blocks * disk.f_frsize) + MIN_FREE_BYTES;
+    let free = disk.f_bavail * disk.f_frsize;
+    (needed > free).then(|| needed - free)
+}
+
+/// Returns the number of bytes that messages leave free on a disk of `total` bytes.
+fn reserve(total: u64) -> u64 {
+    MAX_RESERVE.min(total / 4)
 }
 
 /// Shortens the file at `path` by up to `bytes`. Returns `false` if that gains no space, because the

@@ -1,0 +1,171 @@
+//! An upgrade cannot hurt the database of an older release.
+//!
+//! That its contents keep working is tested in `tests/simulation/scenarios/upgrade`.
+
+use hubbub_store::{ErrorKind, Postgres, Sqlite};
+use hubbub_tests::prerequisite::Tmpfs;
+use hubbub_tests::process::binaries;
+use hubbub_tests::{Program, Storage, hub, isolated_command, on_every_store, wait};
+use rusqlite::Connection;
+use rusqlite::types::Value;
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+
+on_every_store!(running_server_of_an_older_release_prevents_migration);
+
+const BACKUP: &str = concat!("hubbub-before-", env!("CARGO_PKG_VERSION"), ".db");
+
+/// Creates a database of release 0.3.0 in `dir`, and then runs `sql` on it.
+fn create_old_database(dir: &Path, sql: &str) {
+    let database = Connection::open(dir.join("hubbub.db")).unwrap();
+    let dump = include_str!("../../fixtures/0.3.0/sqlite.sql");
+    database.execute_batch(dump).unwrap();
+    database.execute_batch(sql).unwrap();
+}
+
+/// Returns the version, the schema and some rows that the migrations change.
+fn contents(file: &Path) -> Vec<Value> {
+    let database = Connection::open(file).unwrap();
+    let select = "SELECT user_version FROM pragma_user_version
+        UNION SELECT sql FROM sqlite_schema
+        UNION SELECT definition FROM rotation
+        UNION SELECT name || is_durable FROM channel";
+    let mut select = database.prepare(select).unwrap();
+    let rows = select.query_map([], |row| row.get(0)).unwrap();
+    rows.map(Result::unwrap).collect()
+}
+
+fn leave_free(tmpfs: &Tmpfs, bytes: u64) {
+    let filler = fs::File::options().write(true).open(tmpfs.fill()).unwrap();
+    let size = filler.metadata().unwrap().len();
+    filler.set_len(size - bytes).unwrap();
+}
+
+#[test]
+fn backup_precedes_migration() {
+    let dir = tempfile::tempdir().unwrap();
+    let database = dir.path().join("hubbub.db");
+    let backup = dir.path().join(BACKUP);
+    create_old_database(dir.path(), "");
+    let old = contents(&database);
+    fs::write(&backup, "from an earlier attempt").unwrap();
+    fs::write(backup.with_extension("partial"), "killed").unwrap();
+
+    // A terminal shows only the warnings of the startup.
+    let builder = hub::builder().args(["--log-level=warn"]);
+    let hub = builder.data_dir(dir.path()).start();
+    hub.wait_for_log(backup.to_str().unwrap());
+    assert_ne!(contents(&database), old);
+    assert_eq!(contents(&backup), old);
+    let mode = fs::metadata(&backup).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+    hub.kill();
+
+    fs::remove_file(&backup).unwrap();
+    let _hub = hub::builder().data_dir(dir.path()).start();
+    assert!(!backup.exists(), "an ordinary start saves no backup");
+}
+
+#[test]
+#[ignore = "system test"]
+fn nothing_changes_without_room_for_the_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let tmpfs = Tmpfs::mount(dir.path(), 32 << 20);
+    let database = dir.path().join("hubbub.db");
+    let grow = "PRAGMA journal_mode = WAL; CREATE TABLE filler AS SELECT zeroblob(4 << 20)";
+    create_old_database(dir.path(), grow);
+    let old = fs::read(&database).unwrap();
+
+    // The second copy would fit, but would leave no room for messages.
+    for free in [1 << 20, 8 << 20] {
+        leave_free(&tmpfs, free);
+        let started = hub::builder().data_dir(dir.path()).try_start();
+        let error = started.err().unwrap();
+        assert!(error.contains("more on that disk"), "{error}");
+        assert!(fs::read(&database).unwrap() == old);
+        assert!(!dir.path().join(BACKUP).exists());
+    }
+
+    // The backup of an earlier attempt makes room for its replacement.
+    leave_free(&tmpfs, 14 << 20);
+    fs::write(dir.path().join(BACKUP), vec![0; 4 << 20]).unwrap();
+    let _hub = hub::builder().data_dir(dir.path()).start();
+    assert!(!contents(&dir.path().join(BACKUP)).is_empty());
+}
+
+#[test]
+fn subcommand_names_the_backup_beside_a_linked_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = tempfile::tempdir().unwrap();
+    create_old_database(disk.path(), "");
+    symlink(disk.path().join("hubbub.db"), dir.path().join("hubbub.db")).unwrap();
+
+    let mut command = isolated_command(binaries::hubbubd());
+    command
+        .args(["rotate-secret", "--data-dir"])
+        .arg(dir.path());
+    let finished = Program::start(command).finish();
+    finished.ok();
+    let backup = disk.path().join(BACKUP);
+    assert!(backup.exists());
+    assert!(
+        finished.stderr.contains(backup.to_str().unwrap()),
+        "{finished:?}"
+    );
+}
+
+#[test]
+fn killed_migration_leaves_old_database_intact() {
+    let dir = tempfile::tempdir().unwrap();
+    let database = dir.path().join("hubbub.db");
+    // The second migration updates this table. It then writes more than SQLite caches, and hangs.
+    let hang = "CREATE TABLE filler (data BLOB);
+        CREATE TRIGGER hang AFTER UPDATE ON channel BEGIN
+            INSERT INTO filler VALUES (zeroblob(24 << 20));
+            SELECT count(*) FROM (WITH RECURSIVE n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT * FROM n);
+        END";
+    create_old_database(dir.path(), hang);
+    let old = contents(&database);
+
+    let builder = hub::builder().data_dir(dir.path());
+    let mut command = builder.command();
+    command.args([
+        "--listen=127.0.0.1:0",
+        "--peer-listen=127.0.0.1:0",
+        "--run-dir=run",
+        "--data-dir",
+    ]);
+    command.arg(dir.path());
+    let server = Program::start(command);
+    wait::until("the migration to write", || {
+        let log = fs::metadata(dir.path().join("hubbub.db-wal")).ok()?;
+        (log.len() > 4 << 20).then_some(())
+    });
+    drop(server);
+    assert_eq!(contents(&database), old);
+
+    let connection = Connection::open(&database).unwrap();
+    connection.execute_batch("DROP TRIGGER hang").unwrap();
+    let _hub = builder.start();
+    assert_ne!(contents(&database), old);
+}
+
+fn running_server_of_an_older_release_prevents_migration(storage: &Storage) {
+    let _old = storage.hub_named("veteran").start();
+    let opened = if let Some(url) = storage.postgres_url() {
+        storage.sql("UPDATE hub SET version = 106");
+        Postgres::open(url.parse().unwrap(), "novice").map(drop)
+    } else {
+        wait::until("the server to register", || {
+            storage.sql("SELECT name FROM peer").pop()
+        });
+        storage.sql("PRAGMA user_version = 106");
+        Sqlite::open(storage.path()).map(drop)
+    };
+
+    let error = opened.unwrap_err();
+    assert_eq!(error.kind, ErrorKind::InUse, "{error}");
+    assert!(error.message.contains("stop the server veteran"), "{error}");
+    assert!(!storage.path().join(BACKUP).exists());
+}
