@@ -2,9 +2,10 @@
 
 use crate::Options;
 use crate::ledger::{Promise, Tally};
-use crate::resources::{Resources, Trend, Unit};
+use crate::resources::{Resources, Trend};
 use crate::rig::Stop;
 use crate::worker::{Progress, Run};
+use hubbub_benches::trend::Unit;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -1,11 +1,7 @@
 //! Samples the resources of the servers and the database, and decides whether each levels off.
-//!
-//! The first third of a run is for warming up. A series *grows* if its level in the last third
-//! exceeds its level in the middle third by more than the slack for its [`Unit`]. The
-//! level is the 90th percentile, which ignores spikes and the phase of a sawtooth. The level of a
-//! queue is its minimum, which stays low for as long as the queue drains.
 
 use crate::rig::{Rig, STEADY};
+use hubbub_benches::trend::Unit;
 use hubbub_tests::cluster::NAMES;
 use hubbub_tests::{Hub, Storage};
 use serde::Serialize;
@@ -49,59 +45,6 @@ const CHANNEL_KINDS: [(&str, &str); 3] = [
 /// outlive their messages.
 const COUNTED_IN_PARTS: [&str; 3] = ["channel", "search_index", "search_index_docsize"];
 
-/// The unit of a series.
-#[derive(Clone, Copy, Serialize)]
-pub(crate) enum Unit {
-    /// Bytes that are allocated or stored.
-    Bytes,
-    /// Bytes of resident memory.
-    ResidentBytes,
-    /// Bytes of PostgreSQL's write-ahead log.
-    WalBytes,
-    /// Bytes of SQLite's write-ahead log, which is truncated after each edit or deletion.
-    WalFileBytes,
-    /// Descriptors, threads or database connections.
-    Handles,
-    Rows,
-    /// Rows of the search indexer's queue, whose peaks depend on how long the indexer was deferred.
-    QueuedRows,
-}
-
-impl Unit {
-    /// Returns the level of `samples`, or 0 if there are none.
-    fn level(self, samples: &[u64]) -> u64 {
-        let mut sorted = samples.to_vec();
-        sorted.sort_unstable();
-        let index = match self {
-            Unit::QueuedRows => 0,
-            _ => sorted.len() * 9 / 10,
-        };
-        sorted.get(index).copied().unwrap_or(0)
-    }
-
-    /// Returns the increase from `level` that counts as noise.
-    fn slack(self, level: u64) -> u64 {
-        let constant = match self {
-            Unit::Bytes => 256 << 10,
-            Unit::ResidentBytes => 1 << 20,
-            // One segment.
-            Unit::WalBytes => 16 << 20,
-            Unit::WalFileBytes => 2 << 20,
-            // Less than one for each restart in a third of an hour.
-            Unit::Handles => return 5,
-            Unit::Rows | Unit::QueuedRows => 50,
-        };
-        constant + level / 20
-    }
-
-    pub(crate) fn format(self, value: u64) -> String {
-        match self {
-            Unit::Handles | Unit::Rows | Unit::QueuedRows => value.to_string(),
-            _ => format!("{:.2} MiB", value as f64 / f64::from(1 << 20)),
-        }
-    }
-}
-
 /// The samples of one resource, and their evaluation.
 #[derive(Serialize)]
 pub(crate) struct Trend {
@@ -133,15 +76,12 @@ impl Resources {
 
     pub(crate) fn into_trends(self) -> Vec<Trend> {
         let evaluate = |(name, (unit, samples)): (String, (Unit, Vec<u64>))| {
-            let count = samples.len();
-            let levels =
-                [0, 1, 2].map(|n| unit.level(&samples[n * count / 3..(n + 1) * count / 3]));
             let exception = LONG_RETENTION.iter().find(|(series, _)| *series == name);
             Trend {
                 name,
                 unit,
-                levels,
-                grows: levels[2] > levels[1] + unit.slack(levels[1]),
+                levels: unit.levels(&samples),
+                grows: unit.grows(&samples),
                 long_retention: exception.map(|(_, reason)| *reason),
                 samples,
             }
@@ -154,7 +94,11 @@ impl Resources {
         let stats = hub.operator().call("stats");
         let heap = stats.json()["memory_bytes"].as_u64();
         for (name, unit, value) in [
-            ("heap", Unit::Bytes, heap.expect("stats has memory_bytes")),
+            (
+                "heap",
+                Unit::HeapBytes,
+                heap.expect("stats has memory_bytes"),
+            ),
             ("resident memory", Unit::ResidentBytes, process.rss()),
             ("descriptors", Unit::Handles, process.descriptors() as u64),
             ("threads", Unit::Handles, process.threads() as u64),
