@@ -326,7 +326,9 @@ def worker_shows_push_until_it_is_read(page):
             shown = page.evaluate("""navigator.serviceWorker.ready.then((worker) => worker.getNotifications())
                 .then((all) => all.map(({ title, actions }) => [title, ...actions.map(({ title }) => title)].join()).sort())""")
 
-    push(title="disk full", tag="alert-1", data={"ack_url": f"{HUB}/v1/ack/x"})
+    alert = {"channel": "pushes", "key": "disk"}
+    alert_id = command("alert", action="open", text="disk full", **alert)["alert"]["id"]
+    push(title="disk full", tag=f"alert-{alert_id}", data={"ack_url": f"{HUB}/v1/ack/x"})
     expect_shown("disk full,Acknowledge")
 
     # Another device reads the first of two messages.
@@ -339,6 +341,10 @@ def worker_shows_push_until_it_is_read(page):
     expect(page.locator('.navigation a[href="/dev"]')).to_contain_text("2 unread")
     command("read", token, channel="dev", message_id=first)
     expect_shown("disk full,Acknowledge", "second")
+
+    command("alert", action="ack", **alert)
+    expect_shown("second")
+    command("alert", action="resolve", **alert)
 
 
 def tab_is_told_of_changes_and_does_not_poll(page):

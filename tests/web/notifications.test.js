@@ -8,6 +8,12 @@ import { installNotifications } from "../../server/web/views/notifications.js";
 
 const id = (n) => `Ve5p${String(n).padStart(8, "0")}`;
 
+function showPushes(pushes) {
+  const registration = { getNotifications: async () => pushes };
+  const serviceWorker = { getRegistration: async () => registration };
+  Object.defineProperty(globalThis, "navigator", { value: { serviceWorker }, configurable: true });
+}
+
 test("reading closes only the pushes that were read, even during a slow handshake", async (t) => {
   const closed = [];
   const pushes = [
@@ -22,9 +28,7 @@ test("reading closes only the pushes that were read, even during a slow handshak
     const close = () => closed.push(tag);
     return { tag, data: { url: `https://hub.example${path}` }, close };
   });
-  const registration = { getNotifications: async () => pushes };
-  const serviceWorker = { getRegistration: async () => registration };
-  Object.defineProperty(globalThis, "navigator", { value: { serviceWorker } });
+  showPushes(pushes);
 
   const [ops, ann, dev] = ["ops", "@ann", "dev"].map(createConversation);
   const conversations = new Map([ops, ann, dev].map((entry) => [entry.key, entry]));
@@ -42,4 +46,25 @@ test("reading closes only the pushes that were read, even during a slow handshak
   assert.deepEqual(await read(ops, id(2), 1), [id(1)]);
   assert.deepEqual(await read(ann, id(3), 0), [id(1), id(2)]);
   assert.deepEqual(await read(ops, id(3), 0), [id(1), id(3), "ops/backup", id(2)]);
+});
+
+test("an acknowledgment closes the alert's page, but not a later one", async () => {
+  const closed = [];
+  showPushes(["alert-1", "alert-2"].map((tag) => ({ tag, close: () => closed.push(tag) })));
+  const delivery = { pages: [], unresolved: { items: [] } };
+  const listeners = [];
+  const on = (event, listener) => event === "change" && listeners.push(listener);
+  installNotifications({ state: { delivery }, on });
+  const list = async (...states) => {
+    delivery.unresolved.items = states.map((state, index) => ({ id: index + 1, state }));
+    await Promise.all(listeners.map((listener) => listener()));
+    return closed.splice(0);
+  };
+
+  assert.deepEqual(await list("open", "open"), []);
+  assert.deepEqual(await list("acked", "open"), ["alert-1"]);
+  // The list may be out of date when a snoozed alert pages again.
+  assert.deepEqual(await list("acked", "open"), []);
+  assert.deepEqual(await list("open", "open"), []);
+  assert.deepEqual(await list("acked", "open"), ["alert-1"]);
 });

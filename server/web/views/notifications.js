@@ -219,6 +219,20 @@ export function installNotifications({ state, actions, on }) {
     }
   });
 
+  // The hub pushes a resolution, which replaces the page, but not an acknowledgment.
+  /** @type {Set<string>} The tags of the alerts that the hub has last listed as acknowledged. */
+  let ackedTags = new Set();
+  on("change", async () => {
+    const acked = state.delivery.unresolved.items.filter((alert) => alert.state === "acked");
+    const tags = acked.map(({ id }) => `alert-${id}`);
+    const added = tags.filter((tag) => !ackedTags.has(tag));
+    ackedTags = new Set(tags);
+    if (!added.length) return;
+    for (const pushed of await pushedNotifications()) {
+      if (added.includes(pushed.tag)) pushed.close();
+    }
+  });
+
   on("alert", (key, message) => {
     if (!state.preferences.notify || Notification.permission !== "granted") return;
     const isDirect = !message.channel || isDirectChannel(message.channel);
