@@ -118,7 +118,8 @@ pub(crate) fn check_version(name: &str, version: u32) -> Result<(), Error> {
         ),
         _ => format!(
             "{name} was written by a newer version of Hubbub (schema version {version}, this \
-             server supports up to {LATEST_VERSION}); upgrade the server"
+             server supports up to {LATEST_VERSION}); upgrade the server, or restore a \
+             backup from before the upgrade"
         ),
     };
     Err(Error::new(ErrorKind::Incompatible, message))

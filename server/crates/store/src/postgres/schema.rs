@@ -31,6 +31,7 @@ pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
         if !names.is_empty() {
             return Err(migrations::in_use_error(&names));
         }
+        log::warn!("upgrading the database; earlier releases will no longer be able to use it");
     }
 
     for (version, migration) in migrations::pending(MIGRATIONS, version) {
