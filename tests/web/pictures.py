@@ -1,4 +1,4 @@
-"""Retakes the pictures in docs/images, by following "Set up a team" in docs/getting-started.md on a new hub.
+"""Retakes the pictures in docs/images, by following "Set up a team" in docs/getting-started.md on a new hub, and then using it.
 
 Usage: python3 pictures.py DIRECTORY_OF_HUBBUBD_AND_HUBBUB
 
@@ -22,6 +22,7 @@ import tempfile
 import termios
 import threading
 import time
+import urllib.request
 from pathlib import Path
 
 import pyte
@@ -32,6 +33,7 @@ BINARIES = Path(sys.argv[1]).resolve()
 IMAGES = Path(__file__).resolve().parents[2] / "docs/images"
 HOST = "hub.example.org"
 HUB = f"https://{HOST}"
+LOCAL_HUB = "http://127.0.0.1:443"
 # The hub sends a member's notifications only to a public address.
 PUSH_ADDRESS = "11.0.0.1"
 PHONE = {"width": 375, "height": 680}
@@ -84,7 +86,7 @@ def start_push_service():
 
 def start_hub():
     """Returns the process and its set-up link."""
-    options = f"--name alpha --data-dir data --listen 127.0.0.1:443 --base-url {HUB} --tls-cert cert.pem --tls-key key.pem"
+    options = f"--name alpha --data-dir data --run-dir run --listen 127.0.0.1:443 --base-url {HUB} --tls-cert cert.pem --tls-key key.pem"
     with open("log", "w") as log:
         hub = subprocess.Popen([BINARIES / "hubbubd", *options.split()], stdout=log, env=os.environ | {"SSL_CERT_FILE": "cert.pem"})
     while not (link := re.search(r"https://\S+/\?invite#\w+", Path("log").read_text())):
@@ -217,8 +219,7 @@ def set_up_team(setup_link):
     bob.context.close()
 
 
-def show_working_day():
-    command = commander("http://127.0.0.1:443", Path("data/operator.token").read_text().strip())
+def show_working_day(command):
     command("account", action="add", name="carol", role="member", password="correct-horse")
     command("profile", account="carol", display_name="Carol Díaz")
     for name in ("ci", "backup", "db1"):
@@ -263,6 +264,72 @@ def show_working_day():
     expect(ann.locator(".timeline")).to_contain_text("Accepted by the service")
     save("web-client", window(capture(carol)), phone(ann))
     save("terminal", window(terminal(tokens["carol"]), "hubbub --join ops"))
+    for page in (ann, bob, carol):
+        page.context.close()
+    return tokens
+
+
+def show_chat_tasks():
+    carol, carols_phone = open_device("carol", {"width": 880, "height": 640}), open_phone("carols-phone")
+    log_in(carols_phone, f"{HUB}/?contacts", "carol")
+    click(carols_phone, "Notify this device")
+    click(carols_phone, "Send a test")
+    expect(carols_phone.get_by_text("The push service accepted")).to_be_visible()
+    carols_phone.reload()
+    expect(carols_phone.locator(".methods")).to_contain_text("this device")
+    log_in(carol, f"{HUB}/ops", "carol")
+    expect(carol.get_by_label("Message to ops")).to_be_visible()
+    carol.set_viewport_size({"width": 1040, "height": 640})
+    if not carol.locator("#conversation-level").is_visible():
+        carol.locator("#toggle-members").click()
+    carol.locator("#conversation-level select").select_option("all")
+    save("notifications", window(capture(carol)), phone(carols_phone))
+
+    carol.locator("#toggle-members").click()
+    carol.set_viewport_size({"width": 1040, "height": 460})
+    carol.keyboard.press("Control+f")
+    carol.locator("#search-text").fill("clock")
+    expect(carol.locator(".log")).to_contain_text("could you review")
+    save("search", window(capture(carol)))
+    carol.context.close()
+    carols_phone.context.close()
+
+
+def show_paging(command, tokens):
+    command("rotation", action="set", name="ops", people=["ann", "bob", "carol"], every="1w", **{"from": "Mon 09:00"})
+    command("policy", action="set", name="ops", channels=["ops", "backups.>"], steps=["rotation:ops", "10m=person:bob"])
+    command("policy", action="delete", name="team")
+    command("alert", tokens["ci"], action="open", channel="ops", key="staging", title="Staging is slow", text="Requests take 4 s")
+    command("alert", tokens["bob"], action="ack", channel="ops", key="staging")
+    for channel, schedule, statuses in (
+        ("backups.db", {"cron": "30 2 * * *"}, [0] * 12),
+        ("backups.photos", {"every": "1d"}, [0] * 8 + [1]),
+        ("certificates", {"every": "7d"}, [0] * 4),
+        ("reports", {"cron": "0 6 * * 1-5"}, [0] * 10),
+    ):
+        url = command("monitor", action="add", channel=channel, **schedule)["ping_url"].replace(HUB, LOCAL_HUB)
+        for status in statuses:
+            urllib.request.urlopen(f"{url}/{status}").close()
+
+    bob = open_device("bob", {"width": 1040, "height": 640})
+    log_in(bob, f"{HUB}/?alerts", "bob")
+    expect(bob.locator(".page:visible")).to_contain_text("backups.photos")
+    save("alerts", window(capture(bob)))
+    for alert in command("alerts")["alerts"]:
+        if alert["state"] == "open":
+            command("alert", tokens["ann"], action="ack", channel=alert["channel"], key=alert["key"])
+    go_to(bob, "Monitors")
+    expect(bob.locator(".page:visible")).to_contain_text("certificates")
+    save("monitors", window(capture(bob)))
+
+    ann = open_device("ann", {"width": 1040, "height": 900})
+    log_in(ann, f"{HUB}/?oncall", "ann")
+    expect(ann.get_by_role("link", name="Edit policy ops")).to_be_visible()
+    save("on-call", window(capture(ann)))
+    ann.set_viewport_size({"width": 1040, "height": 640})
+    ann.goto(f"{HUB}/?admin=people")
+    expect(ann.locator(".page:visible")).to_contain_text("Carol Díaz")
+    save("people", window(capture(ann)))
 
 
 if "IN_NAMESPACE" not in os.environ:
@@ -288,7 +355,10 @@ with tempfile.TemporaryDirectory() as directory, sync_playwright() as playwright
     hub, setup_link = start_hub()
     try:
         set_up_team(setup_link)
-        show_working_day()
+        command = commander(LOCAL_HUB, Path("data/operator.token").read_text().strip())
+        tokens = show_working_day(command)
+        show_chat_tasks()
+        show_paging(command, tokens)
     finally:
         hub.terminate()
         hub.wait()

@@ -140,7 +140,7 @@ impl LocalCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::check_guide_section;
+    use crate::tests::check_reference_section;
 
     #[test]
     fn guide_lists_every_command() {
@@ -158,7 +158,7 @@ mod tests {
             )
         };
         let rows: String = LOCAL_COMMANDS.iter().map(row).collect();
-        check_guide_section(
+        check_reference_section(
             "commands",
             format!("| Command | Aliases | Description |\n|---|---|---|\n{rows}").trim_end(),
         );

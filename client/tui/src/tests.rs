@@ -1,4 +1,4 @@
-//! Session tests against an in-process hub, and a helper that keeps `docs/guides/terminal.md` in
+//! Session tests against an in-process hub, and a helper that keeps `docs/reference/terminal.md` in
 //! sync with the code.
 
 #![allow(clippy::unwrap_used)]
@@ -22,16 +22,16 @@ use std::time::Duration;
 /// Upper bound for any wait; only a failing test reaches it.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Asserts that `docs/guides/terminal.md` contains `expected` between `<!-- name -->` and
+/// Asserts that `docs/reference/terminal.md` contains `expected` between `<!-- name -->` and
 /// `<!-- /name -->`. With `UPDATE_DOCS=1`, rewrites that section instead.
-pub(crate) fn check_guide_section(name: &str, expected: &str) {
+pub(crate) fn check_reference_section(name: &str, expected: &str) {
     /// Serializes the tests that rewrite sections of the file.
-    static GUIDE_LOCK: Mutex<()> = Mutex::new(());
-    let _guard = GUIDE_LOCK
+    static PAGE_LOCK: Mutex<()> = Mutex::new(());
+    let _guard = PAGE_LOCK
         .lock()
         .unwrap_or_else(|poisoned| poisoned.into_inner());
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/terminal.md");
-    let text = std::fs::read_to_string(&path).expect("cannot read docs/guides/terminal.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/terminal.md");
+    let text = std::fs::read_to_string(&path).expect("cannot read docs/reference/terminal.md");
     let start = format!("<!-- {name} -->\n");
     let end = format!("<!-- /{name} -->");
     let (before, rest) = text.split_once(&start).expect("missing start marker");
@@ -41,11 +41,11 @@ pub(crate) fn check_guide_section(name: &str, expected: &str) {
     }
     assert!(
         std::env::var_os("UPDATE_DOCS").is_some(),
-        "section `{name}` of docs/guides/terminal.md is out of date; regenerate it with\n  \
+        "section `{name}` of docs/reference/terminal.md is out of date; regenerate it with\n  \
          UPDATE_DOCS=1 cargo test -p hubbub-tui"
     );
     std::fs::write(&path, format!("{before}{start}{expected}\n{end}{after}"))
-        .expect("cannot write docs/guides/terminal.md");
+        .expect("cannot write docs/reference/terminal.md");
 }
 
 struct TestSession(ChatSession);

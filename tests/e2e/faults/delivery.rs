@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 /// A server confirms a subscription after this long, even if one of its peers has not responded
-/// (docs/guides/high-availability.md).
+/// (docs/reference/server.md).
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A published message. It is identified by the `id` of its `publish` command, and its payload

@@ -55,7 +55,7 @@ define_guarantees! {
     LOSS_DETECTABLE
         "A subscriber that misses messages observes a jump in `seq`, a `gap` notice, or a \
          disconnect.",
-    "guides/high-availability.md":
+    "reference/server.md":
     CLUSTER_DELIVERY
         "A message published on one server is delivered once to each subscriber on every server",
     GROUP_AT_MOST_ONCE

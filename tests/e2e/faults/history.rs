@@ -12,10 +12,10 @@ pub(crate) type Time = Duration;
 /// Generous upper bound on how long a message can have been in flight when a fault starts.
 const MAX_IN_FLIGHT: Duration = Duration::from_secs(5);
 /// The connection (link) between two servers survives a pause shorter than this. A link times out
-/// after 5 s (docs/guides/high-availability.md), but heartbeats may already have been late when the
+/// after 5 s (docs/reference/server.md), but heartbeats may already have been late when the
 /// pause began.
 const SHORT_PAUSE: Duration = Duration::from_millis(3500);
-/// Time within which all servers converge after a fault heals (docs/guides/high-availability.md).
+/// Time within which all servers converge after a fault heals (docs/reference/server.md).
 pub(crate) const CONVERGENCE_TIME: Duration = Duration::from_secs(10);
 
 /// A kind of fault affecting one server.

@@ -1,6 +1,6 @@
 """Exercises an MQTT broker through paho and raw sockets, and prints the results. Usage: compare_mqtt.py PORT
 
-The hub and mosquitto must produce the same output. Deliberate differences are asserted instead, and listed in docs/guides/mqtt.md.
+The hub and mosquitto must produce the same output. Deliberate differences are asserted instead, and listed in docs/reference/mqtt.md.
 """
 
 import queue

@@ -1,7 +1,7 @@
 """Exercises a NATS server through nats-py and raw sockets, and prints the results. Usage: compare_nats.py PORT
 
 The hub and nats-server must produce the same output. Deliberate differences are asserted instead, at least one for each row of
-the table in docs/guides/nats.md.
+the table in docs/reference/nats.md.
 """
 
 import asyncio
@@ -235,7 +235,7 @@ def check_differences():
     assert len(order) == 60 and all(a != b for a, b in zip(order, order[1:])) == is_hub, order
 
     tested = {row for row, *_ in DIFFERENCES} | {"`version` in `INFO`", "members of a queue group"}
-    table = (Path(__file__).parents[3] / "docs/guides/nats.md").read_text().split("## Migrate from nats-server")[1]
+    table = (Path(__file__).parents[3] / "docs/reference/nats.md").read_text().split("## Differences from nats-server")[1]
     documented = {row.split("|")[1].strip() for row in table.splitlines() if row.startswith("| ")} - {""}
     documented = {row for row in documented if not row.startswith(TESTED_ELSEWHERE)}
     assert tested == documented, tested ^ documented

@@ -1,7 +1,7 @@
 //! MQTT 3.1, 3.1.1 and 5.
 //!
 //! MQTT topics map to hub channels, and shared subscriptions map to hub groups, which deliver each
-//! message to one member. See `docs/guides/mqtt.md` for the behavior that clients observe.
+//! message to one member. See `docs/reference/mqtt.md` for what clients observe.
 //!
 //! After the `CONNECT` handshake, [`connection`] processes a client's packets and [`session`]
 //! delivers its messages. [`sessions`] stores the sessions that outlive their connection. QoS 0

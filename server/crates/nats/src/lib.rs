@@ -1,8 +1,8 @@
 //! The NATS client protocol, without JetStream.
 //!
 //! Subjects map to channels, and queue groups map to hub groups, which deliver each message to one
-//! member. A request reaches either subscribers or a hub service. See `docs/guides/nats.md` for the
-//! behavior that clients observe.
+//! member. A request reaches either subscribers or a hub service. See `docs/reference/nats.md` for
+//! the behavior that clients observe.
 
 mod decode;
 mod encode;

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::full::input::keys::KeyAction;
-use crate::tests::check_guide_section;
+use crate::tests::check_reference_section;
 use hubbub_shared::clock;
 use proptest::prelude::*;
 
@@ -44,7 +44,7 @@ fn empty_file_and_example_yield_defaults() {
 
 #[test]
 fn guide_contains_example_config() {
-    check_guide_section("config", &format!("```toml\n{EXAMPLE}```"));
+    check_reference_section("config", &format!("```toml\n{EXAMPLE}```"));
 }
 
 #[test]

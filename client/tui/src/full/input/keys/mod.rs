@@ -1,8 +1,8 @@
 //! Key bindings.
 //!
 //! [`BINDINGS`] lists every action with its configuration name, default keys and description. The
-//! help popup, the `[keys]` configuration section and the tables in `docs/guides/terminal.md` are
-//! derived from it.
+//! help popup, the `[keys]` configuration section and the tables in `docs/reference/terminal.md`
+//! are derived from it.
 
 mod chord;
 mod keymap;
@@ -263,7 +263,7 @@ pub(crate) const BINDINGS: &[Binding] = {
     ]
 };
 
-/// Renders the default bindings as one Markdown table per context, for `docs/guides/terminal.md`.
+/// Renders the default bindings for `docs/reference/terminal.md`, as one table per context.
 #[cfg(test)]
 pub(crate) fn markdown() -> String {
     let keymap = Keymap::default();

@@ -3,7 +3,7 @@
 
 use super::chord::{normalize, pretty_key};
 use super::*;
-use crate::tests::check_guide_section;
+use crate::tests::check_reference_section;
 use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, HashSet};
@@ -372,7 +372,7 @@ fn help_collapses_conversation_shortcuts_unless_rebound() {
 
 #[test]
 fn guide_lists_default_bindings() {
-    check_guide_section("keys", &markdown());
+    check_reference_section("keys", &markdown());
 }
 
 static KEYMAP: LazyLock<Keymap> = LazyLock::new(Keymap::default);
