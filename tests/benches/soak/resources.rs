@@ -158,7 +158,7 @@ impl Resources {
         assert!(!rows.is_empty(), "failed to count the rows of {tables:?}");
         for (table, count) in rows.iter().filter_map(|row| row.split_once('|')) {
             let unit = match table {
-                "search_queue" => Unit::QueuedRows,
+                "search_queue" | "search_index_data" | "search_index_idx" => Unit::QueuedRows,
                 _ => Unit::Rows,
             };
             self.push(format!("rows: {table}"), unit, parse(count));

@@ -20,7 +20,7 @@ pub enum Unit {
     /// Descriptors, threads or database connections.
     Handles,
     Rows,
-    /// Rows of the search indexer's queue, whose peaks depend on how long the indexer was deferred.
+    /// Rows that await the search indexer or a merge, whose peaks depend on how long that was deferred.
     QueuedRows,
 }
 
