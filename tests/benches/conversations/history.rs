@@ -89,12 +89,12 @@ impl History {
         MessageId::first_at(self.start.add_ms(offset_ms))
     }
 
-    /// Returns 4 to 20 words, of which `word0` is the most frequent. Every message has either
+    /// Returns 4 to 20 words, of which `w0` is the most frequent. Every message has either
     /// `passed` or `failed`, and those of the first quarter have `legacy`.
     fn text(&self, n: usize, rng: &mut fastrand::Rng) -> String {
         let mut text = String::from(if rng.bool() { "passed" } else { "failed" });
         for _ in 0..rng.usize(3..20) {
-            text += &format!(" word{}", zipf(VOCABULARY, rng));
+            text += &format!(" w{}", zipf(VOCABULARY, rng));
         }
         if rng.u8(..10) == 0 {
             text += &format!(" {:x}", rng.u64(..));

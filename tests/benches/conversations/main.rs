@@ -95,16 +95,12 @@ fn run(backend: Backend, messages: usize, report: &mut Report) -> Result<()> {
     report.section(backend, "Search");
     let middle = history.id(messages / 2);
     for (title, mut search, is_found) in [
-        ("a very common word", json!({"text": "word0"}), true),
-        (
-            "three common words",
-            json!({"text": "word1 word2 passed"}),
-            true,
-        ),
-        ("two uncommon words", json!({"text": "word30 word40"}), true),
+        ("a very common word", json!({"text": "w0"}), true),
+        ("three common words", json!({"text": "w1 w2 passed"}), true),
+        ("two uncommon words", json!({"text": "w30 w40"}), true),
         (
             "a common and a rare word",
-            json!({"text": "word0 word2000"}),
+            json!({"text": "w0 w2000"}),
             true,
         ),
         (
@@ -112,20 +108,20 @@ fn run(backend: Backend, messages: usize, report: &mut Report) -> Result<()> {
             json!({"text": "legacy"}),
             true,
         ),
-        ("no match", json!({"text": "word0 absent"}), false),
+        ("no match", json!({"text": "w0 absent"}), false),
         (
             "a quiet channel",
-            json!({"text": "word0", "channel": QUIET_CHANNEL}),
+            json!({"text": "w0", "channel": QUIET_CHANNEL}),
             true,
         ),
         (
             "a quiet sender",
-            json!({"text": "word0", "from": QUIET_SENDER}),
+            json!({"text": "w0", "from": QUIET_SENDER}),
             true,
         ),
         (
             "half a year ago",
-            json!({"text": "word0", "before": middle}),
+            json!({"text": "w0", "before": middle}),
             true,
         ),
     ] {
@@ -135,9 +131,9 @@ fn run(backend: Backend, messages: usize, report: &mut Report) -> Result<()> {
         check_search(title, &reply, is_found)?;
     }
     let title = "a caller who may read one quiet channel";
-    let search = || json!({"op": "search", "text": "word0", "limit": SEARCH_PAGE});
+    let search = || json!({"op": "search", "text": "w0", "limit": SEARCH_PAGE});
     check_search(title, &measure(report, title, &mut guest, search), true)?;
-    // The worst case. On PostgreSQL, it takes several steps.
+    // The worst case, which reads through the whole history.
     let search = || json!({"op": "search", "text": "passed failed"});
     measure(report, "common words that never meet", &mut reader, search);
 

@@ -149,6 +149,7 @@ pub(crate) fn find_number(packet: &[u8]) -> Option<usize> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
 
+/// As in a language, few words share their first four letters, by which the search index groups them.
 fn word(rank: usize) -> String {
-    format!("word{rank}")
+    format!("w{rank}")
 }
