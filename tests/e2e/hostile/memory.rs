@@ -6,6 +6,8 @@
 use crate::hostile::{MEMORY_SLACK, raise_descriptor_limit};
 use hubbub_tests::{Canary, Client, Encoding, Hub, hub, wait};
 use serde_json::{Value, json};
+use std::io::Write;
+use std::net::Shutdown;
 
 const LIMIT: u64 = 192 << 20;
 
@@ -14,16 +16,27 @@ const LIMIT: u64 = 192 << 20;
 type Attack = fn(&Hub, usize) -> (Vec<Client>, usize);
 
 /// Sends `commands` and returns the number of rejections, counting a `closing` event as one.
-fn count_rejections(client: &mut Client, commands: impl IntoIterator<Item = Value>) -> usize {
+fn count_rejections(
+    client: &mut Client,
+    commands: impl IntoIterator<Item = Value> + Send,
+) -> usize {
+    let mut stream = client.socket().stream().try_clone().unwrap();
+    // A write to a connection that the hub has closed can block for a minute. Only reading shows
+    // the close.
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let last = json!({"op": "ping", "id": "last"});
+            let mut commands = commands.into_iter().chain([last]);
+            commands.try_for_each(|command| stream.write_all(format!("{command}\n").as_bytes()))
+        });
+        read_rejections(client)
+    })
+}
+
+/// Counts the rejections up to the reply `last`. If the hub closes the connection first, shuts it
+/// down, which ends a blocked write.
+fn read_rejections(client: &mut Client) -> usize {
     let mut rejections = 0;
-    for command in commands {
-        if client.socket().try_send(format!("{command}\n")).is_err() {
-            break;
-        }
-    }
-    let _ = client
-        .socket()
-        .try_send("{\"op\":\"ping\",\"id\":\"last\"}\n");
     while let Some(line) = client.socket().line_or_eof() {
         // A client that is evicted before its first command has not chosen JSON yet.
         if line.starts_with(b"* closing: too-many:") {
@@ -32,13 +45,14 @@ fn count_rejections(client: &mut Client, commands: impl IntoIterator<Item = Valu
         }
         let line: Value = serde_json::from_slice(&line).unwrap();
         if line["re"] == "last" {
-            break;
+            return rejections;
         }
         if let Some(code) = line["error"]["code"].as_str().or(line["code"].as_str()) {
             assert!(["too-many", "slow-consumer"].contains(&code), "{line}");
             rejections += 1;
         }
     }
+    let _ = client.socket().stream().shutdown(Shutdown::Both);
     rejections
 }
 
