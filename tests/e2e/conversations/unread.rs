@@ -207,8 +207,12 @@ fn a_backlog_of_other_channels_hides_no_messages(storage: &Storage) {
     for n in (0..SENSORS).step_by(SENSORS / 10) {
         let page = ann.call(&format!("history sensor.{n} before=now"));
         assert_eq!(page.json()["messages"][0]["seq"], 1, "sensor.{n}");
-        let found = ann.call(&format!("search channel=sensor.{} warm", n + 1));
-        assert_eq!(texts(found.json()), ["warm"], "sensor.{}", n + 1);
+        // On a stalled disk, a search gives up waiting for the newest messages, and says so.
+        let found = wait::until("a complete search", || {
+            let found = ann.call(&format!("search channel=sensor.{} warm", n + 1));
+            (found.json()["incomplete"] != true).then(|| found.json().clone())
+        });
+        assert_eq!(texts(&found), ["warm"], "sensor.{}: {found}", n + 1);
     }
 }
 
