@@ -155,3 +155,29 @@ fn queue_group_spans_protocols() {
     native.assert_no_events();
     mqtt.assert_no_packets();
 }
+
+#[test]
+fn publishes_before_reset_are_processed() {
+    let hub = Hub::with(LISTENER_ARGS);
+    let mut subscriber = hub.client(Encoding::Json);
+    subscriber.call("subscribe ops").ok();
+    // Twenty of these take more than one read.
+    let payload = "x".repeat(4_000);
+
+    let connect = packet(0x10, &[&text("MQTT"), &[5, 2, 0, 0, 0], &text("sensor")]);
+    let publish = packet(
+        PUBLISH_QOS_0,
+        &[&text("ops"), NO_PROPERTIES, payload.as_bytes()],
+    );
+    let disconnect = packet(0xe0, &[]);
+    let mqtt = [connect, publish.repeat(20), disconnect].concat();
+    let publish = format!("PUB ops {}\r\n{payload}\r\n", payload.len());
+    let nats = format!("PING\r\n{}", publish.repeat(20)).into_bytes();
+
+    for (socket, bytes) in [(hub.socket(), mqtt), (Nats::connect(&hub, "").socket, nats)] {
+        hub.send_and_reset(socket, bytes);
+        for _ in 0..20 {
+            subscriber.message();
+        }
+    }
+}

@@ -297,3 +297,15 @@ fn unread_stream_is_closed_as_slow_consumer() {
         (hub.stat("slow_consumers") == 1).then_some(())
     });
 }
+
+#[test]
+fn pipelined_requests_before_reset_are_processed() {
+    let hub = Hub::with(["--keep", "ops=1d"]);
+    let mut subscriber = hub.client(Encoding::Json);
+    subscriber.call("subscribe ops").ok();
+    let request = "POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\nhi";
+    hub.send_and_reset(hub.socket(), request.repeat(5));
+    for _ in 0..5 {
+        subscriber.message();
+    }
+}

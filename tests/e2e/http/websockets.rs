@@ -257,3 +257,17 @@ fn handshake_without_upgrade_header_blames_the_proxy() {
         assert!(!hub.http(request_line, &[], "").body.contains("proxy"));
     }
 }
+
+#[test]
+fn commands_before_reset_are_processed() {
+    let hub = Hub::start();
+    let mut subscriber = hub.client(Encoding::Json);
+    subscriber.call("subscribe ops").ok();
+    let publish = json!({"op": "publish", "channel": "ops", "data": "x".repeat(4_000), "id": 1});
+    // The frames take more than one read.
+    let frames = frame(TEXT, publish.to_string()).repeat(20);
+    hub.send_and_reset(hub.stream("/v1/connect", &HANDSHAKE), frames);
+    for _ in 0..20 {
+        subscriber.message();
+    }
+}

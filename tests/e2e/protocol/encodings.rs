@@ -11,6 +11,8 @@ in_every_encoding!(
     fragmented_input_is_reassembled,
     pipelined_commands_get_replies_in_order,
     commands_before_eof_are_processed,
+    commands_before_reset_are_processed,
+    quit_waits_for_earlier_replies,
     command_is_accepted_up_to_size_limit,
     invalid_utf8_is_rejected_without_disconnect,
 );
@@ -119,6 +121,66 @@ fn commands_before_eof_are_processed(encoding: Encoding) {
     assert_eq!(other.event().get("data"), "last");
     let reply = other.call("clients closed");
     assert_eq!(reply.json()["clients"][0]["reason"], "closed by client");
+}
+
+fn commands_before_reset_are_processed(encoding: Encoding) {
+    let hub = Hub::with(["--keep", "a=1d", "--keep", "b=1d"]);
+    let mut other = hub.named(Encoding::Json, "other");
+    other.call("subscribe a b").ok();
+    // The script takes more than one read.
+    let [a, b] = ["a", "b"].map(|channel| format!("pub {channel} {}", "x".repeat(4_000)));
+    let mut script = vec!["ping"];
+    script.extend([a.as_str(), b.as_str()].repeat(10));
+    hub.send_and_reset(hub.socket(), encode_commands(encoding, &script));
+    for _ in 0..20 {
+        other.message();
+    }
+}
+
+#[test]
+fn kick_stops_commands_of_reset_connection() {
+    let hub = Hub::with(["--keep", "ops=1d"]);
+    let mut operator = hub.client(Encoding::Json);
+    operator.call(&format!("login {}", hub.token())).ok();
+    operator.call("subscribe ops chat").ok();
+    // While the test holds this lock, the script waits for the commit of its durable message.
+    let database = hub.ready()["database"].as_str().unwrap();
+    let write_lock = std::fs::File::open(format!("{database}.lock")).unwrap();
+    write_lock.lock().unwrap();
+
+    let mut socket = hub.socket();
+    hub.process().pause();
+    socket.send("name cron\npublish chat first\npublish ops second\npublish chat never\n");
+    socket.reset();
+    hub.process().resume();
+    assert_eq!(operator.message().get("data"), "first");
+    operator.call("kick cron").ok();
+
+    write_lock.unlock().unwrap();
+    assert_eq!(operator.message().get("data"), "second");
+    operator.call("publish ops marker").ok();
+    assert_eq!(operator.message().get("data"), "marker");
+}
+
+fn quit_waits_for_earlier_replies(encoding: Encoding) {
+    let hub = Hub::with(["--keep", "ops=1d"]);
+    let mut provider = hub.client(Encoding::Json);
+    provider.call("serve job").ok();
+    let mut socket = hub.socket();
+    let script = ["pub ops hello", "request job 1", "quit"];
+    socket.send(encode_commands(encoding, &script));
+    let id = provider.event().get("request_id").clone();
+    provider
+        .call_json(json!({"op": "respond", "request_id": id, "data": 1}))
+        .ok();
+
+    let replies = read_to_end(encoding, &mut socket);
+    assert_eq!(replies.len(), 3, "{replies:?}");
+    let last = replies[2].as_str();
+    assert!(
+        matches!(last, "ok bye" | r#"{"re":2,"ok":{}}"#),
+        "{replies:?}"
+    );
 }
 
 fn command_is_accepted_up_to_size_limit(encoding: Encoding) {

@@ -205,3 +205,22 @@ fn required_tls_rejects_proxied_plaintext() {
     assert!(remote.expect_line().contains("not-allowed"));
     hub.client(Encoding::Text).call("ping").ok();
 }
+
+#[test]
+fn commands_before_reset_are_processed() {
+    let hub = self_signed_hub(["--keep", "a=1d", "--keep", "b=1d"]);
+    let mut subscriber = hub.client(Encoding::Json);
+    subscriber.call("subscribe a b").ok();
+    let socket = hub.socket();
+    let mut tls = session(&self_signed_certificate(&hub), None);
+    tls.complete_io(&mut socket.stream()).unwrap();
+
+    let script = "publish a 1\npublish b 2\n".repeat(3);
+    tls.writer().write_all(script.as_bytes()).unwrap();
+    let mut ciphertext = Vec::new();
+    tls.write_tls(&mut ciphertext).unwrap();
+    hub.send_and_reset(socket, ciphertext);
+    for _ in 0..6 {
+        subscriber.message();
+    }
+}

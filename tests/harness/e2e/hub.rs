@@ -440,6 +440,16 @@ impl Hub {
             .unwrap_or_else(|| panic!("stats has no numeric field {key}: {ok}"))
     }
 
+    /// Sends `bytes` and resets the connection before the server has read any of them, so that its
+    /// first write fails. `bytes` must fit into the server's receive buffer, about 100 kB.
+    pub fn send_and_reset(&self, mut socket: Socket, bytes: impl AsRef<[u8]>) {
+        self.pause();
+        socket.send(bytes);
+        socket.wait_until_acknowledged();
+        socket.reset();
+        self.process().resume();
+    }
+
     /// Suspends the server with `SIGSTOP`.
     ///
     /// Holds the SQLite write lock meanwhile. Otherwise the server might be suspended in the middle

@@ -11,7 +11,7 @@ use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, Takeover
 use hubbub_net::writer::{SocketWriter, WriteTarget};
 use hubbub_net::{rt, supervisor};
 use hubbub_shared::clock;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -157,6 +157,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for HttpService {
             }
             session.is_batched = is_batched;
             let response = session.handle(request).await;
+            session.socket.activity.lock().is_streaming = response.size_hint().exact().is_none();
             if let Some(completion) = session.completion.take() {
                 *completion_slot.lock() = Some(Box::pin(async move {
                     session.complete_response(completion).await

@@ -40,7 +40,9 @@ pub(super) struct HttpActivity {
     pub request_bytes: usize,
     /// The most bytes that any request has had, to which hyper's buffer may have grown.
     pub max_request_bytes: usize,
-    /// The close reason after a failed read.
+    /// Whether the current response is streamed, like a subscription or a download.
+    pub is_streaming: bool,
+    /// The close reason after a failed read or write.
     pub failure: Option<&'static str>,
 }
 
@@ -104,6 +106,7 @@ impl Transport {
             requests_since_read: 0,
             request_bytes: unread.len(),
             max_request_bytes: unread.len(),
+            is_streaming: false,
             failure: None,
         };
         let unread = escape_target(&unread).unwrap_or(unread).into();
@@ -193,7 +196,13 @@ impl SharedSocket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(self.poll_write_op(context, |stream| stream.try_write(slices)))?;
+        let written = match ready!(self.poll_write_op(context, |stream| stream.try_write(slices))) {
+            Ok(written) => written,
+            Err(error) => {
+                self.discard_response(error)?;
+                return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
+            }
+        };
         self.activity.lock().last_progress = clock::now();
         self.broker.counters.bytes_out.add(written as u64);
         self.pipe.record_forwarded(written);
@@ -201,11 +210,24 @@ impl SharedSocket {
     }
 
     fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_write_op(context, |stream| stream.try_flush()))?;
+        if let Err(error) = ready!(self.poll_write_op(context, |stream| stream.try_flush())) {
+            self.discard_response(error)?;
+        }
         if self.pipe.record_flush() {
             self.client.on_drained();
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Hides a write error from hyper, which would drop the pipelined requests that have already
+    /// arrived. Returns `error` if the response is streamed, because it might never end.
+    fn discard_response(&self, error: io::Error) -> io::Result<()> {
+        let mut activity = self.activity.lock();
+        if activity.is_streaming {
+            return Err(error);
+        }
+        activity.failure = Some("connection reset");
+        Ok(())
     }
 
     fn stream(&self) -> io::Result<&dyn Stream> {

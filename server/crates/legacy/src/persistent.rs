@@ -288,7 +288,7 @@ impl Protocol for PersistentConnection {
             }
             // Stop if the hub has closed the client, for example because it is not reading its
             // responses.
-            if !self.client.outbox.is_open() {
+            if !self.client.may_run_commands() {
                 break;
             }
             match self

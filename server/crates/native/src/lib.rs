@@ -51,6 +51,8 @@ pub struct NativeSession {
     received_hello: bool,
     /// Whether a complete command has arrived, which disables the idle timeout.
     received_command: bool,
+    /// Whether a `close` command is waiting for the replies to earlier commands.
+    is_quitting: bool,
     /// Set once the connection is to be closed.
     close_reason: Option<Box<CloseReason>>,
     /// Allocated on the first publish that has an idempotency key.
@@ -126,6 +128,7 @@ impl NativeSession {
             is_greeted: false,
             received_hello: false,
             received_command: false,
+            is_quitting: false,
             close_reason: None,
             idempotency: None,
             command_slot: CommandSlot::default(),
@@ -622,6 +625,10 @@ impl NativeSession {
                 }
             }
             Some(_) if !self.flush_in_order(batch, turn) => return false,
+            Some(Ok(command)) if command.spec.op == Op::Close && self.client.is_waiting() => {
+                self.is_quitting = true;
+                return false;
+            }
             Some(Ok(command)) => self.handle_command(&command, turn),
             Some(Err(ParseError { error, id })) => self.reject(id, &error, turn),
         }
@@ -676,8 +683,8 @@ impl Protocol for NativeSession {
                     }) {
                         continue;
                     }
-                    // The outbox closes if the client does not read its replies.
-                    if !self.client.outbox.is_open() {
+                    // The hub closes a client that does not read its replies.
+                    if !self.client.may_run_commands() {
                         break;
                     }
                     self.clear_awaiting_peers();
@@ -718,6 +725,9 @@ impl Protocol for NativeSession {
     /// A text client blocks on any pending reply, because its replies have no IDs and must be sent
     /// in order. Other clients may have up to `MAX_PENDING_COMMANDS` in flight.
     fn is_blocked(&self) -> bool {
+        if self.is_quitting {
+            return self.client.is_waiting();
+        }
         if !self.command_slot.is_empty() {
             return self.command_slot.is_blocked(&self.client);
         }

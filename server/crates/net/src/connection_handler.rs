@@ -3,6 +3,9 @@
 //! A [`ConnectionHandler`] reads from the client's stream, passes the bytes to the protocol, and
 //! waits for the resulting output to be flushed before it reads again. Each such round is a *turn*,
 //! and has a limited work budget. An idle connection holds no read buffer.
+//!
+//! Every command that has arrived is run, even if its sender has left and replies cannot be written.
+//! Only the hub stops a client early; see [`Client::may_run_commands`].
 
 use super::listener::Port;
 use super::writer::{PendingFlush, SocketWriter};
@@ -306,7 +309,7 @@ impl ConnectionHandler {
             if let Some(takeover) = self.protocol.take_over(&self.writer, &mut self.unread) {
                 Box::pin(self.await_takeover(takeover)).await;
             }
-            if self.protocol.is_finished() || !self.client.outbox.is_open() {
+            if self.protocol.is_finished() || !self.client.may_run_commands() {
                 break;
             }
 
@@ -333,7 +336,7 @@ impl ConnectionHandler {
             if self.writer.input_gate.is_closed(clock::wall()) {
                 Box::pin(self.writer.input_gate.wait()).await;
             }
-            if !self.client.outbox.is_open() {
+            if !self.client.may_run_commands() {
                 break;
             }
 
@@ -348,8 +351,8 @@ impl ConnectionHandler {
             }
         }
 
-        // If the writer detected the failure, the client is still registered with the broker, so
-        // remove it. The reason is ignored if the client was already closed.
+        // If only its outbox was closed, the client is still registered with the broker, so remove
+        // it. The reason is ignored if the client was already closed.
         Box::pin(self.disconnect("connection reset")).await;
         false
     }
@@ -373,7 +376,7 @@ impl ConnectionHandler {
         let client = &self.client;
         client.waker.register(context.waker());
         if self.protocol.has_work()
-            || !client.outbox.is_open()
+            || !client.may_run_commands()
             || client
                 .stream()
                 .is_none_or(|stream| stream.poll_readable(context).is_ready())
@@ -495,6 +498,8 @@ impl ConnectionHandler {
         }
 
         let closed = match &result {
+            // The kernel reports a reset only once, so the input may be truncated.
+            Ok(0) if self.client.outbox.has_write_failed() => Some("connection reset"),
             Ok(0) => Some(CLOSED_BY_CLIENT),
             Ok(_) => None,
             Err(error) => classify_read_error(error, &self.client, self.broker()),
@@ -590,12 +595,12 @@ impl ConnectionHandler {
             self.write_with(|this, turn| this.protocol.on_eof(&this.unread, turn))
                 .await;
             let client = self.client.clone();
-            let nothing_pending = || !client.is_waiting();
+            let is_done = || !client.is_waiting() || !client.outbox.is_open();
             let eof_at = clock::now();
             let timeout = self.protocol.half_close_timeout();
-            while client.outbox.is_open() && !nothing_pending() && clock::since(eof_at) < timeout {
+            while !is_done() && clock::since(eof_at) < timeout {
                 let next_keepalive = clock::now() + HALF_CLOSE_KEEPALIVE.min(timeout);
-                if rt::timeout_at(next_keepalive, wait_until(&client, nothing_pending))
+                if rt::timeout_at(next_keepalive, wait_until(&client, is_done))
                     .await
                     .is_none()
                 {
@@ -695,7 +700,7 @@ pub fn return_read_buffer(buffer: Vec<u8>) {
 pub async fn wait_until(client: &Client, condition: impl Fn() -> bool) {
     poll_fn(|context| {
         client.waker.register(context.waker());
-        if condition() || !client.outbox.is_open() {
+        if condition() || !client.may_run_commands() {
             Poll::Ready(())
         } else {
             Poll::Pending

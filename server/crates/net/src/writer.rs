@@ -593,9 +593,10 @@ fn shutdown_write(recipient: &impl WriteTarget) {
     }
 }
 
-/// Aborts a failed connection and wakes its read task.
+/// Aborts a failed connection and wakes its read task, which can still read the input that has
+/// already arrived.
 fn abort(recipient: &impl WriteTarget) {
-    recipient.outbox().fail();
+    recipient.outbox().fail_write();
     recipient.wake();
     if let Some(stream) = recipient.output() {
         stream.shutdown(Shutdown::Both);

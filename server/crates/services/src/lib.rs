@@ -302,7 +302,7 @@ impl Services {
         let tenant = caller.tenant();
         let from = caller.name();
         let mut dispatcher = self.dispatcher.lock();
-        if !caller.outbox.is_open() {
+        if !caller.may_run_commands() {
             return Ok(()); // the caller is closing, so the request would never be cleaned up
         }
         let Some((service, _)) = dispatcher.services.get_key_value(name) else {

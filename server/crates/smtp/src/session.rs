@@ -445,7 +445,7 @@ impl Protocol for SmtpSession {
         }
 
         let mut rest = input.unread();
-        while self.client.outbox.is_open()
+        while self.client.may_run_commands()
             && !turn.should_yield()
             && self.advance(&mut rest, turn).is_some()
         {

@@ -218,6 +218,27 @@ impl Socket {
             .expect("failed to set SO_LINGER");
     }
 
+    /// Waits until the hub's kernel has received everything that was sent over IPv4. A reset would
+    /// discard the rest.
+    pub fn wait_until_acknowledged(&self) {
+        let local = format!(":{:04X}", self.local_addr().port());
+        let remote = format!(
+            ":{:04X}",
+            self.stream().peer_addr().expect("connected").port()
+        );
+        // The columns are a row number, both addresses, the state, and `tx_queue:rx_queue`.
+        let is_acknowledged = |row: &str| {
+            let columns = Vec::from_iter(row.split_whitespace());
+            columns[1].ends_with(&local)
+                && columns[2].ends_with(&remote)
+                && columns[4].starts_with("00000000:")
+        };
+        crate::wait::until("the send queue to empty", || {
+            let table = std::fs::read_to_string("/proc/net/tcp").expect("failed to list sockets");
+            table.lines().any(is_acknowledged).then_some(())
+        });
+    }
+
     /// Shrinks the receive buffer, so that backpressure reaches the hub soon after the test stops
     /// reading.
     pub fn shrink_receive_buffer(&self) {

@@ -489,6 +489,14 @@ impl Client {
         (self.format().encode_output)(output, out);
     }
 
+    /// Returns `true` until the hub closes the connection or its outbox overflows.
+    ///
+    /// A failed write ends only the output: a client may send commands and leave without reading.
+    #[inline]
+    pub fn may_run_commands(&self) -> bool {
+        self.outbox.is_open() || (self.outbox.has_write_failed() && !self.is_closed())
+    }
+
     /// Returns the number of [pipelined](Concurrency::Pipelined) commands that are pending.
     #[inline]
     pub fn pending_commands(&self) -> u32 {

@@ -139,6 +139,8 @@ struct OutboxQueue {
     open: bool,
     /// Whether the queue was closed for exceeding its limit.
     overflowed: bool,
+    /// Whether the queue was closed because its stream could not be written.
+    write_failed: bool,
     /// Whether queued bytes may have been dropped.
     discarded: bool,
     /// Whether the final message has been queued.
@@ -308,6 +310,19 @@ impl Outbox {
         queue.in_flight = 0;
         (queue.open, queue.ended) = (false, true);
         queue.has_writer = false;
+    }
+
+    /// Like [`Outbox::fail`], after a write to the stream has failed.
+    pub fn fail_write(&self) {
+        let mut queue = self.queue.lock();
+        queue.write_failed |= queue.open;
+        drop(queue);
+        self.fail();
+    }
+
+    /// Returns `true` if the outbox was open until a write to its stream failed.
+    pub fn has_write_failed(&self) -> bool {
+        self.queue.lock().write_failed
     }
 
     pub fn is_open(&self) -> bool {

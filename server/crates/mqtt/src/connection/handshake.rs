@@ -248,7 +248,7 @@ impl Protocol for Handshake {
     }
 
     fn is_finished(&self) -> bool {
-        !self.client.outbox.is_open()
+        !self.client.may_run_commands()
     }
 
     fn is_blocked(&self) -> bool {

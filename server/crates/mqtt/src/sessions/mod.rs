@@ -257,7 +257,7 @@ impl Mqtt {
                 drop(self.publish_will(will, None, &mut turn));
             }
             let opened = self.register(request, attached, &mut turn);
-            if !opened.session.client.outbox.is_open() {
+            if !opened.session.client.may_run_commands() {
                 // The connection closed before the session was registered, so its disconnect
                 // handler found nothing to detach.
                 self.detach(&opened.session, &mut turn);
