@@ -239,6 +239,39 @@ fn has_line_feed(raw: &str) -> bool {
     memchr::memchr(b'\n', raw.as_bytes()).is_some()
 }
 
+/// Rewrites the valid JSON in `out[start..]`, without changing its value, so that a line feed is
+/// its only line break.
+///
+/// JSON allows a carriage return between tokens, and U+0085, U+2028 and U+2029 in strings. Some line
+/// readers, such as Python's `str.splitlines`, end a line at each of them.
+#[inline]
+pub fn escape_line_breaks(out: &mut Vec<u8>, start: usize) {
+    if line_breaks(&out[start..]).next().is_none() {
+        return;
+    }
+
+    let json = out.split_off(start);
+    let mut copied = 0;
+    for (range, replacement) in line_breaks(&json) {
+        out.extend_from_slice(&json[copied..range.start]);
+        out.extend_from_slice(replacement.as_bytes());
+        copied = range.end;
+    }
+    out.extend_from_slice(&json[copied..]);
+}
+
+/// Finds the characters that [`escape_line_breaks`] replaces, each with its replacement.
+#[inline]
+pub(super) fn line_breaks(json: &[u8]) -> impl Iterator<Item = (Range<usize>, &'static str)> {
+    memchr::memchr3_iter(b'\r', 0xc2, 0xe2, json).filter_map(|at| match json[at..] {
+        [b'\r', ..] => Some((at..at + 1, " ")),
+        [0xc2, 0x85, ..] => Some((at..at + 2, r"\u0085")),
+        [0xe2, 0x80, 0xa8, ..] => Some((at..at + 3, r"\u2028")),
+        [0xe2, 0x80, 0xa9, ..] => Some((at..at + 3, r"\u2029")),
+        _ => None,
+    })
+}
+
 /// Encodes the prefix (everything before the payload) of each message in a batch. All prefixes must
 /// be appended to the same buffer.
 ///

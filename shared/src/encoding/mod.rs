@@ -200,7 +200,18 @@ impl Encoding {
     /// Appends the JSON object produced by `write`, as a frame or as a line. `deferred_len` is the
     /// number of bytes that the caller inserts into it later.
     #[inline]
-    pub(crate) fn push_object(
+    fn push_object(self, deferred_len: usize, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+        let start = out.len();
+        self.push_unescaped_object(deferred_len, out, write);
+        if self == Encoding::Json {
+            json::escape_line_breaks(out, start);
+        }
+    }
+
+    /// Like [`Encoding::push_object`], but the caller must call [`json::escape_line_breaks`] for a
+    /// line.
+    #[inline]
+    pub(crate) fn push_unescaped_object(
         self,
         deferred_len: usize,
         out: &mut Vec<u8>,
@@ -226,7 +237,9 @@ impl Encoding {
     pub fn verbatim_payload<'a>(self, payload: Payload<'a>) -> Option<&'a str> {
         match self {
             Encoding::Text => text::verbatim_payload(payload),
-            Encoding::Json | Encoding::Frame => json::verbatim_payload(payload),
+            Encoding::Json => json::verbatim_payload(payload)
+                .filter(|raw| json::line_breaks(raw.as_bytes()).next().is_none()),
+            Encoding::Frame => json::verbatim_payload(payload),
         }
     }
 

@@ -14,17 +14,23 @@ pub fn push_batch(
     items: &[Item<'_>],
     out: &mut Vec<u8>,
 ) {
+    let start = out.len();
     let mut prefixes = json::BatchPrefixes::new(first);
     for (n, item) in items.iter().enumerate() {
         if encoding == Encoding::Text {
             encoding.push_message(&item.in_batch(first, n), out);
             continue;
         }
-        encoding.push_object(0, out, |out| {
+        encoding.push_unescaped_object(0, out, |out| {
             prefixes.push(n, out);
             json::push_payload(item.payload, out);
             json::push_trailing_fields(first.via, item.headers, item.reply.as_deref(), out);
         });
+    }
+
+    // One scan of the batch is cheaper than one for each message.
+    if encoding == Encoding::Json {
+        json::escape_line_breaks(out, start);
     }
 }
 

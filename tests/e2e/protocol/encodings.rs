@@ -183,6 +183,47 @@ fn quit_waits_for_earlier_replies(encoding: Encoding) {
     );
 }
 
+#[test]
+fn json_lines_have_no_other_line_breaks() {
+    const BREAKS: [char; 4] = ['\r', '\u{85}', '\u{2028}', '\u{2029}'];
+    let hub = Hub::start();
+    let mut native = hub.socket();
+    native.send(encode_commands(Encoding::Json, &["subscribe ops"]));
+    native.expect_line();
+    let mut streams = ["json", "sse"].map(|kind| hub.stream(&format!("/ops/{kind}"), &[]));
+
+    let text = "§ a\u{85}b\u{2028}c\u{2029}—";
+    // A long payload is forwarded without a copy.
+    let payloads = [json!(text), json!(text.repeat(5_000)), json!([text])];
+    let mut writer = hub.socket();
+    for data in &payloads {
+        let data = data.to_string().replace('[', "[\r");
+        let headers = json!({"title": text});
+        writer.send(format!(
+            "{{\"op\":\"publish\",\"channel\":\"ops\",\"headers\":{headers},\"data\":{data}}}\n"
+        ));
+    }
+    let next_message = |socket: &mut Socket| loop {
+        let line = socket.expect_line();
+        assert!(!line.contains(BREAKS), "{line:?}");
+        if line.contains("title") {
+            break serde_json::from_str::<Value>(line.trim_start_matches("data: ")).unwrap();
+        }
+    };
+
+    for data in &payloads {
+        let message = next_message(&mut native);
+        assert_eq!(message["data"], *data);
+        assert_eq!(message["headers"]["title"], text);
+        for stream in &mut streams {
+            assert_eq!(next_message(stream)["title"], text);
+        }
+    }
+    native.send(encode_commands(Encoding::Json, &["history ops 1"]));
+    let history = next_message(&mut native);
+    assert_eq!(history["ok"]["messages"][0]["data"], payloads[2]);
+}
+
 fn command_is_accepted_up_to_size_limit(encoding: Encoding) {
     let hub = Hub::with(["--max-line", "300", "--max-frame", "400"]);
     let limit = if encoding == Encoding::Text { 300 } else { 400 };

@@ -4,7 +4,7 @@
 use super::publication::Publication;
 use hubbub_broker::HttpReply;
 use hubbub_shared::clock;
-use hubbub_shared::encoding::{MessageRef, Payload};
+use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{Action, Attachment, Notification};
 use hubbub_shared::message::{BASE64, Headers};
@@ -84,7 +84,9 @@ impl<'a> JsonEvent<'a> {
     }
 
     pub(super) fn push(&self, out: &mut Vec<u8>) {
-        serde_json::to_writer(out, self).expect("plain fields serialize to JSON");
+        let start = out.len();
+        serde_json::to_writer(&mut *out, self).expect("plain fields serialize to JSON");
+        json::escape_line_breaks(out, start);
     }
 }
 
