@@ -209,6 +209,27 @@ fn history_is_printed_oldest_first() {
 }
 
 #[test]
+fn history_accepts_patterns() {
+    let hub = Hub::with(["--keep", "ops.db=1d"]);
+    let mut client = hub.client(Encoding::Text);
+    for line in ["ops.web a", "ops.db b", "chat c", "ops.web d"] {
+        client.call(&format!("publish {line}")).ok();
+    }
+
+    for (args, expected) in [
+        (&["ops.>"][..], "a\nb\nd\n"),
+        (&["ops.*", "2"], "b\nd\n"),
+        (&["*.db", "--since", "1h"], "b\n"),
+        (&["none.>"], ""),
+    ] {
+        let output = hubbub(&hub, [&["history", "--raw"], args].concat());
+        assert_eq!(output.ok(), expected, "{args:?}");
+    }
+    let exported = hubbub(&hub, ["history", "ops.>", "--export"]);
+    assert_eq!(exported.json().len(), 3);
+}
+
+#[test]
 fn request_prints_response() {
     let hub = Hub::start();
     assert_eq!(

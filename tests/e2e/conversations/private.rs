@@ -160,13 +160,13 @@ fn wildcards_never_match_private_channel() {
             }
         }
     }
-    for line in [
-        "history team.>",
-        "history team.* after=1h",
-        "history > before=now",
-    ] {
-        assert_eq!(team.operator.call(line).code(), "bad-channel", "{line}");
+    for line in ["history team.>", "history team.* after=1h", "history >"] {
+        let history = team.operator.call(line).json()["messages"].to_string();
+        assert!(history.contains("team.end"), "{line}: {history}");
+        assert!(!history.contains("secret"), "{line}: {history}");
     }
+    let backward = team.operator.call("history > before=now");
+    assert_eq!(backward.code(), "bad-channel");
 
     // An outsider cannot silence the channel with a wildcard either.
     team.add("eve").call("silence team.> 1h").ok();
@@ -214,4 +214,27 @@ fn frozen_server_does_not_serve_removed_member() {
             break;
         }
     }
+}
+
+#[test]
+fn history_of_pattern_skips_pages_of_private_messages() {
+    let storage = Backend::Sqlite.storage();
+    let mut team = Team::start(&storage, 1);
+    let mut ann = team.add("ann");
+    team.run("private create team.leads ann");
+    team.run("create team.open keep=1d");
+    publish(&mut ann, "team.open", "first");
+    // These fill several pages.
+    for _ in 0..24 {
+        publish(&mut ann, "team.leads", &"x".repeat(60_000));
+    }
+    publish(&mut ann, "team.open", "last");
+
+    let page = ann.call("history team.> after=1h").json().clone();
+    assert_eq!(page["until"], page["messages"][0]["id"]);
+    let history = ann.call("history team.>").json().clone();
+    assert_eq!(texts(&history), ["first", "last"]);
+
+    team.run("deny ann team.open");
+    assert_denied(&mut ann, &["history team.>", "history team.> after=1h"]);
 }

@@ -127,3 +127,16 @@ fn unsaved_messages_are_read_after_channel_becomes_durable() {
         assert_eq!(Vec::from_iter(numbers), [0, 1, 2, 3], "{channel}");
     }
 }
+
+#[test]
+fn since_latest_includes_unsaved_messages_of_peers() {
+    let cluster = Cluster::joined(2);
+    let mut publisher = cluster.client(0, Encoding::Json);
+    for line in ["pub door open", "pub door shut", "pub lamp on"] {
+        publisher.call(line).ok();
+    }
+
+    let path = "/lamp,door/raw?poll=1&since=latest";
+    let lines = cluster.hub(1).stream(path, &[]).read_lines_to_end();
+    assert_eq!(lines, ["shut", "on"]);
+}

@@ -1,4 +1,4 @@
-//! `hubbub history`: prints the stored messages of a channel or direct conversation.
+//! `hubbub history`: prints the stored messages of a channel, pattern or direct conversation.
 
 use crate::commands::lists::report_empty;
 use crate::commands::messaging::transfer;
@@ -18,19 +18,19 @@ use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 
-/// Print the recent messages of a channel or direct conversation
+/// Print the recent messages of a channel, pattern or direct conversation
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   hubbub history ops
   hubbub history @bob 20 --ids
   hubbub history ops 5 --raw
-  hubbub history ops --since 10m
+  hubbub history 'ops.>' --since 10m
   hubbub history ops 50 --before 2d
   hubbub history ops --export > ops.jsonl
   hubbub history ops --json | jq -c '.messages[].data'")]
 pub(crate) struct HistoryArgs {
-    /// Channel name, or @NAME for your direct messages with a person
+    /// Channel name or pattern, or @NAME for your direct messages with a person
     #[arg(value_name = "CHANNEL|@NAME")]
     channel: String,
     /// Print only the last N messages

@@ -14,6 +14,7 @@ use crate::context::{OwnedCall, Result, Server, no_such_channel, parse_time};
 use cache_scan::{CacheScan, PAGE_CHANNELS};
 use hubbub_broker::{ReadStart, Rfc3339};
 use hubbub_cluster::rpc::Procedure;
+use hubbub_net::rt;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
@@ -24,12 +25,11 @@ use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{HistoryReply, Reply};
 use hubbub_shared::{Timestamp, clock};
-use hubbub_store::Reader;
 use hubbub_store::read_error;
 use page::{HistoryPage, latest_cached, message_bytes, resume_hlc};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use stored::{ForwardRead, read_before, read_latest};
+use stored::{ForwardRead, read_before};
 
 /// An id that follows those of all messages.
 const END: MessageId = MessageId::durable(Position::MAX);
@@ -84,7 +84,7 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
         let message = "inboxes have no history";
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
-    let channel = validate_channel_name(&name)?.to_owned();
+    let pattern = Pattern::parse(&name)?;
     let has_before = command.has("before");
     let has_after = command.value("after").is_some();
     if (has_before || has_after) && limit == 0 {
@@ -94,11 +94,16 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
     }
 
     let page = if has_before {
-        page_before(&call, channel, limit).await?
+        page_before(&call, validate_channel_name(&name)?.to_owned(), limit).await?
     } else if has_after {
-        page_after(&call, &channel, limit).await?
+        let after = parse_since(command, "after", clock::timestamp())?;
+        let read = page_after(&call, &pattern, after, limit);
+        call.pipelined(read).await??
+    } else if pattern.has_wildcards() {
+        let scan = latest_matching(&call, &pattern, since, limit);
+        call.until_closed(scan).await??
     } else {
-        latest(&call, &channel, since, limit).await?
+        latest(&call, &pattern, since, limit).await?
     };
     Ok(Reply::History(page))
 }
@@ -106,27 +111,11 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
 /// Returns the last `limit` messages of a channel.
 async fn latest(
     call: &OwnedCall,
-    channel: &str,
+    channel: &Pattern,
     since: ReadStart,
     limit: usize,
 ) -> Result<HistoryReply> {
-    let server = &call.server;
-    let patterns = [Pattern::parse(channel)?];
-    let (cached, window) =
-        call.turn(|turn| latest_cached(&server.broker, channel, limit, since, turn));
-    let query = LatestQuery {
-        channel: channel.to_owned(),
-        limit,
-        since,
-    };
-    let peers = reader::sources(server, &patterns);
-    let remote = server
-        .rpc
-        .gather(&LATEST, &query, peers, server.cluster.peer_timeout);
-    let stored = move |sql: &mut dyn Reader, server| {
-        read_latest(sql, &query.channel, since, limit, window, server)
-    };
-    let read = reader::read(call, &patterns, cached, Some(stored), remote);
+    let read = reader::read_last(call, channel, since, limit);
     let merged = call.pipelined(read).await?;
     check(call, channel, &merged)?;
 
@@ -146,9 +135,41 @@ async fn latest(
     })
 }
 
-/// Returns the first `limit` messages of a channel after a given id or time.
-async fn page_after(call: &OwnedCall, channel: &str, limit: usize) -> Result<HistoryReply> {
-    let since = parse_since(&call.command(), "after", clock::timestamp())?;
+/// Returns the last `limit` messages of the channels that match a pattern. Reads all their messages
+/// after `since`, because only a single channel can be read backward.
+async fn latest_matching(
+    call: &OwnedCall,
+    pattern: &Pattern,
+    mut since: ReadStart,
+    limit: usize,
+) -> Result<HistoryReply> {
+    let mut reply = HistoryReply::default();
+    loop {
+        let page = page_after(call, pattern, since, usize::MAX).await?;
+        reply.messages.extend(page.messages);
+        reply.missing.extend(page.missing);
+        reply.missing.sort();
+        reply.missing.dedup();
+
+        let expected = reply.messages.len().min(limit);
+        let max_bytes = call.client.outbox.reply_capacity();
+        keep_last(&mut reply.messages, limit, max_bytes);
+        reply.truncated |= reply.messages.len() < expected;
+        let Some(until) = page.until else {
+            return Ok(reply);
+        };
+        since = ReadStart::AfterId(until);
+        rt::acquire_time_slice().await;
+    }
+}
+
+/// Returns the first `limit` messages of a channel or pattern after a given id or time.
+async fn page_after(
+    call: &OwnedCall,
+    pattern: &Pattern,
+    since: ReadStart,
+    limit: usize,
+) -> Result<HistoryReply> {
     // The time within a message id can be ahead of the wall clock, so also filter by the message's
     // timestamp.
     let not_before = match since {
@@ -160,26 +181,16 @@ async fn page_after(call: &OwnedCall, channel: &str, limit: usize) -> Result<His
         ReadStart::Time(at) => MessageId::last_before(at),
         ReadStart::Start | ReadStart::AfterSeq(Seq::ZERO) => MessageId::default(),
         ReadStart::AfterSeq(_) => {
-            let message =
-                "after must be a message id, a time or an age, because seq differs between servers";
+            let message = "after, or since with wildcards, must be a message id, a time or an age, \
+                           because seq differs between servers";
             return Err(ProtocolError::bad_argument(message));
         }
     };
 
-    let patterns = [Pattern::parse(channel)?];
-    let cached = cached_after(&call.server, patterns.to_vec(), after).await;
-    let stored = ForwardRead {
-        position: Position::from_hlc(after.hlc),
-        ..ForwardRead::new(patterns[0].clone(), resume_hlc(after, &call.server.broker))
-    };
-    let read = reader::read_after(call, &patterns, after, cached, Some(stored));
-    let merged = call.pipelined(read).await?;
-    check(call, channel, &merged)?;
-
+    let merged = read_visible_after(call, pattern, after).await?;
     let mut page = merged.page;
-    // The database may return the message with id `after` itself, if a peer stored it.
     page.messages
-        .retain(|message| message.id > Some(after) && *message.at >= *not_before.as_str());
+        .retain(|message| *message.at >= *not_before.as_str());
     page.truncate(limit, call.client.outbox.reply_capacity());
     Ok(HistoryReply {
         messages: page.messages,
@@ -187,6 +198,47 @@ async fn page_after(call: &OwnedCall, channel: &str, limit: usize) -> Result<His
         missing: merged.missing,
         ..HistoryReply::default()
     })
+}
+
+/// Reads the page after `after`, without the private channels that a wildcard matches. Fails like
+/// [`check`].
+async fn read_visible_after(
+    call: &OwnedCall,
+    pattern: &Pattern,
+    mut after: MessageId,
+) -> Result<MergedPage> {
+    let server = &call.server;
+    let patterns = std::slice::from_ref(pattern);
+    loop {
+        let cached = cached_after(server, patterns.to_vec(), after).await;
+        let stored = ForwardRead {
+            position: Position::from_hlc(after.hlc),
+            ..ForwardRead::new(pattern.clone(), resume_hlc(after, &server.broker))
+        };
+        let mut merged = reader::read_after(call, patterns, after, cached, Some(stored)).await;
+        server.writer.input_gate.wait().await;
+        check(call, pattern, &merged)?;
+
+        // The database may return the message with id `after` itself, if a peer stored it.
+        let page = &mut merged.page;
+        page.messages.retain(|message| message.id > Some(after));
+        if !pattern.has_wildcards() {
+            return Ok(merged);
+        }
+
+        page.messages
+            .retain(|message| !server.access.is_private(&message.channel));
+        // The cursor must not reveal a hidden message, so end the page at a visible one.
+        if let Some(until) = page.until {
+            let Some(last) = page.messages.last() else {
+                after = until;
+                rt::acquire_time_slice().await;
+                continue;
+            };
+            page.until = last.id;
+        }
+        return Ok(merged);
+    }
 }
 
 /// Returns the first page of the messages after `id` in this server's cache.
@@ -281,16 +333,18 @@ fn parse_before(command: &Command<'_>, now: Timestamp) -> Result<MessageId> {
 /// Checks a page that the caller has waited for.
 ///
 /// Fails with `not-allowed` if the caller has lost access meanwhile, with `storage` if stored
-/// messages may be missing, and with `no-such-channel` if no source knows the channel.
-fn check(call: &OwnedCall, channel: &str, merged: &MergedPage) -> Result<()> {
-    call.authorize(Permission::Read, channel)?;
+/// messages may be missing, and with `no-such-channel` if `pattern` names one channel, which no
+/// source knows.
+fn check(call: &OwnedCall, pattern: &Pattern, merged: &MergedPage) -> Result<()> {
+    call.authorize(Permission::Read, pattern.as_str())?;
     if merged.has_failed {
         return Err(read_error());
     }
     let page = &merged.page;
     let has_messages = !page.messages.is_empty() || page.until.is_some() || page.truncated;
-    if !page.is_known && !has_messages && merged.missing.is_empty() {
-        return Err(no_such_channel(channel));
+    let may_exist = page.is_known || has_messages || !merged.missing.is_empty();
+    if !may_exist && !pattern.has_wildcards() {
+        return Err(no_such_channel(pattern.as_str()));
     }
     Ok(())
 }

@@ -3,11 +3,11 @@
 //! Flushing the caches first would be simpler. But polling clients would then multiply the disk
 //! writes, and nothing could be replayed while the database is down.
 
-use super::page::HistoryPage;
-use super::stored::ForwardRead;
-use super::{AFTER, AfterQuery};
+use super::page::{HistoryPage, latest_cached};
+use super::stored::{ForwardRead, read_latest};
+use super::{AFTER, AfterQuery, LATEST, LatestQuery};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
-use hubbub_broker::is_server_local;
+use hubbub_broker::{ReadStart, is_server_local};
 use hubbub_cluster::rpc::{Responses, Targets};
 use hubbub_net::rt;
 use hubbub_shared::clock;
@@ -23,7 +23,7 @@ use std::time::Instant;
 /// The name of the database in a list of sources that did not respond. Server names have no spaces.
 pub(crate) const DATABASE_SOURCE: &str = "the database";
 
-/// The result of [`read`].
+/// A page of history from all sources.
 pub(crate) struct MergedPage {
     pub page: HistoryPage,
     /// The names of the peers that did not respond.
@@ -33,7 +33,7 @@ pub(crate) struct MergedPage {
 }
 
 /// Returns the peers that may have unsaved messages for `patterns`.
-pub(super) fn sources(server: &Server, patterns: &[Pattern]) -> Targets {
+fn sources(server: &Server, patterns: &[Pattern]) -> Targets {
     let needs_no_peers = |pattern: &Pattern| {
         let name = pattern.as_str();
         !pattern.has_wildcards()
@@ -48,7 +48,7 @@ pub(super) fn sources(server: &Server, patterns: &[Pattern]) -> Targets {
 
 /// Merges `cached` with the result of the database query `stored`, and with the pages of the peers.
 /// The query receives this server's number.
-pub(super) async fn read<Q>(
+async fn read<Q>(
     call: &OwnedCall,
     patterns: &[Pattern],
     cached: HistoryPage,
@@ -122,7 +122,33 @@ where
     page
 }
 
-/// Like [`read`], for the messages after `id`.
+/// Reads the last `limit` messages after `since` from each source. `channel` has no wildcards.
+pub(super) async fn read_last(
+    call: &OwnedCall,
+    channel: &Pattern,
+    since: ReadStart,
+    limit: usize,
+) -> MergedPage {
+    let server = &call.server;
+    let patterns = std::slice::from_ref(channel);
+    let query = LatestQuery {
+        channel: channel.to_string(),
+        limit,
+        since,
+    };
+    let (cached, window) =
+        call.turn(|turn| latest_cached(&server.broker, &query.channel, limit, since, turn));
+    let peers = sources(server, patterns);
+    let remote = server
+        .rpc
+        .gather(&LATEST, &query, peers, server.cluster.peer_timeout);
+    let stored = move |sql: &mut dyn Reader, server| {
+        read_latest(sql, &query.channel, since, limit, window, server)
+    };
+    read(call, patterns, cached, Some(stored), remote).await
+}
+
+/// Reads the next page of the messages after `id` from each source.
 pub(crate) async fn read_after(
     call: &OwnedCall,
     patterns: &[Pattern],

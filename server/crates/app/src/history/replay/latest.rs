@@ -2,16 +2,14 @@
 
 use super::{ReplayMode, ReplayStart, catch_up, queue_replayed};
 use crate::context::{OwnedCall, Result};
-use crate::history::page::latest_cached;
+use crate::history::page::message_bytes;
+use crate::history::reader;
 use hubbub_broker::{ClientSubscription, ReadStart};
 use hubbub_shared::clock;
 use hubbub_shared::message::cursor::Cursor;
-use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::messages::convert::to_message;
-use hubbub_store::messages::history;
-use hubbub_store::{HlcRange, snapshot};
+use hubbub_store::read_error;
 use std::sync::Arc;
 
 /// Sends the latest message of each subscribed channel, oldest first, and then replays all later
@@ -28,79 +26,56 @@ pub async fn replay_latest(
     let OwnedCall { server, client, .. } = &*call;
     call.begin_bulk_read().await?;
     server.authorize_subscribe(client, &subscriptions)?;
-    // Mark the current point in the history. The latest messages precede it, and the replay starts
-    // after it.
-    let position = Some(server.broker.channels.tail.lock().position());
-    let start_id = server
-        .broker
-        .channels
-        .history
-        .next_id(clock::timestamp(), 1);
-    let names = Vec::from_iter(subscriptions.iter().map(|it| it.pattern.to_string()));
 
-    // Together, the messages must fit into the client's outbox.
-    let max_bytes = server.broker.limits.max_queue / 2;
-    let mut bytes = 0;
-    let mut latest: Vec<Option<Message>> = Vec::new();
-    for name in &names {
-        let mut message = None;
-        if bytes < max_bytes {
-            let turn = &mut server.writer.turn();
-            let (mut page, _) = latest_cached(&server.broker, name, 1, ReadStart::Start, turn);
-            message = page.messages.pop();
-        }
-        bytes += message.as_ref().map_or(0, |it| it.data.get().len());
-        latest.push(message);
-    }
+    // The latest messages precede this point in the history, and the replay starts after it.
+    let channels = &server.broker.channels;
+    let position = Some(channels.tail.lock().position());
+    let id = channels.history.next_id(clock::timestamp(), 1);
+    let start = Cursor { id, position };
 
-    let stored = server.store.query(client.tenant().id, move |reader| {
-        let mut messages = Vec::new();
-        let mut bytes = 0;
-        let range = HlcRange {
-            after: Hlc::ZERO,
-            before: start_id.hlc,
-        };
-        for name in &names {
-            let page = snapshot(reader, |sql| {
-                history::newest(sql, name, range, 1, max_bytes)
-            })?;
-            let record = page.iter().next().map(|(_, record)| record);
-            bytes += record.as_ref().map_or(0, |it| it.bytes() as usize);
-            if bytes > max_bytes {
-                break;
-            }
-            messages.push(record.and_then(|record| to_message(name, &record)));
-        }
-        Ok(messages)
-    });
-
-    let stored = stored.await;
+    let latest = latest_messages(&call, &subscriptions, start);
+    let latest = call.until_closed(latest).await??;
     server.writer.input_gate.wait().await;
     server.authorize_subscribe(client, &subscriptions)?;
-    for (latest, stored) in latest.iter_mut().zip(stored?) {
-        *latest = [latest.take(), stored]
-            .into_iter()
-            .flatten()
-            .max_by_key(|message| message.id);
-    }
-    let mut latest: Vec<_> = latest
-        .into_iter()
-        .zip(&subscriptions)
-        .filter_map(|(message, subscription)| Some((message?, subscription.number)))
-        .collect();
-    // Skip durable messages that this server had not yet delivered at the start. The replay will
-    // send them.
-    latest.retain(|(message, _)| message.id.and_then(|id| id.position()) <= position);
-    latest.sort_by_key(|(message, _)| message.id);
     call.turn(|turn| {
         for (message, number) in latest {
             queue_replayed(&message, None, number, &call, turn);
         }
     });
 
-    let start = ReplayStart::AfterLocalCursor(Cursor {
-        id: start_id,
-        position,
-    });
+    let start = ReplayStart::AfterLocalCursor(start);
     catch_up(&call, subscriptions, start, mode).await
+}
+
+/// Returns the latest message of each channel with the number of its subscription, oldest first.
+/// Omits those after `start`, which the replay sends, and those that would fill the client's outbox.
+async fn latest_messages(
+    call: &OwnedCall,
+    subscriptions: &[ClientSubscription],
+    start: Cursor,
+) -> Result<Vec<(Message, u64)>> {
+    let mut latest = Vec::new();
+    let mut bytes = 0;
+    for subscription in subscriptions {
+        if subscription.pattern.has_wildcards() {
+            continue;
+        }
+        let mut merged = reader::read_last(call, &subscription.pattern, ReadStart::Start, 1).await;
+        if merged.has_failed {
+            return Err(read_error());
+        }
+        let Some(message) = merged.page.messages.pop() else {
+            continue;
+        };
+
+        bytes += message_bytes(&message);
+        if bytes > call.server.broker.limits.max_queue / 2 {
+            break;
+        }
+        if message.id.is_some_and(|id| !start.precedes(id)) {
+            latest.push((message, subscription.number));
+        }
+    }
+    latest.sort_by_key(|(message, _)| message.id);
+    Ok(latest)
 }
