@@ -223,6 +223,35 @@ fn pages_mentioned_in_sources_exist() {
     assert!(errors.is_empty(), "missing pages:\n{}", errors.join("\n"));
 }
 
+/// `--retry` alone gives up on a refused or reset connection, so a job that failed during a restart
+/// would look healthy.
+#[test]
+fn curl_commands_for_scripts_outlast_a_restart() {
+    const CURL: &str = "curl -fsS -m 30 --retry 7 --retry-all-errors";
+    // These mark a command that reports a job, has a token, or is meant to run unattended.
+    const SIGNS: [&str; 5] = ["PING_URL", "pingUrl", "Bearer", "-fsS", "--retry "];
+
+    let root = repository_root();
+    let mut files = vec![root.join("README.md"), root.join("docs/getting-started.md")];
+    for directory in ["docs/guides", "client/cli/src", "server/web"] {
+        files.extend(source_files(root.join(directory)));
+    }
+
+    let mut checked = 0;
+    for file in files {
+        // Binary files count as empty.
+        let source = fs::read_to_string(&file).unwrap_or_default();
+        for line in source.replace("\\\n", "").lines() {
+            let is_command = line.contains("curl -") || line.contains("curl PING_URL");
+            if is_command && SIGNS.iter().any(|sign| line.contains(sign)) {
+                assert!(line.contains(CURL), "{}: {line}", file.display());
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 0, "found no commands");
+}
+
 #[test]
 fn index_lists_every_page() {
     let docs = repository_root().join("docs");

@@ -156,7 +156,7 @@ def hub_without_accounts_needs_no_token(page):
     click(page.locator(".log"), "Connect a script")
     audit(page, "script-name")
     dialog = connect_script(page, "Nightly backup")
-    assert curl_line(dialog) == f'curl -u nightly-backup: -d "Hello" {HUB}/home.nas'
+    assert curl_line(dialog) == f'curl -fsS -m 30 --retry 7 --retry-all-errors -u nightly-backup: -d "Hello" {HUB}/home.nas'
     expect(dialog).to_contain_text("works only on this machine")
     audit(page, "script-without-accounts")
     click(dialog, "Notify me in this browser")

@@ -18,6 +18,12 @@ import { HINTS } from "../hints.js";
  * @property {string} [note]
  */
 
+/**
+ * The start of every curl command for a script. It tries for about two minutes, to outlast a
+ * restart of the hub. `--retry` alone gives up on a connection that is refused or reset.
+ */
+export const CURL = "curl -fsS -m 30 --retry 7 --retry-all-errors";
+
 /** Stands in for the token where a program insists on one. A hub without accounts ignores it. */
 const NO_TOKEN = "none";
 
@@ -41,10 +47,10 @@ export function describeSenders({ origin, channel, name, token }) {
   const key = token ?? NO_TOKEN;
 
   const url = `${origin}/${path}`;
-  const curl = token ? `curl -H "Authorization: Bearer ${token}"` : `curl -u ${name}:`;
+  const curl = token ? `${CURL} -H "Authorization: Bearer ${token}"` : `${CURL} -u ${name}:`;
   /** @param {string} title */
   const reportFailure = (title) =>
-    `${curl} -fsS -o /dev/null -H "Title: ${title}" -H "Priority: high" --data-binary @-`;
+    `${curl} -o /dev/null -H "Title: ${title}" -H "Priority: high" --data-binary @-`;
   const gotifyUrl = `${origin}/v1/gotify/${path}`;
   const slackUrl = `${origin}/v1/slack/${path}${token ? `/${token}` : ""}`;
   const webSocketUrl = `ws${s}://${host}/mqtt`;

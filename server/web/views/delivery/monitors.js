@@ -19,6 +19,7 @@ import {
   pluralize,
 } from "../../lib/format.js";
 import { h, icon } from "../../lib/tree.js";
+import { CURL } from "../channels/senders.js";
 import {
   button,
   buttonLink,
@@ -271,7 +272,7 @@ class MonitorRow {
   #renderPingUrl({ channel, kind, cron, tz }) {
     if (!this.pingUrl) return [];
     const log = `${channel.replace(/^-|[^\p{L}\p{N}._-]/gu, "_")}.log`;
-    const report = `curl -fsS --retry 10 -o /dev/null --data-binary @${log} ${this.pingUrl}/$?`;
+    const report = `${CURL} -o /dev/null --data-binary @${log} ${this.pingUrl}/$?`;
     const command = `YOUR_COMMAND >${log} 2>&1; ${report}`;
     const zone = cron && ` ${HINTS.monitor.zone(tz ?? "UTC")}`;
     return [

@@ -44,7 +44,7 @@ pub(crate) enum MonitorCommand {
 Examples:
   hubbub monitor add backups.db --every 1d --grace 1h
   hubbub monitor add backups.db --cron '30 2 * * *' --tz Europe/Berlin
-  ./backup.sh; curl PING_URL/$?      (reports success or failure)
+  ./backup.sh; curl -fsS -m 30 --retry 7 --retry-all-errors PING_URL/$?
   hubbub monitor add home/cellar/temperature --every 5m
 
 A missed deadline or a reported failure opens an alert in the channel, and the next success \
@@ -142,7 +142,9 @@ async fn put(hub: Runner<'_>, command: &MonitorCommand) -> Result<(), Failure> {
         })?;
 
         let kind = match monitor.kind {
-            MonitorKind::Ping => "ping: your job reports, as in YOUR_COMMAND; curl PING_URL/$?",
+            MonitorKind::Ping => {
+                "ping, as in YOUR_COMMAND; curl -fsS -m 30 --retry 7 --retry-all-errors PING_URL/$?"
+            }
             MonitorKind::Activity => "activity: messages from devices and programs count",
         };
         let mut details = vec![
