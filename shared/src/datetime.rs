@@ -1,9 +1,10 @@
 //! Parsing and formatting of natural-language times, such as `tomorrow at 9:30`, in the caller's
 //! time zone.
 
-use crate::duration;
+use crate::{clock, duration};
 use chrono::{
-    DateTime, Datelike, Days, Duration, Month, NaiveDate, NaiveTime, TimeZone, Timelike, Weekday,
+    DateTime, Datelike, Days, Duration, Month, NaiveDate, NaiveDateTime, NaiveTime, TimeZone,
+    Timelike, Weekday,
 };
 
 /// The maximum input length in bytes, enough for a date with every word spelled out.
@@ -208,6 +209,36 @@ pub fn format_relative<Tz: TimeZone>(time: &DateTime<Tz>, now: &DateTime<Tz>) ->
     }
 }
 
+/// Rewrites the UTC times in `text` in the local time zone, such as `4 Jan 09:00:30` for
+/// `2027-01-04T08:00:30.123Z`. The year is included unless it is the current one.
+pub fn localize(text: &str) -> String {
+    let now = clock::local();
+    let words: Vec<String> = text
+        .split(' ')
+        .map(|word| localize_word(word, &now).unwrap_or_else(|| word.to_owned()))
+        .collect();
+    words.join(" ")
+}
+
+/// Rewrites the UTC time at the start of `word`, if there is one, in the time zone of `now`.
+fn localize_word<Tz: TimeZone>(word: &str, now: &DateTime<Tz>) -> Option<String> {
+    let (utc, rest) = NaiveDateTime::parse_and_remainder(word, "%FT%T%.fZ")
+        .or_else(|_| NaiveDateTime::parse_and_remainder(word, "%FT%RZ"))
+        .ok()?;
+    // Leaves out the years at which adding the zone's offset could overflow.
+    if !(0..=9999).contains(&utc.year()) {
+        return None;
+    }
+
+    let local = now.timezone().from_utc_datetime(&utc).naive_local();
+    let format = if local.year() == now.year() {
+        "%-d %b %T"
+    } else {
+        "%-d %b %Y %T"
+    };
+    Some(format!("{}{rest}", local.format(format)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,6 +246,18 @@ mod tests {
 
     fn now() -> DateTime<FixedOffset> {
         DateTime::parse_from_rfc3339("2026-12-17T20:15:30+01:00").expect("a time")
+    }
+
+    #[test]
+    fn utc_times_are_shown_in_the_local_zone() {
+        for (word, expected) in [
+            ("2026-12-17T23:15:30.123Z", Some("18 Dec 00:15:30")),
+            ("2026-12-31T23:30Z;", Some("1 Jan 2027 00:30:00;")),
+            ("2026-12-17T09:00", None),
+            ("+262142-12-31T23:59Z", None),
+        ] {
+            assert_eq!(localize_word(word, &now()).as_deref(), expected, "{word}");
+        }
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Converts the hub's JSON replies to the text that it would send to a text-protocol client.
+//! Converts the hub's JSON replies to the text that it would send to a text-protocol client, but
+//! with local times.
 
 use crate::parser::HubCommand;
 use hubbub_client::direct::{ACCOUNT_PREFIX, is_direct_channel};
@@ -6,6 +7,7 @@ use hubbub_client::reply::{Done, HelpReply, HistoryReply, Reply, SearchReply};
 use hubbub_console::ansi::{plain_text, strip_colors};
 use hubbub_console::render::channel_label;
 use hubbub_console::{link, qr};
+use hubbub_shared::datetime;
 use hubbub_shared::encoding::{json, text};
 use hubbub_shared::protocol::command::{CommandSpec, Encodings, Op};
 use serde_json::value::{RawValue, to_raw_value};
@@ -38,7 +40,7 @@ pub(crate) fn push_reply(
         Reply::Done(done) => done.summary = confirmation(command),
         other => make_readable(other),
     }
-    text::push_ok(&reply, out);
+    text::push_ok_with(&reply, datetime::localize, out);
     Ok(())
 }
 

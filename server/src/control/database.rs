@@ -8,8 +8,8 @@ use anyhow::{Context, bail};
 use hubbub_broker::Rfc3339;
 use hubbub_cluster::discovery::db::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
 use hubbub_net::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database};
-use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::escape::hex;
+use hubbub_shared::{Timestamp, datetime};
 use hubbub_store::{CheckReport, Database, Durability, Postgres, Sqlite, SqliteReader};
 use serde_json::json;
 use std::io::{self, Write};
@@ -55,7 +55,8 @@ fn print_report(db_dir: &Path, report: &CheckReport, out: &mut impl Write) -> io
     )?;
     for (name, time) in [("oldest", report.oldest), ("newest", report.newest)] {
         if let Some(at) = time {
-            writeln!(out, "{name}    {}", Rfc3339::new(at))?;
+            let at = datetime::localize(Rfc3339::new(at).as_str());
+            writeln!(out, "{name}    {at}")?;
         }
     }
     for finding in &report.inconsistencies {

@@ -24,14 +24,18 @@ pub fn format_conditions(conditions: &Conditions) -> String {
 }
 
 /// Formats the end of the row of a route or a contact method.
-pub(super) fn status_fields(conditions: &Conditions, status: &TargetStatus) -> String {
+pub(super) fn status_fields(
+    conditions: &Conditions,
+    status: &TargetStatus,
+    rows: &RowWriter<'_>,
+) -> String {
     let conditions = format!(" {}", format_conditions(conditions));
     format!(
         "{} waiting={}{}{}{}",
         conditions.trim_end(),
         status.waiting,
-        field("success", status.last_success_at.as_ref()),
-        field("error", status.last_error_at.as_ref()),
+        rows.time_field("success", status.last_success_at.as_ref()),
+        rows.time_field("error", status.last_error_at.as_ref()),
         remark(status.last_error.as_deref().unwrap_or_default())
     )
 }
@@ -102,7 +106,7 @@ pub(super) fn routes(list: &RoutesReply, rows: &mut RowWriter<'_>) -> String {
             route.target,
             route.status.state,
             field("added_by", route.added_by.as_ref()),
-            status_fields(&route.conditions, &route.status)
+            status_fields(&route.conditions, &route.status, rows)
         ));
     }
     list_summary(&list.routes, "route", list.truncated, &[])
@@ -118,7 +122,7 @@ pub(super) fn providers(list: &ProvidersReply, rows: &mut RowWriter<'_>) -> Stri
             provider.targets,
             field("user", provider.user.as_deref().map(quoted)),
             field("from", provider.from.as_deref().map(quoted)),
-            field("checked", provider.checked_at.as_ref()),
+            rows.time_field("checked", provider.checked_at.as_ref()),
             remark(provider.last_error.as_deref().unwrap_or_default())
         ));
     }
@@ -162,7 +166,7 @@ pub(super) fn alert(reply: &AlertReply, rows: &mut RowWriter<'_>) -> String {
         } else if let (true, Some(by)) = (reply.duplicate, by) {
             rows.row(&format!("warning: it was already {} by {by}", alert.state));
         }
-        return summary + &field("until", alert.acked_until.as_ref());
+        return summary + &rows.time_field("until", alert.acked_until.as_ref());
     }
 
     if reply.subscribers == 0 && reply.targets == 0 {
@@ -172,7 +176,7 @@ pub(super) fn alert(reply: &AlertReply, rows: &mut RowWriter<'_>) -> String {
     } else if reply.targets > 0 && alert.paging == Some(PagingStatus::Nobody) {
         rows.row("warning: nobody is paged; see oncall");
     } else if let Some(until) = &alert.silenced_until {
-        rows.row(&format!("warning: the channel is silenced until {until}"));
+        rows.warning(Some(&format!("the channel is silenced until {until}")));
     }
     format!(
         "{summary} id={} count={} subscribers={} targets={}",
@@ -185,13 +189,13 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
         let details = [
             field("count", Some(alert.count).filter(|count| *count > 1)),
             field("acked_by", alert.acked_by.as_ref()),
-            field("acked_until", alert.acked_until.as_ref()),
+            rows.time_field("acked_until", alert.acked_until.as_ref()),
             field("resolved_by", alert.resolved_by.as_ref()),
-            field("silenced_until", alert.silenced_until.as_ref()),
+            rows.time_field("silenced_until", alert.silenced_until.as_ref()),
             field("silenced_by", alert.silenced_by.as_ref()),
             field("paging", alert.paging),
             field("policy", alert.policy.as_ref()),
-            field("next_page", alert.next_page_at.as_ref()),
+            rows.time_field("next_page", alert.next_page_at.as_ref()),
         ];
         rows.row(&format!(
             "{} {} {} id={} priority={} opened={}{}{}",
@@ -200,7 +204,7 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             alert.state,
             alert.id,
             alert.priority,
-            alert.opened_at,
+            rows.time(&alert.opened_at),
             details.concat(),
             remark(&alert_summary(alert))
         ));
@@ -208,22 +212,22 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             let reason = skip.obstacle.predicate(&skip.recipient);
             rows.row(&format!(
                 "  {} {}: {} {reason}",
-                skip.at,
+                rows.time(&skip.at),
                 skip.label(),
                 skip.recipient
             ));
         }
         for delivery in &alert.deliveries {
-            rows.row(&delivery_row(delivery));
+            rows.row(&delivery_row(delivery, rows));
         }
     }
     list_summary(&list.alerts, "alert", list.truncated, &[])
 }
 
-fn delivery_row(delivery: &DeliveryInfo) -> String {
+fn delivery_row(delivery: &DeliveryInfo, rows: &RowWriter<'_>) -> String {
     format!(
         "  {} {} {} destination={}{} {} attempts={}{}",
-        delivery.queued_at,
+        rows.time(&delivery.queued_at),
         delivery.reason,
         delivery.kind,
         delivery.destination,
@@ -240,8 +244,8 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
         rows.row(&format!(
             "{} since={} until={} by={}{}",
             quoted(&silence.channel),
-            silence.since,
-            silence.until,
+            rows.time(&silence.since),
+            rows.time(&silence.until),
             silence.by,
             remark(&silence.reason)
         ));
@@ -257,30 +261,31 @@ pub(super) fn monitor(reply: &MonitorReply, rows: &mut RowWriter<'_>) -> String 
     format!(
         "{} monitor {}",
         if reply.created { "added" } else { "updated" },
-        monitor_row(&reply.monitor)
+        monitor_row(&reply.monitor, rows)
     )
 }
 
 pub(super) fn monitors(list: &MonitorsReply, rows: &mut RowWriter<'_>) -> String {
     for monitor in &list.monitors {
-        rows.row(&monitor_row(monitor));
+        rows.row(&monitor_row(monitor, rows));
         for run in &monitor.runs {
             let duration = field("duration", run.duration_ms.map(format_millis));
-            rows.row(&format!("run {} {}{duration}", run.at, run.status));
+            let at = rows.time(&run.at);
+            rows.row(&format!("run {at} {}{duration}", run.status));
         }
     }
     list_summary(&list.monitors, "monitor", list.truncated, &[])
 }
 
-fn monitor_row(monitor: &MonitorInfo) -> String {
+fn monitor_row(monitor: &MonitorInfo, rows: &RowWriter<'_>) -> String {
     let details = [
         field("every", monitor.every_s.map(format_seconds)),
         field("cron", monitor.cron.as_deref().map(quoted)),
         field("tz", monitor.tz.as_ref()),
         field("grace", Some(format_seconds(monitor.grace_s))),
         field("kind", Some(monitor.kind)),
-        field("success", monitor.last_success_at.as_ref()),
-        field("deadline", monitor.deadline.as_ref()),
+        rows.time_field("success", monitor.last_success_at.as_ref()),
+        rows.time_field("deadline", monitor.deadline.as_ref()),
     ];
     format!(
         "{} {}{}",

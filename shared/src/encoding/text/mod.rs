@@ -269,7 +269,8 @@ pub(super) fn push(item: &Outgoing<'_>, out: &mut Vec<u8>) {
     match *item {
         Outgoing::Direct(direct) => push_line(&["<", direct.from, "> "], direct.payload, out),
         Outgoing::Amended(message) => {
-            push_notice(&format!("changed: {}", message_row(message)), out)
+            let row = message_row(message, &message.at);
+            push_notice(&format!("changed: {row}"), out)
         }
         Outgoing::Request(id, service, from, data) => push_request(id, service, from, data, out),
         Outgoing::Job(message, delivery, attempt) => push_job(message, delivery, attempt, out),
@@ -366,16 +367,14 @@ fn content(headers: &Headers<'_>, json: &str) -> String {
     String::from_utf8_lossy(&line).into_owned()
 }
 
-fn message_row(message: &Message) -> String {
-    let Message {
-        at, channel, from, ..
-    } = message;
+fn message_row(message: &Message, at: &str) -> String {
+    let Message { channel, from, .. } = message;
     format!("{at} [{channel}] {from}: {}", message_text(message))
 }
 
 fn history_rows(history: &HistoryReply, rows: &mut RowWriter<'_>) -> String {
     for message in &history.messages {
-        rows.row(&message_row(message));
+        rows.row(&message_row(message, &rows.time(&message.at)));
     }
     let mut summary = pluralize(history.messages.len(), "message");
     if let Some(id) = history.older {
@@ -389,7 +388,8 @@ fn history_rows(history: &HistoryReply, rows: &mut RowWriter<'_>) -> String {
 fn search_rows(found: &SearchReply, rows: &mut RowWriter<'_>) -> String {
     for message in &found.messages {
         let id = message.id.unwrap_or_default();
-        rows.row(&format!("{id} {}", message_row(message)));
+        let row = message_row(message, &rows.time(&message.at));
+        rows.row(&format!("{id} {row}"));
     }
     let mut summary = pluralize(found.messages.len(), "message");
     if found.incomplete {
@@ -431,7 +431,13 @@ pub fn push_published(channel: &str, subscribers: u64, out: &mut Vec<u8>) {
 
 /// Appends a successful reply: any rows, followed by the `ok` line.
 pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
-    let mut rows = RowWriter { out };
+    push_ok_with(reply, str::to_owned, out);
+}
+
+/// Appends a successful reply like [`push_ok`], but passes each time, and each sentence of the hub
+/// that may contain times, through `format_times`.
+pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut Vec<u8>) {
+    let mut rows = RowWriter { out, format_times };
     let summary = match reply {
         Reply::Help(help) => {
             match help.commands.as_slice() {
@@ -457,7 +463,8 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Connected(connected) => {
             rows.row(&format!(
                 "connected_at: {} ({:.1} s)",
-                connected.connected_at, connected.duration_s
+                rows.time(&connected.connected_at),
+                connected.duration_s
             ));
             "connected".into()
         }
@@ -551,25 +558,30 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Schedule(schedule) => {
             let warning = "; it will be lost if this server restarts";
             let warning = text_if(schedule.in_memory, warning);
-            format!("scheduled {} for {}{warning}", schedule.id, schedule.at)
+            let at = rows.time(&schedule.at);
+            format!("scheduled {} for {at}{warning}", schedule.id)
         }
         Reply::Schedules(list) => {
             for schedule in &list.schedules {
                 let text = content(&schedule.headers, schedule.data.get());
+                let at = rows.time(&schedule.at);
                 let key = field("key", schedule.key.as_ref());
                 rows.row(&format!(
-                    "{} {}{key} [{}] {}: {text}",
-                    schedule.id, schedule.at, schedule.channel, schedule.from
+                    "{} {at}{key} [{}] {}: {text}",
+                    schedule.id, schedule.channel, schedule.from
                 ));
             }
             list_summary(&list.schedules, "schedule", list.truncated, &list.missing)
         }
         Reply::Retained(list) => {
             for retained in &list.retained {
-                let expiry = prefixed(", expires ", retained.expires_at.as_ref());
+                let expiry = prefixed(
+                    ", expires ",
+                    retained.expires_at.as_ref().map(|at| rows.time(at)),
+                );
                 rows.row(&format!(
                     "{} [{}] {}{expiry}",
-                    retained.at,
+                    rows.time(&retained.at),
                     retained.channel,
                     pluralize(retained.bytes, "byte")
                 ));
@@ -581,7 +593,9 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                 let state = session
                     .expires_at
                     .as_ref()
-                    .map_or("connected".to_owned(), |at| format!("expires {at}"));
+                    .map_or("connected".to_owned(), |at| {
+                        format!("expires {}", rows.time(at))
+                    });
                 let subscriptions = pluralize(session.subscriptions, "subscription");
                 rows.row(&format!(
                     "{} {} {:?}: {subscriptions}, {} queued, {state}",
@@ -625,7 +639,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Decision(decision) if decision.allowed => format!("allowed: {}", decision.reason),
         Reply::Decision(decision) => format!("not allowed: {}", decision.reason),
         Reply::Token(token) => {
-            let expiry = prefixed(" until ", token.expires_at.as_ref());
+            let expiry = prefixed(" until ", token.expires_at.as_ref().map(|at| rows.time(at)));
             format!(
                 "token {} of {}{expiry}: {}",
                 token.id, token.account, token.token
@@ -704,8 +718,8 @@ impl RowWriter<'_> {
                 .flatten()
                 .map(|rule| format!(" can={rule}"))
                 .collect::<String>();
-            let fields = field("expires", token.expires_at.as_ref())
-                + &field("used", token.used_at.as_ref())
+            let fields = self.time_field("expires", token.expires_at.as_ref())
+                + &self.time_field("used", token.used_at.as_ref())
                 + &field("by", token.by.as_ref());
             self.row(&format!(
                 "token {} {}{restrictions}{fields} {}",
@@ -720,7 +734,8 @@ impl RowWriter<'_> {
             ));
         }
         for ban in &list.bans {
-            let fields = field("until", ban.until.as_ref()) + &field("by", ban.by.as_ref());
+            let fields =
+                self.time_field("until", ban.until.as_ref()) + &field("by", ban.by.as_ref());
             self.row(&format!("ban {}{fields} {}", ban.target, ban.reason));
         }
     }
@@ -776,7 +791,8 @@ impl RowWriter<'_> {
         self.row(&format!("port: {}", info.port));
         self.row(&format!(
             "connected_at: {} ({:.1} s)",
-            info.connected_at, info.duration_s
+            self.time(&info.connected_at),
+            info.duration_s
         ));
         if let Some(connections) = info.connections {
             self.row(&format!("connections: {connections} (showing the latest)"));

@@ -132,17 +132,17 @@ pub(super) fn contact(reply: &ContactReply, rows: &mut RowWriter<'_>) -> String 
     }
     rows.warning(reply.warning.as_deref());
     let verb = text_if(reply.created, "added ");
-    format!("{verb}contact method {}", contact_row(&reply.contact))
+    format!("{verb}contact method {}", contact_row(&reply.contact, rows))
 }
 
 pub(super) fn contacts(list: &ContactsReply, rows: &mut RowWriter<'_>) -> String {
     for contact in &list.contacts {
-        rows.row(&contact_row(contact));
+        rows.row(&contact_row(contact, rows));
     }
     list_summary(&list.contacts, "contact method", list.truncated, &[])
 }
 
-fn contact_row(contact: &ContactInfo) -> String {
+fn contact_row(contact: &ContactInfo, rows: &RowWriter<'_>) -> String {
     let after = (contact.after_s > 0).then(|| format_seconds(contact.after_s));
     format!(
         "{} {} -> {} {}{}{}{}{}",
@@ -153,14 +153,14 @@ fn contact_row(contact: &ContactInfo) -> String {
         field("label", contact.label.as_deref().map(quoted)),
         field("after", after),
         field("added_by", contact.added_by.as_deref().map(quoted)),
-        status_fields(&contact.conditions, &contact.status)
+        status_fields(&contact.conditions, &contact.status, rows)
     )
 }
 
 pub(super) fn rotation(reply: &RotationReply, rows: &mut RowWriter<'_>) -> String {
     rotation_rows(&reply.rotation, rows);
     rows.warning(reply.warning.as_deref());
-    change_summary(&reply.changes, reply.dry_run)
+    rows.time(&change_summary(&reply.changes, reply.dry_run))
 }
 
 pub(super) fn rotations(list: &RotationsReply, rows: &mut RowWriter<'_>) -> String {
@@ -174,13 +174,15 @@ pub(super) fn rotations(list: &RotationsReply, rows: &mut RowWriter<'_>) -> Stri
 }
 
 fn rotation_rows(rotation: &RotationInfo, rows: &mut RowWriter<'_>) {
-    rows.row(&(rotation_heading(rotation) + &field("applies", rotation.applies_at.as_ref())));
+    let applies = rows.time_field("applies", rotation.applies_at.as_ref());
+    rows.row(&(rotation_heading(rotation) + &applies));
     for shift in &rotation.shifts {
         let methods = reached_by(shift);
         let origin = field("override", shift.override_id);
+        let (start, end) = (rows.time(&shift.start), rows.time(&shift.end));
         rows.row(&format!(
-            "  {} to {} {} {methods}{origin}",
-            shift.start, shift.end, shift.person
+            "  {start} to {end} {} {methods}{origin}",
+            shift.person
         ));
     }
 }
@@ -191,7 +193,7 @@ pub(super) fn policy(reply: &PolicyReply, rows: &mut RowWriter<'_>) -> String {
         rows.row(&format!("secret: {secret} (shown only once)"));
     }
     rows.warning(reply.warning.as_deref());
-    change_summary(&reply.changes, reply.dry_run)
+    rows.time(&change_summary(&reply.changes, reply.dry_run))
 }
 
 pub(super) fn policies(list: &PoliciesReply, rows: &mut RowWriter<'_>) -> String {
@@ -224,12 +226,12 @@ pub(super) fn oncall(reply: &OncallReply, rows: &mut RowWriter<'_>) -> String {
         rows.row("no policy pages for this priority");
     }
     if let Some(until) = &reply.silenced_until {
-        rows.row(&format!("warning: the channel is silenced until {until}"));
+        rows.warning(Some(&format!("the channel is silenced until {until}")));
     }
     let mut problems = unused_warnings(&reply.rotations, &reply.policies);
     problems.extend(reply.problems.iter().map(ToString::to_string));
     for problem in &problems {
-        rows.row(&format!("problem: {problem}"));
+        rows.row(&format!("problem: {}", rows.time(problem)));
     }
     let problems = pluralize(problems.len(), "problem");
     with_omission_notes(

@@ -20,7 +20,11 @@ pub(super) fn people(list: &PeopleReply, rows: &mut RowWriter<'_>) -> String {
 
 pub(super) fn invite(invite: &InviteInfo, rows: &mut RowWriter<'_>) -> String {
     rows.row(&invitation_link(invite));
-    format!("invitation {} expires {}", invite.id, invite.expires_at)
+    format!(
+        "invitation {} expires {}",
+        invite.id,
+        rows.time(&invite.expires_at)
+    )
 }
 
 /// Returns the link of an invitation or, if the hub's address is unknown, the command that uses it.
@@ -35,7 +39,11 @@ pub(super) fn invites(list: &InvitesReply, rows: &mut RowWriter<'_>) -> String {
     for invite in &list.invites {
         let row = format!(
             "{} used {} of {}, expires {} {}",
-            invite.id, invite.uses, invite.max_uses, invite.expires_at, invite.label
+            invite.id,
+            invite.uses,
+            invite.max_uses,
+            rows.time(&invite.expires_at),
+            invite.label
         );
         rows.row(&format!("{}: {}", row.trim_end(), invitation_link(invite)));
     }

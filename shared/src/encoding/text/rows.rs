@@ -18,9 +18,20 @@ pub fn quoted(name: &str) -> Cow<'_, str> {
 /// Writes the indented rows that precede an `ok` line.
 pub(super) struct RowWriter<'a> {
     pub out: &'a mut Vec<u8>,
+    pub format_times: fn(&str) -> String,
 }
 
 impl RowWriter<'_> {
+    /// Formats a time, or the times in a sentence of the hub, for the reader of the reply.
+    pub(super) fn time(&self, text: &str) -> String {
+        (self.format_times)(text)
+    }
+
+    /// Returns ` NAME=TIME`, or an empty string if there is no time.
+    pub(super) fn time_field(&self, name: &str, time: Option<&String>) -> String {
+        field(name, time.map(|time| self.time(time)))
+    }
+
     pub(super) fn row(&mut self, text: &str) {
         self.out.extend_from_slice(b"  ");
         push_escaped(text, self.out);
@@ -29,7 +40,7 @@ impl RowWriter<'_> {
 
     pub(super) fn warning(&mut self, warning: Option<&str>) {
         if let Some(warning) = warning {
-            for line in format!("warning: {warning}").lines() {
+            for line in format!("warning: {}", self.time(warning)).lines() {
                 self.row(line);
             }
         }

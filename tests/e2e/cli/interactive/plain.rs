@@ -238,6 +238,22 @@ fn files_under(dir: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
+fn replies_show_local_times_but_leave_messages_unchanged() {
+    let hub = Hub::start();
+    let mut ci = hub.named(Encoding::Json, "ci");
+    ci.call("publish ops 2020-05-01T23:00:00.000Z").ok();
+    let history = ci.call("history ops");
+    let utc = history.json()["messages"][0]["at"].as_str().unwrap();
+    let hour: u32 = utc[11..13].parse().unwrap();
+    let local = format!("{:02}{}", (hour + 9) % 24, &utc[13..19]);
+
+    let terminal = builder(&hub, &[]).env("TZ", "JST-9").start();
+    terminal.wait_for_text("/help");
+    terminal.type_line("/history #ops");
+    terminal.wait_for_text(&format!(" {local} [ops] ci: 2020-05-01T23:00:00.000Z"));
+}
+
+#[test]
 fn disconnect_and_reconnect_are_shown() {
     let data = tempfile::tempdir().unwrap();
     let hub = hub::builder().data_dir(data.path()).start();

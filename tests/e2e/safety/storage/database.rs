@@ -17,6 +17,25 @@ on_every_store!(
     orphaned_rule_still_denies_anonymous_access,
 );
 
+#[test]
+fn check_shows_local_times() {
+    let storage = Backend::Sqlite.storage();
+    create_restricted_hub(&storage);
+    // The upper bits of a message ID hold its time, here 2020-05-01T23:00:00Z.
+    storage.sql("UPDATE message SET hlc = 1588374000000 << 13 WHERE rowid = 1");
+
+    let mut check = isolated_command(hubbub_tests::process::binaries::hubbubd());
+    check
+        .env("TZ", "JST-9")
+        .args(["check", "--database", "--data-dir"])
+        .arg(storage.path());
+    let report = hubbub_tests::Program::start(check).finish();
+    assert!(
+        report.stdout.contains("oldest    2 May 2020 08:00:00"),
+        "{report:?}"
+    );
+}
+
 /// Creates a hub that denies anonymous access, stops it, and returns an admin's token.
 fn create_restricted_hub(storage: &Storage) -> String {
     let mut hub = storage.hub().start();

@@ -4,6 +4,7 @@ use super::{App, Confirmation, Confirmed, Mode};
 use crate::full::model::entry::{ChatMessage, Entry};
 use hubbub_client::{Message, MessageId};
 use hubbub_console::render::channel_label;
+use hubbub_shared::datetime;
 use hubbub_shared::encoding::text::{quoted, split_arguments};
 
 /// The start of a draft that replaces the text of a message.
@@ -130,6 +131,7 @@ impl App {
         let Message {
             at, channel, from, ..
         } = message;
+        let at = datetime::localize(at);
         let history_row = format!("  {at} [{}] {from}: ", channel_label(channel));
         for index in 0..self.conversations.len() {
             let scrollback = &mut self.conversations[index].scrollback;
