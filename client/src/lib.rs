@@ -27,9 +27,9 @@
 //! A [`Client`] is a cheaply cloneable handle to one connection. If the connection is lost, the
 //! client reconnects with exponential backoff and jitter ([`Backoff`]), trying both the configured
 //! addresses and those advertised by the cluster. It then logs in again, reclaims its name,
-//! restores its subscriptions and services, and emits [`Event::Reconnected`] and
-//! [`Delivery::Reconnected`]. The client's welcome text (see the `welcome` command) is not
-//! restored. If the hub rejects the login, the client emits [`Event::Rejected`] and closes.
+//! restores its welcome text, subscriptions and services, and emits [`Event::Reconnected`] and
+//! [`Delivery::Reconnected`]. If the hub rejects the login, the client emits [`Event::Rejected`]
+//! and closes.
 //!
 //! Publishes, direct messages and requests that were in flight are resent with idempotency keys, so
 //! that the hub can discard duplicates. Other in-flight commands fail with [`Error::Disconnected`].

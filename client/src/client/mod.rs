@@ -33,7 +33,7 @@ use hubbub_shared::message::Headers;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::{
-    HelloReply, MsgReply, NameReply, PublishedReply, RequestReply,
+    HelloReply, MsgReply, NameReply, PublishedReply, RequestReply, TextReply,
 };
 use hubbub_shared::{Code, CommandSpec, Op, ProtocolError};
 use parking_lot::Mutex;
@@ -294,6 +294,10 @@ impl Client {
         if known_op == Some(Op::Name) {
             let NameReply { name } = parse_reply(op, &reply)?;
             self.with_session(|session| session.rename(name));
+        }
+        if known_op == Some(Op::Welcome) && !has_server_scope(&args) {
+            let TextReply { text } = parse_reply(op, &reply)?;
+            self.with_session(|session| session.welcome = text);
         }
         parse_reply(op, &reply)
     }
@@ -879,4 +883,12 @@ fn waits_for_target(op: Op, args: impl Serialize) -> bool {
     let args = serde_json::to_value(args).unwrap_or_default();
     let action = args["action"].as_str().unwrap_or_default();
     actions.iter().any(|it| it.eq_ignore_ascii_case(action))
+}
+
+/// Returns `true` if the arguments of `welcome` select the server's greeting instead of the
+/// client's own text.
+fn has_server_scope(args: impl Serialize) -> bool {
+    let args = serde_json::to_value(args).unwrap_or_default();
+    let scope = args["scope"].as_str().unwrap_or_default();
+    scope.eq_ignore_ascii_case("server")
 }

@@ -50,6 +50,8 @@ pub(crate) struct ClientSession {
     pub(crate) cluster_addrs: ClusterAddrs,
     /// Whether the user chose the name, which is then requested again after a reconnect.
     has_explicit_name: bool,
+    /// The client's welcome text, which is set again after a reconnect. Empty if there is none.
+    pub(crate) welcome: String,
     /// Whether publishes carry idempotency keys and are buffered for resending until the hub
     /// confirms them.
     pub(crate) resends_publishes: bool,
@@ -62,8 +64,8 @@ pub(crate) struct ClientSession {
     event_queues: Vec<Arc<QueueSender<Event>>>,
     /// The first event stream, which buffers events until the user requests it.
     first_event_stream: Option<QueueReceiver<Event>>,
-    /// The number of `subscribe` and `serve` commands that were sent to restore the session after a
-    /// reconnect, and that are still awaiting a reply.
+    /// The number of commands that were sent to restore the session after a reconnect, and that are
+    /// still awaiting a reply.
     pending_restores: usize,
     ended: bool,
     /// The first rejection of an *unacked* command (one sent without an ID) since the last flush.
@@ -77,7 +79,7 @@ pub(crate) struct ClientSession {
 struct InFlightCommand {
     reply_tx: Option<oneshot::Sender<ReplyResult>>,
     kind: CommandKind,
-    /// Whether the command restores a subscription or service after a reconnect.
+    /// Whether the command restores a part of the session after a reconnect.
     is_restore: bool,
     /// Set if the command can be resent after a `storage` error or a reconnect.
     resend: Option<Resend>,
@@ -135,6 +137,7 @@ impl ClientSession {
             socket_addrs: None,
             cluster_addrs: ClusterAddrs::default(),
             has_explicit_name,
+            welcome: String::new(),
             resends_publishes: false,
             login: None,
             last_id: 0,
@@ -466,8 +469,9 @@ impl ClientSession {
         }
     }
 
-    /// Switches to a new connection and writes the commands that restore subscriptions and
-    /// services. Returns `true` if the restore is already complete because there are none.
+    /// Switches to a new connection and writes the commands that restore the welcome text,
+    /// subscriptions and services. Returns `true` if the restore is already complete because there
+    /// are none.
     pub(crate) fn restore(&mut self, hello: HelloReply, addr: &str, lines: &mut Vec<u8>) -> bool {
         if let Some(requested) = self.requested_name()
             && requested != hello.name
@@ -504,6 +508,10 @@ impl ClientSession {
             self.pending.insert(id, command);
             id
         };
+        if !self.welcome.is_empty() {
+            let line = CommandLine::new("welcome").text("text", &self.welcome);
+            lines.extend(line.finish(Some(add_restore(CommandKind::Other))));
+        }
         for (sub, patterns, membership, since) in self.router.restore_args() {
             let line = CommandLine::subscribe(patterns, membership, since);
             lines.extend(line.finish(Some(add_restore(CommandKind::Subscribe(sub)))));

@@ -238,6 +238,25 @@ fn files_under(dir: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
+fn welcome_text_survives_a_reconnect() {
+    let data = tempfile::tempdir().unwrap();
+    let hub = hub::builder().data_dir(data.path()).start();
+    let terminal = start_plain(&hub, &["--name", "bob"]);
+    terminal.wait_for_text("/help");
+    terminal.type_line("/set welcome back at two");
+    terminal.wait_for_text("ok back at two");
+    // The server's greeting must not be taken for the client's own text.
+    terminal.type_line("/welcome scope=server");
+    terminal.wait_for_text("no welcome message is set");
+
+    let (addr, _) = hub.kill();
+    let hub = hub::builder().data_dir(data.path()).listen(addr).start();
+    terminal.wait_for_text("reconnected");
+    let bob = hub.client(Encoding::Json).call("whois bob");
+    assert_eq!(bob.json()["welcome"], "back at two");
+}
+
+#[test]
 fn replies_show_local_times_but_leave_messages_unchanged() {
     let hub = Hub::start();
     let mut ci = hub.named(Encoding::Json, "ci");

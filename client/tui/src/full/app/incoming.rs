@@ -348,8 +348,11 @@ impl App {
         self.resync();
         self.invalidate_topics();
         self.poll_times = super::queries::PollTimes::default();
-        if let Some(away) = &self.away {
-            self.send_query(HubQuery::SetWelcome(away.text.clone()));
+        // The client library restores an away message only if the hub has received it before.
+        if let Some(away) = &self.away
+            && away.previous_welcome.is_none()
+        {
+            self.send_query(HubQuery::SetAway(away.text.clone()));
         }
     }
 

@@ -305,7 +305,7 @@ impl App {
                 match &mut self.away {
                     Some(away) => {
                         away.text = text;
-                        away.previous_welcome = Some(previous_welcome);
+                        away.previous_welcome.get_or_insert(previous_welcome);
                     }
                     None => self.send_query(HubQuery::SetWelcome(previous_welcome)),
                 }
@@ -347,6 +347,8 @@ impl App {
                     (sync.stale, sync.retry_marker_at) = (true, self.now + COUNT_RETRY_MS);
                 }
             }
+            // Otherwise the away message would return with the next connection.
+            (query @ HubQuery::SetWelcome(_), None) => self.send_query(query),
             (HubQuery::Remove(_), _) => {
                 self.flash("the conversation is still open on your other devices")
             }

@@ -467,6 +467,15 @@ fn idle_terminal_leaves_messages_unread_until_input() {
 }
 
 #[test]
+fn return_during_an_outage_still_restores_the_welcome_text() {
+    let mut app = new_app("");
+    app.take_effects();
+    let restore = HubQuery::SetWelcome("hi, I am bob".into());
+    app.handle_query_result(QueryResult::Failed(restore.clone(), None));
+    assert_eq!(app.take_effects(), [UiEffect::Query(restore)]);
+}
+
+#[test]
 fn away_status_is_set_when_idle_and_cleared_on_input() {
     let mut app = new_app("away-after = \"10m\"");
     advance_clock(&mut app, 599_000);
