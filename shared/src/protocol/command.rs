@@ -215,8 +215,8 @@ commands! {
         [req("channel", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly),
          opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)]
         Write(Channel) + Scripts -> Published;
-    Help "help" [] "[COMMAND]" "list all commands, or describe one" [opt("command", RestOfLine)]
-        Public + Scripts -> Help, ReadOnly;
+    Help "help" [] "[COMMAND|TOPIC|all]" "describe a command, or list commands"
+        [opt("command", RestOfLine)] Public + Scripts -> Help, ReadOnly;
     Hello "hello" [] "" "set connection options and get the server's limits"
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly),
          opt("client", JsonOnly), opt("echo", JsonOnly), opt("heartbeat", JsonOnly),

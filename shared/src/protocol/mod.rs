@@ -6,6 +6,7 @@ pub mod conversation;
 pub mod delivery;
 pub mod error;
 pub mod event;
+pub mod help;
 pub mod limits;
 pub mod oncall;
 pub mod people;

@@ -180,7 +180,7 @@ fn client_ignoring_replies_is_disconnected() {
         others.push(hub.named(Encoding::Json, &format!("listener-{n}")));
     }
     run_attack(&hub, MEMORY_SLACK, |hub| {
-        for command in ["clients all", "help", "history big", "echo"] {
+        for command in ["clients all", "help all", "history big", "echo"] {
             let before = hub.stat("slow_consumers");
             let payload = "x".repeat(60_000);
             hub.client(Encoding::Text)

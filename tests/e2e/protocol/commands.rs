@@ -187,7 +187,7 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
 fn help_lists_commands_and_describes_one(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
-    let help = client.call("help");
+    let help = client.call("help all");
     let listed: BTreeSet<&str> = help
         .rows()
         .iter()
@@ -208,6 +208,48 @@ fn help_lists_commands_and_describes_one(encoding: Encoding) {
         "{details}"
     );
     assert_eq!(client.call("help xyzzy").code(), "bad-command");
+}
+
+#[test]
+fn text_help_fits_on_one_screen_and_leads_to_topics() {
+    let hub = Hub::start();
+    let mut client = hub.client(Encoding::Text);
+    let lines = client.call("help").lines().to_vec();
+    let screen = lines.join("\n");
+    // The typed command and the cursor take a row each.
+    assert!(lines.len() <= 22, "{screen}");
+    assert!(
+        lines.iter().all(|line| line.chars().count() <= 80),
+        "{screen}"
+    );
+    for name in "name clients servers subscribe publish msg reverse welcome".split(' ') {
+        assert!(screen.contains(&format!("  {name} ")), "{screen}");
+    }
+
+    let topics = lines
+        .iter()
+        .find_map(|line| line.strip_prefix("  topics: "));
+    for topic in topics.unwrap().split(", ") {
+        client.call(&format!("help {topic}")).ok();
+    }
+    let paging = client.call("help paging").lines().join("\n");
+    assert!(
+        paging.contains("  oncall ") && !paging.contains("  publish "),
+        "{paging}"
+    );
+}
+
+#[test]
+fn json_help_lists_all_commands() {
+    let hub = Hub::start();
+    let help = hub.client(Encoding::Json).call("help");
+    let specs = COMMANDS
+        .iter()
+        .filter(|it| it.encodings != Encodings::TextOnly);
+    assert_eq!(
+        help.json()["commands"].as_array().unwrap().len(),
+        specs.count()
+    );
 }
 
 fn common_commands_produce_expected_transcript(encoding: Encoding) {

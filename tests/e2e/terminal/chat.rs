@@ -200,6 +200,9 @@ fn command_replies_appear_in_current_conversation() {
 
     bob.type_line("/help");
     bob.wait_for_text("/ack [KEY] · acknowledge the open alert");
+    bob.wait_for_text("/name /clients /servers");
+    bob.type_line("/help admin");
+    bob.wait_for_text("same as drain");
     bob.type_line("/help keys");
     bob.wait_for_text("/keys: show the key bindings");
     bob.type_line("/help join");

@@ -158,7 +158,7 @@ fn attacks(hub: &Hub) -> Vec<(SocketAddr, Vec<u8>)> {
         hello,
         connect.clone(),
         padded(b"{\"op\":\"", 4_000),
-        b"help\n".repeat(20),
+        b"help all\n".repeat(20),
     ];
     let mut attacks = Vec::from_iter(client_port.map(|bytes| (hub.addr(), bytes)));
     let starts = [

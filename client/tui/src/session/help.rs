@@ -1,9 +1,11 @@
 //! The terminal client's reply to `/help`.
 
 use crate::local_commands::{CHAT_COMMANDS, LOCAL_COMMANDS, LocalCommand};
+use hubbub_shared::protocol::help::{BASICS, topic_names};
 
-/// Appends the everyday commands, and the names of the client's other ones. Long lines are not wrapped
-/// here, because the full-screen interface wraps them itself.
+/// Appends the everyday commands, the names of the client's other ones and of the hub's basic ones,
+/// and the help topics. Long lines are not wrapped here, because the full-screen interface wraps
+/// them itself.
 pub(super) fn push_help(full_screen: bool, lines: &mut Vec<u8>) {
     let is_available = |local: &LocalCommand| full_screen || !local.full_screen_only;
     let mut text = String::new();
@@ -17,8 +19,10 @@ pub(super) fn push_help(full_screen: bool, lines: &mut Vec<u8>) {
         .iter()
         .filter(|it| is_available(it) && CHAT_COMMANDS.iter().all(|(name, _)| *name != it.name));
     let others = Vec::from_iter(others.map(|it| format!("/{}", it.name))).join(" ");
-    text += &format!("  also {others}, and the hub's commands, such as /oncall\n");
-    text += "ok /help COMMAND explains one; to send a line that starts with /, type //\n";
+    let basics = BASICS.map(|op| format!("/{}", op.spec().name)).join(" ");
+    text += &format!("  also {others}\n  the hub's basics: {basics}\n");
+    text += &format!("  topics: {}\n", topic_names());
+    text += "ok more: /help COMMAND|TOPIC|all; // sends a leading /\n";
     lines.extend_from_slice(text.as_bytes());
 }
 

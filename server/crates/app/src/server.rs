@@ -5,6 +5,7 @@ use hubbub_broker::quota::memory;
 use hubbub_broker::{Now, Principal};
 use hubbub_shared::protocol::command::{COMMANDS, CommandSpec, Encodings, two_word_aliases};
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::help::{BASICS, find_topic};
 use hubbub_shared::protocol::reply::{
     CommandHelp, HelpReply, PongReply, Reply, ServersReply, StatsReply,
 };
@@ -17,32 +18,59 @@ pub const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest drain timeout that an operator may request.
 const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
+/// Describes a command, or lists those of a topic or all of them. Without an argument, a text
+/// client gets the basic commands, and a JSON client gets all.
 pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
-    let command = call.command;
-    let excluded = if call.caller.uses_text_protocol() {
+    let is_text = call.caller.uses_text_protocol();
+    let excluded = if is_text {
         Encodings::JsonOnly
     } else {
         Encodings::TextOnly
     };
     let is_available = |spec: &&CommandSpec| spec.encodings != excluded;
-    let row = |spec: &CommandSpec| CommandHelp {
+    let word = call.command.text("command")?.unwrap_or_default();
+    let word = word.trim().trim_start_matches('/');
+
+    let commands = if word.is_empty() && is_text {
+        BASICS.iter().map(|op| brief_help(op.spec())).collect()
+    } else if word.is_empty() || word.eq_ignore_ascii_case("all") {
+        COMMANDS
+            .iter()
+            .filter(is_available)
+            .map(full_help)
+            .collect()
+    } else if let Some(topic) = find_topic(word) {
+        let specs = topic.iter().map(|op| op.spec());
+        specs.filter(is_available).map(full_help).collect()
+    } else if two_word_aliases(word).next().is_some() {
+        two_word_aliases(word)
+            .map(|(_, spec)| full_help(spec))
+            .collect()
+    } else {
+        let spec =
+            CommandSpec::find(word).ok_or_else(|| CommandSpec::unknown_command_error(word))?;
+        vec![full_help(spec)]
+    };
+    Ok(Outcome::Reply(Reply::Help(HelpReply { commands })))
+}
+
+fn full_help(spec: &CommandSpec) -> CommandHelp {
+    CommandHelp {
         name: spec.name.to_owned(),
         aliases: spec.aliases.iter().map(|a| (*a).to_owned()).collect(),
         usage: spec.usage.to_owned(),
         description: spec.about.to_owned(),
         arguments: spec.args.iter().map(|a| a.name.to_owned()).collect(),
-    };
-    let word = command.text("command")?.unwrap_or_default();
-    let commands = match word.trim().trim_start_matches('/') {
-        "" => COMMANDS.iter().filter(is_available).map(row).collect(),
-        word if two_word_aliases(word).next().is_some() => {
-            two_word_aliases(word).map(|(_, spec)| row(spec)).collect()
-        }
-        word => vec![row(
-            CommandSpec::find(word).ok_or_else(|| CommandSpec::unknown_command_error(word))?
-        )],
-    };
-    Ok(Outcome::Reply(Reply::Help(HelpReply { commands })))
+    }
+}
+
+/// Returns a command's help without the details, which follow the description's first semicolon.
+fn brief_help(spec: &CommandSpec) -> CommandHelp {
+    let mut help = full_help(spec);
+    if let Some(end) = help.description.find(';') {
+        help.description.truncate(end);
+    }
+    help
 }
 
 pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {

@@ -22,6 +22,7 @@ use crate::names::quote;
 use crate::protocol::command::{ArgKind, Command, CommandSpec, Encodings, MAX_ARGS, Op, Value};
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::event::Message;
+use crate::protocol::help;
 use crate::protocol::reply::{
     AccessReply, ClientInfo, CommandHelp, HistoryReply, Reply, SearchReply,
 };
@@ -372,6 +373,20 @@ fn message_row(message: &Message, at: &str) -> String {
     format!("{at} [{channel}] {from}: {}", message_text(message))
 }
 
+fn help_rows(commands: &[CommandHelp], rows: &mut RowWriter<'_>) -> String {
+    let count = pluralize(commands.len(), "command");
+    if let [command] = commands {
+        rows.help_details(command);
+        return count;
+    }
+
+    for command in commands {
+        rows.help_row(command);
+    }
+    rows.row(&format!("topics: {}", help::topic_names()));
+    format!("{count}; for more, type help TOPIC, help COMMAND or help all")
+}
+
 fn history_rows(history: &HistoryReply, rows: &mut RowWriter<'_>) -> String {
     for message in &history.messages {
         rows.row(&message_row(message, &rows.time(&message.at)));
@@ -439,17 +454,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
 pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut Vec<u8>) {
     let mut rows = RowWriter { out, format_times };
     let summary = match reply {
-        Reply::Help(help) => {
-            match help.commands.as_slice() {
-                [command] => rows.help_details(command),
-                commands => {
-                    for command in commands {
-                        rows.help_row(command);
-                    }
-                }
-            }
-            pluralize(help.commands.len(), "command")
-        }
+        Reply::Help(help) => help_rows(&help.commands, &mut rows),
         Reply::Hello(hello) => format!("hello {}", hello.name),
         Reply::Name(name) => format!("name {}", name.name),
         Reply::Whoami(info) => {
