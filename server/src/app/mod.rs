@@ -18,6 +18,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, OptionFuture, join_all, select};
 use hubbub_app::Server;
 use hubbub_broker::Now;
+use hubbub_cluster::membership::MemberState;
 use hubbub_cluster::peer_port::on_loopback;
 use hubbub_cluster::server_manager::{Discovery, ServerManager};
 use hubbub_net::listener::Listener;
@@ -26,7 +27,7 @@ use hubbub_shared::clock;
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_store::Replication;
 use sd_notify::NotifyState;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -252,8 +253,35 @@ fn print_summary(config: &Config, info: &ReadyInfo, server: &Server, data_dir: &
     for (name, addr) in info.ports.iter().chain(&info.legacy) {
         text += &format!("{}: {addr}\n", name.to_uppercase());
     }
+
+    let servers = server.cluster.list(&server.broker, Now::read());
+    let peers: Vec<&str> = servers
+        .iter()
+        .filter(|peer| !peer.is_self && peer.state == MemberState::Alive.as_str())
+        .map(|peer| peer.name.as_str())
+        .collect();
+    if !peers.is_empty() {
+        text += &format!("Cluster: {} has joined {}\n", info.name, peers.join(", "));
+    }
+
+    // A client cannot connect directly from the address of a proxy that sends the PROXY protocol.
+    let addr = on_loopback(info.client_addr);
+    let proxies = &config.proxy_protocol;
+    if !proxies.iter().any(|network| network.contains(&addr.ip())) {
+        text += &connect_commands(server, addr);
+    }
     log::set_max_level(config.log_level);
     logging::print_plain(&text);
+}
+
+/// Returns a line with the commands that connect to `addr` from this machine.
+fn connect_commands(server: &Server, addr: SocketAddr) -> String {
+    let tls = server.cluster.tls.as_ref();
+    if tls.is_some_and(|tls| tls.is_required_for(addr)) {
+        return format!("Connect: hubbub --server tls://{addr}\n");
+    }
+    let (ip, port) = (addr.ip(), addr.port());
+    format!("Connect: hubbub --server {addr}   or   nc {ip} {port}\n")
 }
 
 /// Logs that the server is accepting clients.

@@ -151,10 +151,34 @@ fn terminal_shows_a_summary_with_the_link_last() {
     let screen = terminal.screen();
     let lines: Vec<&str> = screen.trim_end().lines().collect();
     assert!(
-        lines[0].starts_with("Hubbub ") && lines.len() == 5,
+        lines[0].starts_with("Hubbub ") && lines.len() == 6,
         "{screen}"
     );
-    assert!(lines[4].starts_with("https://hub.example.org/"), "{screen}");
+    assert!(lines[5].starts_with("https://hub.example.org/"), "{screen}");
+}
+
+#[test]
+fn summary_names_the_peers_and_the_commands_that_connect() {
+    let home = tempfile::tempdir().unwrap();
+    let start = |name: &str| {
+        let terminal = Terminal::builder()
+            .program(binaries::hubbubd())
+            .args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
+            .args(["--run-dir", "run", "--name", name])
+            .home(home.path())
+            .start();
+        terminal.wait_for_text("Open http");
+        terminal
+    };
+    let north = start("north");
+    let south = start("south");
+    assert!(!north.screen().contains("Cluster"), "{}", north.screen());
+    south.wait_for_text("south has joined north");
+
+    let screen = south.screen();
+    let (_, port) = screen.trim_end().rsplit_once(':').unwrap();
+    south.wait_for_text(&format!("hubbub --server 127.0.0.1:{port} "));
+    south.wait_for_text(&format!("nc 127.0.0.1 {port}"));
 }
 
 #[test]
