@@ -30,9 +30,9 @@ pub fn find_topic(word: &str) -> Option<&'static [Op]> {
     Some(commands)
 }
 
-/// Returns the names of the topics, separated by commas.
-pub fn topic_names() -> String {
-    TOPICS.map(|(name, _)| name).join(", ")
+/// Returns the names of the topics.
+pub fn topic_names() -> Vec<String> {
+    TOPICS.map(|(name, _)| name.to_owned()).into()
 }
 
 #[cfg(test)]

@@ -237,6 +237,9 @@ pub struct CommandHelp {
 pub struct HelpReply {
     /// All commands, or only the requested one.
     pub commands: Vec<CommandHelp>,
+    /// The names of the topics by which `help` can select commands.
+    #[serde(default)]
+    pub topics: Vec<String>,
 }
 
 /// The reply to `hello`.

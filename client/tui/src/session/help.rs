@@ -21,7 +21,7 @@ pub(super) fn push_help(full_screen: bool, lines: &mut Vec<u8>) {
     let others = Vec::from_iter(others.map(|it| format!("/{}", it.name))).join(" ");
     let basics = BASICS.map(|op| format!("/{}", op.spec().name)).join(" ");
     text += &format!("  also {others}\n  the hub's basics: {basics}\n");
-    text += &format!("  topics: {}\n", topic_names());
+    text += &format!("  topics: {}\n", topic_names().join(", "));
     text += "ok more: /help COMMAND|TOPIC|all; // sends a leading /\n";
     lines.extend_from_slice(text.as_bytes());
 }

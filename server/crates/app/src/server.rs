@@ -5,7 +5,7 @@ use hubbub_broker::quota::memory;
 use hubbub_broker::{Now, Principal};
 use hubbub_shared::protocol::command::{COMMANDS, CommandSpec, Encodings, two_word_aliases};
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::help::{BASICS, find_topic};
+use hubbub_shared::protocol::help::{BASICS, find_topic, topic_names};
 use hubbub_shared::protocol::reply::{
     CommandHelp, HelpReply, PongReply, Reply, ServersReply, StatsReply,
 };
@@ -51,7 +51,10 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
             CommandSpec::find(word).ok_or_else(|| CommandSpec::unknown_command_error(word))?;
         vec![full_help(spec)]
     };
-    Ok(Outcome::Reply(Reply::Help(HelpReply { commands })))
+    Ok(Outcome::Reply(Reply::Help(HelpReply {
+        commands,
+        topics: topic_names(),
+    })))
 }
 
 fn full_help(spec: &CommandSpec) -> CommandHelp {

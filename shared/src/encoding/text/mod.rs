@@ -22,9 +22,8 @@ use crate::names::quote;
 use crate::protocol::command::{ArgKind, Command, CommandSpec, Encodings, MAX_ARGS, Op, Value};
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::event::Message;
-use crate::protocol::help;
 use crate::protocol::reply::{
-    AccessReply, ClientInfo, CommandHelp, HistoryReply, Reply, SearchReply,
+    AccessReply, ClientInfo, CommandHelp, HelpReply, HistoryReply, Reply, SearchReply,
 };
 use std::borrow::Cow;
 
@@ -373,7 +372,8 @@ fn message_row(message: &Message, at: &str) -> String {
     format!("{at} [{channel}] {from}: {}", message_text(message))
 }
 
-fn help_rows(commands: &[CommandHelp], rows: &mut RowWriter<'_>) -> String {
+fn help_rows(help: &HelpReply, rows: &mut RowWriter<'_>) -> String {
+    let commands = help.commands.as_slice();
     let count = pluralize(commands.len(), "command");
     if let [command] = commands {
         rows.help_details(command);
@@ -383,7 +383,7 @@ fn help_rows(commands: &[CommandHelp], rows: &mut RowWriter<'_>) -> String {
     for command in commands {
         rows.help_row(command);
     }
-    rows.row(&format!("topics: {}", help::topic_names()));
+    rows.row(&format!("topics: {}", help.topics.join(", ")));
     format!("{count}; for more, type help TOPIC, help COMMAND or help all")
 }
 
@@ -454,7 +454,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
 pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut Vec<u8>) {
     let mut rows = RowWriter { out, format_times };
     let summary = match reply {
-        Reply::Help(help) => help_rows(&help.commands, &mut rows),
+        Reply::Help(help) => help_rows(help, &mut rows),
         Reply::Hello(hello) => format!("hello {}", hello.name),
         Reply::Name(name) => format!("name {}", name.name),
         Reply::Whoami(info) => {
