@@ -209,6 +209,18 @@ fn history_is_printed_oldest_first() {
 }
 
 #[test]
+fn history_of_a_pattern_finds_the_end_of_many_pages() {
+    let hub = Hub::start();
+    let mut publisher = hubbub_tests::Program::hubbub(&hub, ["pub", "ops.busy", "-"]);
+    publisher.feed(String::from_iter((1..=3000).map(|n| format!("{n}\n"))));
+    publisher.finish().ok();
+    hubbub(&hub, ["pub", "ops.calm", "last"]).ok();
+
+    let history = hubbub(&hub, ["-t", "1m", "history", "ops.>", "3", "--raw"]);
+    assert_eq!(history.ok(), "2999\n3000\nlast\n");
+}
+
+#[test]
 fn history_accepts_patterns() {
     let hub = Hub::with(["--keep", "ops.db=1d"]);
     let mut client = hub.client(Encoding::Text);

@@ -231,7 +231,8 @@ fn history_of_pattern_skips_pages_of_private_messages() {
     publish(&mut ann, "team.open", "last");
 
     let page = ann.call("history team.> after=1h").json().clone();
-    assert_eq!(page["until"], page["messages"][0]["id"]);
+    // A shorter page would reveal the size of the private messages.
+    assert_eq!(texts(&page), ["first", "last"]);
     let history = ann.call("history team.>").json().clone();
     assert_eq!(texts(&history), ["first", "last"]);
 

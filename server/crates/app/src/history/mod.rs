@@ -17,7 +17,7 @@ use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
-use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
+use hubbub_shared::names::{Pattern, is_inbox, quote};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -28,6 +28,7 @@ use hubbub_shared::{Timestamp, clock};
 use hubbub_store::read_error;
 use page::{HistoryPage, latest_cached, message_bytes, resume_hlc};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use stored::{ForwardRead, read_before};
 
@@ -93,8 +94,13 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(ProtocolError::bad_argument(message));
     }
 
+    if has_before && pattern.has_wildcards() {
+        let message = "before takes one channel; with a pattern, use since";
+        return Err(ProtocolError::new(Code::BadChannel, message));
+    }
+
     let page = if has_before {
-        page_before(&call, validate_channel_name(&name)?.to_owned(), limit).await?
+        page_before(&call, pattern.to_string(), limit).await?
     } else if has_after {
         let after = parse_since(command, "after", clock::timestamp())?;
         let read = page_after(&call, &pattern, after, limit);
@@ -135,14 +141,14 @@ async fn latest(
     })
 }
 
-/// Returns the last `limit` messages of the channels that match a pattern. Reads all their messages
-/// after `since`, because only a single channel can be read backward.
+/// Returns the last `limit` messages after `since` of the channels that match a pattern.
 async fn latest_matching(
     call: &OwnedCall,
     pattern: &Pattern,
-    mut since: ReadStart,
+    since: ReadStart,
     limit: usize,
 ) -> Result<HistoryReply> {
+    let mut since = skip_older(call, pattern, since, limit).await?;
     let mut reply = HistoryReply::default();
     loop {
         let page = page_after(call, pattern, since, usize::MAX).await?;
@@ -161,6 +167,31 @@ async fn latest_matching(
         since = ReadStart::AfterId(until);
         rt::acquire_time_slice().await;
     }
+}
+
+/// Advances `start` until only about two pages of `limit` messages follow it.
+///
+/// This is a binary search by time, because only a single channel can be read backward.
+async fn skip_older(
+    call: &OwnedCall,
+    pattern: &Pattern,
+    mut start: ReadStart,
+    limit: usize,
+) -> Result<ReadStart> {
+    // One page leads from `start` to `page_end`, and the messages after `end` fit on another.
+    let Some(mut page_end) = page_after(call, pattern, start, limit).await?.until else {
+        return Ok(start);
+    };
+    let mut end = clock::timestamp();
+    while let gap_ms @ 2.. = end.ms_since(page_end.timestamp()) {
+        let middle = end.sub_ms(gap_ms / 2);
+        let candidate = ReadStart::AfterId(MessageId::last_before(middle));
+        match page_after(call, pattern, candidate, limit).await?.until {
+            Some(until) => (start, page_end) = (candidate, until),
+            None => end = middle,
+        }
+    }
+    Ok(start)
 }
 
 /// Returns the first `limit` messages of a channel or pattern after a given id or time.
@@ -187,7 +218,7 @@ async fn page_after(
         }
     };
 
-    let merged = read_visible_after(call, pattern, after).await?;
+    let merged = read_visible_after(call, pattern, after, limit).await?;
     let mut page = merged.page;
     page.messages
         .retain(|message| *message.at >= *not_before.as_str());
@@ -200,15 +231,21 @@ async fn page_after(
     })
 }
 
-/// Reads the page after `after`, without the private channels that a wildcard matches. Fails like
+/// Reads a page after `after`, without the private channels that a wildcard matches. Fails like
 /// [`check`].
+///
+/// With wildcards, the page exceeds `limit` or the client's capacity unless it is the last one. Where
+/// it is truncated thus reveals nothing about hidden messages.
 async fn read_visible_after(
     call: &OwnedCall,
     pattern: &Pattern,
     mut after: MessageId,
+    limit: usize,
 ) -> Result<MergedPage> {
     let server = &call.server;
     let patterns = std::slice::from_ref(pattern);
+    let mut visible = Vec::new();
+    let mut missing = BTreeSet::new();
     loop {
         let cached = cached_after(server, patterns.to_vec(), after).await;
         let stored = ForwardRead {
@@ -226,18 +263,21 @@ async fn read_visible_after(
             return Ok(merged);
         }
 
-        page.messages
-            .retain(|message| !server.access.is_private(&message.channel));
-        // The cursor must not reveal a hidden message, so end the page at a visible one.
-        if let Some(until) = page.until {
-            let Some(last) = page.messages.last() else {
-                after = until;
-                rt::acquire_time_slice().await;
-                continue;
-            };
-            page.until = last.id;
+        visible.append(&mut page.messages);
+        visible.retain(|message| !server.access.is_private(&message.channel));
+        missing.extend(merged.missing);
+        let bytes: usize = visible.iter().map(message_bytes).sum();
+        let is_full = visible.len() > limit || bytes > call.client.outbox.reply_capacity();
+        match page.until {
+            Some(until) if !is_full => after = until,
+            until => {
+                page.until = until.and(visible.last().and_then(|last| last.id));
+                page.messages = visible;
+                merged.missing = Vec::from_iter(missing);
+                return Ok(merged);
+            }
         }
-        return Ok(merged);
+        rt::acquire_time_slice().await;
     }
 }
 
