@@ -305,6 +305,9 @@ impl ConnectionHandler {
 
     /// Runs the read loop. Returns `true` if the input reached EOF.
     async fn run(&mut self) -> bool {
+        // A script's commands arrive with its connection. Reading them at once keeps consecutive
+        // connections in order, which the reactor would not.
+        let mut is_new = true;
         loop {
             if let Some(takeover) = self.protocol.take_over(&self.writer, &mut self.unread) {
                 Box::pin(self.await_takeover(takeover)).await;
@@ -320,6 +323,8 @@ impl ConnectionHandler {
             } else if self.is_paused {
                 Box::pin(rt::acquire_time_slice()).await;
                 WakeReason::Resume
+            } else if std::mem::take(&mut is_new) {
+                WakeReason::Readable
             } else {
                 let is_ready = poll_fn(|context| self.poll_ready(context)).await;
                 if self.unread.len() >= READ_SIZE {
