@@ -26,17 +26,28 @@ pub fn stdin_lines() -> Receiver<LineBatch> {
     receiver
 }
 
-/// Reads all of standard input as text. Invalid UTF-8 is accepted (see [`lossy::decode`]), so only
-/// an I/O error causes a failure.
+/// Reads all of standard input as text, which need not be UTF-8 (see [`lossy::decode`]). Fails on an
+/// I/O error, or if the input is binary.
 pub fn read_stdin() -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let result = std::io::stdin().read_to_end(&mut bytes);
     result.map_err(read_failure)?;
+    reject_binary(&bytes)?;
     Ok(lossy::decode(&bytes).into_owned())
 }
 
 fn read_lines(input: impl Read, sender: &Sender<LineBatch>) {
     let mut input = BufReader::with_capacity(READ_SIZE, input);
+    // Only the start is checked, so that one garbled line does not end the stream of a log file.
+    if let Err(failure) = input
+        .fill_buf()
+        .map_err(read_failure)
+        .and_then(reject_binary)
+    {
+        let _ = sender.send_blocking(Err(failure));
+        return;
+    }
+
     let mut batch = Vec::new();
     for number in 1.. {
         let line = match read_line(&mut input, number) {
@@ -72,6 +83,16 @@ fn read_line(input: impl BufRead, number: u64) -> Result<Vec<u8>, Failure> {
         )));
     }
     Ok(line)
+}
+
+fn reject_binary(bytes: &[u8]) -> Result<(), Failure> {
+    if lossy::is_binary(bytes) {
+        return Err(Failure::usage(
+            "standard input is not text; attach it with hubbub pub CHANNEL --file - or hubbub msg \
+             NAME --file -, or encode it with base64",
+        ));
+    }
+    Ok(())
 }
 
 fn read_failure(error: std::io::Error) -> Failure {

@@ -35,3 +35,9 @@ pub fn is_mostly_text(bytes: &[u8]) -> bool {
             .iter()
             .any(|byte| matches!(byte, 0..=6 | 0x0e..=0x1a | 0x1c..=0x1f))
 }
+
+/// Returns whether [`decode`] would corrupt `bytes`: they are not UTF-8, and they have one of the
+/// first control characters, such as NUL. Neither 8-bit text nor a terminal's output has those.
+pub fn is_binary(bytes: &[u8]) -> bool {
+    bytes.iter().any(|byte| *byte <= 6) && str::from_utf8(bytes).is_err()
+}

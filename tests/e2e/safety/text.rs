@@ -1,5 +1,6 @@
 //! Notifications with invalid UTF-8 are still delivered, and backslashes are preserved.
 
+use hubbub_tests::exit::EXIT_USAGE;
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::json;
 use std::ffi::OsStr;
@@ -52,6 +53,30 @@ fn cli_accepts_invalid_utf8_in_arguments_and_stdin() {
         *ann.event().get("headers"),
         json!({"title": DECODED, "tags": DECODED, "job": DECODED})
     );
+}
+
+#[test]
+fn cli_refuses_binary_input_but_not_legacy_text() {
+    let hub = Hub::start();
+    for line in [
+        "pub ops",
+        "pub ops -",
+        "alert ops",
+        "msg ann -",
+        "request echo -",
+    ] {
+        let mut program = Program::hubbub(&hub, line.split(' '));
+        program.feed(b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR");
+        assert!(
+            program.finish().failed(EXIT_USAGE).contains("--file"),
+            "{line}"
+        );
+    }
+
+    // Windows-1251 has hardly any ASCII, and DOS ends a file with a control character.
+    let mut program = Program::hubbub(&hub, ["pub", "ops"]);
+    program.feed(b"\xcf\xf0\xe8\xe2\xe5\xf2\r\n\x1a");
+    assert!(program.finish().ok().contains("(seq 1)"));
 }
 
 #[test]

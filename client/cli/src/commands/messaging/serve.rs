@@ -182,6 +182,9 @@ fn to_response(output: ExecOutput, json: bool) -> Result<ExecResponse, String> {
             .last_error_line
             .unwrap_or_else(|| format!("the command failed with {status}")));
     }
+    if lossy::is_binary(&output.stdout) {
+        return Err("the command's output is not text; encode it with base64".to_owned());
+    }
     let mut text = lossy::decode(&output.stdout).into_owned();
     if json {
         return serde_json::from_str(text.trim())
@@ -234,6 +237,7 @@ mod tests {
             Err("the command failed with exit code 2".into())
         );
         assert_eq!(respond(0, b"T\xfcr", None, false).as_deref(), Ok("Tür"));
+        assert!(respond(0, b"\xff\xd8\0", None, false).is_err_and(|e| e.contains("not text")));
         assert!(respond(0, b"{", None, true).is_err_and(|e| e.contains("JSON")));
     }
 }
