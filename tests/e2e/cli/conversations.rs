@@ -60,7 +60,7 @@ fn amendments_are_shown_to_people_but_never_run_scripts() {
         assert_eq!(replay.trim_end(), "cert renewed");
     }
     assert_eq!(
-        without_columns(&bob(&["history", "ops", "--before", ids[2]]), 1),
+        without_columns(&bob(&["history", "ops", "--before", ids[2]]), 3),
         ["[ops] bob: cert expired", "[ops] bob: (deleted by bob)"]
     );
 

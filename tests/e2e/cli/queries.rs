@@ -195,7 +195,7 @@ fn history_is_printed_oldest_first() {
         .collect();
     assert_eq!(lines.len(), 3);
     assert!(
-        lines[0].ends_with("[ops] bob: message 1") && lines[0].contains("Z "),
+        lines[0].ends_with("[ops] bob: message 1") && !lines[0].starts_with('['),
         "{lines:?}"
     );
     assert_eq!(
@@ -310,4 +310,37 @@ fn number_beyond_float_range_is_rejected_immediately() {
         finished.failed(EXIT_REJECTED).contains("too-large"),
         "{finished:?}"
     );
+}
+
+#[test]
+fn times_for_people_are_local() {
+    let hub = Hub::start();
+    let mut ann = hub.named(Encoding::Json, "ann");
+    ann.call("create ops builds").ok();
+    ann.call("publish ops cold").ok();
+    hub.named(Encoding::Json, "bob").call("quit").ok();
+    let run = |line: &str| {
+        let mut command = hubbub_tests::process::program::hubbub_command();
+        command
+            .env("TZ", "JST-9")
+            .args(["--server", &hub.addr().to_string()]);
+        command.args(line.split(' '));
+        hubbub_tests::Program::start(command)
+            .finish()
+            .ok()
+            .to_owned()
+    };
+
+    let history = ann.call("history ops");
+    let utc = history.json()["messages"][0]["at"].as_str().unwrap();
+    let hour: u32 = utc[11..13].parse().unwrap();
+    let local = format!(" {:02}{} [ops]", (hour + 9) % 24, &utc[13..19]);
+    for line in ["history ops", "search cold"] {
+        assert!(run(line).contains(&local), "{line}");
+    }
+    for line in ["channels", "topic ops", "whois ann", "clients closed"] {
+        let output = run(line);
+        assert!(!output.contains(&utc[..11]), "{output}");
+    }
+    assert!(run("history ops --json").contains(utc));
 }

@@ -11,6 +11,7 @@ use hubbub_console::output::{Output, print_notice, warn_missing_servers};
 use hubbub_console::render;
 use hubbub_console::table::Table;
 use hubbub_shared::Op;
+use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::pluralize;
 use serde::Serialize;
@@ -139,7 +140,7 @@ pub(crate) fn print_channels(list: &ChannelsReply, out: &mut Output) -> Result<(
             let note = if channel.durable { ", durable" } else { "" };
             format!("{}{note}", channel.retention)
         })
-        .left("CREATED", |channel| &channel.created_at)
+        .left("CREATED", |channel| localize(&channel.created_at))
         .left("TOPIC", |channel| &channel.topic);
     print_list(out, &table, "no channels", list.truncated, &list.missing)
 }

@@ -11,6 +11,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
 use hubbub_console::table::{format_seconds, key_values};
 use hubbub_shared::Op;
+use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
 use serde::Serialize;
@@ -49,7 +50,7 @@ fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
         ("client_id", info.client_id.clone()),
         ("ip", info.ip.clone()),
         ("port", info.port.to_string()),
-        ("connected_at", info.connected_at.clone()),
+        ("connected_at", localize(&info.connected_at)),
         ("duration", format_seconds(info.duration_s)),
         ("encoding", info.encoding.clone()),
         ("channels", quoted_list(&info.channels)),
@@ -65,7 +66,7 @@ fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
                 .map(|n| format!("{n} (showing the latest)")),
         ),
         ("client", info.client.clone()),
-        ("closed_at", info.closed_at.clone()),
+        ("closed_at", info.closed_at.as_deref().map(localize)),
         ("reason", info.reason.clone()),
         ("messages_in", info.messages_in.map(|n| n.to_string())),
         ("messages_out", info.messages_out.map(|n| n.to_string())),
@@ -201,9 +202,7 @@ pub(crate) async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Fail
     let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Topic, params, |reply: &TopicReply, out| {
         let attribution = match (&reply.set_by, &reply.set_at) {
-            (Some(by), Some(at)) => {
-                format!("  (set by {} at {})", escape_text(by), escape_text(at))
-            }
+            (Some(by), Some(at)) => escape_text(&format!("  (set by {by} on {})", localize(at))),
             _ => String::new(),
         };
         match reply.topic.as_str() {

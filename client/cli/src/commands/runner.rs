@@ -6,6 +6,7 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_result, print_warning};
 use hubbub_shared::Op;
+use hubbub_shared::datetime::localize;
 use hubbub_shared::protocol::command::ArgKind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -110,7 +111,8 @@ impl<'a> Runner<'a> {
             } else {
                 message
             })?;
-            let warning = reply.warning.as_deref().map(|text| with_options(op, text));
+            let warning = reply.warning.as_deref();
+            let warning = warning.map(|text| with_options(op, &localize(text)));
             print_warning(out, warning.as_deref())
         };
         self.print(op, params, print).await

@@ -10,6 +10,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, raw_payload};
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
+use hubbub_shared::datetime::localize;
 use serde_json::json;
 
 #[derive(Debug, Subcommand)]
@@ -73,8 +74,10 @@ fn print_retained(list: &RetainedReply, out: &mut Output) -> Result<(), Failure>
     let table = Table::new(&list.retained)
         .left("CHANNEL", |message| &message.channel)
         .right("BYTES", |message| message.bytes)
-        .left("PUBLISHED", |message| &message.at)
-        .left("EXPIRES", |message| or_dash(message.expires_at.as_ref()))
+        .left("PUBLISHED", |message| localize(&message.at))
+        .left("EXPIRES", |message| {
+            or_dash(message.expires_at.as_deref().map(localize))
+        })
         .left("VALUE", |message| match &message.data {
             None => "(not shown)".to_owned(),
             Some(_) if message.headers.is_base64() => "(binary)".to_owned(),
@@ -91,7 +94,7 @@ fn print_sessions(list: &SessionsReply, out: &mut Output) -> Result<(), Failure>
         .right("SUBSCRIPTIONS", |session| session.subscriptions)
         .right("QUEUED", |session| session.queued)
         .left("EXPIRES", |session| {
-            session.expires_at.as_deref().unwrap_or("connected")
+            localize(session.expires_at.as_deref().unwrap_or("connected"))
         });
     print_list(out, &table, "no persistent sessions", list.truncated, &[])
 }

@@ -4,7 +4,7 @@ use super::priority_name;
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
-use chrono::{DateTime, Local};
+use chrono::DateTime;
 use clap::{Args, Subcommand};
 use hubbub_client::delivery::{AlertInfo, AlertReply, PagingStatus};
 use hubbub_client::{AlertFilter, Client};
@@ -15,6 +15,7 @@ use hubbub_console::style::Style;
 use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_console::units::parse_period;
 use hubbub_shared::Op;
+use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::message::alert::AlertState;
@@ -375,10 +376,6 @@ struct TimelineRow<'a> {
 
 fn timeline(alert: &AlertInfo, style: Style) -> String {
     // Deliveries can be seconds apart, so relative times would be too coarse.
-    let exact_time = |at: &str| match DateTime::parse_from_rfc3339(at) {
-        Ok(time) => time.with_timezone(&Local).format("%-d %b %T").to_string(),
-        Err(_) => at.to_owned(),
-    };
     let skipped = alert.skipped.iter().map(|skip| TimelineRow {
         at: &skip.at,
         reason: skip.label().to_owned(),
@@ -387,7 +384,7 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
         outcome: skip.obstacle.predicate(&skip.recipient).to_owned(),
     });
     let sent = alert.deliveries.iter().map(|delivery| {
-        let mut outcome = format!("{} {}", delivery.state, exact_time(&delivery.updated_at));
+        let mut outcome = format!("{} {}", delivery.state, localize(&delivery.updated_at));
         if delivery.attempts > 1 {
             outcome += &format!(" after {} attempts", delivery.attempts);
         }
@@ -412,7 +409,7 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
     rows.sort_by_key(|row| DateTime::parse_from_rfc3339(row.at).ok());
 
     Table::new(&rows)
-        .left("TIME", |row| exact_time(row.at))
+        .left("TIME", |row| localize(row.at))
         .left("EVENT", |row| &row.reason)
         .left("POLICY", |row| or_dash(row.policy))
         .left("RECIPIENT", |row| &row.recipient)

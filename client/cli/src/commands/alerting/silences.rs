@@ -12,6 +12,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_warning};
 use hubbub_console::table::Table;
 use hubbub_shared::Op;
+use hubbub_shared::datetime::localize;
 use serde_json::json;
 
 /// Stop the pages and routes of a channel or pattern for a time
@@ -88,7 +89,7 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
                 None => format!("silenced {channel}; this silence ends {until}"),
             })?;
         }
-        print_warning(out, reply.warning.as_deref())
+        print_warning(out, reply.warning.as_deref().map(localize).as_deref())
     })
     .await
 }
