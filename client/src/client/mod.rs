@@ -800,6 +800,11 @@ impl Client {
             .send_now(|lines| write(&mut shared.session.lock(), lines));
     }
 
+    /// Queues a command without waiting, and ignores its reply.
+    pub(crate) fn send_and_forget(&self, line: CommandLine) {
+        self.send_now(|session, lines| lines.extend(line.finish(Some(session.next_id()))));
+    }
+
     /// Rejects an oversized line, which would make the hub close the connection.
     fn check_length(&self, line: &[u8]) -> Result<(), Error> {
         // Leave space for the fields that are added when the line is resent.

@@ -5,8 +5,8 @@ use crate::connection::line::CommandLine;
 use crate::error::Error;
 use crate::queue::{QueueItem, QueueReceiver};
 use futures::Stream;
-use hubbub_shared::ProtocolError;
 use hubbub_shared::protocol::event::Request;
+use hubbub_shared::{Code, ProtocolError};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::pin::Pin;
@@ -63,7 +63,7 @@ impl Requests {
     }
 
     /// Unregisters the service and waits for the hub to confirm. Requests that are still queued
-    /// fail with an error.
+    /// go to another provider, or fail if there is none.
     ///
     /// # Errors
     /// Returns [`Error::Timeout`] or [`Error::Disconnected`] if no confirmation arrives. The
@@ -92,7 +92,8 @@ impl Drop for Requests {
             self.client.end_service(&self.service);
         }
         for request in self.receiver.drain() {
-            drop(IncomingRequest::new(request, &self.client));
+            self.client
+                .send_and_forget(CommandLine::release_request(&request.request_id));
         }
     }
 }
@@ -137,6 +138,20 @@ impl IncomingRequest {
         }
     }
 
+    /// Asks the hub whether the caller still waits for a response. Check this before starting work
+    /// that has side effects, because the request may have been queued for a long time.
+    ///
+    /// Returns `true` if the hub cannot tell, or does not reply in time.
+    pub async fn is_wanted(&self) -> bool {
+        let line = CommandLine::new("working").text("request_id", &self.request_id);
+        match self.responder.client.call_raw("working", line).await {
+            Err(Error::Rejected(error)) => error.code != Code::Timeout,
+            // The hub reassigns the requests of a provider that has disconnected.
+            Err(Error::Disconnected { .. }) => false,
+            _ => true,
+        }
+    }
+
     /// Sends a response and waits for the hub to accept it.
     ///
     /// # Errors
@@ -173,8 +188,7 @@ impl Drop for ResponseGuard {
         if !self.request_id.is_empty() {
             let reason = "the provider dropped the request";
             let line = CommandLine::respond_error(&self.request_id, reason);
-            self.client
-                .send_now(|session, lines| lines.extend(line.finish(Some(session.next_id()))));
+            self.client.send_and_forget(line);
         }
     }
 }

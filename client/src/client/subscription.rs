@@ -1,6 +1,7 @@
 //! The receiving end of a subscription.
 
 use crate::client::Client;
+use crate::connection::line::CommandLine;
 use crate::error::Error;
 use crate::events::Delivery;
 use crate::queue::QueueReceiver;
@@ -14,7 +15,8 @@ use std::task::{Context, Poll};
 /// A stream of [`Delivery`] items from the subscribed channels.
 ///
 /// The stream ends when the client is closed, or when the hub revokes the subscription or fails to
-/// restore it; see [`Subscription::error`]. Dropping the stream unsubscribes.
+/// restore it; see [`Subscription::error`]. Dropping the stream unsubscribes, and hands back the jobs
+/// that it has not yielded.
 ///
 /// ```no_run
 /// use futures::StreamExt;
@@ -85,5 +87,13 @@ impl Stream for Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.client.end_subscription(self.id);
+        for item in self.receiver.drain() {
+            if let Delivery::Message(message) = item
+                && let Some(delivery) = &message.delivery
+            {
+                let line = CommandLine::new("release").text("delivery", delivery);
+                self.client.send_and_forget(line);
+            }
+        }
     }
 }

@@ -129,6 +129,11 @@ impl CommandLine {
             .text("error", error)
     }
 
+    /// Starts a command that hands a service request back to the hub, for another provider.
+    pub(crate) fn release_request(request_id: &str) -> Self {
+        Self::new("release").text("request_id", request_id)
+    }
+
     /// Adds a string argument, unless `value` is `None`.
     pub(crate) fn optional_text(self, key: &str, value: Option<impl ToString>) -> Self {
         match value {

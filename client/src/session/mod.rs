@@ -423,14 +423,16 @@ impl ClientSession {
     }
 
     fn handle_request(&mut self, request: Request, lines: &mut Vec<u8>) {
-        let (request, reason) = match self.services.get(&request.service) {
-            None => (request, "the provider no longer offers this service"),
+        let line = match self.services.get(&request.service) {
+            None => CommandLine::release_request(&request.request_id),
             Some(service) => match service.queue.push(request) {
                 Ok(()) => return,
-                Err(request) => (request, "the provider has too many requests queued"),
+                Err(request) => {
+                    let reason = "the provider has too many requests queued";
+                    CommandLine::respond_error(&request.request_id, reason)
+                }
             },
         };
-        let line = CommandLine::respond_error(&request.request_id, reason);
         lines.extend(line.finish(Some(self.next_id())));
     }
 

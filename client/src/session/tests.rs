@@ -159,7 +159,7 @@ fn request_beyond_queue_capacity_fails_immediately() {
     let (mut session, _events) = session();
     let request = r#"{"event":"request","request_id":"r1","service":"add","from":"al","data":1}"#;
     let effects = feed(&mut session, &[request]);
-    assert!(text(&effects.lines).starts_with(r#"{"op":"respond","request_id":"r1","error":"#));
+    assert!(text(&effects.lines).starts_with(r#"{"op":"release","request_id":"r1","#));
     let (sender, mut requests) = queue(1, 1 << 20);
     session.serve("add", "", sender);
     let effects = feed(&mut session, &[request, request]);

@@ -125,7 +125,9 @@ fn confirmation(command: &HubCommand) -> String {
         Op::Delete => format!("deleted {channel}"),
         Op::Cancel => format!("canceled {}{}", arg("schedule_id"), arg("key")),
         Op::Drain | Op::Shutdown => "draining".into(),
-        Op::Login | Op::Respond | Op::Ack | Op::Nack | Op::Working | Op::Quiet => String::new(),
+        Op::Login | Op::Respond | Op::Ack | Op::Nack | Op::Working | Op::Release | Op::Quiet => {
+            String::new()
+        }
         _ => format!("{}: done", command.name),
     }
 }

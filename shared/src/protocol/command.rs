@@ -271,7 +271,11 @@ commands! {
         "reject a job so that it is redelivered, optionally after DELAY"
         [req("delivery", Word), opt("delay", Word)] Public + Scripts -> Done, ConnectionScoped;
     Working "working" [] "DELIVERY" "extend the ack timeout of a job"
-        [req("delivery", Word)] Public + Scripts -> Done, ConnectionScoped;
+        [opt("delivery", Word), opt("request_id", JsonOnly)] Public + Scripts
+        -> Done, ConnectionScoped;
+    Release "release" [] "DELIVERY" "hand back a job that you have not started"
+        [opt("delivery", Word), opt("request_id", JsonOnly)] Public + Scripts
+        -> Done, ConnectionScoped;
     Groups "groups" ["list groups"] "" "list the groups with ack=on and their backlogs"
         [] AnyPermission + Scripts -> Groups, ReadOnly;
     Group "group" [] "delete|retry GROUP CHANNEL"

@@ -14,7 +14,7 @@ const TOPICS: [(&str, &[Op]); 8] = [
     ("messages", &[Publish, Subscribe, Unsubscribe, Msg, History, Search, Channels, Create, Topic, Delete, Who,
         Schedule, Schedules, Cancel]),
     ("chat", &[Edit, Redact, Conversations, Conversation, MarkRead, People, Profile, Private, Members]),
-    ("jobs", &[Request, Serve, Unserve, Respond, Services, Reverse, Ack, Nack, Working, Groups, Group]),
+    ("jobs", &[Request, Serve, Unserve, Respond, Services, Reverse, Ack, Nack, Working, Release, Groups, Group]),
     ("alerting", &[Alert, Alerts, Silence, Silences, Monitor, Monitors, Route, Routes]),
     ("paging", &[Oncall, Contact, Contacts, Rotation, Rotations, Policy, Policies, Calendar, Provider, Providers,
         PushKey]),

@@ -15,6 +15,7 @@ mod resume;
 mod scenarios;
 mod schedules;
 mod serve;
+mod shutdown;
 mod subscribe;
 mod usage;
 

@@ -146,7 +146,7 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                 }
                 "import" => assert_eq!(bob.call(word).code(), "bad-argument"),
                 "drain" | "shutdown" => assert_eq!(bob.call(word).code(), "not-allowed"),
-                "ack" | "nack" | "working" => {
+                "ack" | "nack" | "working" | "release" => {
                     assert_eq!(
                         bob.call(&format!("{word} no-such-delivery")).code(),
                         "bad-argument"

@@ -87,6 +87,7 @@ const USES: &[(Level, &[&str])] = &[
             "ack 1",
             "nack 1",
             "working 1",
+            "release 1",
             "unserve deploy",
             "respond 1",
             "quiet on",

@@ -13,11 +13,11 @@ use hubbub_services::NewRequest;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     DEFAULT_REQUEST_TIMEOUT, MAX_LIST_ROWS, MAX_REQUEST_TIMEOUT,
 };
-use hubbub_shared::protocol::reply::{Reply, ServiceInfo, ServicesReply, TextReply};
+use hubbub_shared::protocol::reply::{Done, Reply, ServiceInfo, ServicesReply, TextReply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,8 @@ const SERVICE_COST: usize = 1 << 10;
 
 /// Lists the services that a peer provides.
 const SERVICES: Procedure<ListRequest<()>, ServicesReply> = Procedure::bulk("list-services");
+/// Asks the peer that has forwarded the request with this ID whether its caller still waits.
+const IS_WANTED: Procedure<u64, bool> = Procedure::new("request-is-wanted");
 
 /// Starts the tasks that complete requests.
 pub(crate) fn start(server: &Arc<Server>) {
@@ -38,6 +40,9 @@ pub(crate) fn start(server: &Arc<Server>) {
 pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&SERVICES, |server, request| async move {
         Ok(list_local(&server, &request.visibility(&server)).await)
+    });
+    server.serve_procedure(&IS_WANTED, |server, id| async move {
+        Ok(server.services.retain_if_wanted(id))
     });
 }
 
@@ -153,6 +158,43 @@ pub(super) fn respond(call: Call<'_>) -> Result<Outcome> {
         call.turn,
     )?;
     reply_done(format!("responded to {request_id}"))
+}
+
+/// Runs `working` for a request: fails with `timeout` unless its caller still waits.
+pub(super) async fn working(call: Arc<OwnedCall>) -> Result<Reply> {
+    let Server {
+        services, cluster, ..
+    } = &*call.server;
+    let request_id = call.command().required("request_id")?.into_owned();
+    let is_wanted = match services.locate_caller(&call.client, &request_id) {
+        None => false,
+        Some((None, id)) => services.retain_if_wanted(id),
+        Some((Some(peer), id)) => {
+            let targets = cluster.target_by_name(&peer).unwrap_or_default();
+            // Without a response, assume that the caller waits.
+            !call
+                .ask(&IS_WANTED, &id, targets)
+                .await?
+                .results
+                .contains(&false)
+        }
+    };
+    if !is_wanted {
+        return Err(ProtocolError::new(Code::Timeout, "the caller has given up"));
+    }
+    Ok(Reply::Done(Done::new(format!(
+        "the caller of {request_id} is waiting"
+    ))))
+}
+
+/// Runs `release` for a request.
+pub(super) fn release(call: Call<'_>) -> Result<Outcome> {
+    let Server {
+        broker, services, ..
+    } = &**call.server;
+    let request_id = call.command.required("request_id")?;
+    services.release(call.caller.client()?, &request_id, broker, call.turn)?;
+    reply_done(format!("released {request_id}"))
 }
 
 pub(super) async fn services(call: Arc<OwnedCall>) -> Result<Reply> {

@@ -60,6 +60,9 @@ const MAX_DEPARTED: usize = 1_000;
 /// the worker pool.
 const POOL_KEY: u64 = u64::MAX;
 
+const UNKNOWN_REQUEST: &str =
+    "unknown request ID; the request may have timed out or been reassigned";
+
 /// A client's request to a service.
 pub struct NewRequest<'a> {
     pub service: &'a str,
@@ -106,7 +109,7 @@ impl Services {
                 .map(|builtin| (builtin.name.into(), Service::new(builtin.description)))
                 .collect(),
             changed: None,
-            pending: PendingReplies::default(),
+            pending: PendingReplies::new(clock::timestamp()),
             pool: pool.clone(),
             requests: 0,
             lost_responders: Vec::new(),
@@ -431,8 +434,7 @@ impl Services {
         let id = u64::from_str_radix(request_id, 16).ok();
         let mut dispatcher = self.dispatcher.lock();
         let Some(pending) = id.and_then(|id| dispatcher.pending.take(id, provider.key)) else {
-            let message = "unknown request ID; the request may have timed out or been reassigned";
-            return Err(ProtocolError::bad_argument(message));
+            return Err(ProtocolError::bad_argument(UNKNOWN_REQUEST));
         };
         if let Err(error) = dispatcher.reauthorize(provider, Permission::Read, &pending, turn) {
             dispatcher.redeliver(pending, broker, turn);
@@ -443,6 +445,44 @@ impl Services {
         let result = response
             .map_err(|text| ProtocolError::new(Code::Internal, format!("{service}: {text}")));
         Self::complete(dispatcher, pending, result.as_ref().copied(), broker, turn);
+        Ok(())
+    }
+
+    /// Finds the caller of a request that is assigned to `provider`. Returns the name of the caller's
+    /// server, or `None` for this one, and the ID of the request there.
+    pub fn locate_caller(
+        &self,
+        provider: &Client,
+        request_id: &str,
+    ) -> Option<(Option<Arc<str>>, u64)> {
+        let id = u64::from_str_radix(request_id, 16).ok()?;
+        let dispatcher = self.dispatcher.lock();
+        Some(match &dispatcher.pending.get(id, provider.key)?.reply_to {
+            ReplyTo::Client(..) => (None, id),
+            ReplyTo::Server(server, id) => (Some(server.name().clone()), *id),
+        })
+    }
+
+    /// Returns `true` if a client of this server still waits for the request `id`, which its
+    /// provider has not started. Otherwise, forgets the request.
+    pub fn retain_if_wanted(&self, id: u64) -> bool {
+        self.dispatcher.lock().pending.retain_if_wanted(id)
+    }
+
+    /// Passes a request that `provider` has not started to another provider. Fails with
+    /// `bad-argument` if the request is not assigned to it.
+    pub fn release(
+        &self,
+        provider: &Client,
+        request_id: &str,
+        broker: &Broker,
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        let id = u64::from_str_radix(request_id, 16).ok();
+        let mut dispatcher = self.dispatcher.lock();
+        let pending = id.and_then(|id| dispatcher.pending.take(id, provider.key));
+        let pending = pending.ok_or_else(|| ProtocolError::bad_argument(UNKNOWN_REQUEST))?;
+        dispatcher.redeliver(pending, broker, turn);
         Ok(())
     }
 

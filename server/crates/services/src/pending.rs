@@ -8,6 +8,7 @@ use super::RemoteServer;
 use super::pool::JobHandle;
 use hubbub_broker::Client;
 use hubbub_broker::quota::QuotaPermit;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::limits::MAX_ORPHANED_REQUEST_BYTES;
@@ -81,6 +82,15 @@ pub(super) struct PendingReplies {
 }
 
 impl PendingReplies {
+    /// Creates an empty table whose IDs depend on the time at which the server `started`. A provider
+    /// that reconnects then does not mistake a new request for one from before the restart.
+    pub(super) fn new(started: Timestamp) -> Self {
+        PendingReplies {
+            last_id: started.unix_ms() as u64 & 0xff_ffff,
+            ..PendingReplies::default()
+        }
+    }
+
     /// Inserts an entry and returns its new ID.
     pub(super) fn insert(&mut self, pending: Box<Pending>) -> (u64, &mut Pending) {
         self.last_id += 1;
@@ -107,10 +117,23 @@ impl PendingReplies {
 
     /// Removes the entry with this ID if it is waiting for `responder`.
     pub(super) fn take(&mut self, id: u64, responder: u64) -> Option<Box<Pending>> {
-        if self.by_id.get(&id)?.responder() != Some(responder) {
-            return None;
-        }
+        self.get(id, responder)?;
         self.remove(id)
+    }
+
+    /// Returns the entry with this ID if it is waiting for `responder`.
+    pub(super) fn get(&self, id: u64, responder: u64) -> Option<&Pending> {
+        let pending = self.by_id.get(&id)?;
+        (pending.responder() == Some(responder)).then_some(pending)
+    }
+
+    /// Returns `true` if the entry with this ID exists and is not detached. Removes a detached one,
+    /// so that the caller's retry starts a new request.
+    pub(super) fn retain_if_wanted(&mut self, id: u64) -> bool {
+        if self.detached.contains(&id) {
+            self.remove(id);
+        }
+        self.by_id.contains_key(&id)
     }
 
     /// Returns the ID of the oldest entry that is waiting for the client or peer `key`.

@@ -34,7 +34,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "topic" | "who" | "history" => ("team.x", "reader admin"),
         "subscribe" => ("team.x", "reader admin"),
         "group" => ("delete absent team.x", "reader admin"),
-        "unsubscribe" | "ack" | "nack" | "working" | "unserve" | "respond" => {
+        "unsubscribe" | "ack" | "nack" | "working" | "release" | "unserve" | "respond" => {
             ("1", "anonymous reader writer admin")
         }
         "conversations" | "retained" => ("", "reader writer admin"),

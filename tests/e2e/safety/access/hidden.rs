@@ -410,7 +410,8 @@ fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
         | "group" | "msg" | "edit" | "redact" | "conversation" | "read" | "private"
         | "schedule" | "cancel" | "contact" | "rotation" | "alert" | "silence" | "monitor"
         | "request" | "serve" | "unserve" | "respond" | "quiet" | "close" | "login" | "signup"
-        | "password" | "token" => &[],
+        | "password" | "token" | "release" => &[],
+        "lookup" => &["leads", "ops/secret"],
         "search" => &[
             "budget",
             "layoffs",

@@ -8,6 +8,7 @@ pub(crate) mod exec;
 pub(crate) mod publish;
 pub(crate) mod schedules;
 pub(crate) mod serve;
+pub(crate) mod shutdown;
 pub(crate) mod subscribe;
 pub(crate) mod template;
 pub(crate) mod transfer;

@@ -3,13 +3,12 @@
 //! Requests beyond the `--parallel` limit wait in the client library's queue.
 
 use crate::commands::messaging::exec::{self, ExecOutput, ShellCommand};
-use async_io::Timer;
-use async_signal::{Signal, Signals};
+use crate::commands::messaging::shutdown::Shutdown;
 use clap::Args;
-use futures::future::{Either, pending, select};
+use futures::future::{Either, pending};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use hubbub_client::{Error, IncomingRequest, Requests};
+use hubbub_client::{Error, IncomingRequest};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Failure, describe_status};
 use hubbub_console::output::{print_notice, raw_payload};
@@ -21,10 +20,6 @@ use hubbub_shared::protocol::limits::{Limits, MAX_REQUEST_TIMEOUT};
 use serde_json::value::RawValue;
 use std::num::NonZeroUsize;
 use std::time::Duration;
-
-/// How long in-flight requests may keep running after the first SIGINT or SIGTERM. This is slightly
-/// less than service managers wait before they kill a process.
-const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(8);
 
 /// Provide a service that runs a shell command
 #[derive(Debug, Args)]
@@ -39,8 +34,9 @@ response. With --json, both are JSON. If the command fails, the caller receives 
 its standard error. The environment contains HUBBUB_SERVICE, HUBBUB_FROM, HUBBUB_REQUEST_ID and HUBBUB_DATA (if \
 shorter than 64 KiB and without NUL).
 
-A command that runs longer than --timeout is killed, and the caller receives an error. The first Ctrl-C or \
-SIGTERM stops the service and lets running commands finish; the second kills them.")]
+A command that runs longer than --timeout is killed, and the caller receives an error. A request whose \
+caller has given up is skipped. The first Ctrl-C or SIGTERM lets running commands finish, and passes queued requests \
+to another provider; the second kills the commands.")]
 pub(crate) struct ServeArgs {
     /// Service name
     service: String,
@@ -57,9 +53,7 @@ pub(crate) struct ServeArgs {
 
 /// Runs `hubbub serve`.
 pub(crate) async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
-    let mut signals = Signals::new([Signal::Int, Signal::Term])
-        .map_err(|e| Failure::usage(format!("cannot register signal handlers: {e}")))?
-        .fuse();
+    let mut shutdown = Shutdown::listen()?;
     // `--timeout` applies to the shell command, not to connecting.
     let connect_globals = Globals {
         timeout: None,
@@ -80,14 +74,14 @@ pub(crate) async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failur
     // By default, a command may run for as long as the hub's maximum request timeout.
     let timeout = globals.timeout.unwrap_or(MAX_REQUEST_TIMEOUT);
     let mut running = FuturesUnordered::new();
-    loop {
+    let result = loop {
         let next = if running.len() < parallel {
             Either::Left(requests.next())
         } else {
             Either::Right(pending())
         };
         let request = futures::select_biased! {
-            _ = signals.next() => break,
+            () = shutdown.requested().fuse() => break Ok(()),
             () = running.select_next_some() => continue,
             event = events.select_next_some() => {
                 if let Some(text) = render::event_text(&event) {
@@ -98,44 +92,31 @@ pub(crate) async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failur
             request = next.fuse() => request,
         };
         let Some(request) = request else {
-            return Err(Failure::stream_ended(requests.error()));
+            break Err(Failure::stream_ended(requests.error()));
         };
         running.push(handle_request(request, &args.exec, globals.json, timeout));
-    }
-
-    let finish = async {
-        let unserve_result = unserve(requests).await;
-        while running.next().await.is_some() {}
-        unserve_result
     };
-    let abort = select(signals.next(), Timer::after(SHUTDOWN_GRACE_PERIOD));
-    futures::pin_mut!(finish);
-    match select(finish, abort).await {
-        Either::Left((unserve_result, _)) => unserve_result?,
-        Either::Right(_) => {
-            return Err(Failure::timeout("shut down with requests still in flight"));
-        }
-    }
-    let _ = client.close().await;
-    Ok(())
-}
 
-/// Withdraws the service, so that no new requests arrive.
-async fn unserve(requests: Requests) -> Result<(), Failure> {
-    match requests.unserve().await {
-        // A disconnect has already withdrawn the service.
-        Ok(()) | Err(Error::Disconnected { .. }) => Ok(()),
-        Err(e) => Err(e.into()),
-    }
+    // This withdraws the service, and hands back the queued requests.
+    drop(requests);
+    shutdown.finish(running, drop).await?;
+    let _ = client.close().await;
+    result
 }
 
 async fn handle_request(request: IncomingRequest, command: &str, json: bool, timeout: Duration) {
+    let label = format!("{} for {}", request.service, escape_text(&request.from));
+    if !request.is_wanted().await {
+        return print_notice(&format!(
+            "{label}: skipped, because the caller no longer waits"
+        ));
+    }
+
     let input = if json {
         json::compact(request.data.get()).into_owned()
     } else {
         raw_payload(&request.data)
     };
-    let label = format!("{} for {}", request.service, escape_text(&request.from));
     let env = vec![
         ("HUBBUB_SERVICE", request.service.clone()),
         ("HUBBUB_FROM", request.from.clone()),

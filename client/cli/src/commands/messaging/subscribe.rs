@@ -8,15 +8,16 @@
 
 use crate::commands::messaging::checkpoint::{self, Checkpoint, Continuity};
 use crate::commands::messaging::exec::{self, ShellCommand};
+use crate::commands::messaging::shutdown::Shutdown;
 use crate::commands::target;
 use async_io::Timer;
-use async_signal::{Signal, Signals};
 use clap::Args;
 use futures::future::{Either, pending};
 use futures::stream::{Fuse, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use hubbub_client::{
-    Client, ConsumerConfig, Delivery, Direct, Event, Events, Gap, Message, Since, Subscription,
+    Client, ConsumerConfig, Delivery, Direct, Error, Event, Events, Gap, Message, Since,
+    Subscription,
 };
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Failure, describe_status};
@@ -25,7 +26,7 @@ use hubbub_console::render;
 use hubbub_console::units::parse_positive;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::json;
-use hubbub_shared::encoding::text::quoted_list;
+use hubbub_shared::encoding::text::{pluralize, quoted_list};
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::pin::pin;
@@ -62,7 +63,8 @@ these changes, and skip deleted messages in a replay.
 
 --since first replays the history from an age (10m), a time (2026-05-01T09:30:00Z) or a message ID. --resume NAME \
 saves the position of the last message that was printed or processed by --exec, and continues from there the next \
-time. The first run starts now, or at --since. If the process is killed, its last few messages may be repeated.
+time. The first run starts now, or at --since. If the process is killed, its last few messages may be repeated. \
+Only --group retries a message whose command has failed.
 
 --exec runs the command with sh and passes the payload on standard input. The environment contains HUBBUB_CHANNEL, \
 HUBBUB_FROM, HUBBUB_SEQ, HUBBUB_ORIGIN, HUBBUB_AT, HUBBUB_PRIORITY (1 to 5) and HUBBUB_DATA (if shorter than 64 KiB \
@@ -72,7 +74,10 @@ HUBBUB_ATTACHMENT (a URL), HUBBUB_HEADERS (JSON), HUBBUB_REPLY and HUBBUB_VIA.
 With --group and --exec, delivery is at least once: if the command fails or this process dies, the message is \
 redelivered to a member of the group. HUBBUB_ATTEMPT counts attempts from 1. After five attempts, the message goes \
 to the channel $dead.GROUP. --since sets where a new group starts, and is ignored if the group exists. With \
---no-ack, messages are never redelivered.")]
+--no-ack, messages are never redelivered.
+
+With --exec, the first Ctrl-C or SIGTERM lets running commands finish, and hands a group's queued messages back; the \
+second kills the commands.")]
 pub(crate) struct SubArgs {
     /// Channels or patterns, or @NAME for your direct messages with a person
     #[arg(required = true, value_name = "CHANNEL")]
@@ -277,12 +282,17 @@ impl Subscriber {
         }
     }
 
-    /// Records in the checkpoint that the command for a message has exited. `ticket` comes from
-    /// [`Checkpoint::begin`], and is `None` without `--resume`.
-    fn complete(&mut self, ticket: Option<u64>) {
-        if let (Some(checkpoint), Some(ticket)) = (&mut self.checkpoint, ticket) {
-            checkpoint.complete(ticket);
-            checkpoint.save();
+    /// Discards the queued messages, and prints how many there were.
+    fn report_unprocessed(&mut self) {
+        let mut count = 0u64;
+        while let Some(Some(delivery)) = self.subscription.next().now_or_never() {
+            count += u64::from(matches!(delivery, Delivery::Message(_)));
+        }
+        if count > 0 {
+            let messages = pluralize(count, "queued message");
+            print_notice(&format!(
+                "skipped {messages}; --resume would keep them for the next run"
+            ));
         }
     }
 
@@ -441,27 +451,24 @@ async fn execute(
     command: &str,
     client: &Client,
 ) -> Result<(), Failure> {
-    let mut signals = Signals::new([Signal::Int, Signal::Term])
-        .map_err(|e| Failure::usage(format!("cannot register signal handlers: {e}")))?
-        .fuse();
+    let mut shutdown = Shutdown::listen()?;
     let mut running = FuturesUnordered::new();
     let mut remaining = args.count.map_or(u64::MAX, NonZeroU64::get);
 
-    loop {
-        if remaining == 0 && running.is_empty() {
-            return Ok(());
+    let result = loop {
+        if remaining == 0 {
+            break Ok(());
         }
         // `Ok` holds the subscriber's next item. `Err` means that a command has exited, and holds
         // the checkpoint ticket of its message.
         let item = {
-            let next = if remaining > 0 && running.len() < args.parallel.get() {
+            let next = if running.len() < args.parallel.get() {
                 Either::Left(subscriber.next().boxed_local())
             } else {
                 Either::Right(pending())
             };
             futures::select_biased! {
-                // Returning drops `running`, which kills the commands that are still running.
-                _ = signals.next() => return Ok(()),
+                () = shutdown.requested().fuse() => break Ok(()),
                 ticket = running.select_next_some() => Err(ticket),
                 item = FutureExt::fuse(next) => Ok(item),
             }
@@ -469,7 +476,7 @@ async fn execute(
         let item = match item {
             Ok(item) => item,
             Err(ticket) => {
-                subscriber.complete(ticket);
+                complete(&mut subscriber.checkpoint, ticket);
                 continue;
             }
         };
@@ -487,14 +494,28 @@ async fn execute(
             }
             Ok(Received::Amended(_)) => {}
             Ok(Received::Notice(text, _)) => print_notice(&text),
-            Err(failure) => {
-                // Let the running commands finish before failing.
-                while let Some(ticket) = running.next().await {
-                    subscriber.complete(ticket);
-                }
-                return Err(failure);
-            }
+            Err(failure) => break Err(failure),
         }
+    };
+
+    // Without a group that acknowledges or a checkpoint, nothing remembers the queued messages.
+    let is_redelivered = args.resume.is_some() || args.group.is_some() && !args.no_ack;
+    if remaining > 0 && !is_redelivered {
+        subscriber.report_unprocessed();
+    }
+    // This unsubscribes, and hands back the queued jobs.
+    drop(subscriber.subscription);
+    let on_exit = |ticket| complete(&mut subscriber.checkpoint, ticket);
+    shutdown.finish(running, on_exit).await?;
+    result
+}
+
+/// Records in the checkpoint that the command for a message has exited. `ticket` comes from
+/// [`Checkpoint::begin`], and is `None` without `--resume`.
+fn complete(checkpoint: &mut Option<Checkpoint>, ticket: Option<u64>) {
+    if let (Some(checkpoint), Some(ticket)) = (checkpoint, ticket) {
+        checkpoint.complete(ticket);
+        checkpoint.save();
     }
 }
 
@@ -511,6 +532,13 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
         "job {} on {channel}, attempt {}",
         message.seq, message.attempt
     );
+    // While the job was queued here, it may have timed out and gone to another member.
+    if let Err(error @ (Error::Rejected(_) | Error::Disconnected { .. })) =
+        client.in_progress(&message).await
+    {
+        return print_notice(&format!("{label}: skipped: {error}"));
+    }
+
     let mut running = pin!(run_command(command, message.clone(), format, &label).fuse());
     let succeeded = loop {
         futures::select_biased! {

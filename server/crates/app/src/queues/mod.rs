@@ -8,7 +8,9 @@ pub mod job;
 pub(crate) mod tasks;
 
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, reply_done, text_reply};
-use hubbub_broker::groups::{GroupDefinition, GroupId, GroupKey, OnCommit, unknown_delivery};
+use hubbub_broker::groups::{
+    Disposition, GroupDefinition, GroupId, GroupKey, OnCommit, unknown_delivery,
+};
 use hubbub_broker::{MemberConfig, PendingCommand, is_server_local};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_shared::duration;
@@ -144,11 +146,10 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
     }
 }
 
-/// Acknowledges a delivery, or requeues its job if `retry_after` is given. The reply is sent after
-/// the commit, and its text starts with `action`.
+/// Ends a delivery. The reply is sent after the commit, and its text starts with `action`.
 ///
 /// JSON clients may pipeline these commands, so that they share a commit.
-fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
+fn complete(call: Call<'_>, disposition: Disposition, action: &str) -> Result<Outcome> {
     let delivery = call.command.required("delivery")?;
     let client = call.caller.client()?;
     let broker = call.server.broker.clone();
@@ -172,17 +173,21 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
         broker.counters.deferred_replies.add(1);
     });
     let deliveries = &call.server.broker.groups.deliveries;
-    deliveries.complete(client, &delivery, retry_after, on_commit)?;
+    deliveries.complete(client, &delivery, disposition, on_commit)?;
     Ok(Outcome::Deferred)
 }
 
 pub(super) fn ack(call: Call<'_>) -> Result<Outcome> {
-    complete(call, None, "acknowledged")
+    complete(call, Disposition::Ack, "acknowledged")
 }
 
 pub(super) fn nack(call: Call<'_>) -> Result<Outcome> {
     let delay = parse_duration(call.command, "delay")?.unwrap_or_default();
-    complete(call, Some(delay), "rejected")
+    complete(call, Disposition::Retry(delay), "rejected")
+}
+
+pub(super) fn release(call: Call<'_>) -> Result<Outcome> {
+    complete(call, Disposition::Release, "released")
 }
 
 /// Restarts the ack timeout of a job that is still being processed.

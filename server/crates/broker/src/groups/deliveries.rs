@@ -164,7 +164,7 @@ impl Deliveries {
         state.by_id.insert(id, delivery);
     }
 
-    /// Acknowledges a delivery, or marks the attempt as failed if `retry_after` is set.
+    /// Ends a delivery as its member requests. A retry after the final attempt becomes a dead letter.
     ///
     /// # Errors
     /// `bad-argument` if the client has no such delivery.
@@ -172,15 +172,16 @@ impl Deliveries {
         &self,
         client: &Client,
         delivery: &str,
-        retry_after: Option<Duration>,
+        disposition: Disposition,
         on_commit: OnCommit,
     ) -> Result<(), ProtocolError> {
         let mut state = self.state.lock();
         let id = state.find(client, delivery)?;
-        state.finish(id, Some(on_commit), |delivery| {
-            retry_after.map_or(Disposition::Ack, |delay| {
+        state.finish(id, Some(on_commit), |delivery| match disposition {
+            Disposition::Retry(delay) => {
                 delivery.failure_disposition("rejected by the consumer", delay)
-            })
+            }
+            other => other,
         });
         self.activity.event.notify(1);
         Ok(())
