@@ -38,3 +38,5 @@ pub use topic::Topic;
 
 /// The default address that the server listens on and clients connect to.
 pub const DEFAULT_CLIENT_ADDR: &str = "127.0.0.1:7411";
+/// The port of [`DEFAULT_CLIENT_ADDR`].
+pub const DEFAULT_CLIENT_PORT: u16 = 7411;

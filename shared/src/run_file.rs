@@ -21,6 +21,10 @@ pub const MAX_RUN_FILES: usize = 4096;
 /// The suffix of a run file's name, which follows the run ID.
 pub const RUN_FILE_SUFFIX: &str = ".json";
 
+/// The file in the runtime directory that holds the cluster name of the server that last listened
+/// on the default port. It outlives that server, so that clients can find the rest of its cluster.
+pub const DEFAULT_CLUSTER_FILE: &str = "default-cluster";
+
 /// The contents of the ready file, which a server writes once it accepts clients.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReadyInfo {

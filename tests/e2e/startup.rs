@@ -1,6 +1,7 @@
 //! Tests for running several unconfigured servers on one machine: their default names, ports and
 //! data directories, how `status` and `shutdown` find them, and cleanup after a crash.
 
+use hubbub_tests::exit::EXIT_NO_CONNECTION;
 use hubbub_tests::process::{binaries, program};
 use hubbub_tests::{Cluster, Encoding, Program, isolated_command, prerequisite, wait};
 use serde_json::Value;
@@ -211,6 +212,34 @@ fn rerun_in_network_namespace() -> bool {
         "{output:?}"
     );
     false
+}
+
+#[test]
+#[ignore = "system test"]
+fn command_without_a_server_uses_any_server_of_the_default_hub() {
+    if !rerun_in_network_namespace() {
+        return;
+    }
+    let user = User::new();
+    let run = |line: &str| {
+        let mut command = program::hubbub_command();
+        command.env("HUBBUB_RUN_DIR", user.dir.path().join("run"));
+        command.args(line.split(' '));
+        Program::start(command).finish()
+    };
+    let mut alpha = user.start(&["--name", "alpha", "--cluster", "home"]);
+    let mut beta = user.start(&["--name", "beta", "--cluster", "home"]);
+    let _separate = user.start(&["--name", "gamma"]);
+    run("drain").ok();
+    alpha.wait_for_exit();
+
+    run("pub ops hello").ok();
+    assert!(run("servers").ok().contains("beta*"));
+    run("drain").failed(EXIT_NO_CONNECTION);
+    run("--server 127.0.0.1:7411 servers").failed(EXIT_NO_CONNECTION);
+
+    beta.kill();
+    run("servers").failed(EXIT_NO_CONNECTION);
 }
 
 #[test]

@@ -620,7 +620,9 @@ fn parse_from(
     let matches = disable_help_on_error(Cli::command()).try_get_matches_from(args)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     // Without `--server` or `HUBBUB_SERVER`, prefer the server saved by `hubbub login`.
-    if matches.value_source("server") == Some(ValueSource::DefaultValue) {
+    cli.globals.is_server_explicit =
+        matches.value_source("server") != Some(ValueSource::DefaultValue);
+    if !cli.globals.is_server_explicit {
         cli.globals.server = credentials::default_server().unwrap_or(cli.globals.server);
     }
     Ok(cli)

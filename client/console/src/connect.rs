@@ -12,7 +12,7 @@ use clap::Args;
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::run_file::TOKEN_FILE;
-use hubbub_shared::{DEFAULT_CLIENT_ADDR, host};
+use hubbub_shared::{DEFAULT_CLIENT_ADDR, DEFAULT_CLIENT_PORT, host};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::io::ErrorKind;
@@ -20,7 +20,6 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const DEFAULT_PORT: u16 = 7411;
 /// How long a port may take to accept a connection before it counts as blocked by a firewall. This
 /// allows for one lost SYN, which Linux repeats after a second.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -44,6 +43,9 @@ pub struct Globals {
     )]
     #[arg(global = true, hide_env_values = true)]
     pub server: String,
+    /// Whether the user has chosen `server` for this command, so that no other may be used.
+    #[arg(skip)]
+    pub is_server_explicit: bool,
     /// Client name to connect with
     #[arg(long, short = 'n', global = true, value_name = "NAME")]
     pub name: Option<String>,
@@ -154,7 +156,7 @@ impl Globals {
     /// Builds the client options from the command line and the saved credentials.
     pub fn options(&self, on_disconnect: OnDisconnect) -> Result<Options, Failure> {
         let expected_fingerprint = self.fingerprint;
-        let mut options = Options::from_servers(&with_default_ports(&self.server))
+        let mut options = Options::from_servers(&self.addresses_with_fallbacks().join(","))
             .agent(concat!("hubbub ", env!("CARGO_PKG_VERSION")))
             .reconnect(on_disconnect == OnDisconnect::Reconnect)
             // Most commands do not display direct messages.
@@ -195,6 +197,31 @@ impl Globals {
             }
             read_token(&dir?.join(TOKEN_FILE)).ok()
         }))
+    }
+
+    /// Returns `true` if `addr` is one of the server's addresses, perhaps in another spelling.
+    pub fn has_address(&self, addr: &str) -> bool {
+        let normalize = |addr: &str| link::base_url(addr).replace("//localhost:", "//127.0.0.1:");
+        let addresses = self.addresses(None);
+        addresses
+            .iter()
+            .any(|own| normalize(own) == normalize(addr))
+    }
+
+    /// Returns the addresses to try. Unless the user has chosen a server, the default address is
+    /// followed by those of the other servers of its hub on this machine.
+    fn addresses_with_fallbacks(&self) -> Vec<String> {
+        let mut addresses = self.addresses(None);
+        if self.is_server_explicit || !self.has_address(DEFAULT_CLIENT_ADDR) {
+            return addresses;
+        }
+
+        for addr in local_servers::default_hub_addresses(&self.runtime_dir()) {
+            if addr.port() != DEFAULT_CLIENT_PORT {
+                addresses.push(addr.to_string());
+            }
+        }
+        addresses
     }
 
     /// Returns the data directory of the connected server, if the current user runs that server on
@@ -404,7 +431,7 @@ async fn log_in_with_operator_token(
 /// `tls://HOST`.
 pub fn host_without_port(server: &str) -> Option<&str> {
     let host = server.strip_prefix("tls://").unwrap_or(server);
-    let addr = with_default_port(host, DEFAULT_PORT);
+    let addr = with_default_port(host, DEFAULT_CLIENT_PORT);
     let is_local = link::is_loopback(&link::base_url(&addr));
     (!host.contains([',', '/']) && addr != host && !is_local).then_some(host)
 }
@@ -431,7 +458,7 @@ pub fn locate(server: &str) -> String {
         return addr.clone();
     }
 
-    if host != server && !is_open(host, DEFAULT_PORT) && is_open(host, 443) {
+    if host != server && !is_open(host, DEFAULT_CLIENT_PORT) && is_open(host, 443) {
         return format!("https://{host}");
     }
     server.to_owned()
@@ -450,7 +477,11 @@ fn with_default_ports(servers: &str) -> String {
         if addr.is_empty() {
             return String::new();
         }
-        for (scheme, port) in [("tls://", DEFAULT_PORT), ("https://", 443), ("http://", 80)] {
+        for (scheme, port) in [
+            ("tls://", DEFAULT_CLIENT_PORT),
+            ("https://", 443),
+            ("http://", 80),
+        ] {
             // A URL from a browser's address bar may have a channel as its path.
             if let Some(authority) = addr
                 .strip_prefix(scheme)
@@ -459,7 +490,7 @@ fn with_default_ports(servers: &str) -> String {
                 return format!("{scheme}{}", with_default_port(authority, port));
             }
         }
-        with_default_port(addr, DEFAULT_PORT)
+        with_default_port(addr, DEFAULT_CLIENT_PORT)
     };
     servers
         .split(',')

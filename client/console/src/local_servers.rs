@@ -5,8 +5,8 @@
 
 use hubbub_shared::host::{self, canonical};
 use hubbub_shared::run_file::{
-    MAX_RUN_FILE_BYTES, MAX_RUN_FILES, PID_FILE, RUN_FILE_SUFFIX, RunFile, SERVICE_DATA_DIR,
-    default_runtime_dir,
+    DEFAULT_CLUSTER_FILE, MAX_RUN_FILE_BYTES, MAX_RUN_FILES, PID_FILE, RUN_FILE_SUFFIX, RunFile,
+    SERVICE_DATA_DIR, default_runtime_dir,
 };
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
@@ -54,6 +54,22 @@ pub fn data_dir_of_connected_server(
             LiveServer::from_pid_file(pid_file).is_some_and(|server| socket.is_held_by(server.pid))
         })
         .map(|(dir, _)| dir)
+}
+
+/// Returns the client addresses of the running servers in the cluster that last used the default
+/// port. Servers of other clusters are separate hubs.
+pub fn default_hub_addresses(runtime_dir: &Path) -> Vec<SocketAddr> {
+    let mut servers = run_files(runtime_dir);
+    // Without run files, the directory may belong to somebody else.
+    if servers.is_empty() {
+        return Vec::new();
+    }
+
+    let cluster = fs::read_to_string(runtime_dir.join(DEFAULT_CLUSTER_FILE)).unwrap_or_default();
+    servers.retain(|server| {
+        server.cluster.eq_ignore_ascii_case(&cluster) && LiveServer::from_run_file(server).is_some()
+    });
+    servers.iter().map(|it| it.ready.client_addr).collect()
 }
 
 /// Reads the run files in `runtime_dir`. A file may belong to a server that has exited; use

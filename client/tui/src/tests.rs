@@ -54,6 +54,7 @@ impl TestSession {
     async fn new(hub: &Hub, name: &str, mode: InputMode) -> TestSession {
         let globals = Globals {
             server: hub.addr().to_owned(),
+            is_server_explicit: true,
             name: Some(name.to_owned()),
             json: false,
             timeout: None,

@@ -27,7 +27,12 @@ pub(crate) struct DrainArgs {
 
 /// Runs `hubbub drain`.
 pub(crate) async fn run(globals: &Globals, args: DrainArgs) -> Result<(), Failure> {
-    let hub = Runner::connect(globals, TokenUse::Admin).await?;
+    // If the default server has already stopped, do not stop another one in its place.
+    let globals = Globals {
+        is_server_explicit: true,
+        ..globals.clone()
+    };
+    let hub = Runner::connect(&globals, TokenUse::Admin).await?;
     let params = json!({ "deadline_ms": args.deadline.map(|time| time.as_millis() as u64) });
     let message = format!("{} is draining", hub.client.server_info().server);
     hub.confirm(Op::Drain, params, &message).await

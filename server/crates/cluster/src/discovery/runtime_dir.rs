@@ -7,9 +7,10 @@
 //! All functions in this module block.
 
 use hubbub_net::files;
-use hubbub_shared::RunId;
-use hubbub_shared::clock;
-use hubbub_shared::run_file::{MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile};
+use hubbub_shared::run_file::{
+    DEFAULT_CLUSTER_FILE, MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile,
+};
+use hubbub_shared::{DEFAULT_CLIENT_PORT, RunId, clock};
 use rustix::fs::{Mode, OFlags};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
@@ -144,6 +145,11 @@ impl RuntimeDir {
 
     /// Registers this server until the returned value is dropped.
     pub fn register(&self, run_file: &RunFile, _guard: &DirLock) -> io::Result<RunFileLock> {
+        if run_file.ready.client_addr.port() == DEFAULT_CLIENT_PORT {
+            let path = self.0.join(DEFAULT_CLUSTER_FILE);
+            files::write_atomic(&path, run_file.cluster.as_bytes(), 0o600)?;
+        }
+
         let path = self.0.join(format!("{}{RUN_FILE_SUFFIX}", run_file.id));
         // Lock before the final rename, so that the file never appears stale.
         let lock = |file: &File| Ok(file.try_lock()?);
