@@ -143,7 +143,8 @@ async fn put(hub: Runner<'_>, command: &MonitorCommand) -> Result<(), Failure> {
 
         let kind = match monitor.kind {
             MonitorKind::Ping => {
-                "ping, as in YOUR_COMMAND; curl -fsS -m 30 --retry 7 --retry-all-errors PING_URL/$?"
+                "ping, as in YOUR_COMMAND; curl -fsS -m 30 --retry 7 --retry-all-errors \
+                 -o /dev/null PING_URL/$?"
             }
             MonitorKind::Activity => "activity: messages from devices and programs count",
         };
