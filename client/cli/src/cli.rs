@@ -9,7 +9,7 @@ use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
 use crate::commands::people::{directory, invite, private, signup};
 use crate::commands::{bench, docs, lists, login, ping, properties};
-use crate::text_args;
+use crate::{channel_args, text_args};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -48,6 +48,9 @@ pub(crate) struct Cli {
     pub globals: Globals,
     #[command(subcommand)]
     pub command: Option<CliCommand>,
+    /// The values of all arguments that take channels, as they were typed.
+    #[arg(skip)]
+    channel_args: Vec<String>,
 }
 
 fn long_help() -> String {
@@ -468,16 +471,27 @@ fn add_verb_synonyms(noun: clap::Command) -> clap::Command {
     })
 }
 
-/// Runs the parsed command. If permission is denied, adds advice to the error, such as how to log
-/// in.
-pub(crate) async fn run(cli: Cli) -> Result<Exit, Failure> {
-    let globals = match cli.command {
+/// Parses the process arguments and runs the command. If permission is denied, adds advice to the
+/// error, such as how to log in.
+pub(crate) async fn run() -> Result<Exit, Failure> {
+    let args = text_args::reorder(Cli::command(), std::env::args_os())?;
+    let mut cli = parse(Cli::command(), &args)?;
+    let mut globals = match cli.command {
         // These work offline, or find the server themselves.
         Some(CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Login(_))
         | Some(CliCommand::Legacy(_) | CliCommand::LegacyAlias(_)) => cli.globals.clone(),
         _ => login::with_server(&cli.globals, &cli.globals.server),
     };
-    dispatch(&globals, cli)
+
+    let result = async {
+        let translations = channel_args::translate(&mut globals, &cli.channel_args).await?;
+        if !translations.is_empty() {
+            let command = channel_args::substitute(Cli::command(), &translations);
+            cli = parse(command, &args)?;
+        }
+        dispatch(&globals, cli).await
+    };
+    result
         .await
         .map_err(|failure| globals.add_permission_hint(failure))
 }
@@ -590,24 +604,44 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
     Ok(Exit::Success)
 }
 
-/// Parses the process arguments.
+/// Parses `args` according to `command`, which is the definition of [`Cli`].
 ///
 /// For `--help` and `--version`, prints the requested text and returns a silent [`Failure`] whose
 /// exit code is 0. Usage errors are condensed to one line.
-pub(crate) fn parse() -> Result<Cli, Failure> {
-    let args = text_args::reorder(Cli::command(), std::env::args_os());
-    parse_from(args).map_err(|error| match error.kind() {
+fn parse(command: clap::Command, args: &[OsString]) -> Result<Cli, Failure> {
+    parse_from(command, args).map_err(|error| match error.kind() {
+        // mosquitto's clients take the host with `-h`. Success would hide that nothing was sent.
+        ErrorKind::DisplayHelp
+            if args.len() > 3 && args[..args.len() - 1].contains(&"-h".into()) =>
+        {
+            Failure::usage("-h shows the help only as the last argument; for the hub, use --server")
+        }
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // Ignore write errors, such as the broken pipe of `--help | head`.
             let _ = error.print();
             Failure::silent(Exit::Success)
         }
+        ErrorKind::ValueValidation if is_about_short_timeout(&error, args) => Failure::usage(
+            "-t is the timeout, such as 500ms, 5s or 2m; for a title use --title, and write a \
+             channel or an MQTT topic without an option, as in hubbub pub home/door open",
+        ),
         ErrorKind::MissingSubcommand => Failure::usage(missing_subcommand_message(&error)),
         _ => Failure::usage(one_line_message(&error.to_string())),
     })
 }
 
+/// Returns `true` if `error` rejects a word after `-t`, which is the title in ntfy's client and the
+/// topic in mosquitto's.
+fn is_about_short_timeout(error: &clap::Error, args: &[OsString]) -> bool {
+    let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue) else {
+        return false;
+    };
+    let is_word = !value.starts_with(|c: char| c.is_ascii_digit() || c == '.');
+    is_word && args.windows(2).any(|pair| pair == ["-t", value])
+}
+
 fn parse_from(
+    command: clap::Command,
     args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
 ) -> Result<Cli, clap::Error> {
     /// Stops clap from printing the whole help as an error when a subcommand is missing.
@@ -617,11 +651,13 @@ fn parse_from(
             .mut_subcommands(disable_help_on_error)
     }
 
-    let matches = disable_help_on_error(Cli::command()).try_get_matches_from(args)?;
+    let mut command = disable_help_on_error(command);
+    let matches = command.try_get_matches_from_mut(args)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
-    // Without `--server` or `HUBBUB_SERVER`, prefer the server saved by `hubbub login`.
+    cli.channel_args = channel_args::collect(&command, &matches);
     cli.globals.is_server_explicit =
         matches.value_source("server") != Some(ValueSource::DefaultValue);
+    // Without `--server` or `HUBBUB_SERVER`, prefer the server saved by `hubbub login`.
     if !cli.globals.is_server_explicit {
         cli.globals.server = credentials::default_server().unwrap_or(cli.globals.server);
     }
@@ -720,6 +756,20 @@ mod tests {
         }
     }
 
+    /// An argument accepts URLs and MQTT topics only if its value name says that it takes channels.
+    #[test]
+    fn arguments_described_as_channels_have_such_value_names() {
+        for (path, command) in descendants(&Cli::command(), "hubbub") {
+            for arg in command.get_arguments() {
+                let help = arg.get_help().unwrap_or_default().to_string();
+                let is_channel = help.starts_with("Channel") && arg.get_id() != "topic";
+                if is_channel && path != "hubbub monitor add" {
+                    assert!(channel_args::Syntax::of(arg).is_some(), "{path}: {help}");
+                }
+            }
+        }
+    }
+
     #[test]
     fn alert_key_is_not_mistaken_for_certificate_key() {
         for (line, expected) in [
@@ -730,7 +780,7 @@ mod tests {
                 Some("a.pem"),
             ),
         ] {
-            let cli = parse_from(line.split(' ')).expect(line);
+            let cli = parse_from(Cli::command(), line.split(' ')).expect(line);
             assert_eq!(cli.globals.key, expected.map(Into::into), "{line}");
         }
     }
@@ -811,7 +861,7 @@ mod tests {
     #[test]
     fn usage_errors_are_one_line() {
         let usage_error = |args: &[&str]| {
-            let error = parse_from(args).expect_err("invalid usage");
+            let error = parse_from(Cli::command(), args).expect_err("invalid usage");
             match error.kind() {
                 ErrorKind::MissingSubcommand => missing_subcommand_message(&error),
                 _ => one_line_message(&error.to_string()),

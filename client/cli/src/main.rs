@@ -1,5 +1,6 @@
 //! The `hubbub` command-line client.
 
+mod channel_args;
 mod cli;
 mod commands;
 mod text_args;
@@ -7,7 +8,7 @@ mod text_args;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let exit = match cli::parse().and_then(|cli| async_io::block_on(cli::run(cli))) {
+    let exit = match async_io::block_on(cli::run()) {
         Ok(exit) => exit,
         Err(failure) => {
             if !failure.message.is_empty() {

@@ -3,10 +3,26 @@
 //! In `hubbub pub ops '-5 degrees'`, `-5` is not an option. By itself, clap would either reject
 //! such text or treat the options that follow it as more text.
 
+use crate::channel_args::Syntax;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{Arg, Command};
+use clap::{Arg, ArgAction, Command};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::print_notice;
 use hubbub_shared::encoding::lossy;
-use std::ffi::OsString;
+use hubbub_shared::names::quote;
+use std::ffi::{OsStr, OsString};
+
+/// What to do in place of the options of ntfy's and mosquitto's publishers that `hubbub` lacks.
+#[rustfmt::skip]
+const ALTERNATIVES: [(&[&str], &str); 7] = [
+    (&["-u", "-P", "-k", "--user", "--username"], "run hubbub login first, or pass --token"),
+    (&["-e", "--email", "--mail"], "to mail a channel's messages, run hubbub route add CHANNEL mailto:ADDRESS"),
+    (&["--wait-cmd", "--wait-pid"], "let the shell wait, as in COMMAND; hubbub pub CHANNEL \"exit code $?\""),
+    (&["-A", "--actions"], "for buttons, publish over HTTP with the header Actions"),
+    (&["-S", "--sequence-id"], "use --header sequence=ID"),
+    (&["-l", "--stdin-line"], "to publish each line of standard input, use - as the text"),
+    (&["-r", "--retain"], "only an MQTT client can retain a value"),
+];
 
 /// Returns the parser for free-text arguments, which accepts invalid UTF-8 ([`lossy::decode`]).
 pub(crate) fn free_text() -> impl TypedValueParser<Value = String> {
@@ -20,102 +36,229 @@ pub(crate) fn free_text() -> impl TypedValueParser<Value = String> {
 ///
 /// This applies only to subcommands that accept free text, meaning those that have a positional
 /// argument with `allow_hyphen_values`.
+///
+/// # Errors
+/// Fails if a word before the text looks like an option, but is not one.
 pub(crate) fn reorder(
     mut root: Command,
     args: impl IntoIterator<Item = OsString>,
-) -> Vec<OsString> {
+) -> Result<Vec<OsString>, Failure> {
     root.build();
     let mut args = args.into_iter();
     let mut reordered: Vec<OsString> = args.next().into_iter().collect();
-    let mut command = &root;
-    let mut text = Vec::new();
 
+    // The first word that is not an option names the subcommand.
+    let mut subcommand = None;
     while let Some(arg) = args.next() {
-        let arg_text = arg.to_string_lossy();
-        let is_separator = arg_text == "--";
-        if let Some(takes_next) = classify_option(command, &arg_text, !text.is_empty())
-            && !is_separator
-        {
-            reordered.push(arg);
-            reordered.extend(args.by_ref().take(usize::from(takes_next)));
-        } else if std::ptr::eq(command, &root) {
-            // The first word that is not an option names the subcommand.
-            let subcommand = root.find_subcommand(&arg);
-            reordered.push(arg);
-            match subcommand.filter(|subcommand| {
-                subcommand
-                    .get_positionals()
-                    .any(Arg::is_allow_hyphen_values_set)
-            }) {
-                Some(subcommand) => command = subcommand,
-                None => return reordered.into_iter().chain(args).collect(),
+        let word = classify(&root, &arg.to_string_lossy(), Position::First);
+        reordered.push(arg.clone());
+        match word {
+            Word::Option { takes_next } => reordered.extend(args.by_ref().take(takes_next.into())),
+            _ => {
+                subcommand = root.find_subcommand(&arg);
+                break;
             }
-        } else if is_separator {
-            text.extend(args.by_ref());
-        } else {
-            text.push(arg);
+        }
+    }
+    let has_text = |it: &&Command| it.get_positionals().any(Arg::is_allow_hyphen_values_set);
+    let Some(command) = subcommand.filter(has_text) else {
+        return Ok(reordered.into_iter().chain(args).collect());
+    };
+
+    // The text is the last positional argument. Those before it are names, such as a channel.
+    let name_count = command.get_positionals().count() - 1;
+    let mut positionals = Vec::new();
+    while let Some(arg) = args.next() {
+        if arg == "--" {
+            positionals.extend(args.by_ref());
+            break;
+        }
+
+        let word = arg.to_string_lossy();
+        let position = match positionals.len() {
+            0 => Position::First,
+            count if count <= name_count => Position::BeforeText,
+            _ => Position::InText,
+        };
+        match classify(command, &word, position) {
+            Word::Option { takes_next } => {
+                let value = args.by_ref().take(takes_next.into()).next();
+                if let Some(value) = value.as_deref().map(OsStr::to_string_lossy)
+                    && value.starts_with('-')
+                    && takes_channel(command, &word)
+                {
+                    let message = format!("{word} needs a channel, not {}", quote(&value));
+                    return Err(Failure::usage(message));
+                }
+                reordered.push(arg);
+                reordered.extend(value);
+            }
+            Word::Unknown => return Err(unknown_option(command, &word)),
+            Word::Text if word.starts_with('-') && positionals.len() < name_count => {
+                return Err(unknown_option(command, &word));
+            }
+            Word::Text if position == Position::First && is_mqtt_qos(&reordered, &word) => {
+                return Err(Failure::usage(format!(
+                    "-q means quiet here, and takes no QoS level; for a channel named {word}, write \
+                     '#{word}'"
+                )));
+            }
+            Word::Text => {
+                warn_about_option(command, &word);
+                positionals.push(arg);
+            }
         }
     }
 
-    if !text.is_empty() {
+    if !positionals.is_empty() {
         reordered.push("--".into());
     }
-    reordered.extend(text);
-    reordered
+    reordered.extend(positionals);
+    Ok(reordered)
 }
 
-/// Decides whether `word` is an option or text.
+/// The place of a word among the positional arguments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Position {
+    /// Before all of them.
+    First,
+    /// After a name, such as a channel, but before the text.
+    BeforeText,
+    /// After the first word of the text.
+    InText,
+}
+
+enum Word {
+    /// An option, whose value is the next argument if `takes_next` is set.
+    Option {
+        takes_next: bool,
+    },
+    /// An option that the command does not have.
+    Unknown,
+    Text,
+}
+
+/// Decides whether `word` is an option or text. The rules are:
 ///
-/// Returns `None` for text, `Some(true)` for an option whose value is the next argument, and
-/// `Some(false)` for any other option. The rules are:
-///
-/// - `--name` is an option even if it is undefined, so that clap reports typos.
-/// - `-x` is an option only if it is defined.
+/// - An option starts with one or two dashes and a letter.
 /// - A word that contains whitespace is text, unless the whitespace comes after an `=`.
-/// - Once the text has started, a word such as `-new` is text even if `-n` is an option.
-fn classify_option(command: &Command, word: &str, text_has_started: bool) -> Option<bool> {
-    let (name, value) = word
-        .split_once('=')
-        .map_or((word, None), |(name, value)| (name, Some(value)));
-    let after_dash = name
-        .strip_prefix('-')
-        .filter(|name| !name.contains(char::is_whitespace))?;
-    if let Some(long) = after_dash.strip_prefix('-') {
-        let has_name = |arg: &&Arg| arg.get_long() == Some(long);
-        let defined_arg = command.get_arguments().find(has_name);
-        let takes_next =
-            value.is_none() && defined_arg.is_some_and(|arg| arg.get_action().takes_values());
-        return long
-            .starts_with(|c: char| c.is_ascii_alphabetic())
-            .then_some(takes_next);
+/// - In the text, `-x` is an option only if it is defined, and is neither an alias nor `-h`. So
+///   `mkdir -p` and `df -h` are text.
+/// - After a positional argument, a word such as `-new` is not the option `-n` with a value.
+fn classify(command: &Command, word: &str, position: Position) -> Word {
+    let name = word.split('=').next().unwrap_or_default();
+    let has_value = name != word;
+    let letters = name.strip_prefix("--").or_else(|| name.strip_prefix('-'));
+    let letters = letters.unwrap_or_default();
+    if !letters.starts_with(|c: char| c.is_ascii_alphabetic()) || name.contains(char::is_whitespace)
+    {
+        return Word::Text;
     }
-    // Short options can be combined. The first one that takes a value consumes the rest of the
-    // word, so `-qc3` means `-q -c 3`.
-    let mut letters = after_dash.chars();
-    let first = letters.next()?;
-    let find = |letter| {
-        command
-            .get_arguments()
-            .find(|arg| arg.get_short() == Some(letter))
-    };
-    let mut arg = find(first)?;
-    while !arg.get_action().takes_values() {
-        match letters.next().map(find) {
-            Some(Some(next)) => arg = next,
-            Some(None) if text_has_started => return None,
-            _ => return Some(false),
+
+    if name.starts_with("--") {
+        let is_named = |arg: &&Arg| {
+            let aliases = arg.get_all_aliases().unwrap_or_default();
+            arg.get_long() == Some(letters) || aliases.contains(&letters)
+        };
+        return match command.get_arguments().find(is_named) {
+            Some(arg) => Word::Option {
+                takes_next: !has_value && arg.get_action().takes_values(),
+            },
+            None if alternative(command, name).is_some() => Word::Unknown,
+            // clap reports it, and suggests a similar option.
+            None => Word::Option { takes_next: false },
+        };
+    }
+
+    match short_options_need_value(command, letters, position) {
+        Some(needs_value) => Word::Option {
+            takes_next: needs_value && !has_value,
+        },
+        None if position == Position::InText => Word::Text,
+        None => Word::Unknown,
+    }
+}
+
+/// Returns whether the short options in `letters` end without their value, or `None` if they are
+/// not options.
+///
+/// Short options can be combined. The first one that takes a value consumes the rest of the word,
+/// so `-qc3` means `-q -c 3`.
+fn short_options_need_value(command: &Command, letters: &str, position: Position) -> Option<bool> {
+    let mut letters = letters.chars();
+    while let Some(letter) = letters.next() {
+        let mut args = command.get_arguments();
+        let arg = match args.find(|arg| arg.get_short() == Some(letter)) {
+            Some(arg) if position != Position::InText => arg,
+            Some(arg) if !matches!(arg.get_action(), ArgAction::Help) => arg,
+            None if position != Position::InText => find_short_alias(command, letter)?,
+            _ => return None,
+        };
+        if arg.get_action().takes_values() {
+            return match letters.next() {
+                Some(next) if position != Position::First && next.is_alphabetic() => None,
+                attached => Some(attached.is_none()),
+            };
         }
     }
-    match letters.next() {
-        Some(letter) if text_has_started && letter.is_alphabetic() => None,
-        attached => Some(attached.is_none() && value.is_none()),
+    Some(false)
+}
+
+/// Returns `true` for the number in `-q 1`, which is the quality of service in mosquitto's clients.
+fn is_mqtt_qos(options: &[OsString], word: &str) -> bool {
+    matches!(word, "0" | "1" | "2") && options.last().is_some_and(|last| last == "-q")
+}
+
+fn takes_channel(command: &Command, option: &str) -> bool {
+    let long = option.trim_start_matches('-');
+    let mut args = command.get_arguments();
+    args.any(|arg| arg.get_long() == Some(long) && Syntax::of(arg).is_some())
+}
+
+fn find_short_alias(command: &Command, letter: char) -> Option<&Arg> {
+    let mut args = command.get_arguments();
+    args.find(|arg| {
+        arg.get_all_short_aliases()
+            .unwrap_or_default()
+            .contains(&letter)
+    })
+}
+
+/// Prints a notice if a word of the text was probably meant as an option, such as `-p` or `-p5`.
+fn warn_about_option(command: &Command, word: &str) {
+    let name = word.trim_end_matches(|c: char| c.is_ascii_digit());
+    let Some(Ok(letter)) = name.strip_prefix('-').map(str::parse) else {
+        return;
+    };
+    let advice = match find_short_alias(command, letter).and_then(Arg::get_long) {
+        Some(long) => Some(format!("for the option, put it first or write --{long}")),
+        None => alternative(command, name).map(str::to_owned),
+    };
+    if let Some(advice) = advice {
+        print_notice(&format!("{word} is sent as part of the text; {advice}"));
     }
+}
+
+fn unknown_option(command: &Command, word: &str) -> Failure {
+    let name = word.split('=').next().unwrap_or_default();
+    let advice = alternative(command, name);
+    let advice = advice.unwrap_or("if it is not meant as one, put -- before it");
+    Failure::usage(format!(
+        "unknown option {}; {advice} (see --help)",
+        quote(name)
+    ))
+}
+
+fn alternative(command: &Command, option: &str) -> Option<&'static str> {
+    let (_, advice) = ALTERNATIVES
+        .iter()
+        .find(|(names, _)| names.contains(&option))?;
+    matches!(command.get_name(), "pub" | "alert").then_some(advice)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::ArgAction;
 
     /// Applies [`reorder`] to a command line whose arguments are separated by `|`.
     fn reordered(args: &str) -> String {
@@ -130,6 +273,7 @@ mod tests {
             .args([
                 Arg::new("count").long("count").short('c'),
                 flag("quiet", 'q'),
+                Arg::new("priority").long("priority").short_alias('p'),
             ])
             .args([Arg::new("to"), text]);
         let root = Command::new("hubbub")
@@ -138,10 +282,10 @@ mod tests {
                 flag("json", 'j').global(true),
             ])
             .subcommands([say, Command::new("who").arg(Arg::new("channel"))]);
-        reorder(root, args.split('|').map(OsString::from))
-            .join("|".as_ref())
-            .into_string()
-            .expect("UTF-8")
+        match reorder(root, args.split('|').map(OsString::from)) {
+            Ok(args) => args.join("|".as_ref()).into_string().expect("UTF-8"),
+            Err(failure) => failure.message,
+        }
     }
 
     #[test]
@@ -161,8 +305,12 @@ mod tests {
                 "hubbub|say|-j|--|bob|-new item",
             ),
             (
-                "hubbub|say|bob|-new|item|-jello|-c3",
-                "hubbub|say|-c3|--|bob|-new|item|-jello",
+                "hubbub|say|bob|a|-new|item|-jello|-c3",
+                "hubbub|say|-c3|--|bob|a|-new|item|-jello",
+            ),
+            (
+                "hubbub|say|bob|-5|mkdir|-p|x|df|-h|-x",
+                "hubbub|say|--|bob|-5|mkdir|-p|x|df|-h|-x",
             ),
             (
                 "hubbub|say|bob|--|--json|-c|3",
@@ -185,10 +333,26 @@ mod tests {
                 "hubbub|say|-c3|--count=3|-qc|4|-qj|--|bob|hi",
             ),
             ("hubbub|say|bob|hi|--jsn", "hubbub|say|--jsn|--|bob|hi"),
+            ("hubbub|say|-p|5|bob|hi", "hubbub|say|-p|5|--|bob|hi"),
+            ("hubbub|say|bob|-p5|hi", "hubbub|say|-p5|--|bob|hi"),
             ("hubbub|say|--help", "hubbub|say|--help"),
             ("hubbub|say|-h", "hubbub|say|-h"),
         ] {
             assert_eq!(reordered(input), expected);
+        }
+    }
+
+    #[test]
+    fn unknown_option_before_the_text_is_refused() {
+        for args in [
+            "-x|bob|hi",
+            "bob|-x|hi",
+            "bob|-new|item",
+            "-|hi",
+            "-p 5|bob|hi",
+        ] {
+            let message = reordered(&format!("hubbub|say|{args}"));
+            assert!(message.starts_with("unknown option"), "{args}: {message}");
         }
     }
 

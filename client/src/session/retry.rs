@@ -49,7 +49,7 @@ impl Resend {
         reconnects: bool,
         unacked_before: u64,
     ) -> Option<Self> {
-        let survives_disconnect = reconnects && (has_key || op == Op::Ping);
+        let survives_disconnect = reconnects && (has_key || matches!(op, Op::Ping | Op::Lookup));
         let is_query = matches!(
             op,
             Op::History | Op::Schedules | Op::Groups | Op::Retained | Op::Sessions

@@ -223,6 +223,13 @@ pub fn strip_hash(name: &str) -> &str {
     }
 }
 
+/// Returns `true` if `name` looks like an MQTT topic or topic filter, such as `home/+/temperature`.
+///
+/// A leading `#` or one of the hub's own wildcards marks a name as a channel or pattern instead.
+pub fn is_topic(name: &str) -> bool {
+    name == "#" || name.contains('/') && !name.starts_with('#') && !name.contains(['*', '>'])
+}
+
 /// Returns `true` if `channel` is reserved for the hub, such as `$sys…`, `$inbox…` or `$dead…`.
 #[inline]
 pub fn is_system_channel(channel: &str) -> bool {

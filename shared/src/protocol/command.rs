@@ -242,6 +242,8 @@ commands! {
         -> Servers, ReadOnly;
     Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels"
         [opt("match", Word)] AnyPermission + Scripts -> Channels, ReadOnly;
+    Lookup "lookup" [] "NAME" "show the channel that an MQTT topic such as home/door stands for"
+        [req("name", Word)] AnyPermission + Scripts -> Lookup, ReadOnly;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
         "create a permanent channel; keep=30d makes it durable: each message is stored before it \
          is acknowledged, and retained for 30 days"

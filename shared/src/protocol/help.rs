@@ -11,7 +11,7 @@ pub const BASICS: [Op; 8] = [
 #[rustfmt::skip]
 const TOPICS: [(&str, &[Op]); 8] = [
     ("connection", &[Hello, Name, Whoami, Ip, Connected, Welcome, Clients, Whois, Watch, Quiet, Ping, Help, Close]),
-    ("messages", &[Publish, Subscribe, Unsubscribe, Msg, History, Search, Channels, Create, Topic, Delete, Who,
+    ("messages", &[Publish, Subscribe, Unsubscribe, Msg, History, Search, Channels, Lookup, Create, Topic, Delete, Who,
         Schedule, Schedules, Cancel]),
     ("chat", &[Edit, Redact, Conversations, Conversation, MarkRead, People, Profile, Private, Members]),
     ("jobs", &[Request, Serve, Unserve, Respond, Services, Reverse, Ack, Nack, Working, Release, Groups, Group]),

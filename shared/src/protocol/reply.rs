@@ -65,6 +65,7 @@ replies! {
     Name(NameReply),
     Whoami(Box<ClientInfo>),
     Ip(IpReply),
+    Lookup(LookupReply),
     Connected(ConnectedReply),
     Clients(ClientsReply),
     Servers(ServersReply),
@@ -342,6 +343,17 @@ pub struct ClientInfo {
 pub struct IpReply {
     /// The caller's IP address.
     pub ip: String,
+}
+
+/// The reply to `lookup`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LookupReply {
+    /// The channel or pattern that the name stands for.
+    pub channel: String,
+    /// Set if the name could mean two existing channels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The reply to `connected`.

@@ -4,6 +4,7 @@
 mod accounts;
 mod alerts;
 mod bench;
+mod channel_args;
 mod conversations;
 mod interactive;
 mod legacy;

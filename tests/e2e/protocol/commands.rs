@@ -27,7 +27,7 @@ fn valid_arguments(command: &str) -> &'static str {
         "whois" => "bob",
         "create" => "fresh a topic",
         "topic" | "who" | "history" => "ops",
-        "members" => "ops",
+        "members" | "lookup" => "ops",
         "search" => "some text",
         "subscribe" => "ops a.* group=g",
         "unsubscribe" => "ops",

@@ -105,6 +105,7 @@ const USES: &[(Level, &[&str])] = &[
             "channels",
             "create ops",
             "topic ops",
+            "lookup home/door",
             "delete unused",
             "subscribe ops",
             "groups",

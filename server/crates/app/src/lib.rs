@@ -123,6 +123,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Channels => call.spawn(channels::list::channels),
         Op::Create => call.spawn(channels::metadata::create),
         Op::Delete => call.spawn(channels::metadata::delete),
+        Op::Lookup => call.spawn(channels::lookup::lookup),
         Op::Topic => call.spawn(channels::metadata::topic),
         Op::Subscribe => call.spawn(channels::subscribe),
         Op::Unsubscribe => channels::unsubscribe(call),

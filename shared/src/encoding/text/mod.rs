@@ -650,6 +650,7 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
                 token.id, token.account, token.token
             )
         }
+        Reply::Lookup(reply) => reply.channel.clone(),
         Reply::Text(reply) => reply.text.clone(),
         Reply::Pong(_) => "pong".into(),
         Reply::Stats(stats) => {

@@ -44,6 +44,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "edit" => ("team.x 000000000001 new text", "admin"),
         "redact" => ("team.x 000000000001", "admin"),
         "calendar" => ("create", "reader writer admin"),
+        "lookup" => ("team/x", "reader writer admin"),
         "watch" => ("alerts", "reader writer admin"),
         "search" => ("disk full", "reader writer admin"),
         "people" | "profile" => ("", "reader writer admin"),

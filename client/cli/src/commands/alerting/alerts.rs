@@ -1,6 +1,7 @@
 //! `hubbub alerts`: lists, shows, acknowledges and resolves alerts.
 
 use super::priority_name;
+use crate::channel_args::translate_late;
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
@@ -166,7 +167,7 @@ async fn change(
     duration: Option<Duration>,
 ) -> Result<(), Failure> {
     let mut result = Ok(());
-    for mut args in select(&runner.client, selection, action == "ack").await? {
+    for mut args in select(runner, selection, action == "ack").await? {
         args["action"] = action.into();
         args["for"] = duration.map(|it| format!("{}ms", it.as_millis())).into();
         match runner.call(Op::Alert, args).await {
@@ -184,18 +185,21 @@ async fn change(
 
 /// Returns the arguments by which the `alert` command finds each selected alert.
 async fn select(
-    client: &Client,
+    runner: &Runner<'_>,
     selection: &Selection,
     is_ack: bool,
 ) -> Result<Vec<Value>, Failure> {
+    let Runner { globals, client } = runner;
     let names = &selection.names;
     let list = client.alerts(None, AlertFilter::Unresolved).await?;
     let mut candidates: Vec<_> = list.alerts.iter().collect();
     candidates.retain(|alert| !is_ack || alert.state == AlertState::Open);
 
     if selection.all {
-        let patterns: Result<Vec<_>, _> = names.iter().map(|name| Pattern::parse(name)).collect();
-        let patterns = patterns?;
+        let mut patterns = Vec::new();
+        for name in names {
+            patterns.push(Pattern::parse(&translate_late(globals, name).await?)?);
+        }
         candidates.retain(|it| names.is_empty() || patterns.iter().any(|p| p.matches(&it.channel)));
         if list.truncated {
             print_notice("the hub has more alerts than it can list, so some may remain");
@@ -213,10 +217,11 @@ async fn select(
     let is_key = is_ack && candidates.iter().any(|alert| alert.key == *first);
     let is_listed = list.alerts.iter().any(|alert| alert.channel == *first);
     if is_listed || !is_key && first.parse::<u64>().is_err() {
+        let channel = translate_late(globals, first).await?;
         if keys.is_empty() {
-            return Ok(vec![json!({ "channel": first })]);
+            return Ok(vec![json!({ "channel": channel })]);
         }
-        let by_key = |key| json!({ "channel": first, "key": key });
+        let by_key = |key| json!({ "channel": channel, "key": key });
         return Ok(keys.iter().map(by_key).collect());
     }
 

@@ -51,6 +51,9 @@ A missed deadline or a reported failure opens an alert in the channel, and the n
 resolves it.")]
 pub(crate) struct AddMonitorArgs {
     /// Channel name or MQTT topic
+    // The hub translates this one itself: a topic changes the default kind, and a URL is more likely
+    // a site to be watched than a hub.
+    #[arg(value_name = "CHANNEL|TOPIC")]
     channel: String,
     /// Count only pings, or also messages from devices and programs [default: ping, or
     /// activity for an MQTT topic]

@@ -38,6 +38,15 @@ pub(crate) struct AlertArgs {
     /// Text of the alert [default: all of standard input]
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
+    /// The same as TEXT
+    #[arg(
+        long,
+        visible_short_alias = 'm',
+        value_name = "TEXT",
+        conflicts_with = "text"
+    )]
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
+    message: Option<String>,
     /// Identify the alert within its channel by this key [default: a hash of the title and TEXT]
     #[arg(long = "key", value_name = "KEY")]
     alert_key: Option<String>,
@@ -63,7 +72,8 @@ pub(crate) struct AlertArgs {
 }
 
 /// Runs `hubbub alert`.
-pub(crate) async fn run(globals: &Globals, args: AlertArgs) -> Result<(), Failure> {
+pub(crate) async fn run(globals: &Globals, mut args: AlertArgs) -> Result<(), Failure> {
+    args.text.extend(args.message.take());
     reject_action_as_channel(&args.channel)?;
     let text = if args.text.is_empty() || args.text == ["-"] {
         read_stdin_message("no text for the alert: pass TEXT, such as 'disk full'")?

@@ -35,7 +35,7 @@ pub(crate) struct MsgArgs {
     #[arg(value_parser = free_text())]
     text: Vec<String>,
     /// Attach a file, or `-` for standard input. TEXT defaults to the file name
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, visible_short_alias = 'f', value_name = "PATH")]
     file: Option<PathBuf>,
     /// Name of the attachment [default: the file name in PATH, or stdin]
     #[arg(long, value_name = "NAME", requires = "file")]

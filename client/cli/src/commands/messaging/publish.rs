@@ -45,6 +45,8 @@ Examples:
   hubbub pub ops 'Disk is full' --title db1 --priority high --tag disk
   hubbub pub ops --header build=512 --json '{\"state\":\"failed\"}'
   hubbub pub door 'Motion detected' --file door.jpg
+  hubbub pub -p 5 https://hub.example.org/ops 'Site is down'
+  hubbub pub home/door open     (an MQTT topic: the channel home.door)
   hubbub pub ops standup --at 9:30
   hubbub pub ops 'no backup' --in 25h --schedule-key backup     (reschedules)
   hubbub pub ops 'beat {{Count}}' --template --count 10 --interval 1s
@@ -55,21 +57,44 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{}", template::HELP))]
 pub(crate) struct PubArgs {
-    /// Channel name
+    /// Channel name, a channel's URL, or an MQTT topic
     channel: String,
     /// Message text, or `-` to publish each line of standard input [default: all of standard input
     /// as one message]
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
+    /// The same as TEXT
+    #[arg(
+        long,
+        visible_short_alias = 'm',
+        value_name = "TEXT",
+        conflicts_with = "text"
+    )]
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
+    message: Option<String>,
     /// Add a header (repeatable)
     #[arg(long = "header", short = 'H', value_name = "K=V")]
     #[arg(value_parser = free_text().try_map(|text| parse_header(&text)))]
     headers: Vec<(String, String)>,
     /// Attach a file, or `-` for standard input. TEXT defaults to the file name
-    #[arg(long, value_name = "PATH")]
+    #[arg(
+        long,
+        visible_short_alias = 'f',
+        value_name = "PATH",
+        group = "attachment"
+    )]
     file: Option<PathBuf>,
-    /// Name of the attachment [default: the file name in PATH, or stdin]
-    #[arg(long, value_name = "NAME", requires = "file")]
+    /// Attach the file at a URL, without uploading it. TEXT defaults to the file name
+    #[arg(
+        long,
+        visible_short_alias = 'a',
+        value_name = "URL",
+        group = "attachment"
+    )]
+    #[arg(value_parser = parse_url)]
+    attach: Option<String>,
+    /// Name of the attachment [default: the file name in PATH or URL, or stdin]
+    #[arg(long, value_name = "NAME", requires = "attachment")]
     filename: Option<String>,
     /// Channel to which replies should be sent
     #[arg(long, value_name = "CHANNEL")]
@@ -85,7 +110,7 @@ pub(crate) struct PubArgs {
     #[arg(conflicts_with_all = ["count", "interval"], group = "later")]
     at: Option<ScheduleTime>,
     /// Schedule the message after a delay, such as 20m or 'two hours'
-    #[arg(long = "in", value_name = "DURATION", value_parser = parse_delay)]
+    #[arg(long = "in", alias = "delay", short_alias = 'D', value_name = "DURATION", value_parser = parse_delay)]
     #[arg(conflicts_with_all = ["count", "interval", "at"], group = "later")]
     after: Option<Duration>,
     /// With --at or --in, tag the message with a key; it replaces any message that you scheduled in
@@ -138,19 +163,26 @@ pub(crate) struct NotificationArgs {
     #[arg(long, value_name = "TEXT", value_parser = free_text())]
     title: Option<String>,
     /// Priority: min, low, default, high or max; high and max ring like a mention
-    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
+    #[arg(long, visible_short_alias = 'p', value_name = "PRIORITY", value_parser = parse_priority)]
     priority: Option<String>,
     /// Add a tag (repeatable)
-    #[arg(long = "tag", value_name = "WORD", value_delimiter = ',', value_parser = free_text())]
+    #[arg(
+        long = "tag",
+        alias = "tags",
+        visible_short_alias = 'T',
+        value_name = "WORD"
+    )]
+    #[arg(value_delimiter = ',', value_parser = free_text())]
     tags: Vec<String>,
     /// URL to open when the notification is clicked
-    #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| parse_url(&text)))]
+    #[arg(long, short_alias = 'U', value_name = "URL")]
+    #[arg(value_parser = free_text().try_map(|text| parse_url(&text)))]
     click: Option<String>,
     /// URL of the notification icon
     #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| parse_url(&text)))]
     icon: Option<String>,
     /// Render TEXT as Markdown
-    #[arg(long)]
+    #[arg(long, alias = "md")]
     markdown: bool,
 }
 
@@ -182,7 +214,7 @@ pub(crate) fn parse_priority(text: &str) -> Result<String, String> {
     let level = notification::parse_priority(text);
     let name = level.and_then(|level| PRIORITIES.get(usize::from(level) - 1));
     name.map(|name| (*name).to_owned())
-        .ok_or_else(|| format!("must be one of {}", PRIORITIES.join(", ")))
+        .ok_or_else(|| format!("must be one of {}, or 1 to 5", PRIORITIES.join(", ")))
 }
 
 fn parse_url(text: &str) -> Result<String, String> {
@@ -203,7 +235,17 @@ pub(crate) fn parse_header(text: &str) -> Result<(String, String), String> {
 
 /// Runs `hubbub pub`.
 pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
+    args.text.extend(args.message.take());
     args.headers.extend(args.notification.headers());
+    if let Some(url) = &args.attach {
+        let path = url.split(['?', '#']).next().unwrap_or_default();
+        let name = file_name(path.as_ref(), args.filename.as_deref());
+        let attachment = json!({ "name": name, "url": url }).to_string();
+        args.headers.push(("attachment".to_owned(), attachment));
+        if args.text.is_empty() {
+            args.text.push(default_text(name, globals.json));
+        }
+    }
     if let Some(name) = args.channel.strip_prefix('@') {
         return Err(Failure::usage(format!(
             "@{name} is a person: use hubbub msg {name}, or write '#@{name}' for a channel"
@@ -234,13 +276,15 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
         ([], None) => read_stdin_message(
             "nothing to publish: pass TEXT, or - to read lines from standard input",
         )?,
-        ([], Some(path)) if globals.json => {
-            json!(file_name(path, args.filename.as_deref())).to_string()
-        }
-        ([], Some(path)) => file_name(path, args.filename.as_deref()),
+        ([], Some(path)) => default_text(file_name(path, args.filename.as_deref()), globals.json),
         (words, _) => words.join(" "),
     };
     publish_text(globals, args, &text).await
+}
+
+/// Returns the text of a message that consists only of the attachment `name`.
+fn default_text(name: String, json: bool) -> String {
+    if json { json!(name).to_string() } else { name }
 }
 
 /// Reads all of standard input as one message, stripping the final line terminator. Fails with

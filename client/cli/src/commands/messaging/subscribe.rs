@@ -47,6 +47,7 @@ const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 Examples:
   hubbub sub ops
   hubbub sub 'ops.>' '*.alerts'
+  hubbub sub 'home/+/temperature'
   hubbub sub ops --count 1 --timeout 30s --raw
   hubbub sub --json 'builds.*' | jq -c .data
   hubbub sub jobs --group workers --exec './work.sh'
@@ -79,14 +80,14 @@ to the channel $dead.GROUP. --since sets where a new group starts, and is ignore
 With --exec, the first Ctrl-C or SIGTERM lets running commands finish, and hands a group's queued messages back; the \
 second kills the commands.")]
 pub(crate) struct SubArgs {
-    /// Channels or patterns, or @NAME for your direct messages with a person
+    /// Channels, patterns, URLs or MQTT topics, or @NAME for your direct messages with a person
     #[arg(required = true, value_name = "CHANNEL")]
     channels: Vec<String>,
     /// Print only the payloads, unescaped
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     /// Exit after this many messages
-    #[arg(long, short = 'c', value_name = "N", value_parser = parse_positive::<NonZeroU64>)]
+    #[arg(long, short = 'c', short_alias = 'C', value_name = "N", value_parser = parse_positive::<NonZeroU64>)]
     count: Option<NonZeroU64>,
     /// Join a group, in which each message is delivered to one member
     #[arg(long, short = 'g', value_name = "NAME")]

@@ -39,8 +39,9 @@ pub(crate) struct InviteArgs {
     /// Expiration time, or a duration such as 2d [default: 7d]
     #[arg(long, value_name = "TIME")]
     expires: Option<String>,
-    /// Channels that the new account starts with [default: the server's --default-channels]
-    #[arg(long, value_name = "A,B")]
+    /// Comma-separated channels that the new account starts with [default: the server's
+    /// --default-channels]
+    #[arg(long, value_name = "CHANNELS")]
     channels: Option<String>,
 }
 

@@ -4,6 +4,7 @@ pub mod db;
 pub(crate) mod durable;
 pub(crate) mod import;
 pub(crate) mod list;
+pub(crate) mod lookup;
 pub(crate) mod metadata;
 pub(crate) mod sync;
 pub(crate) mod team;

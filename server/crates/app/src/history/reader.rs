@@ -123,7 +123,7 @@ where
 }
 
 /// Reads the last `limit` messages after `since` from each source. `channel` has no wildcards.
-pub(super) async fn read_last(
+pub(crate) async fn read_last(
     call: &OwnedCall,
     channel: &Pattern,
     since: ReadStart,

@@ -5,6 +5,7 @@ use super::db::{self, Monitor, Run, TIMER_QUEUE};
 use super::state;
 use crate::accounts::ownership::{already_owned, outranks};
 use crate::channels::durable::make_persistent;
+use crate::channels::lookup;
 use crate::context::usage::{self, StoredResource, StoredUsage};
 use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern};
 use crate::interop::translate::TOPICS;
@@ -17,7 +18,7 @@ use hubbub_broker::quota::exceeded;
 use hubbub_broker::{Login, Principal};
 use hubbub_net::rt;
 use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{Pattern, is_topic};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
@@ -178,13 +179,12 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
         _ => monitored_channel(&call).await?,
     };
     let counts_activity = kind.map(|kind| kind == "activity");
-    let is_topic = name.contains('/');
     call.authorize(Permission::Write, &channel)?;
     server.check_private_owner(caller, &channel)?;
     let requested = Monitor {
         channel,
         tenant: call.tenant(),
-        counts_activity: counts_activity.unwrap_or(is_topic),
+        counts_activity: counts_activity.unwrap_or(is_topic(&name)),
         ..parse_schedule(&call.command())?
     };
     let requested = with_new_key(&call, requested)?;
@@ -382,20 +382,26 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::Done(Done::new(summary).with_warning(warning)))
 }
 
-/// Returns the channel that a `monitor` command names. A name with a slash is an MQTT topic, unless a
-/// channel with that very name has a monitor. Fails with `bad-channel` if a topic is invalid or has
-/// wildcards.
+/// Returns the channel that a `monitor` command names. Fails with `bad-channel` if a topic is invalid
+/// or has wildcards.
+///
+/// A name with a slash is an MQTT topic, unless the channel with that very name has a monitor, or
+/// exists while the topic has no monitor.
 async fn monitored_channel(call: &Arc<OwnedCall>) -> Result<String> {
     let text = call.command().required("channel")?.into_owned();
     let literal = arguments::ordinary_channel(&text);
-    if !text.contains('/') {
+    if !is_topic(&text) {
         return literal;
     }
-    if let Ok(name) = literal.clone()
-        && call.may(Permission::Write, &name)
+    if let Ok(name) = &literal
+        && call.may(Permission::Write, name)
     {
-        let monitor = call.query(move |sql, _| db::get(sql, &name)).await?;
-        if monitor.is_some() {
+        if has_monitor(call, name).await? {
+            return literal;
+        }
+        if lookup::exists(call, &Pattern::parse(name)?).await
+            && !has_monitor(call, &TOPICS.channel(&text)).await?
+        {
             return literal;
         }
     }
@@ -404,6 +410,12 @@ async fn monitored_channel(call: &Arc<OwnedCall>) -> Result<String> {
         return Err(ProtocolError::new(Code::BadChannel, message));
     }
     arguments::ordinary_channel(&TOPICS.channel(&text))
+}
+
+async fn has_monitor(call: &Arc<OwnedCall>, channel: &str) -> Result<bool> {
+    let channel = channel.to_owned();
+    let monitor = call.query(move |sql, _| db::get(sql, &channel)).await?;
+    Ok(monitor.is_some())
 }
 
 fn describe(
