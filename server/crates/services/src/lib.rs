@@ -109,7 +109,7 @@ impl Services {
                 .map(|builtin| (builtin.name.into(), Service::new(builtin.description)))
                 .collect(),
             changed: None,
-            pending: PendingReplies::new(clock::timestamp()),
+            pending: PendingReplies::default(),
             pool: pool.clone(),
             requests: 0,
             lost_responders: Vec::new(),

@@ -8,7 +8,7 @@ use super::RemoteServer;
 use super::pool::JobHandle;
 use hubbub_broker::Client;
 use hubbub_broker::quota::QuotaPermit;
-use hubbub_shared::Timestamp;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::limits::MAX_ORPHANED_REQUEST_BYTES;
@@ -82,17 +82,13 @@ pub(super) struct PendingReplies {
 }
 
 impl PendingReplies {
-    /// Creates an empty table whose IDs depend on the time at which the server `started`. A provider
-    /// that reconnects then does not mistake a new request for one from before the restart.
-    pub(super) fn new(started: Timestamp) -> Self {
-        PendingReplies {
-            last_id: started.unix_ms() as u64 & 0xff_ffff,
-            ..PendingReplies::default()
-        }
-    }
-
     /// Inserts an entry and returns its new ID.
     pub(super) fn insert(&mut self, pending: Box<Pending>) -> (u64, &mut Pending) {
+        // IDs start at a value that differs between runs, so that a provider that reconnects does
+        // not mistake a new request for one from before the restart.
+        if self.last_id == 0 {
+            self.last_id = clock::timestamp().unix_ms() as u64 & 0xff_ffff;
+        }
         self.last_id += 1;
         let id = self.last_id;
         if let Some(key) = &pending.idempotency_key {
