@@ -74,7 +74,7 @@ fn help_fits_into_80_columns() {
         let mut out = Vec::new();
         push_ok(
             &Reply::Help(HelpReply {
-                topics: Vec::new(),
+                topics: crate::protocol::help::topic_names(),
                 commands: commands.to_vec(),
             }),
             &mut out,
