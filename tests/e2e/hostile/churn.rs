@@ -22,7 +22,8 @@ fn churn_once(hub: &Hub, n: usize) {
     clients[1].call(&format!("publish churn.{n} hi")).ok();
     clients[2].call(&format!("msg churn-{n}-1 hi")).ok();
     if n.is_multiple_of(2) {
-        for mut client in clients {
+        // The provider leaves before its caller, whose `close` waits for the response.
+        for mut client in clients.into_iter().rev() {
             client.send("close");
             while client.socket().line_or_eof().is_some() {}
         }
