@@ -244,7 +244,9 @@ mod tests {
         );
         let help = render("/help", &list);
         assert!(
-            help.contains("  ip ") && help.contains("  later ") && help.contains("ok 2 commands"),
+            help.contains("  ip ")
+                && help.contains("  later ")
+                && help.ends_with("ok 2 commands\n"),
             "{help}"
         );
     }
