@@ -7,6 +7,21 @@ export function closeOnBackdropClick(dialog) {
   });
 }
 
+/** The key code of a key that an input method editor (IME) has consumed. */
+const IME_KEY_CODE = 229;
+
+/**
+ * Hides from all other listeners the keys that belong to an IME, such as the Enter that confirms a
+ * Japanese word. Safari ends the composition before that key, so that only its code identifies it.
+ */
+export function ignoreImeKeys() {
+  /** @param {KeyboardEvent} event */
+  const listener = (event) => {
+    if (event.isComposing || event.keyCode === IME_KEY_CODE) event.stopImmediatePropagation();
+  };
+  addEventListener("keydown", listener, { capture: true });
+}
+
 /**
  * Calls `handler` when Escape is pressed inside `element`.
  * @param {HTMLElement} element

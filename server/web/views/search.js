@@ -60,7 +60,7 @@ export class SearchBar {
       composer.focus();
     });
     this.#input.onkeydown = (event) => {
-      if (event.isComposing || !["Enter", "ArrowUp", "ArrowDown"].includes(event.key)) return;
+      if (!["Enter", "ArrowUp", "ArrowDown"].includes(event.key)) return;
       event.preventDefault();
       if (state.search?.query.text !== this.#input.value.trim()) this.#search();
       else $$(".log .message").at(-1)?.focus();

@@ -86,7 +86,7 @@ export class Composer {
     this.#input.oninput = () => this.#onInput();
     this.#input.onblur = () => this.#suggestions.hide();
     this.#input.onkeydown = (event) => {
-      if (!event.isComposing && this.#handleKey(event)) event.preventDefault();
+      if (this.#handleKey(event)) event.preventDefault();
     };
     addEventListener("resize", () => this.#resize());
 

@@ -31,7 +31,7 @@ function createEditor(value) {
   const input = createElement(h("textarea", props));
   input.oninput = () => fitHeight(input);
   input.onkeydown = (event) => {
-    if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
+    if (event.key !== "Enter" || event.shiftKey) return;
     event.preventDefault();
     input.form?.requestSubmit();
   };
