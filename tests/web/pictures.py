@@ -172,7 +172,7 @@ def set_up_team(setup_link):
     fill_in_signup(ann, "Ann Lee")
     click(ann, "Create admin")
     notify_this_device(ann)
-    click(ann, "Skip")
+    click(ann.get_by_role("listitem").filter(has_text="Set up mail"), "Skip")
     click(ann, "Create link")
     invitation = ann.locator(".checklist code").inner_text()
     save("setup-checklist", window(capture(ann)))

@@ -24,7 +24,7 @@ const STORED = {
     stayLoggedIn: true,
     lastAccount: "ann",
     hidesSetup: true,
-    skipsMail: true,
+    skippedSteps: ["mail"],
   },
   session: { name: "ann", currentKey: "ops" },
   conversations: [

@@ -3,6 +3,8 @@
 /** @import { ReadonlyState } from "./app.js" */
 /** @import { ProviderInfo, StoredMessage } from "./protocol.js" */
 
+import { colleagues } from "./people.js";
+
 /**
  * What the checklist needs and no other page loads.
  * @typedef {object} SetupData
@@ -29,21 +31,28 @@ export function findEvidence({ delivery, device, people, setup, user }) {
       ({ id, state }) => id === device.contactId && state === "ok",
     ),
     mail: setup?.mail?.state === "ok" ? setup.mail : undefined,
-    colleague: [...people.values()].find(({ name, bot }) => !bot && name !== user.account),
+    colleague: colleagues({ people, user })[0],
     monitor: delivery.monitors.items.find((monitor) => monitor.last_success_at),
     message: setup?.message,
   };
 }
 
 /**
+ * Returns the names of the steps that have neither succeeded nor been skipped.
+ * @param {ReadonlyState} state
+ */
+const remainingSteps = (state) =>
+  Object.entries(findEvidence(state))
+    .filter(([name, evidence]) => !evidence && !state.preferences.skippedSteps.includes(name))
+    .map(([name]) => name);
+
+/**
  * Counts the steps that have succeeded. A skipped step counts only if it has.
  * @param {ReadonlyState} state
  */
 export function setupProgress(state) {
-  const evidence = findEvidence(state);
-  const steps = Object.values(evidence);
-  const skipped = state.preferences.skipsMail && !evidence.mail ? 1 : 0;
-  return { done: steps.filter(Boolean).length, total: steps.length - skipped };
+  const done = Object.values(findEvidence(state)).filter(Boolean).length;
+  return { done, total: done + remainingSteps(state).length };
 }
 
 /**
@@ -66,11 +75,10 @@ export function isNewHub(state) {
  */
 export function offersSetup(state) {
   if (state.needsSetup) return true;
-  const { done, total } = setupProgress(state);
   // A checklist that was finished on one device does not return on every other.
-  const isDoneElsewhere =
-    !findEvidence(state).device &&
-    state.delivery.contacts.items.some((it) => it.kind === "webpush" && it.state === "ok");
-  const remaining = total - done - (isDoneElsewhere ? 1 : 0);
-  return state.setup !== null && !state.preferences.hidesSetup && remaining > 0;
+  const hasDevice = state.delivery.contacts.items.some(
+    ({ kind, state }) => kind === "webpush" && state === "ok",
+  );
+  const remaining = remainingSteps(state).filter((name) => name !== "device" || !hasDevice);
+  return state.setup !== null && !state.preferences.hidesSetup && remaining.length > 0;
 }

@@ -11,7 +11,7 @@
  * @property {boolean} stayLoggedIn
  * @property {string} lastAccount Prefills the login form.
  * @property {boolean} hidesSetup Whether the sidebar omits the unfinished checklist.
- * @property {boolean} skipsMail Whether the checklist does without mail.
+ * @property {readonly string[]} skippedSteps The names of the steps that the checklist does without.
  */
 /**
  * The values that the next page load needs to resume the session.
@@ -60,7 +60,7 @@ export function loadSnapshot() {
       stayLoggedIn: false,
       lastAccount: "",
       hidesSetup: false,
-      skipsMail: false,
+      skippedSteps: [],
       ...stored.preferences,
     },
     session: stored.session ?? {},

@@ -157,11 +157,11 @@ class Checklist {
       actions.navigation.openAt(0);
     };
     const steps = [
-      deviceStep(this.#context),
-      this.#mailStep(),
-      this.#invitationStep(),
-      this.#monitorStep(),
-      this.#messageStep(),
+      this.#skippable("device", deviceStep(this.#context)),
+      this.#skippable("mail", this.#mailStep()),
+      this.#skippable("colleague", this.#invitationStep()),
+      this.#skippable("monitor", this.#monitorStep()),
+      this.#skippable("message", this.#messageStep()),
     ];
     const lead = renderLead(
       `Your hub is running, ${displayName(state, state.user.name)}`,
@@ -174,9 +174,30 @@ class Checklist {
     };
   }
 
+  /**
+   * Adds the button that skips an unfinished step, or takes it up again.
+   * @param {keyof ReturnType<typeof findEvidence>} name
+   * @param {Step} step
+   * @returns {Step}
+   */
+  #skippable(name, step) {
+    if (step.outcome) return step;
+    const { state, actions } = this.#context;
+    const isSkipped = state.preferences.skippedSteps.includes(name);
+    const others = state.preferences.skippedSteps.filter((other) => other !== name);
+    const toggle = button(
+      isSkipped ? "Set up" : "Skip",
+      () =>
+        actions.session.setPreferences({ skippedSteps: isSkipped ? others : [...others, name] }),
+      "bare",
+    );
+    if (!isSkipped) return { ...step, control: inline(step.control, toggle) };
+    return { ...step, outcome: "Skipped", control: inline(null, toggle), details: [] };
+  }
+
   /** @returns {Step} */
   #mailStep() {
-    const { state, actions } = this.#context;
+    const { state } = this.#context;
     const title = "Set up mail";
     if (findEvidence(state).mail) {
       const control = buttonLink("Mail and phone", adminUrl("providers"));
@@ -185,15 +206,8 @@ class Checklist {
       const details = [!hasAddress && hint(HINTS.checklist.ownAddress, " ", link, ".")];
       return { title, text: "The SMTP server accepted a mail.", outcome: "Done", control, details };
     }
-    const { skipsMail } = state.preferences;
-    const toggle = () => actions.session.setPreferences({ skipsMail: !skipsMail });
-    return {
-      title,
-      text: HINTS.provider.mail,
-      outcome: skipsMail ? "Skipped" : undefined,
-      control: button(skipsMail ? "Set up" : "Skip", toggle, "bare"),
-      details: [!skipsMail && state.setup && this.#mailForm.render(state.setup.mail)],
-    };
+    const details = [state.setup && this.#mailForm.render(state.setup.mail)];
+    return { title, text: HINTS.provider.mail, outcome: undefined, details };
   }
 
   /** @returns {Step} */
