@@ -126,7 +126,7 @@
  * @property {string} name
  * @property {string} [display_name]
  * @property {boolean} [admin]
- * @property {boolean} [bot] Whether the account has no password.
+ * @property {boolean} [bot] Whether the account appears to be that of a program or a device.
  * @property {boolean} online
  * @property {string} [channel] The channel of the user's direct conversation with the account.
  */
@@ -448,6 +448,7 @@
  * @property {Command<{ channel?: string, markers?: Record<string, string> }, ConversationsReply>
  * } conversations
  * @property {Command<{ channel: string, keep?: string }>} create
+ * @property {Command<{ channel: string }>} delete
  * @property {Command<NoArgs>} drain
  * @property {Command<{ channel: string, message_id: string, data: string }>} edit
  * @property {Command<MonitorArgs & { action: "add" | "regenerate" | "delete" }, MonitorReply>

@@ -192,6 +192,17 @@ export class ChannelController {
     await this.#connection.request("create", { channel: `#${name}`, keep });
   }
 
+  /**
+   * Deletes a channel with its history, and takes it off the user's list.
+   * @param {string} name
+   */
+  async delete(name) {
+    await this.#connection.request("delete", { channel: `#${name}` });
+    this.#openAsMember = undefined;
+    await this.#navigation.leave(channelKey(name));
+    this.#navigation.navigate("/?channels");
+  }
+
   /** @param {string} name */
   async #fetchInfo(name) {
     const { channels } = await this.#connection.request("channels", { match: `#${name}` });

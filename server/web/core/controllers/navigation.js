@@ -159,9 +159,9 @@ export class NavigationController {
   }
 
   /** @param {string} key */
-  leave(key) {
+  async leave(key) {
     const conversation = this.#store.conversations.get(key);
-    if (conversation) this.#sync.leave(conversation);
+    if (conversation) await this.#sync.leave(conversation);
   }
 
   toggleExpanded() {

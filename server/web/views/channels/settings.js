@@ -1,11 +1,11 @@
-// The page of a channel's settings: its topic, its retention and its members.
+// The page of a channel's settings: its topic, its retention, its members and its deletion.
 
 /** @import { ChannelInfo, MembersReply } from "../../core/protocol.js" */
 /** @import { Options } from "../controls.js" */
 /** @import { Page } from "../delivery/pane.js" */
 
 import { describeRetention, isShorter, parseRetention } from "../../core/channels.js";
-import { channelKey, previewUrl } from "../../core/names.js";
+import { channelKey, isHub, previewUrl } from "../../core/names.js";
 import { displayName, isOwnAccount } from "../../core/people.js";
 import { pluralize } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
@@ -41,6 +41,7 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
   const topicTask = new Task();
   const retentionTask = new Task();
   const memberTask = new Task();
+  const deletionTask = new Task();
   const table = new Table("channel-members", ["User name"]);
   const picker = new Picker(redraw);
   /** The fields that the user has changed. @type {{ topic?: string, period?: string, size?: string }} */
@@ -196,6 +197,23 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
     );
   }
 
+  function renderDeletion() {
+    if (!state.isAdmin || isHub(name)) return null;
+    const prompt = {
+      question: `Delete ${name}?`,
+      consequence:
+        "Its messages, alerts and monitor are deleted for everybody, and cannot be restored.",
+      answer: "Delete for everybody",
+    };
+    const ask = () => deletionTask.ask(prompt, () => channels.delete(name));
+    return line(
+      "Delete",
+      inline(button("Delete channel…", ask)),
+      hint("A script that still sends to this channel creates it again."),
+      deletionTask.render(),
+    );
+  }
+
   return () => {
     if (!state.serverAddresses) return noticeView(soft("Loading…"));
     const { value, error } = settings.follow([changeCount, freshness(state)], () =>
@@ -212,7 +230,13 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
     if (!info) return { topic, ...noticeView("This channel does not exist yet.") };
     const general = section(
       { title: name },
-      h("div", { class: "form" }, renderTopic(info, membership), renderRetention(info, membership)),
+      h(
+        "div",
+        { class: "form" },
+        renderTopic(info, membership),
+        renderRetention(info, membership),
+        renderDeletion(),
+      ),
     );
     return { topic, content: [h("div", { class: "sheet" }, general, renderMembers(membership))] };
   };
