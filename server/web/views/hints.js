@@ -50,6 +50,7 @@ export const HINTS = {
     history: (period) => `Its messages are kept ${period}.`,
   },
   channelSettings: {
+    deletion: "A script that still sends to this channel creates it again.",
     history: "The oldest messages are deleted when a limit is reached.",
     defaultHistory: (period) =>
       `For now, messages are kept ${period}. Once you change this, each is saved before it is delivered.`,
@@ -87,10 +88,12 @@ export const HINTS = {
     netdata: "Add this to health_alarm_notify.conf.",
     nodeRed: "Add an “mqtt out” node.",
     shoutrrr: "Use this as the notification URL, for example in Watchtower.",
-    uptimeKuma: "Add a notification of the type Gotify.",
+    uptimeKuma: "Add a notification of the type PagerDuty. Choose “critical” and “auto resolve”.",
+    uptimeKumaNote: "A monitor that is down opens an alert, which pages whoever is on call.",
     ntfy: "For any program that can notify ntfy.",
     gotify: "For any program that can notify Gotify.",
     slack: "For any program that can notify Slack or Mattermost.",
+    discord: "For any program that can notify Discord.",
     pagerDuty: "For any program that can send events to PagerDuty.",
     pagerDutyNote: "Each event opens or resolves an alert, which pages whoever is on call.",
     mqtt: "For any device or program that can publish to an MQTT broker.",

@@ -209,7 +209,7 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
     return line(
       "Delete",
       inline(button("Delete channel…", ask)),
-      hint("A script that still sends to this channel creates it again."),
+      hint(HINTS.channelSettings.deletion),
       deletionTask.render(),
     );
   }
