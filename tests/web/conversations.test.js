@@ -214,8 +214,7 @@ test("every matching pattern gets a message, unless its channel is private", () 
 });
 
 test("unread messages that are not in memory count as skipped", () => {
-  const { model, conversation } = setUp("ops", "*");
-  const pattern = model.get("*");
+  const { model, conversation } = setUp("ops");
   const counts = { read: id(1), last: id(5), unread: 4, mentions: 0 };
   recount(conversation, counts);
   assert.ok(skipsUnread(conversation), "no history");
@@ -223,11 +222,16 @@ test("unread messages that are not in memory count as skipped", () => {
   assert.ok(skipsUnread(conversation), "only the end");
   model.addPage(conversation, messages(1, 3), {}, "older");
   assert.ok(!skipsUnread(conversation));
+});
 
-  recount(pattern, counts);
-  model.skipUnread(pattern);
-  assert.ok(skipsUnread(pattern));
-  assert.match(contents(pattern)[0], /Too many unread/);
+test("page of a pattern has a gap only where one channel skips a number", () => {
+  const { model, conversation } = setUp("*");
+  const page = [message(1), message(2, { channel: "dev", seq: 9 }), message(3, { seq: 2 })];
+  model.addPage(conversation, [...page, message(4, { channel: "dev", seq: 12 })], {});
+  assert.deepEqual(
+    contents(conversation).map((it) => it.lost ?? it),
+    ["text 1", "text 2", "text 3", 2, "text 4"],
+  );
 });
 
 test("conversation with a recreated account is separate from the old one", () => {
@@ -248,6 +252,7 @@ test("handshake discards what changed offline, and what another login has left",
   const direct = model.get("@ann");
   model.addPage(direct, [message(1, { channel })], {});
   model.addOutput(direct, { command: "history", result: { messages: [message(1)] } }, NOW);
+  model.addPage(pattern, [message(1)], {});
   pattern.revision = 1;
 
   const state = { user: USER, conversations: model.byKey, connection: {} };
@@ -255,7 +260,7 @@ test("handshake discards what changed offline, and what another login has left",
   Object.assign(store, { emit() {}, notify() {} });
   const calls = [];
   const connection = { discardQueued: () => calls.push("discard") };
-  const subscribe = async ({ key, lastId }) => key === "*" && calls.push(`since ${lastId}`);
+  const subscribe = async () => "accepted";
   const sync = new SyncController(store, connection, { subscribe });
   const counts = { read: id(1), last: id(3), unread: 2, mentions: 0, revision: 2 };
   const conversations = [
@@ -268,11 +273,11 @@ test("handshake discards what changed offline, and what another login has left",
   receive(message(3, { channel }));
   await sync.handshake(request);
   assert.deepEqual([direct.hasHistory, direct.items], [false, []], "message 2 was missed");
-  assert.deepEqual(calls, ["since "], "the pattern has no cursor");
+  assert.deepEqual([pattern.hasHistory, pattern.items], [false, []], "a message was edited");
 
   store.savedSession.owner = "carol";
   await sync.handshake(request);
-  assert.equal(calls[1], "discard");
+  assert.deepEqual(calls, ["discard"]);
 
   const restored = model.get("@ann");
   restored.draft = "hi";

@@ -392,17 +392,6 @@ export class Conversations {
   }
 
   /**
-   * Starts a pattern's timeline after its unread messages, with a notice in their place.
-   * @param {Conversation} conversation
-   */
-  skipUnread(conversation) {
-    const { newestId } = conversation;
-    const content = "Too many unread messages to show here. Open their channels to read them.";
-    setRange(conversation, { older: newestId });
-    insert(conversation, { type: "notice", id: `${newestId}~gap`, content, isStored: true });
-  }
-
-  /**
    * Adds a page of the hub's history, and marks the gaps in it.
    * @param {Conversation} conversation
    * @param {StoredMessage[]} page Oldest first.
@@ -675,21 +664,22 @@ export class Conversations {
   }
 
   /**
-   * Adds a notice wherever consecutive stored messages of one origin skip sequence numbers.
+   * Adds a notice wherever consecutive stored messages of one channel and origin skip sequence numbers.
    * @param {Conversation} conversation
    * @param {Message[]} messages
    */
   #markGaps(conversation, messages) {
-    /** @type {Map<string | undefined, number>} */
+    /** @type {Map<string, number>} */
     const lastSeq = new Map();
     let previousId = "";
-    for (const { id, origin, seq = 0 } of messages) {
-      const lost = seq - (lastSeq.get(origin) ?? seq) - 1;
+    for (const { id, channel, origin, seq = 0 } of messages) {
+      const stream = `${channel} ${origin}`;
+      const lost = seq - (lastSeq.get(stream) ?? seq) - 1;
       if (lost > 0) {
         const content = { offlineSeconds: 0, recovered: 0, lost };
         insert(conversation, { type: "notice", id: `${previousId}~gap`, content, isStored: true });
       }
-      lastSeq.set(origin, seq);
+      lastSeq.set(stream, seq);
       previousId = id;
     }
   }

@@ -170,8 +170,7 @@ export function totalCounts(conversations) {
  * Whether the hub can list the messages of a conversation.
  * @param {DeepReadonly<Conversation>} conversation
  */
-export const isPageable = ({ key, channel, error }) =>
-  Boolean(channel) && !error && kindOf(key) !== "pattern";
+export const isPageable = ({ channel, error }) => Boolean(channel) && !error;
 
 /**
  * Whether unread messages precede those in memory, as after a failed load or a jump to a search

@@ -160,13 +160,16 @@ fn wildcards_never_match_private_channel() {
             }
         }
     }
-    for line in ["history team.>", "history team.* after=1h", "history >"] {
+    for line in [
+        "history team.>",
+        "history team.* after=1h",
+        "history >",
+        "history > before=now",
+    ] {
         let history = team.operator.call(line).json()["messages"].to_string();
         assert!(history.contains("team.end"), "{line}: {history}");
         assert!(!history.contains("secret"), "{line}: {history}");
     }
-    let backward = team.operator.call("history > before=now");
-    assert_eq!(backward.code(), "bad-channel");
 
     // An outsider cannot silence the channel with a wildcard either.
     team.add("eve").call("silence team.> 1h").ok();

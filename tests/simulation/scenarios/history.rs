@@ -28,6 +28,7 @@ simulate!(
     idempotency_keys_last_two_minutes_across_a_crash,
     omitted_history_limit_keeps_stored_value,
     gap_is_reported_before_expired_messages_are_deleted,
+    pattern_is_paged_backward,
     forced_close_fails_a_pending_read,
     closed_client_releases_its_read_slots,
     history_is_authorized_again_after_its_wait,
@@ -564,6 +565,30 @@ fn gap_is_reported_before_expired_messages_are_deleted(world: &World) {
     let stored = "SELECT count(*) FROM message JOIN channel ON channel.id = message.channel
         WHERE name IN ('durable.a', 'live.a')";
     assert_eq!(world.sql(stored), ["6"]);
+}
+
+fn pattern_is_paged_backward(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("create yard.gate keep=1d");
+    for n in 0..25 {
+        let channel = ["yard.gate", "yard.pond", "house"][n % 3];
+        f.run(&format!("publish {channel} n{n}"));
+        // Some messages share a millisecond.
+        if n % 4 == 0 {
+            world.advance(SECOND);
+        }
+    }
+
+    let mut found = Vec::new();
+    let mut before = Some("now".to_owned());
+    while let Some(id) = before {
+        let page = f.run(&format!("history yard.* 4 before={id}"));
+        let messages = page["messages"].as_array().unwrap().iter();
+        found.extend(messages.rev().map(|message| text(&message["data"])));
+        before = page.get("older").map(text);
+    }
+    let expected = (0..25).rev().filter(|n| n % 3 != 2);
+    assert_eq!(found, Vec::from_iter(expected.map(|n| format!("n{n}"))));
 }
 
 fn forced_close_fails_a_pending_read(world: &World) {

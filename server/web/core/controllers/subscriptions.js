@@ -8,7 +8,6 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
-import { toHubId } from "../ids.js";
 import {
   channelArgument,
   isAnonymous,
@@ -19,9 +18,6 @@ import {
 } from "../names.js";
 
 /** @typedef {"accepted" | "rejected" | "skipped"} SubscribeResult */
-
-/** The most unread messages that are replayed for a pattern, whose history cannot be paged. */
-const MAX_PATTERN_REPLAY = 2000;
 
 export class SubscriptionController {
   #store;
@@ -54,15 +50,12 @@ export class SubscriptionController {
    */
   async subscribe(conversation, request) {
     const { conversations, state } = this.#store;
-    const { key, lastId, lastReadId, unreadCount, group } = conversation;
+    const { key, lastId, group } = conversation;
     if (kindOf(key) === "direct") return "skipped";
 
     conversation.isSubscribed = false;
-    const needsUnread = kindOf(key) === "pattern" && unreadCount > 0 && !group;
-    let since;
-    if (lastId && !group) since = [lastId, conversation.lastDurableId].filter(Boolean).join(".");
-    else if (needsUnread && unreadCount <= MAX_PATTERN_REPLAY) since = toHubId(lastReadId);
-    else if (needsUnread) conversations.skipUnread(conversation);
+    const cursor = [lastId, conversation.lastDurableId].filter(Boolean).join(".");
+    const since = lastId && !group ? cursor : undefined;
     const { lostAt } = state.connection;
     const offlineSeconds = lastId && lostAt ? (Date.now() - lostAt) / 1000 : 0;
     if (since) conversations.beginReplay(conversation, offlineSeconds);

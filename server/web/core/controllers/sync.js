@@ -117,9 +117,6 @@ export class SyncController {
     const results = await Promise.all(all.map((entry) => this.#join(entry, request)));
     // Counts are exact only if the hub computes them after the subscriptions have started.
     if (reply) await this.#fetchAll(request);
-    // A pattern whose messages have just been discarded needs another replay.
-    const remaining = all.filter((entry) => this.#store.conversations.get(entry.key) === entry);
-    await Promise.all(remaining.map((entry) => this.#join(entry, request)));
     return results;
   }
 
@@ -448,11 +445,6 @@ export class SyncController {
   #discardMessages(conversation) {
     discardStored(conversation);
     this.#store.conversations.removeListings();
-    if (kindOf(conversation.key) !== "pattern") return;
-    // A pattern has no history to page. Without a cursor, its subscription replays from the marker.
-    conversation.lastId = "";
-    conversation.lastDurableId = undefined;
-    this.#joins.delete(conversation);
   }
 
   /**

@@ -222,8 +222,8 @@ export class MessageList {
    * @returns {Row[]}
    */
   #startOfHistory() {
-    const { key, older, isExpired } = this.#state.current;
-    if (kindOf(key) === "pattern" || !(older || isExpired)) return [];
+    const { older, isExpired } = this.#state.current;
+    if (!older && !isExpired) return [];
     const text = older ? "Fetching older messages" : "Older messages have expired";
     return [{ type: "divider", id: "start", style: "gap", text }];
   }

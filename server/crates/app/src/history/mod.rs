@@ -94,20 +94,22 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(ProtocolError::bad_argument(message));
     }
 
-    if has_before && pattern.has_wildcards() {
-        let message = "before takes one channel; with a pattern, use since";
-        return Err(ProtocolError::new(Code::BadChannel, message));
-    }
-
-    let page = if has_before {
+    let page = if has_before && pattern.has_wildcards() {
+        let before = parse_before(command, clock::timestamp())?;
+        let scan = latest_matching(&call, &pattern, since, before, limit.min(MAX_LIST_ROWS));
+        call.until_closed(scan).await??
+    } else if has_before {
         page_before(&call, pattern.to_string(), limit).await?
     } else if has_after {
         let after = parse_since(command, "after", clock::timestamp())?;
         let read = page_after(&call, &pattern, after, limit);
         call.pipelined(read).await??
     } else if pattern.has_wildcards() {
-        let scan = latest_matching(&call, &pattern, since, limit);
-        call.until_closed(scan).await??
+        let scan = latest_matching(&call, &pattern, since, END, limit);
+        HistoryReply {
+            older: None,
+            ..call.until_closed(scan).await??
+        }
     } else {
         latest(&call, &pattern, since, limit).await?
     };
@@ -141,17 +143,20 @@ async fn latest(
     })
 }
 
-/// Returns the last `limit` messages after `since` of the channels that match a pattern.
+/// Returns the last `limit` messages between `since` and `before` of the channels that match a
+/// pattern.
 async fn latest_matching(
     call: &OwnedCall,
     pattern: &Pattern,
     since: ReadStart,
+    before: MessageId,
     limit: usize,
 ) -> Result<HistoryReply> {
-    let mut since = skip_older(call, pattern, since, limit).await?;
+    let mut start = skip_older(call, pattern, since, before, limit).await?;
+    let mut has_older = start != since;
     let mut reply = HistoryReply::default();
     loop {
-        let page = page_after(call, pattern, since, usize::MAX).await?;
+        let page = page_between(call, pattern, start, before, usize::MAX).await?;
         reply.messages.extend(page.messages);
         reply.missing.extend(page.missing);
         reply.missing.sort();
@@ -159,39 +164,59 @@ async fn latest_matching(
 
         let expected = reply.messages.len().min(limit);
         let max_bytes = call.client.outbox.reply_capacity();
-        keep_last(&mut reply.messages, limit, max_bytes);
+        has_older |= keep_last(&mut reply.messages, limit, max_bytes);
         reply.truncated |= reply.messages.len() < expected;
         let Some(until) = page.until else {
+            if has_older {
+                reply.older = reply.messages.first().and_then(|first| first.id);
+            }
             return Ok(reply);
         };
-        since = ReadStart::AfterId(until);
+        start = ReadStart::AfterId(until);
         rt::acquire_time_slice().await;
     }
 }
 
-/// Advances `start` until only about two pages of `limit` messages follow it.
+/// Advances `start` until only about two pages of `limit` messages lie between it and `before`.
 ///
 /// This is a binary search by time, because only a single channel can be read backward.
 async fn skip_older(
     call: &OwnedCall,
     pattern: &Pattern,
     mut start: ReadStart,
+    before: MessageId,
     limit: usize,
 ) -> Result<ReadStart> {
     // One page leads from `start` to `page_end`, and the messages after `end` fit on another.
-    let Some(mut page_end) = page_after(call, pattern, start, limit).await?.until else {
+    let page = page_between(call, pattern, start, before, limit).await?;
+    let Some(mut page_end) = page.until else {
         return Ok(start);
     };
-    let mut end = clock::timestamp();
+    let mut end = clock::timestamp().min(before.timestamp());
     while let gap_ms @ 2.. = end.ms_since(page_end.timestamp()) {
         let middle = end.sub_ms(gap_ms / 2);
         let candidate = ReadStart::AfterId(MessageId::last_before(middle));
-        match page_after(call, pattern, candidate, limit).await?.until {
+        let page = page_between(call, pattern, candidate, before, limit).await?;
+        match page.until {
             Some(until) => (start, page_end) = (candidate, until),
             None => end = middle,
         }
     }
     Ok(start)
+}
+
+/// Like [`page_after`], but as if the history ended before the id `before`.
+async fn page_between(
+    call: &OwnedCall,
+    pattern: &Pattern,
+    since: ReadStart,
+    before: MessageId,
+    limit: usize,
+) -> Result<HistoryReply> {
+    let mut page = page_after(call, pattern, since, limit).await?;
+    page.messages.retain(|message| message.id < Some(before));
+    page.until = page.until.filter(|until| *until < before);
+    Ok(page)
 }
 
 /// Returns the first `limit` messages of a channel or pattern after a given id or time.
