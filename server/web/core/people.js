@@ -31,14 +31,14 @@ export const findPerson = ({ people }, name) => people.get(foldName(name));
 export const isOwnAccount = ({ user }, name) => foldName(name) === foldName(user.account ?? "");
 
 /**
- * Whether a sender is an account without a password, or otherwise appears to be automated.
+ * Whether a sender is the account of a program or a device, or otherwise appears to be automated.
  * @param {HasPeople & { readonly bots: ReadonlySet<string> }} state
  * @param {string} name
  */
 export const isAutomated = (state, name) => findPerson(state, name)?.bot ?? state.bots.has(name);
 
 /**
- * Returns the accounts that have a password, except the user's own.
+ * Returns the accounts of people, except the user's own.
  * @param {HasPeople & { readonly user: { readonly account?: string } }} state
  */
 export const colleagues = ({ people, user }) =>

@@ -13,7 +13,14 @@ import {
   showsConversation,
   urlOf,
 } from "../core/names.js";
-import { colleagues, conversationName, displayName, foldName, fullName } from "../core/people.js";
+import {
+  colleagues,
+  conversationName,
+  displayName,
+  findPerson,
+  foldName,
+  fullName,
+} from "../core/people.js";
 import { isNewHub, offersSetup, setupProgress } from "../core/setup.js";
 import { latestMessage } from "../core/timeline.js";
 import { totalCounts } from "../core/unread.js";
@@ -207,6 +214,8 @@ export class Sidebar {
     const others = sorted.filter(({ key }) => !isHubConversation(key));
     const channels = others.filter(({ key }) => kindOf(key) !== "direct");
     const direct = others.filter(({ key }) => kindOf(key) === "direct");
+    const programs = direct.filter(({ key }) => findPerson(this.#state, nameOf(key))?.bot);
+    const humans = direct.filter((conversation) => !programs.includes(conversation));
     const newButton = iconButton("plus", "New channel", () => this.#views.channelDialog.openNew());
     const findButton = textButton("Find a person", () => this.#views.switcher.toggle("@"));
 
@@ -217,8 +226,9 @@ export class Sidebar {
     return [
       h("h2", {}, "Channels", newButton),
       list(channels),
-      ...(direct.length || people.length ? [h("h2", {}, "People"), list(direct)] : []),
+      ...(humans.length || people.length ? [h("h2", {}, "People"), list(humans)] : []),
       ...(listsEverybody ? [] : [findButton]),
+      ...(programs.length ? [h("h2", {}, "Programs"), list(programs)] : []),
       ...(fromHub.length ? [h("h2", {}, "From the hub"), list(fromHub)] : []),
     ];
   }

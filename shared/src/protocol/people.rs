@@ -14,7 +14,7 @@ pub struct PersonInfo {
     /// Whether the account is an admin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub admin: bool,
-    /// Whether the account has no password, which is typical of scripts.
+    /// Whether the account appears to be that of a program or a device.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bot: bool,
     /// Whether a client with the account's name is connected to any server.

@@ -10,7 +10,7 @@ use hubbub_shared::names::direct::{is_direct_channel, key_name, participants};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::limits::{MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS};
 use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, lock_hub};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// An account's state of one conversation.
 #[derive(Debug, Clone, PartialEq)]
@@ -174,6 +174,22 @@ pub(crate) fn followers(sql: &mut dyn Sql, channel: &str) -> Result<Vec<String>,
     let select = r#"SELECT account FROM conversation WHERE channel = $1 AND is_listed
         ORDER BY account COLLATE "C""#;
     sql.query(select, &[&channel])
+}
+
+/// Returns those of `accounts` that follow no channel or pattern. Direct conversations do not count,
+/// because anybody can start one.
+pub(crate) fn without_channels(
+    sql: &mut dyn Sql,
+    accounts: &[String],
+) -> Result<HashSet<String>, Error> {
+    let select = "SELECT DISTINCT account FROM conversation
+        WHERE account = ANY($1) AND channel NOT LIKE '$%'";
+    let following: Vec<String> = sql.query(select, &[&accounts])?;
+    let mut others = HashSet::from_iter(accounts.iter().cloned());
+    for account in &following {
+        others.remove(account);
+    }
+    Ok(others)
 }
 
 /// Returns the number of [`followers`] of the first `limit` channels that pass `accept`.

@@ -2,11 +2,13 @@
 
 use super::{admit_change, display_name};
 use crate::accounts::{find_account, no_such_account};
+use crate::chat::db::conversations;
 use crate::context::lists::BoundedRows;
 use crate::context::{OwnedCall, Result};
 use hubbub_auth::records::{Account, Role};
 use hubbub_auth::{AUTHORIZATION_COST, account_key};
 use hubbub_shared::names::direct::direct_channel;
+use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
@@ -21,7 +23,7 @@ const ROW_BYTES: usize = 200;
 pub(crate) async fn people(call: Arc<OwnedCall>) -> Result<Reply> {
     let server = &call.server;
     if let Some(name) = call.command().text("name")? {
-        return show(&call, &name);
+        return show(&call, &name).await;
     }
 
     let access = &server.access;
@@ -42,6 +44,7 @@ pub(crate) async fn people(call: Arc<OwnedCall>) -> Result<Reply> {
         }
         last = account.name;
     }
+    mark_devices(&call, &mut people.rows).await;
     Ok(Reply::People(PeopleReply {
         people: people.rows,
         truncated: people.truncated,
@@ -60,7 +63,7 @@ pub(crate) async fn profile(call: Arc<OwnedCall>) -> Result<Reply> {
         }
     };
     let Some(text) = call.command().text("display_name")? else {
-        return show(&call, &name);
+        return show(&call, &name).await;
     };
     admit_change(&call)?;
     let display_name = display_name::parse(&text)?;
@@ -84,17 +87,51 @@ pub(crate) async fn profile(call: Arc<OwnedCall>) -> Result<Reply> {
         Ok(())
     });
     commit.await?;
-    show(&call, &shown)
+    show(&call, &shown).await
 }
 
 /// Replies with one account. An account that the caller may not see is reported as missing.
-fn show(call: &OwnedCall, name: &str) -> Result<Reply> {
+async fn show(call: &Arc<OwnedCall>, name: &str) -> Result<Reply> {
     let account = call.server.access.cache().account(name).cloned();
     let person = account.and_then(|account| describe(call, &account));
+    let mut people = vec![person.ok_or_else(|| no_such_account(name, "people"))?];
+    mark_devices(call, &mut people).await;
     Ok(Reply::People(PeopleReply {
-        people: vec![person.ok_or_else(|| no_such_account(name, "people"))?],
+        people,
         truncated: false,
     }))
+}
+
+/// Marks as bots the accounts that have a password, but no other sign of a person: they have the role
+/// `user`, and no single sign-on, display name, contact method or followed channel.
+///
+/// Many devices can log in only with a password. This decides how clients show such an account, and
+/// never what it may do.
+async fn mark_devices(call: &Arc<OwnedCall>, people: &mut [PersonInfo]) {
+    let server = &call.server;
+    let table = server.delivery.table();
+    let mut candidates = Vec::new();
+    for person in people.iter().filter(|person| !person.bot) {
+        let key = fold_case(&person.name);
+        if let Some(account) = server.access.cache().account(&person.name)
+            && account.role == Role::User
+            && account.oidc_id.is_none()
+            && account.display_name.is_none()
+            && table.contacts_of(&key).is_empty()
+        {
+            candidates.push(key.to_string());
+        }
+    }
+    if candidates.is_empty() {
+        return;
+    }
+
+    let read = call.query(move |sql, _| conversations::without_channels(sql, &candidates));
+    // Clients need the list also while the database is unavailable.
+    let devices = read.await.unwrap_or_default();
+    for person in people {
+        person.bot |= devices.contains(&*fold_case(&person.name));
+    }
 }
 
 /// Returns an account's row, or `None` if the caller may neither look it up nor message it. The ACL
