@@ -100,7 +100,7 @@ impl Document {
         names
     }
 
-    /// Returns the [folded](fold) text of the payload, the title and the name of the attachment.
+    /// Returns the [folded](fold) text of the payload, the title, the tags and the attachment's name.
     pub(super) fn folded_text(&self) -> String {
         let mut folded = String::new();
         match self.payload() {
@@ -116,7 +116,11 @@ impl Document {
         let headers = Headers::trusted(Some(headers));
         let notification = Notification::from_headers(&headers);
         let file_name = notification.attachment.as_ref().map(|file| &*file.name);
-        for text in [notification.title.as_deref(), file_name].iter().flatten() {
+        let tags = headers.get("tags");
+        for text in [notification.title.as_deref(), tags.as_deref(), file_name]
+            .iter()
+            .flatten()
+        {
             folded.push_str(FIELD_END);
             fold(head(text), &mut folded);
         }

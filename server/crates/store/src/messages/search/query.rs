@@ -127,13 +127,13 @@ impl IndexSearch<'_> {
 
     /// Scans SQLite's staging table. Its `id` is never less than `hlc`.
     fn scan_staged(&mut self, channel: Option<i64>) -> Result<(), Error> {
-        // A message of plain ASCII, without escapes, title or attachment, must have each word.
+        // A message of plain ASCII, without escapes, title, tags or attachment, must have each word.
         let select = concat!(
             select_documents!("id"),
             r"staged_message AS message
             WHERE id > $2 AND id < $3 AND hlc < $4 AND channel = coalesce($5, channel)
                 AND (payload LIKE $7 OR headers GLOB '*title*' OR headers GLOB '*attachment*'
-                    OR payload GLOB '*\*' OR payload GLOB $8
+                    OR headers GLOB '*tags*' OR payload GLOB '*\*' OR payload GLOB $8
                     OR length(payload) < octet_length(payload))
             ORDER BY id DESC LIMIT $6"
         );
