@@ -12,8 +12,11 @@ use hubbub_shared::encoding::escape::{escape_text, push_escaped};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::delivery::alert_label;
 use hubbub_shared::encoding::text::{pluralize, quoted_list};
+use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
-use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY};
+use hubbub_shared::message::notification::{
+    Action, ActionKind, Attachment, DEFAULT_PRIORITY, Notification,
+};
 use hubbub_shared::names::{direct, display_name};
 use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
 use std::borrow::Cow;
@@ -105,6 +108,7 @@ fn push_content(message: &Message, style: Style, out: &mut Vec<u8>) {
     if let Some(file) = &notification.attachment {
         push_escaped(&attachment(file, message), out);
     }
+    push_escaped(&tags_and_links(&message.headers), out);
     out.extend_from_slice(end.as_bytes());
 
     if message.is_edited() {
@@ -161,6 +165,28 @@ pub fn attachment(file: &Attachment, message: &Message) -> String {
         Some(text) if text == file.name => format!(" {}", file.url),
         _ => format!(" {} {}", file.name, file.url),
     }
+}
+
+/// Formats a message's tags, its link and the buttons that open a URL, for display after the payload.
+/// The result is empty or starts with a space, and is not yet escaped.
+pub fn tags_and_links(headers: &Headers<'_>) -> String {
+    let notification = Notification::from_headers(headers);
+    let mut out = String::new();
+    out.extend(notification.tags.iter().map(|tag| format!(" #{tag}")));
+
+    let actions = notification
+        .actions
+        .as_ref()
+        .map_or("[]", |json| json.get());
+    let mut click = notification.click.as_deref();
+    for action in serde_json::from_str::<Vec<Action>>(actions).unwrap_or_default() {
+        if let (ActionKind::View, Some(url)) = (action.action, action.url) {
+            click = click.filter(|click| *click != url);
+            out += &format!(" {}: {url}", action.label);
+        }
+    }
+    out.extend(click.map(|url| format!(" {url}")));
+    out
 }
 
 /// Returns the text that replaces a binary payload, such as `(binary, 900 kB)`, or `None` for any

@@ -112,7 +112,8 @@ fn notification_flags_set_title_priority_tags_and_links() {
 
     let line = hubbub(&hub, ["history", "ops", "1"]);
     assert!(
-        line.ok().ends_with(" [ops] ann: db1: disk full\n"),
+        line.ok()
+            .ends_with(" [ops] ann: db1: disk full #disk #eu-1 https://db1.example\n"),
         "{line:?}"
     );
     let rows = text_client.call("history ops 1");

@@ -144,7 +144,7 @@ fn notification_fields_reach_exec_and_text_output() {
     );
     assert_eq!(
         reader.expect_line(),
-        "[ops] bob: db1: disk full df.txt https://hub/file/1"
+        "[ops] bob: db1: disk full df.txt https://hub/file/1 #disk #eu-1 https://db1"
     );
     bob.call("publish ops hello").ok();
     assert_eq!(program.expect_line(), "3 |||");

@@ -180,15 +180,11 @@ impl ChatMessage {
         if let Some(title) = &notification.title {
             prefix += &format!("{}: ", truncate_affix(&ansi::plain_text(title)));
         }
-        let tags = notification.tags.iter().map(|tag| format!(" #{tag}"));
-        let file = notification
-            .attachment
-            .iter()
-            .map(|file| render::attachment(file, &message));
-        let suffix: String = tags
-            .chain(file)
-            .chain(notification.click.map(|url| format!(" {url}")))
-            .collect();
+        let mut suffix = String::new();
+        if let Some(file) = &notification.attachment {
+            suffix = render::attachment(file, &message);
+        }
+        suffix += &render::tags_and_links(&message.headers);
         let suffix = truncate_affix(&suffix);
         let deleted_by = message.deleted_by();
         let suffix = match &deleted_by {

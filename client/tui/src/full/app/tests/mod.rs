@@ -397,7 +397,7 @@ fn notification_shows_metadata_and_rings_by_priority() {
     app.activate(2);
     assert_eq!(
         entry_texts(&app)[5],
-        "eve: db1: disk full #disk #eu-1 df.txt https://hub/file/1 https://db1"
+        "eve: db1: disk full df.txt https://hub/file/1 #disk #eu-1 https://db1"
     );
     let mut bell_all = new_app("bell = \"all\"");
     join(&mut bell_all, &["dev"]);
