@@ -19,6 +19,8 @@ const LATE_REPORT_MS: i64 = 5 * 60_000;
 const SENDER_TTL_MS: i64 = 7 * 86_400_000;
 /// The number of names that are remembered for one sender.
 const MAX_REPLICAS: usize = 8;
+/// The number of a sender's tags that are compared with those of the others, which bounds the time.
+const MAX_TAGS: usize = 100;
 /// The length of the hash that is stored for the name of a member or a replica.
 const HASH_DIGITS: usize = 16;
 /// Follows the text of a sender that has resolved every member that it has named.
@@ -29,12 +31,16 @@ const TRUNCATION_NOTE: &str = "\n\nThese alerts are resolved, but the sender has
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Group(Vec<Sender>);
 
-/// The priority and the text with which a report describes its members.
+/// The text and the headers with which a report describes its members.
 #[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Content {
     pub priority: u8,
     pub title: String,
+    pub tags: String,
     pub click: String,
+    pub actions: String,
+    pub attachment: String,
     pub text: String,
 }
 
@@ -171,11 +177,19 @@ impl Group {
         change
     }
 
-    /// Describes the firing members of all senders. Returns `None` if there are none.
+    /// Describes the firing members of all senders. A tag that not all of them have follows the text
+    /// of its sender. Returns `None` if there are no members.
     pub(super) fn content(&self) -> Option<Content> {
-        let firing = self.0.iter().filter(|sender| sender.is_firing());
-        let contents = firing.map(|sender| {
+        let firing: Vec<_> = self.0.iter().filter(|sender| sender.is_firing()).collect();
+        let contents = firing.iter().map(|sender| {
             let mut content = sender.content.clone();
+            let (shared, own): (Vec<_>, Vec<_>) = sender
+                .tags()
+                .partition(|tag| firing.iter().all(|other| other.tags().any(|it| it == *tag)));
+            content.tags = shared.join(",");
+            if !own.is_empty() {
+                content.text.extend(["\n", &own.join(", ")]);
+            }
             if sender.firing.is_empty() {
                 content.text += TRUNCATION_NOTE;
             }
@@ -188,7 +202,7 @@ impl Group {
         })
     }
 
-    /// Removes the senders' titles, links and texts, but keeps their members.
+    /// Removes the senders' titles, tags, links and texts, but keeps their members.
     pub(super) fn erase_text(&mut self) {
         for Sender { content, .. } in &mut self.0 {
             *content = Content {
@@ -213,6 +227,10 @@ impl Group {
 impl Sender {
     fn is_firing(&self) -> bool {
         !self.firing.is_empty() || self.omitted > 0
+    }
+
+    fn tags(&self) -> impl Iterator<Item = &str> {
+        self.content.tags.split_terminator(',').take(MAX_TAGS)
     }
 
     fn matches(&self, report: &GroupReport) -> bool {
@@ -341,11 +359,17 @@ impl Sender {
 
         let max_bytes = MAX_STORED_BYTES / shares;
         let content = &mut self.content;
-        for text in [&mut content.title, &mut content.text] {
+        for text in [&mut content.title, &mut content.tags, &mut content.text] {
             *text = shorten(text, max_bytes).into_owned();
         }
-        if content.click.len() > max_bytes {
-            content.click.clear();
+        for link in [
+            &mut content.click,
+            &mut content.actions,
+            &mut content.attachment,
+        ] {
+            if link.len() > max_bytes {
+                link.clear();
+            }
         }
     }
 }

@@ -267,7 +267,10 @@ fn update_group(
     let content = (message.state == AlertState::Open).then(|| Content {
         priority: requested_priority(&item.headers),
         title: item.headers.get("title").unwrap_or_default().into(),
+        tags: item.headers.get("tags").unwrap_or_default().into(),
         click: item.headers.get("click").unwrap_or_default().into(),
+        actions: item.headers.get("actions").unwrap_or_default().into(),
+        attachment: item.headers.get("attachment").unwrap_or_default().into(),
         text: message.item.payload.to_text().into(),
     });
     let mut group = Group::decode(members);
@@ -280,7 +283,13 @@ fn update_group(
         item.payload = Payload::Text(&content.text).to_buf();
         item.headers.set(header::COMBINED, "true");
         item.headers.set("priority", &content.priority.to_string());
-        for (name, value) in [("title", content.title), ("click", content.click)] {
+        for (name, value) in [
+            ("title", content.title),
+            ("tags", content.tags),
+            ("click", content.click),
+            ("actions", content.actions),
+            ("attachment", content.attachment),
+        ] {
             item.headers.remove(name);
             if !value.is_empty() {
                 item.headers.append(name, &value);
