@@ -1,4 +1,4 @@
-//! Inbound webhooks in the formats of Alertmanager, Gotify, Grafana, PagerDuty and Slack.
+//! Inbound webhooks in the formats of Alertmanager, Discord, Gotify, Grafana, PagerDuty and Slack.
 
 use crate::http::alerts::{FOREIGN_HOST, add_ann, alerts, last_message};
 use crate::http::pings::add_monitor;
@@ -45,13 +45,13 @@ fn alertmanager_group_reopens_only_for_a_new_member() {
     };
 
     let alert = send("firing", &["a", "b"]);
-    assert_eq!(alert["title"], "🚨 2 alerts: DiskFull");
+    assert_eq!(alert["title"], "🚨 2 alerts: DiskFull: a, b");
     assert_eq!(alert["priority"], 5);
-    assert!(
-        alert["text"]
-            .as_str()
-            .unwrap()
-            .starts_with("The disk is full\n")
+    assert_eq!(alert["text"], "The disk is full\nhost: a\nhost: b");
+    let found = hub.http("GET /v1/search?text=critical", &[], "").ok();
+    assert_eq!(
+        found["messages"][0]["headers"]["tags"],
+        "alertname=DiskFull,severity=critical"
     );
     assert_eq!(
         last_message(&hub, "ops")["headers"]["click"],
@@ -78,12 +78,7 @@ fn grafana_opens_and_resolves_in_both_formats() {
     firing["message"] = "**Firing**\n\nValue: A=1".into();
     firing["alerts"][0]["values"] = json!({"A": 1});
     let alert = send(firing);
-    assert!(
-        alert["text"]
-            .as_str()
-            .unwrap()
-            .starts_with("The disk is full\nValue: A=1\n")
-    );
+    assert_eq!(alert["text"], "The disk is full\nValue: A=1");
     assert_eq!(alert["priority"], 2);
     assert_eq!(send(group("resolved", &["a"]))["state"], "resolved");
 
@@ -227,6 +222,134 @@ fn slack_payloads_become_plain_text() {
     }
 }
 
+#[test]
+fn discord_payloads_become_plain_text_with_links() {
+    let hub = Hub::start();
+    add_ann(&hub);
+    let reply = hub.operator().call("token create ann can=write=ops");
+    let token = reply.json()["token"].as_str().unwrap();
+    let payload = json!({"content": ":x: **down**", "username": "Kuma", "avatar_url": "https://i/k", "embeds": [
+        {
+            "title": "nas", "url": "https://nas", "image": {"url": "https://i/graph"},
+            "fields": [{"name": "Since:", "value": "<t:0:F>"}], "footer": {"text": "v2"},
+        },
+        {"title": "Log", "url": "https://log", "description": "```\nno reply```"},
+    ]});
+
+    for path in [
+        format!("/v1/discord/ops/{token}"),
+        format!("/api/webhooks/417429632418316298/{token}"),
+        format!("/api/v10/webhooks/ops/{token}?thread_id=1"),
+    ] {
+        assert_eq!(
+            hub.http(&format!("POST {path}"), &[], payload.to_string())
+                .status,
+            204
+        );
+        let message = last_message(&hub, "ops");
+        assert_eq!(
+            message["data"],
+            "❌ down\nSince: 1970-01-01 00:00:00 UTC\nv2\nLog\nno reply"
+        );
+        let expected = json!({
+            "title": "nas", "tags": "Kuma", "click": "https://nas", "icon": "https://i/k",
+            "actions": r#"[{"action":"view","id":"1","label":"Log","url":"https://log"}]"#,
+            "attachment": r#"{"name":"graph","url":"https://i/graph","type":"image/*"}"#,
+        });
+        assert_eq!(message["headers"], expected);
+    }
+
+    let form = multipart(&[
+        (
+            "payload_json",
+            r#"{"embeds":[{"image":{"url":"attachment://door.jpg"}}]}"#,
+        ),
+        ("files[0]\"; filename=\"door.jpg", "pixels"),
+    ]);
+    let reply = hub.http(
+        &format!("POST /v1/discord/{token}?wait=True"),
+        &[MULTIPART],
+        form,
+    );
+    assert_eq!(reply.ok()["content"], "door.jpg");
+    assert!(
+        last_message(&hub, "ops")["headers"]["attachment"]
+            .to_string()
+            .contains("/file/")
+    );
+
+    for (path, status) in [
+        ("1/tk_wrong".to_owned(), 401),
+        (format!("secret/{token}"), 403),
+    ] {
+        let response = hub.http(&format!("POST /api/webhooks/{path}"), &[], "content=x");
+        assert_eq!(response.status, status);
+    }
+}
+
+#[test]
+fn template_opens_and_resolves_an_alert() {
+    let hub = Hub::start();
+    let send = |body: &str| {
+        hub.http(
+            "POST /ops?tpl=1&m=hi&alert={{.state}}&sid={{.host}}",
+            &[],
+            body,
+        )
+    };
+
+    for state in ["open", "resolved"] {
+        send(&format!(
+            r#"payload={{"state":"{state}","host":"db1.lan"}}"#
+        ))
+        .ok();
+        assert_eq!(
+            [&alerts(&hub)[0]["key"], &alerts(&hub)[0]["state"]],
+            ["db1.lan", state]
+        );
+    }
+    let ordinary = send(r#"{"state":"","host":"db1.lan"}"#).ok();
+    assert_eq!(ordinary["sequence_id"], Value::Null);
+
+    for (response, reason) in [
+        (
+            send(r#"{"state":"down","host":"a"}"#),
+            "open, acked or resolved",
+        ),
+        (send(r#"{"state":"open"}"#), "key"),
+        (send(r#"{"state":"open","host":null}"#), "key"),
+        (
+            hub.http("POST /ops", &["Alert: {{.state}}"], "{}"),
+            "Template: yes",
+        ),
+    ] {
+        assert!(
+            response.status == 400 && response.body.contains(reason),
+            "{response:?}"
+        );
+    }
+    assert_eq!(alerts(&hub).len(), 1);
+}
+
+#[test]
+fn missing_urls_do_not_lose_the_message() {
+    let hub = Hub::start();
+    let headers = [
+        "Actions: view, Open, {{.url}}",
+        "Icon: {{.url}}",
+        "Attach: {{.url}}",
+    ];
+    for body in ["{}", r#"{"url":null}"#, r#"{"url":""}"#] {
+        let reply = hub.http("POST /ops?tpl=1&m=down", &headers, body).ok();
+        assert!(
+            reply["warning"]
+                .to_string()
+                .contains("a button was left out")
+        );
+        assert_eq!(last_message(&hub, "ops")["headers"], Value::Null);
+    }
+}
+
 /// The header for the bodies of [`multipart`].
 const MULTIPART: &str = "Content-Type: multipart/form-data; boundary=\"--b\"";
 
@@ -267,7 +390,7 @@ fn accepted_webhook_loses_no_content() {
                 "2.png",
                 "cell",
                 "7\\ncron",
-                "Log: https://l",
+                "https://l",
                 "left out",
             ][..],
         ),
@@ -281,7 +404,7 @@ fn accepted_webhook_loses_no_content() {
             "pagerduty/ops",
             &[],
             pagerduty.to_string(),
-            &["Runbook https://b", "3.png"],
+            &["Runbook", "https://b", "3.png"],
         ),
         (
             "grafana/ops",
@@ -491,7 +614,7 @@ fn gotify_fields_come_from_json_forms_or_the_query() {
     let extras = extras.to_string();
     let all_headers = json!({
         "title": "t", "priority": "4", "click": "https://c", "content-type": "text/markdown",
-        "attachment": r#"{"name":"p.png","url":"https://i/p.png"}"#,
+        "attachment": r#"{"name":"p.png","url":"https://i/p.png","type":"image/*"}"#,
     });
     let form = multipart(&[("message", "c"), ("priority", "10")]);
     for (query, headers, body, text, expected) in [
@@ -553,6 +676,7 @@ fn json_within_json_cannot_overflow_the_stack() {
         "/ops?tpl=1&m=x",
         "/_matrix/push/v1/notify",
         "/v1/alertmanager/ops",
+        "/v1/discord/ops",
         "/v1/gotify/ops",
         "/v1/grafana/ops",
         "/v1/pagerduty/ops",
@@ -680,7 +804,14 @@ fn path_or_token_selects_the_channel() {
 #[test]
 fn invalid_or_cross_site_webhooks_are_rejected() {
     let hub = Hub::start();
-    for format in ["alertmanager", "gotify", "grafana", "pagerduty", "slack"] {
+    for format in [
+        "alertmanager",
+        "discord",
+        "gotify",
+        "grafana",
+        "pagerduty",
+        "slack",
+    ] {
         let path = format!("/v1/{format}/ops");
         for body in ["", "[]", "{}"] {
             assert_eq!(

@@ -153,7 +153,6 @@ for name, values in {
         "view, a, https://b, x=1",
         "view, 'a' b, https://b",
         "view, 'a",
-        "view, a",
         "jump, a, b",
         "view,a,b;" * 4,
         "[]",
@@ -337,6 +336,7 @@ publish(fields={"message": "hi", "email": "", "call": None})
 publish(headers={"In": "30d"}, difference=("`At`", {"scheduled": True}))
 publish(headers={"At": f"{DAY:%Y-%m-%dT%H:%M:%SZ}"}, difference=("`At`", {"scheduled": True}))
 publish(headers={"At": "yesterday"}, difference=("`At`", {"code": 40004}))
+publish(headers={"Actions": "view, a"}, difference=("`Actions`", {"message": "hi"}))
 publish(headers={"Actions": "view, a=b, https://c,"}, difference=("`Actions`", {"message": "hi"}))
 template("{{.id}} {{eq .n 5}}", ("numbers in templates", {"message": "12345678 true"}))
 template('{{urlParse "a"}}', ("template functions", {"code": 40043}))

@@ -219,6 +219,8 @@ def inbound_webhooks():
     call("gotify", status=400, json={})
     for id in ("slack", "slack_token", "mattermost"):
         assert call(id, path={"token": TOKEN}, json={"text": "hi"}) == "ok"
+    for id in ("discord", "discord_token"):
+        assert call(id, path={"token": TOKEN}, params={"wait": "true"}, json={"content": "hi"})["id"]
 
 
 def accounts():

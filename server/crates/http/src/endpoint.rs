@@ -6,11 +6,13 @@
 use super::request::HttpRequest;
 use super::session::credentials::Credentials;
 use hubbub_shared::protocol::access::{PING_KEY_PREFIX, SECRET_BYTES, TOKEN_PREFIX};
+use std::borrow::Cow;
 
 /// The format of an inbound webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WebhookFormat {
     Alertmanager,
+    Discord,
     Gotify,
     Grafana,
     PagerDuty,
@@ -71,6 +73,9 @@ impl<'r> Endpoint<'r> {
         {
             return Some(without_channel(WebhookFormat::Slack, Some(token)));
         }
+        if prefix == "api" && request.method == "POST" {
+            return Endpoint::parse_discord(rest);
+        }
         if is_gotify_message(request) {
             return Some(without_channel(WebhookFormat::Gotify, None));
         }
@@ -94,6 +99,12 @@ impl<'r> Endpoint<'r> {
         let path: Vec<&str> = rest.iter().map(|segment| &**segment).collect();
         Some(match path[..] {
             ["alertmanager", channel] => webhook(WebhookFormat::Alertmanager, channel, None),
+            ["discord", channel] => webhook(WebhookFormat::Discord, channel, None),
+            ["discord", channel, token] => webhook(WebhookFormat::Discord, channel, Some(token)),
+            // Discord accepts Slack's format with this suffix, which some senders append.
+            ["discord", channel, token, "slack"] => {
+                webhook(WebhookFormat::Slack, channel, Some(token))
+            }
             ["gotify", .., "version" | "health"] if request.method == "GET" => return None,
             // The sender has appended its path to `/v1/gotify`.
             ["gotify", "message"] => without_channel(WebhookFormat::Gotify, None),
@@ -134,6 +145,25 @@ impl<'r> Endpoint<'r> {
                 secret: file.strip_suffix(".ics")?,
             },
             _ => return None,
+        })
+    }
+
+    /// Recognizes Discord's own path, `/api/webhooks/ID/TOKEN`, from the segments after `api`. The
+    /// ID is ignored if it is a number, and is the channel otherwise.
+    fn parse_discord(path: &'r [Cow<'_, str>]) -> Option<Endpoint<'r>> {
+        let path: Vec<&str> = path.iter().map(|segment| &**segment).collect();
+        let (format, id, token) = match path[..] {
+            ["webhooks", id, token, "slack"] => (WebhookFormat::Slack, id, token),
+            // An API version may come first.
+            ["webhooks", id, token] | [_, "webhooks", id, token] => {
+                (WebhookFormat::Discord, id, token)
+            }
+            _ => return None,
+        };
+        Some(Endpoint::Webhook {
+            format,
+            channel: Some(id).filter(|id| id.parse::<u128>().is_err()),
+            token: Some(token),
         })
     }
 

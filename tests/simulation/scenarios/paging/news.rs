@@ -128,10 +128,16 @@ fn installations_keep_their_own_members_and_text(world: &World) {
     assert_eq!(alert["priority"], 5);
 
     notify(&f, "staging", staging("resolved"));
-    let remaining = "alertname: DiskFull, host: db1, severity: critical";
+    let remaining = "DiskFull: db1";
     assert_eq!(
         shown(&f).last().unwrap(),
-        &format!("2 DiskFull| {remaining}")
+        &format!("2 DiskFull: db1| {remaining}")
+    );
+    let history = f.run("history ops");
+    let latest = history["messages"].as_array().unwrap().last().unwrap();
+    assert_eq!(
+        latest["headers"]["tags"],
+        "alertname=DiskFull,host=db1,severity=critical"
     );
     assert_eq!(f.sent(&hook), NOTHING);
 

@@ -4,28 +4,134 @@
 
 use super::json;
 use crate::request::is_truthy;
-use hubbub_shared::message::notification::{Action, MAX_ACTIONS};
-use serde_json::{Map, Value};
+use hubbub_shared::message::notification::{Action, MAX_ACTIONS, is_url, shorten};
+use serde_json::{Map, Value, json};
 
 /// The keys of the short form, besides `headers.NAME` and `extras.NAME`.
 const KEYS: [&str; 9] = [
     "action", "label", "clear", "url", "method", "body", "intent", "value", "id",
 ];
 
+/// The maximum length in bytes of a link from a webhook. A longer one would crowd out the text.
+pub(crate) const MAX_URL_BYTES: usize = 2048;
+/// The maximum length in bytes of a webhook's buttons. With its link and tags, they must fit into
+/// the 4 KiB of headers that an alert stores.
+const MAX_BUTTONS_BYTES: usize = 1200;
+/// The maximum length in bytes of a button's label, as in Discord.
+const MAX_LABEL_BYTES: usize = 80;
+
+/// What programs and templates write in place of a URL that they do not have.
+const MISSING_URLS: [&str; 8] = [
+    "",
+    "<nil>",
+    "<no value>",
+    "None",
+    "null",
+    "undefined",
+    "http://",
+    "https://",
+];
+
 /// The fields of one action, with keys in lower case.
 type Fields = Map<String, Value>;
 
+/// The valid actions of a message.
+#[derive(Debug)]
+pub(crate) struct Parsed {
+    pub actions: Vec<Action>,
+    /// Whether a button was left out, because it has nothing to open, request or copy.
+    pub has_omission: bool,
+}
+
+/// The `view` actions for the links of a webhook.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Buttons(Vec<Value>);
+
+impl Buttons {
+    /// Reads the result of [`Buttons::to_header`].
+    pub(crate) fn from_header(header: &str) -> Self {
+        let list = json::parse(header.as_bytes()).and_then(serde_json::from_value);
+        Buttons(list.unwrap_or_default())
+    }
+
+    /// Adds a button, unless one opens `url` already. Returns `false` if there is no room for it, or
+    /// if `url` is not a [link](is_link).
+    pub(crate) fn add(&mut self, label: &str, url: &str) -> bool {
+        if self.0.iter().any(|button| button["url"] == url) {
+            return true;
+        }
+        if !is_link(url)
+            || self.0.len() == MAX_ACTIONS
+            || self.to_header().len() + url.len() > MAX_BUTTONS_BYTES
+        {
+            return false;
+        }
+        let id = (self.0.len() + 1).to_string();
+        let label = shorten(
+            if label.is_empty() { "Open" } else { label },
+            MAX_LABEL_BYTES,
+        );
+        self.0
+            .push(json!({"id": id, "action": "view", "label": label, "url": url}));
+        true
+    }
+
+    /// Returns the label of the first button, or `""` if there is none.
+    pub(crate) fn first_label(&self) -> &str {
+        self.0
+            .first()
+            .and_then(|it| it["label"].as_str())
+            .unwrap_or_default()
+    }
+
+    /// Returns the value of the `actions` header, or `""` if there are no buttons.
+    pub(crate) fn to_header(&self) -> String {
+        if self.0.is_empty() {
+            return String::new();
+        }
+        json!(self.0).to_string()
+    }
+}
+
+/// Returns `true` for an HTTP or HTTPS URL of at most [`MAX_URL_BYTES`].
+pub(crate) fn is_link(url: &str) -> bool {
+    let is_web = url.starts_with("http://") || url.starts_with("https://");
+    is_web && url.len() <= MAX_URL_BYTES && is_url(url) && !is_missing(url)
+}
+
+/// Returns `true` if `text` is blank, or a placeholder such as `null`.
+pub(crate) fn is_missing(text: &str) -> bool {
+    MISSING_URLS.contains(&text.trim())
+}
+
 /// Parses and normalizes a list of actions. The error is a message for the client.
-pub(crate) fn parse(text: &str) -> Result<Vec<Action>, String> {
-    let list = if text.trim_start().starts_with('[') {
+pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
+    let mut list = if text.trim_start().starts_with('[') {
         from_json(text)?
     } else {
         from_short_form(text)?
     };
+    let count = list.len();
+    list.retain(has_target);
     if list.len() > MAX_ACTIONS {
         return Err(format!("a message may have at most {MAX_ACTIONS} actions"));
     }
-    list.into_iter().map(normalize).collect()
+    Ok(Parsed {
+        has_omission: list.len() < count,
+        actions: list.into_iter().map(normalize).collect::<Result<_, _>>()?,
+    })
+}
+
+/// Returns `false` for an action without fields, or without the URL or value that its kind needs.
+fn has_target(fields: &Fields) -> bool {
+    let kind = fields.get("action").and_then(Value::as_str);
+    match kind.map(str::to_ascii_lowercase).as_deref() {
+        Some("view" | "http") => fields
+            .get("url")
+            .is_some_and(|url| !url.as_str().is_some_and(is_missing)),
+        Some("copy") => fields.get("value").is_some_and(|value| value != ""),
+        _ => !fields.is_empty(),
+    }
 }
 
 fn normalize(mut fields: Fields) -> Result<Action, String> {
@@ -47,11 +153,6 @@ fn normalize(mut fields: Fields) -> Result<Action, String> {
 
     let action: Action = serde_json::from_value(fields.into())
         .map_err(|error| format!("invalid action: {error}"))?;
-    if !action.is_complete() {
-        return Err(
-            "view and http actions require a url, and copy actions require a value".to_owned(),
-        );
-    }
     if action.body.is_some() && matches!(action.method.as_deref(), Some("GET" | "HEAD")) {
         return Err("an action with method GET or HEAD cannot have a body".to_owned());
     }
@@ -62,9 +163,10 @@ fn from_json(text: &str) -> Result<Vec<Fields>, String> {
     let list: Vec<Value> = json::parse(text.as_bytes())
         .and_then(serde_json::from_value)
         .map_err(|error| format!("actions must be a JSON array: {error}"))?;
-    let fields =
-        |action| json::members(action).ok_or_else(|| "an action must be an object".to_owned());
-    list.into_iter().map(fields).collect()
+    let present = list.into_iter().filter(|action| !action.is_null());
+    present
+        .map(|action| json::members(action).ok_or_else(|| "an action must be an object".to_owned()))
+        .collect()
 }
 
 /// Parses the short form, in which `;` separates actions and `,` separates their parts.
@@ -175,7 +277,8 @@ mod tests {
     fn extras_names_keep_their_case() {
         // Lowercasing the Kelvin sign would change its UTF-8 length.
         let actions = parse("broadcast, Look, EXTRAS.cameraId=3=4, extras.\u{212a}=5, Intent=a")
-            .expect("an action");
+            .expect("an action")
+            .actions;
         let extras = actions[0].extras.as_ref().expect("extras");
         assert_eq!(
             extras
@@ -192,7 +295,7 @@ mod tests {
         let text = "action='view', label='Open, it', url='https://a/?b=c', clear=0; http, Close, \
              https://d, method=PUT, headers.X-A=b, body='{\"a\":\\'1\\'}', clear=true; copy, \
              Code, 42";
-        let actions = parse(text).expect("three actions");
+        let actions = parse(text).expect("three actions").actions;
         let [view, http, copy] = &actions[..] else {
             panic!("{actions:?}")
         };
@@ -217,18 +320,30 @@ mod tests {
     #[test]
     fn null_fields_are_ignored_and_invalid_actions_rejected() {
         let actions = parse(r#"[{"action":"view","label":"a","url":"https://b","method":null}]"#)
-            .expect("an action");
+            .expect("an action")
+            .actions;
         assert_eq!(actions.len(), 1);
         for invalid in [
             "[1]",
             "jump, a, b",
-            "view, a",
             "view, 'a",
             "http, a, b, method=GET, body=c",
-            "copy, a",
         ] {
             parse(invalid).expect_err(invalid);
         }
         assert!(parse("view,a,b;view,a,b;view,a,b;view,a,b").is_err());
+    }
+
+    #[test]
+    fn button_without_a_target_is_left_out() {
+        for text in [
+            "view, a; broadcast, b",
+            "HTTP, a, , method=PUT; copy, a; view, a, <no value>; broadcast, b",
+            r#"[{"action":"view","url":null}, null, {}, {"action":"broadcast","label":"b"}]"#,
+            r#"[{"action":"view","label":"a","url":" "}, {"action":"broadcast","label":"b"}]"#,
+        ] {
+            let parsed = parse(text).expect(text);
+            assert!(parsed.has_omission && parsed.actions.len() == 1, "{text}");
+        }
     }
 }

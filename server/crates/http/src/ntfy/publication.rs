@@ -20,12 +20,15 @@ use std::borrow::Cow;
 /// The maximum size of a JSON body in bytes.
 const MAX_JSON: usize = 64 << 10;
 /// The maximum length of the comma-separated tags in bytes.
-const MAX_TAGS_BYTES: usize = 512;
+pub(crate) const MAX_TAGS_BYTES: usize = 512;
 
 /// The warning for `Email` and `Call`. Honoring them would let every publisher send mail to any
 /// address, and calls at the operator's expense.
 const NO_EMAIL_OR_CALL: &str = "no mail was sent and no call was made, because Email and Call are \
                                 not supported; add a route or a contact method";
+/// The warning for a button that does nothing. Senders add one even if they have no URL for it.
+const INCOMPLETE_ACTION: &str = "a button was left out; view and http actions require a url, and \
+                                 copy actions require a value";
 
 /// A validated message, ready to be published.
 #[derive(Debug, Default)]
@@ -234,6 +237,11 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
             || self.request.header("content-encoding") == Some("aes128gcm")
     }
 
+    /// Like [`PublishDraft::get`], but also returns `None` for a placeholder such as `null`.
+    fn get_url(&self, field: &str) -> Option<Cow<'a, str>> {
+        self.get(field).filter(|url| !actions::is_missing(url))
+    }
+
     /// Returns the trimmed value of a field, or `None` if it is absent or empty.
     fn get(&self, field: &str) -> Option<Cow<'a, str>> {
         let text = match (self.overrides.get(field), field) {
@@ -259,11 +267,12 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
 /// Fields that are ignored in a JSON body.
 const PARAMETERS_ONLY: [&str; 2] = ["template", "unifiedpush"];
 
-/// Converts a JSON field to the text that it would have as a header or query parameter. `0`,
+/// Converts a JSON field to the text that it would have as a header or query parameter. `0`, `""`,
 /// `false` and `[]` mean that the field is not set, and become an empty string. Returns `None` if
 /// the type is wrong.
 fn json_field(field: &str, value: Value) -> Option<String> {
     match (field, value) {
+        (_, Value::String(text)) if text.is_empty() => Some(text),
         ("priority", value) => value
             .as_i64()
             .map(|n| if n == 0 { String::new() } else { n.to_string() }),
@@ -315,29 +324,32 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
     if let Some(text) = get("priority") {
         set("priority", &parse_priority(&text)?.to_string());
     }
-    if let Some(url) = get("click") {
+    if let Some(url) = draft.get_url("click") {
         set("click", &url);
     }
 
-    if let Some(url) = get("icon") {
+    if let Some(url) = draft.get_url("icon") {
         check_url("icon", &url, 40021)?;
         set("icon", &url);
     }
     let mut linked_file = None;
-    if let Some(url) = get("attach") {
+    if let Some(url) = draft.get_url("attach") {
         check_url("attach", &url, 40013)?;
         let name = get("filename").map_or_else(|| file_name(&url), Cow::into_owned);
         linked_file = Some(name.clone());
-        set("attachment", &linked_attachment(name, &url));
+        set("attachment", &linked_attachment(name, &url, None));
     }
 
     if let Some(text) = get("actions") {
-        let actions = actions::parse(&text).map_err(|reason| HttpError::new(40018, reason))?;
-        if !actions.is_empty() {
+        let parsed = actions::parse(&text).map_err(|reason| HttpError::new(40018, reason))?;
+        if !parsed.actions.is_empty() {
             set(
                 "actions",
-                &serde_json::to_string(&actions).unwrap_or_default(),
+                &serde_json::to_string(&parsed.actions).unwrap_or_default(),
             );
+        }
+        if parsed.has_omission {
+            publication.warning.get_or_insert(INCOMPLETE_ACTION);
         }
     }
     if get("markdown").is_some_and(|text| is_truthy(&text))
@@ -358,7 +370,7 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
 
     publication.is_transient = get("cache").is_some_and(|text| !is_truthy(&text));
     let alert_state = get("alert")
-        .map(|text| text.parse::<AlertState>())
+        .map(|text| parse_alert_state(&text))
         .transpose()?;
     if let Some(state) = alert_state {
         if publication.is_transient {
@@ -432,6 +444,16 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
     Ok(publication)
 }
 
+/// Parses the `Alert` field. Fails with 400 if it names no state.
+fn parse_alert_state(text: &str) -> Result<AlertState, HttpError> {
+    if text.contains("{{") {
+        return Err(HttpError::bad_request(
+            "a template in Alert requires Template: yes",
+        ));
+    }
+    Ok(text.parse()?)
+}
+
 /// Fails with the error `code` unless the value of `field` is an HTTP or HTTPS URL.
 fn check_url(field: &str, url: &str, code: u32) -> Result<(), HttpError> {
     if !url.starts_with("http://") && !url.starts_with("https://") {
@@ -448,11 +470,11 @@ pub(crate) fn parse_priority(text: &str) -> Result<u8, HttpError> {
 }
 
 /// Returns the value of the `attachment` header for an external file.
-pub(crate) fn linked_attachment(name: String, url: &str) -> String {
+pub(crate) fn linked_attachment(name: String, url: &str, media_type: Option<&str>) -> String {
     let file = Attachment {
         name,
         url: url.to_owned(),
-        media_type: None,
+        media_type: media_type.map(str::to_owned),
         size: None,
         expires: None,
     };

@@ -777,7 +777,7 @@ fn error_format(endpoint: Endpoint<'_>, is_drill: bool) -> ErrorFormat {
             WebhookFormat::Alertmanager | WebhookFormat::Grafana => {
                 |error| response::error(&error.clone().retryable())
             }
-            WebhookFormat::Slack => response::error,
+            WebhookFormat::Discord | WebhookFormat::Slack => response::error,
         },
         Endpoint::Calendar { .. } => response::error,
         Endpoint::Ping { .. } => ping::error_response,

@@ -5,7 +5,7 @@
 
 use super::attachments::UploadResponse;
 use super::commands::is_supported;
-use super::inbound::{gotify, pagerduty};
+use super::inbound::{discord, gotify, pagerduty};
 use crate::error::ErrorBody;
 use crate::ntfy::account::{
     AccountResponse, Authorized, CheckResult, Health, Stats, VersionResponse,
@@ -278,6 +278,17 @@ impl Builder {
         self.add_webhook("Slack", &slack, &ok);
         let mattermost = [("slack/{channel}/hooks/{token}", "mattermost")];
         self.add_webhook("Mattermost", &mattermost, &ok);
+
+        let created = self.schema::<discord::Created<'_>>();
+        let executed = json!({
+            "200": json_response("With `?wait=true`, the message.", created),
+            "204": {"description": "The message was published."},
+        });
+        let discord = [
+            ("discord/{channel}", "discord"),
+            ("discord/{channel}/{token}", "discord_token"),
+        ];
+        self.add_webhook("Discord", &discord, &executed);
 
         let mut responses = success(self.schema::<gotify::Created<'_>>());
         responses["default"] = failure(self.schema::<gotify::Failed<'_>>());

@@ -3,6 +3,8 @@
 
 use super::FieldValues;
 use super::alert_group::{OMITTED_RESOLVED, parse_time, priority};
+use super::overview::{Overview, group_name};
+use crate::ntfy::actions::is_link;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
 use serde_json::Value;
@@ -37,14 +39,7 @@ const SUBJECTS: [(&str, &str); 9] = [
 
 /// Formats a Prometheus Alertmanager notification.
 pub(crate) fn alertmanager(json: &Value) -> FieldValues {
-    let alerts = list(&json["alerts"]);
-    let mut names: Vec<&str> = alerts
-        .iter()
-        .map(|alert| text(&alert["labels"]["alertname"]))
-        .collect();
-    names.sort_unstable();
-    names.dedup();
-
+    let alerts = sorted_alerts(json);
     let resolved = alerts.iter().filter(|alert| is_resolved(alert)).count();
     let resolved = resolved.saturating_add(omitted_resolved(json));
     let total = alerts
@@ -58,11 +53,8 @@ pub(crate) fn alertmanager(json: &Value) -> FieldValues {
         (false, _) if resolved == 0 => format!("🚨 {total} alerts"),
         (false, _) => format!("🚨 {} firing, {resolved} resolved", total - resolved),
     };
-    build_fields(
-        &format!("{state}: {}", names.join(", ")),
-        &format_alerts(json),
-        text(&json["externalURL"]),
-    )
+    let name = group_name(json, &alerts);
+    format_group(json, &alerts, &format!("{state}: {name}"), None)
 }
 
 /// Formats a Grafana notification from unified or legacy alerting.
@@ -75,30 +67,79 @@ pub(crate) fn grafana(json: &Value) -> FieldValues {
     // Grafana's own message describes every alert in full. If that message is empty, too long or
     // incomplete, use the compact list instead, which fits more alerts.
     let original = text(&json["message"]);
-    let has_alerts = !list(&json["alerts"]).is_empty();
+    let alerts = sorted_alerts(json);
     let is_complete = (1..=MAX_MESSAGE).contains(&original.len()) && truncated_alerts(json) == 0;
-    let message = if has_alerts && !is_complete {
-        format_alerts(json)
-    } else {
+    let message = (is_complete || alerts.is_empty()).then(|| {
         // Legacy alerting has the measured values here.
         let matches = list(&json["evalMatches"]).iter();
         let values =
             matches.map(|series| format!("\n{}: {}", text(&series["metric"]), series["value"]));
         original.to_owned() + &values.collect::<String>()
-    };
+    });
 
-    let alert = &json["alerts"][0];
-    let click = first_non_empty([
-        &alert["panelURL"],
-        &alert["generatorURL"],
-        &json["ruleUrl"],
-        &json["externalURL"],
+    let mut title = text(&json["title"]).to_owned();
+    if alerts
+        .first()
+        .is_some_and(|alert| is_default_title(&title, alert))
+    {
+        title = group_name(json, &alerts);
+    }
+    format_group(json, &alerts, &format!("{emoji} {title}"), message)
+}
+
+/// Returns `true` if a title is empty or Grafana's default, such as `[FIRING:1] Disk Infra (db1)`,
+/// which lists the values of all shared labels.
+fn is_default_title(title: &str, alert: &Value) -> bool {
+    let Some(("[FIRING" | "[RESOLVED", _)) = title.split_once([':', ']']) else {
+        return title.is_empty();
+    };
+    let labels: String = members(&alert["labels"]).map(|(_, it)| text(it)).collect();
+    let (_, values) = title.split_once(']').unwrap_or_default();
+    title.len() > MAX_TITLE_BYTES || values.split([' ', '(', ')']).all(|it| labels.contains(it))
+}
+
+/// Returns a notification's alerts, starting with the most urgent and the newest of those that are
+/// firing.
+fn sorted_alerts(json: &Value) -> Vec<&Value> {
+    let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
+    alerts.sort_by_cached_key(|alert| {
+        (
+            is_resolved(alert),
+            Reverse((priority(alert), parse_time(&alert["startsAt"]))),
+        )
+    });
+    alerts
+}
+
+/// Formats a group of `alerts`, which are listed unless the sender has its own `message`.
+fn format_group(
+    json: &Value,
+    alerts: &[&Value],
+    title: &str,
+    message: Option<String>,
+) -> FieldValues {
+    let overview = Overview::new(json, alerts);
+    let notes = shorten(&overview.notes, MAX_ALERT);
+    let message =
+        message.unwrap_or_else(|| format_alerts(json, alerts, &overview, notes.len() + 1));
+    let mut message = format!("{}\n{notes}", message.trim_end());
+    if message.trim().is_empty() {
+        message = group_name(json, alerts);
+    }
+
+    // Grafana's screenshots of panels.
+    let images = alerts.iter().map(|alert| &alert["imageURL"]);
+    let image = images
+        .chain([&json["imageUrl"]])
+        .map(text)
+        .find(|url| is_link(url));
+    let mut fields = build_fields(title, &message, overview.click);
+    fields.extend([
+        ("actions", overview.buttons.to_header()),
+        ("attach", image.unwrap_or_default().to_owned()),
+        ("tags", overview.tags),
     ]);
-    build_fields(
-        &format!("{emoji} {}", text(&json["title"])),
-        &message,
-        click,
-    )
+    fields
 }
 
 /// Formats a GitHub event. `event` is the value of the `X-GitHub-Event` header.
@@ -234,20 +275,17 @@ fn format_commits(commits: &[Value]) -> String {
     out
 }
 
-/// Describes a notification's alerts, starting with the most urgent and the newest of those that are
-/// firing. If that is long, a summary at the end names them all, as far as they fit.
-fn format_alerts(json: &Value) -> String {
-    let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
-    alerts.sort_by_cached_key(|alert| {
-        (
-            is_resolved(alert),
-            Reverse((priority(alert), parse_time(&alert["startsAt"]))),
-        )
-    });
-
+/// Describes `alerts` without what `overview` shows, and leaves `reserved` bytes of the message free.
+/// If that is long, a summary at the end names them all, as far as they fit.
+fn format_alerts(
+    json: &Value,
+    alerts: &[&Value],
+    overview: &Overview<'_>,
+    reserved: usize,
+) -> String {
     let mut entries = Vec::new();
     let mut previous = None;
-    for &alert in &alerts {
+    for &alert in alerts {
         let heading = (is_resolved(alert), &alert["annotations"]);
         let mut entry = String::new();
         // Consecutive alerts with identical annotations share one heading.
@@ -260,7 +298,9 @@ fn format_alerts(json: &Value) -> String {
             let leading = leading_keys
                 .iter()
                 .filter_map(|key| heading.1[key].as_str());
-            let others = pairs(heading.1).filter(|(key, _)| !leading_keys.contains(key));
+            let others = pairs(heading.1).filter(|(key, _)| {
+                !leading_keys.contains(key) && !overview.has_link(text(&heading.1[key]))
+            });
             for line in leading
                 .map(str::to_owned)
                 .chain(others.map(|(_, line)| line))
@@ -270,14 +310,14 @@ fn format_alerts(json: &Value) -> String {
         }
         // Shorten annotations and labels separately, so that long annotations cannot crowd out the
         // labels that identify the alert.
-        let labels: Vec<_> = pairs(&alert["labels"]).map(|(_, pair)| pair).collect();
-        let value = measured_value(alert).map(|value| format!("Value: {value}\n"));
-        entries.push(format!(
-            "{}{}{}\n",
-            shorten(&entry, MAX_ALERT),
-            value.unwrap_or_default(),
-            shorten(&labels.join(", "), MAX_ALERT)
-        ));
+        let own = pairs(&alert["labels"]).filter(|(name, _)| !overview.has_label(name));
+        let labels: Vec<_> = own.map(|(_, pair)| pair).collect();
+        let mut entry = shorten(&entry, MAX_ALERT).into_owned();
+        entry.extend(measured_value(alert).map(|value| format!("Value: {value}\n")));
+        if !labels.is_empty() {
+            entry.extend([&shorten(&labels.join(", "), MAX_ALERT), "\n"]);
+        }
+        entries.push(entry);
     }
 
     let is_short =
@@ -285,13 +325,14 @@ fn format_alerts(json: &Value) -> String {
     if is_short && truncated_alerts(json) == 0 {
         return entries.concat();
     }
+    let mut alerts = alerts.to_vec();
     alerts.retain(|alert| is_resolved(json) || !is_resolved(alert));
     let mut omitted = truncated_alerts(json);
     if is_resolved(json) {
         omitted = omitted.saturating_add(omitted_resolved(json));
     }
-    let summary = summarize(&alerts, omitted);
-    let room = MAX_MESSAGE.saturating_sub(summary.len());
+    let summary = summarize(&alerts, omitted, MAX_SUMMARY - reserved);
+    let room = MAX_MESSAGE.saturating_sub(summary.len() + reserved);
     let mut out = String::new();
     for entry in &entries {
         if !out.is_empty() && out.len() + entry.len() > room {
@@ -303,11 +344,11 @@ fn format_alerts(json: &Value) -> String {
 }
 
 /// Names each alert by the values of the labels in which the alerts differ, such as its host. Counts
-/// those that do not fit, along with `omitted` others.
-fn summarize(alerts: &[&Value], omitted: usize) -> String {
+/// those that do not fit into `max_bytes`, along with `omitted` others.
+fn summarize(alerts: &[&Value], omitted: usize, max_bytes: usize) -> String {
     let mut out = String::new();
     let mut shown = 0;
-    // Labels that all alerts share are in the description of the first.
+    // Labels that all alerts share are in the tags, or in the description of the first.
     let first = alerts.first().and_then(|alert| alert["labels"].as_object());
     let mut shared = first.cloned().unwrap_or_default();
     shared.retain(|key, value| alerts.iter().all(|alert| alert["labels"][key] == *value));
@@ -320,7 +361,7 @@ fn summarize(alerts: &[&Value], omitted: usize) -> String {
             .collect();
         let name = words.join(" ");
         let name = shorten(&name, MAX_MEMBER);
-        if out.len() + name.len() > MAX_SUMMARY {
+        if out.len() + name.len() > max_bytes {
             break;
         }
         if !name.is_empty() {
@@ -366,7 +407,7 @@ fn pairs(object: &Value) -> impl Iterator<Item = (&str, String)> {
 }
 
 /// Returns the members of a JSON object, or none for any other value.
-fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+pub(super) fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten()
 }
 
@@ -427,11 +468,11 @@ mod tests {
     fn firing_alerts_are_listed_first_with_shared_annotations() {
         let alerts = [alert(1, "resolved"), alert(2, "firing"), alert(3, "firing")];
         let fields = alertmanager(&json!({"status": "firing", "alerts": alerts}));
-        let heading = "Too hot\n312 °C\nrunbook_url: https://r\nalertname: Hot, oven:";
-        assert_eq!(fields["title"], "🚨 2 firing, 1 resolved: Hot");
+        let heading = "Too hot\n312 °C\noven:";
+        assert_eq!(fields["title"], "🚨 2 firing, 1 resolved: Hot: 2, 3");
         assert_eq!(
             fields["message"],
-            format!("{heading} 2\nalertname: Hot, oven: 3\n\n✅ Resolved:\n{heading} 1")
+            format!("{heading} 2\noven: 3\n\n✅ Resolved:\n{heading} 1")
         );
     }
 
@@ -472,8 +513,86 @@ mod tests {
     fn long_description_keeps_its_end_and_the_labels() {
         let mut long = alert(1, "firing");
         long["annotations"]["description"] = format!("{} error", "x".repeat(9000)).into();
-        let message = &alertmanager(&json!({"alerts": [long]}))["message"];
-        assert!(message.ends_with("error\nrunbook_url: https://r\nalertname: Hot, oven: 1"));
+        let message = &alertmanager(&json!({"alerts": [long, alert(2, "firing")]}))["message"];
+        assert!(message.contains("error\noven: 1\n"), "{message}");
+    }
+
+    #[test]
+    fn title_says_what_is_affected() {
+        let long = "x".repeat(200);
+        for (grouping, labels, name) in [
+            (
+                json!({"env": "prod", "service": "shop"}),
+                json!([{"host": "a"}]),
+                "Hot: shop, prod",
+            ),
+            (
+                json!({"alertname": "Hot"}),
+                json!([{"instance": "a", "job": "j"}]),
+                "Hot: a",
+            ),
+            (
+                json!({"severity": "page"}),
+                json!([{"host": "b"}, {"host": "a"}]),
+                "Hot: a, b, page",
+            ),
+            (
+                json!({}),
+                json!([{"pod": "a", "job": "j"}, {"pod": "b"}, {"pod": "c"}, {"pod": "d"}]),
+                "Hot: j",
+            ),
+            (json!({"a": "1", "b": long}), json!([{}]), "Hot: 1, …"),
+            (
+                json!({}),
+                json!([{"queue": "mail", "severity": "page"}]),
+                "Hot: mail",
+            ),
+            (json!({}), json!([{}]), "Hot"),
+        ] {
+            let mut alerts: Vec<_> = list(&labels)
+                .iter()
+                .map(|it| json!({"labels": it}))
+                .collect();
+            alerts[0]["labels"]["alertname"] = "Hot".into();
+            for status in ["firing", "resolved"] {
+                let group = json!({"status": status, "groupLabels": grouping, "alerts": alerts});
+                let title = &alertmanager(&group)["title"];
+                assert_eq!(title.split_once(": ").map(|it| it.1), Some(name));
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_default_title_of_grafana_is_replaced() {
+        let alerts = [json!({"labels": {"alertname": "Hot", "host": "db1", "team": "a b"}})];
+        for (title, expected) in [
+            ("[FIRING:1] Hot (db1 a b)", "🚨 Hot: db1"),
+            ("[FIRING:1] Call Ann", "🚨 [FIRING:1] Call Ann"),
+        ] {
+            assert_eq!(
+                grafana(&json!({"title": title, "alerts": alerts}))["title"],
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn label_or_link_that_does_not_fit_stays_in_the_text() {
+        let mut alert = alert(1, "firing");
+        alert["labels"]["zones"] = "a,b".into();
+        for name in ["panel", "dashboard", "silence", "generator"] {
+            alert[format!("{name}URL")] = format!("https://{name}").into();
+        }
+        let fields = grafana(&json!({"alerts": [alert]}));
+        assert_eq!(fields["tags"], "alertname=Hot,oven=1");
+        assert_eq!(fields["click"], "https://panel");
+        let buttons: Vec<Value> = serde_json::from_str(&fields["actions"]).expect("a list");
+        let labels: Vec<_> = buttons.iter().map(|button| &button["label"]).collect();
+        assert_eq!(labels, ["Runbook", "Silence", "Dashboard"]);
+        assert_eq!(
+            fields["message"],
+            "Too hot\n312 °C\nzones: a,b\nSource: https://generator"
+        );
     }
 
     #[test]

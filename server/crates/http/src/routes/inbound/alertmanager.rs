@@ -30,7 +30,7 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     convert_group(&group, webhooks::alertmanager(&group))
 }
 
-/// Converts an alert group, whose title, text and click URL are in `fields`.
+/// Converts an alert group, whose content is in `fields`.
 pub(super) fn convert_group(
     group: &Value,
     mut fields: FieldValues,
@@ -77,14 +77,11 @@ pub(super) fn convert_group(
         return invalid("the group is firing, but none of its alerts is");
     }
 
-    // Grafana's screenshots of panels.
-    let images = alerts.iter().map(|alert| &alert["imageURL"]);
     Ok(Converted {
         message: Some(InboundMessage {
             alert: Some((state, key)),
             priority: firing.into_iter().map(alert_group::priority).max(),
             members: json!(report).to_string(),
-            image: webhooks::first_non_empty(images).to_owned(),
             ..InboundMessage::from_fields(fields)
         }),
         response: None,

@@ -80,7 +80,6 @@ fn convert_legacy(json: &Value) -> Result<Converted, HttpError> {
             alert: Some((state, key)),
             priority,
             members,
-            image: text(&json["imageUrl"]).to_owned(),
             ..InboundMessage::from_fields(webhooks::grafana(json))
         }),
         response: None,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use hubbub_shared::encoding::lossy;
 use serde_json::{Map, Value};
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::iter::Peekable;
 use std::str::Chars;
@@ -84,6 +85,21 @@ pub(super) fn to_text(value: &Value) -> String {
     }
 }
 
+/// Returns the elements of an array, or else the value itself.
+pub(super) fn one_or_many(value: &Value) -> &[Value] {
+    value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+/// Returns the value that a string contains as JSON, or else the value itself.
+pub(super) fn unquote(value: &Value) -> Cow<'_, Value> {
+    let parsed = value
+        .as_str()
+        .and_then(|json| parse_json(json.as_bytes()).ok());
+    parsed.map_or(Cow::Borrowed(value), Cow::Owned)
+}
+
 async fn multipart_fields(body: Bytes, boundary: String, names: &[&str]) -> multer::Result<Form> {
     let stream = futures::stream::iter([Ok::<_, Infallible>(body)]);
     let mut form = multer::Multipart::new(stream, boundary);
@@ -112,7 +128,7 @@ fn lowercase_keys(value: Value) -> Value {
             .map(|(key, value)| (key.to_ascii_lowercase(), value))
             .map(|(key, value)| match key.as_str() {
                 // These members hold the sender's content, whose keys keep their case.
-                "message" | "text" | "title" | "value" => (key, value),
+                "content" | "message" | "text" | "title" | "value" => (key, value),
                 _ => (key, lowercase_keys(value)),
             })
             .collect(),

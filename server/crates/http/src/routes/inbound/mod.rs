@@ -4,9 +4,11 @@
 //! the ordinary publish path, on which its `alert` header changes an alert.
 
 mod alertmanager;
+pub(super) mod discord;
 pub(super) mod gotify;
 mod grafana;
 mod lenient;
+mod markup;
 pub(super) mod pagerduty;
 mod slack;
 
@@ -15,11 +17,12 @@ use crate::body::MAX_TEXT;
 use crate::body::RequestBody;
 use crate::endpoint::WebhookFormat;
 use crate::error::HttpError;
+use crate::ntfy::actions::{Buttons, MAX_URL_BYTES, is_link, is_missing};
 use crate::ntfy::json;
 use crate::ntfy::publication::{self, Publication};
 use crate::ntfy::template::FieldValues;
 use crate::ntfy::template::alert_group::hash_key;
-use crate::request::{HttpRequest, check_json_size};
+use crate::request::{HttpRequest, check_json_size, is_truthy};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
 use bytes::Bytes;
@@ -31,8 +34,8 @@ use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::DenialReason;
 use serde_json::Value;
 
-/// The maximum length of a URL in bytes. A note replaces a longer one, which would crowd out the text.
-const MAX_URL_BYTES: usize = 2048;
+/// The note that replaces a link of more than [`MAX_URL_BYTES`].
+const LINK_TOO_LONG: &str = "A link was left out, because it is too long.";
 
 /// The result of converting a webhook.
 #[derive(Debug, Default)]
@@ -48,7 +51,11 @@ struct Converted {
 struct InboundMessage {
     title: String,
     text: String,
+    /// Separated by commas.
+    tags: String,
     click: String,
+    buttons: Buttons,
+    icon: String,
     /// The URL of an attached image.
     image: String,
     /// The names and contents of uploaded files.
@@ -140,7 +147,7 @@ impl HttpSession {
         let token_place = match format {
             WebhookFormat::Gotify => "as the application's token",
             WebhookFormat::PagerDuty => "as the routing key",
-            WebhookFormat::Slack => "at the end of the URL",
+            WebhookFormat::Discord | WebhookFormat::Slack => "at the end of the URL",
             WebhookFormat::Alertmanager | WebhookFormat::Grafana => "as a bearer token",
         };
         let format = format.name();
@@ -178,8 +185,12 @@ impl HttpSession {
         let bytes = request.to_utf8(self.read_alert_body(body).await?);
         let content_type = String::from(request.header("content-type").unwrap_or_default());
         let query = gotify::query_fields(request);
+        let waits = request
+            .query_parameter(&["wait"])
+            .is_some_and(|it| is_truthy(&it));
         let convert = move || match format {
             WebhookFormat::Alertmanager => alertmanager::convert(&bytes),
+            WebhookFormat::Discord => discord::convert(&bytes, &content_type, waits),
             WebhookFormat::Gotify => gotify::convert(&bytes, &content_type, &query),
             WebhookFormat::Grafana => grafana::convert(&bytes),
             WebhookFormat::PagerDuty => pagerduty::convert(&bytes),
@@ -194,15 +205,75 @@ impl HttpSession {
 }
 
 impl InboundMessage {
-    /// Takes the title, text and click URL from the output of a built-in template.
+    /// Takes the content from the output of a built-in template.
     fn from_fields(mut fields: FieldValues) -> Self {
-        let [title, text, click] =
-            ["title", "message", "click"].map(|name| fields.remove(name).unwrap_or_default());
+        let [title, text, tags, click, actions, image] =
+            ["title", "message", "tags", "click", "actions", "attach"]
+                .map(|name| fields.remove(name).unwrap_or_default());
         Self {
             title,
             text,
+            tags,
             click,
+            buttons: Buttons::from_header(&actions),
+            image,
             ..Self::default()
+        }
+    }
+
+    /// Uses the name of a file, an image or a link as the text, if there is neither a text nor a
+    /// title. Returns `false` if the message has nothing to show.
+    fn ensure_text(&mut self) -> bool {
+        if !self.title.is_empty() || !self.text.is_empty() {
+            return true;
+        }
+        let file_name = self.files.first().map_or("", |(name, _)| name);
+        let names = [
+            file_name,
+            &self.image,
+            &self.click,
+            self.buttons.first_label(),
+        ];
+        self.text = names
+            .into_iter()
+            .find(|it| !it.is_empty())
+            .unwrap_or_default()
+            .to_owned();
+        !self.text.is_empty()
+    }
+
+    /// Uses the first heading as the title, and appends later ones to the text.
+    fn push_heading(&mut self, heading: &str) {
+        if self.title.is_empty() {
+            heading.trim().clone_into(&mut self.title);
+        } else {
+            self.push_line(heading);
+        }
+    }
+
+    /// Appends `name: value` to the text, or whichever of them is not blank.
+    fn push_field(&mut self, name: &str, value: &str) {
+        match (name.trim().trim_end_matches(':'), value.trim()) {
+            ("", line) | (line, "") => self.push_line(line),
+            (name, value) => self.push_line(&format!("{name}: {value}")),
+        }
+    }
+
+    /// Makes a click open the first link, and adds [buttons](Self::add_button) for the others.
+    fn add_link(&mut self, label: &str, url: &str) {
+        if self.click.is_empty() && is_url(url) && !is_missing(url) {
+            url.clone_into(&mut self.click);
+        } else if self.click != url {
+            self.add_button(label, url);
+        }
+    }
+
+    /// Adds a button that opens `url`, or else appends the URL to the text.
+    fn add_button(&mut self, label: &str, url: &str) {
+        if url.len() > MAX_URL_BYTES {
+            self.push_line(LINK_TOO_LONG);
+        } else if !is_missing(url) && !self.buttons.add(label, url) {
+            self.push_field(label, url);
         }
     }
 
@@ -221,7 +292,7 @@ impl InboundMessage {
     fn add_image(&mut self, url: &str) {
         if url.len() > MAX_URL_BYTES {
             self.push_line("An image was left out, because its URL is too long.");
-        } else if self.image.is_empty() && url.starts_with("http") && is_url(url) {
+        } else if self.image.is_empty() && is_link(url) {
             url.clone_into(&mut self.image);
         } else {
             self.push_line(url);
@@ -236,7 +307,7 @@ impl InboundMessage {
         self.add_image(&image);
         if self.click.len() > MAX_URL_BYTES {
             self.click.clear();
-            self.push_line("A link was left out, because it is too long.");
+            self.push_line(LINK_TOO_LONG);
         }
 
         let (state, key) = self
@@ -248,7 +319,10 @@ impl InboundMessage {
         let mut headers = Headers::default();
         for (name, value) in [
             ("title", &*shorten(self.title.trim(), MAX_TITLE_BYTES)),
+            ("tags", &shorten(&self.tags, publication::MAX_TAGS_BYTES)),
             ("click", &self.click),
+            ("actions", &self.buttons.to_header()),
+            ("icon", if is_link(&self.icon) { &self.icon } else { "" }),
             ("priority", priority.as_deref().unwrap_or_default()),
             (alert::STATE, state),
             (alert::KEY, key),
@@ -264,7 +338,8 @@ impl InboundMessage {
         let image = &self.image;
         if !image.is_empty() {
             let name = publication::file_name(image);
-            headers.append("attachment", &publication::linked_attachment(name, image));
+            let file = publication::linked_attachment(name, image, Some("image/*"));
+            headers.append("attachment", &file);
         }
 
         Publication {

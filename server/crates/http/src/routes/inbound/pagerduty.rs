@@ -5,7 +5,7 @@ use super::{Converted, InboundMessage, parse_object, to_key};
 use crate::body::RequestBody;
 use crate::error::HttpError;
 use crate::ntfy::template::alert_group::{hash_key, priority_of};
-use crate::ntfy::template::webhooks::{first_non_empty, list, text};
+use crate::ntfy::template::webhooks::{list, text};
 use crate::request::check_json_size;
 use crate::response::{self, Response, ResponseExt};
 use hubbub_shared::encoding::tree;
@@ -108,7 +108,6 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
         AlertState::Open => InboundMessage {
             title: summary.to_owned(),
             text: details(payload),
-            click: first_non_empty([&event["links"][0]["href"], &event["client_url"]]).to_owned(),
             priority: priority_of(text(&payload["severity"])),
             ..InboundMessage::default()
         },
@@ -119,9 +118,10 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
         },
     };
     for link in list(&event["links"]) {
-        if link["href"] != content.click {
-            content.push_line(&format!("{} {}", text(&link["text"]), text(&link["href"])));
-        }
+        content.add_link(text(&link["text"]), text(&link["href"]));
+    }
+    if state == AlertState::Open {
+        content.add_link(text(&event["client"]), text(&event["client_url"]));
     }
     for image in list(&event["images"]) {
         content.add_image(text(&image["src"]));

@@ -1,14 +1,14 @@
 //! Slack's incoming webhooks, which Mattermost and Rocket.Chat also accept. A payload becomes an
 //! ordinary plain-text message.
 
-use super::lenient::{self, to_text};
+use super::lenient::{self, one_or_many, to_text, unquote};
+use super::markup::{Markup, find_emoji, push_link};
 use super::{Converted, InboundMessage};
 use crate::error::HttpError;
 use crate::ntfy::template::webhooks::{first_non_empty, list, text};
 use crate::response::{self, TEXT};
 use bytes::Bytes;
 use serde_json::Value;
-use std::borrow::Cow;
 
 /// The fields that a form can have.
 const FIELDS: [&str; 5] = ["payload", "title", "text", "blocks", "attachments"];
@@ -24,14 +24,14 @@ pub(super) fn convert(body: &Bytes, content_type: &str) -> Result<Converted, Htt
         _ => Value::Null,
     };
 
-    let mut message = InboundMessage::default();
+    let mut message = InboundMessage {
+        files,
+        ..InboundMessage::default()
+    };
     for payload in [&fields, &inner].into_iter().flat_map(one_or_many) {
         push_payload(payload, &mut message);
     }
-    if message.text.is_empty() {
-        message.text = message.image.clone();
-    }
-    if message.title.is_empty() && message.text.is_empty() {
+    if !message.ensure_text() {
         let example = r#"{"text":"disk full"}"#;
         let reason = format!("the payload has no text, blocks or attachments; send {example}");
         return Err(HttpError::bad_request(reason));
@@ -39,29 +39,17 @@ pub(super) fn convert(body: &Bytes, content_type: &str) -> Result<Converted, Htt
     message.push_line(text(&fields[lenient::OTHER_FIELDS]));
 
     Ok(Converted {
-        message: Some(InboundMessage { files, ..message }),
+        message: Some(message),
         // Alertmanager treats any other body as a failure.
         response: Some(response::ok(TEXT, "ok")),
     })
 }
 
-/// Returns the elements of an array, or else the value itself.
-fn one_or_many(value: &Value) -> &[Value] {
-    value
-        .as_array()
-        .map_or(std::slice::from_ref(value), Vec::as_slice)
-}
-
-/// Returns the value that a string contains as JSON, or else the value itself.
-fn unquote(value: &Value) -> Cow<'_, Value> {
-    let parsed = value
-        .as_str()
-        .and_then(|json| lenient::parse_json(json.as_bytes()).ok());
-    parsed.map_or(Cow::Borrowed(value), Cow::Owned)
-}
-
 fn push_payload(payload: &Value, message: &mut InboundMessage) {
-    push_heading(text(&payload["title"]), message);
+    if let Some(url) = payload["icon_url"].as_str() {
+        url.clone_into(&mut message.icon);
+    }
+    message.push_heading(&plain(text(&payload["title"])));
     let start = message.text.len();
     push_block(&unquote(&payload["blocks"]), message);
     for attachment in one_or_many(&unquote(&payload["attachments"])) {
@@ -69,7 +57,12 @@ fn push_payload(payload: &Value, message: &mut InboundMessage) {
     }
 
     // `text` often repeats the rest, but it may be all that says what has happened.
-    let fallback = to_plain_text(to_text(&payload["text"]).trim());
+    let fallback = to_text(&payload["text"]);
+    let fallback = if payload["mrkdwn"] == false {
+        Markup::Slack.literal_to_plain_text(&fallback)
+    } else {
+        plain(&fallback)
+    };
     let rest = message.text.split_off(start);
     let shown = format!("{:.1000} {rest}", message.title);
     let mut shown = words(&shown);
@@ -89,14 +82,14 @@ fn push_attachment(attachment: &Value, message: &mut InboundMessage) {
     let length_before = length(message);
 
     push_line(text(&attachment["pretext"]), message);
-    push_heading(text(&attachment["title"]), message);
+    let title = plain(text(&attachment["title"]));
+    message.push_heading(&title);
     push_line(&to_text(&attachment["text"]), message);
     for field in list(&attachment["fields"]) {
-        let value = to_text(&field["value"]);
-        match text(&field["title"]) {
-            "" => push_line(&value, message),
-            title => push_line(&format!("{title}: {value}"), message),
-        }
+        message.push_field(
+            &plain(text(&field["title"])),
+            &plain(&to_text(&field["value"])),
+        );
     }
     push_block(&attachment["blocks"], message);
     if length(message) == length_before {
@@ -108,14 +101,11 @@ fn push_attachment(attachment: &Value, message: &mut InboundMessage) {
         push_line(text(&attachment["footer"]), message);
     }
     push_block(&attachment["actions"], message);
-    message.add_image(text(&attachment["image_url"]));
-
-    let link = text(&attachment["title_link"]);
-    if message.click.is_empty() {
-        message.click = link.to_owned();
-    } else if message.click != link {
-        message.push_line(link);
-    }
+    message.add_link(&title, text(&attachment["title_link"]));
+    message.add_image(first_non_empty([
+        &attachment["image_url"],
+        &attachment["thumb_url"],
+    ]));
 }
 
 /// Appends the text, links and images of Block Kit blocks or elements of any type. Icons and
@@ -129,18 +119,14 @@ fn push_block(block: &Value, message: &mut InboundMessage) {
                 push_block(block, message);
             }
         }
-        (_, "header") => push_heading(label, message),
+        (_, "header") => message.push_heading(&plain(label)),
         (_, "rich_text") => push_rich_text(block, &mut message.text),
         (_, "context") => {
             for element in list(&block["elements"]) {
                 push_line(text(&element["text"]), message);
             }
         }
-        (_, "button") => {
-            if let Some(url) = block["url"].as_str() {
-                push_line(&format!("{label}: {url}"), message);
-            }
-        }
+        (_, "button") => message.add_button(&plain(label), text(&block["url"])),
         (Value::Object(_), _) => {
             for name in CONTENT_MEMBERS.split(' ') {
                 push_block(&block[name], message);
@@ -157,7 +143,10 @@ fn push_rich_text(element: &Value, out: &mut String) {
     match text(&element["type"]) {
         "text" => out.push_str(text(&element["text"])),
         "link" => push_link(text(&element["url"]), text(&element["text"]), out),
-        "emoji" => out.extend([":", text(&element["name"]), ":"]),
+        "emoji" => match find_emoji(text(&element["name"])) {
+            Some(emoji) => out.push_str(emoji),
+            None => out.extend([":", text(&element["name"]), ":"]),
+        },
         _ => {
             let children = list(&element["elements"]);
             for child in children {
@@ -170,73 +159,10 @@ fn push_rich_text(element: &Value, out: &mut String) {
     }
 }
 
-/// Uses the first heading as the title, and appends later ones to the text.
-fn push_heading(markup: &str, message: &mut InboundMessage) {
-    if message.title.is_empty() {
-        message.title = to_plain_text(markup.trim());
-    } else {
-        push_line(markup, message);
-    }
-}
-
 fn push_line(markup: &str, message: &mut InboundMessage) {
-    message.push_line(&to_plain_text(markup));
+    message.push_line(&plain(markup));
 }
 
-/// Replaces Slack's `<target|label>` sequences and its three HTML entities. Angle brackets around
-/// anything else are kept, because many senders do not escape them.
-fn to_plain_text(markup: &str) -> String {
-    let mut pieces = markup.split('<');
-    let mut out = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        match piece.split_once('>') {
-            Some((sequence, rest)) if push_sequence(sequence, &mut out) => out.push_str(rest),
-            _ => out.extend(["<", piece]),
-        }
-    }
-    out.replace("&lt;", "<")
-        .replace("&gt;", ">")
-        .replace("&amp;", "&")
-}
-
-/// Appends a link, mention or date. Returns `false` if `sequence` is none of these.
-fn push_sequence(sequence: &str, out: &mut String) -> bool {
-    let (target, label) = sequence.split_once('|').unwrap_or((sequence, ""));
-    match target.split_at_checked(1) {
-        Some(("!", name)) if label.is_empty() => out.extend(["@", name]),
-        Some(("!", _)) => out.push_str(label),
-        Some(("@" | "#", _)) if label.is_empty() => out.push_str(target),
-        Some((sigil @ ("@" | "#"), _)) => out.extend([sigil, label]),
-        _ if target.contains("://") || target.starts_with("mailto:") => {
-            push_link(target, label, out);
-        }
-        _ => return false,
-    }
-    true
-}
-
-fn push_link(url: &str, label: &str, out: &mut String) {
-    if label.is_empty() || label == url {
-        out.push_str(url);
-    } else {
-        out.extend([label, " (", url, ")"]);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn markup_becomes_plain_text() {
-        for (markup, expected) in [
-            ("<https://ci/?a=1&amp;b=2|#7>", "#7 (https://ci/?a=1&b=2)"),
-            ("<https://ci> <!here> <#C1|ops>", "https://ci @here #ops"),
-            ("<!date^1^{date}|today> <@U1>", "today @U1"),
-            ("&lt;https://x|y&gt; &amp;lt;", "<https://x|y> &lt;"),
-            ("1 < 2, Vec<é> <", "1 < 2, Vec<é> <"),
-        ] {
-            assert_eq!(to_plain_text(markup), expected);
-        }
-    }
+fn plain(markup: &str) -> String {
+    Markup::Slack.to_plain_text(markup.trim())
 }
