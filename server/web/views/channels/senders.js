@@ -53,6 +53,7 @@ export function describeSenders({ origin, channel, name, token }) {
     `${curl} -o /dev/null -H "Title: ${title}" -H "Priority: high" --data-binary @-`;
   const gotifyUrl = `${origin}/v1/gotify/${path}`;
   const slackUrl = `${origin}/v1/slack/${path}${token ? `/${token}` : ""}`;
+  const pagerDutyUrl = `${origin}/v1/pagerduty/${path}`;
   const webSocketUrl = `ws${s}://${host}/mqtt`;
   const topic = channel.replaceAll(".", "/").replaceAll("%2E", ".");
 
@@ -155,9 +156,10 @@ export function describeSenders({ origin, channel, name, token }) {
     "Uptime Kuma": {
       text: HINTS.sender.uptimeKuma,
       values: [
-        ["Application token", key],
-        ["Server URL", gotifyUrl],
+        ["Integration Key", key],
+        ["Integration URL", pagerDutyUrl],
       ],
+      note: HINTS.sender.uptimeKumaNote,
     },
     ntfy: {
       text: HINTS.sender.ntfy,
@@ -174,10 +176,14 @@ export function describeSenders({ origin, channel, name, token }) {
       text: HINTS.sender.slack,
       values: [["Webhook URL", slackUrl]],
     },
+    Discord: {
+      text: HINTS.sender.discord,
+      values: [["Webhook URL", `${origin}/v1/discord/${path}/${key}`]],
+    },
     PagerDuty: {
       text: HINTS.sender.pagerDuty,
       values: [
-        ["URL", `${origin}/v1/pagerduty/${path}`],
+        ["URL", pagerDutyUrl],
         ["Routing key", key],
       ],
       note: HINTS.sender.pagerDutyNote,
