@@ -12,6 +12,8 @@ import { conversationLabel } from "./labels.js";
 
 /** The pause in typing after which the hub is asked. */
 const TYPING_DELAY_MS = 200;
+/** A word that is too short for the hub to treat it as the start of longer ones. */
+const SHORT_WORD = /(?<=^|\s)[\p{sc=Latin}\p{sc=Cyrillic}\p{sc=Greek}]{1,3}(?=\s|$)/u;
 
 /**
  * Returns the local midnight that starts a day, as an ISO 8601 timestamp.
@@ -115,6 +117,10 @@ export class SearchBar {
     const count = items.length ? pluralize(items.length, "result") : "No results";
     if (isPartial) return `${count} on this device. The hub cannot search now.`;
     if (isIncomplete) return `${count}. The newest messages may be missing.`;
+    const shortWord = SHORT_WORD.exec(search.query.text)?.[0];
+    if (!items.length && shortWord) {
+      return `${count}. For words that start with “${shortWord}”, type ${shortWord}*`;
+    }
     if (!older) return count;
     return isTruncated ? `${count}. Add a filter to see more.` : `${count} so far`;
   }

@@ -40,7 +40,7 @@ fn search_finds_what_the_caller_may_read(storage: &Storage) {
     )
     .ok();
     let last = publish(&mut ann, "ops", "EXPIRÉD: the cert 証明書");
-    publish(&mut ann, "ops", "certs expired");
+    publish(&mut ann, "ops", "concert expired");
 
     // The other server finds the messages at once.
     let ops = ["EXPIRÉD: the cert 証明書", "see file"];
@@ -175,10 +175,10 @@ const EXAMPLES: &[(&str, &[&str], &[&str])] = &[
     // Prefixes
     ("Connection refused",
         &["conn*", "c*", "con* ref*", "connection*", "conn* refu*", "\"conn* refused\"",
-            "\"connection ref\"*", "\"*connection*\"", "**refused**"],
-        &["conn", "nect*", "connections*", "conns*", "\"refu* conn*\""]),
-    ("conn Donaudampfschifffahrtsgesellschaft", &["conn*", "donaudampf*"], &["conne*", "donau"]),
-    ("Ошибка подключения", &["подкл*", "ош*"], &["подкл"]),
+            "\"connection ref\"*", "\"*connection*\"", "**refused**", "conn", "REFU conn"],
+        &["con", "\"conn\"", "nect", "conn db", "nect*", "connections*", "conns*", "\"refu* conn*\""]),
+    ("conn Donaudampfschifffahrtsgesellschaft", &["conn*", "donaudampf*", "donau"], &["conne*", "conne"]),
+    ("Ошибка подключения", &["подкл*", "ош*", "подкл"], &["ош"]),
     // Scripts without spaces
     ("TLS証明書の期限が切れた、あああ1",
         &["証明書", "限", "tls証明", "\"tls 証明書\"", "期限*", "た、あ", "ああ1"],
@@ -445,7 +445,7 @@ fn staged_words_are_found_in_any_spelling() {
         ("ca\x1b[1mfe", None),
         (r#"{"a":"c\u0061fe"}"#, None),
         ("open", Some(r#"{"title":"cafe"}"#)),
-        ("cafeteria", None),
+        ("nescafe", None),
     ];
     for (n, (text, headers)) in (1..).zip(variants) {
         let message = Stored {

@@ -9,6 +9,8 @@ use unicode_normalization::char::is_combining_mark;
 /// The maximum number of terms of whole words that are looked up. More would hardly reduce the
 /// candidates.
 const MAX_REQUIRED_TERMS: usize = 64;
+/// The maximum number of prefixes that are looked up. Each has a whole block of terms.
+const MAX_REQUIRED_PREFIXES: usize = 4;
 
 /// A parsed query. A text matches if it contains every phrase, which is a sequence of adjacent
 /// words. There is at least one.
@@ -18,6 +20,7 @@ pub struct Phrases(Vec<Vec<QueryWord>>);
 impl Phrases {
     /// Splits `text` into phrases at whitespace, except between a pair of double quotes. A word
     /// that is followed by a single `*` is a prefix, also if a closing quote stands between them.
+    /// So is a [plain word](QueryWord::is_plain) outside quotes.
     ///
     /// # Errors
     ///
@@ -45,7 +48,12 @@ impl Phrases {
                 ));
             }
             let texts = part.split(|c: char| c.is_whitespace() && !is_quoted);
-            phrases.extend(texts.map(parse_phrase).filter(|words| !words.is_empty()));
+            for mut phrase in texts.map(parse_phrase).filter(|words| !words.is_empty()) {
+                if !is_quoted && let [word] = &mut phrase[..] {
+                    word.is_prefix |= word.is_plain();
+                }
+                phrases.push(phrase);
+            }
         }
 
         if phrases.is_empty() {
@@ -81,11 +89,10 @@ impl Phrases {
     /// none if all words are short prefixes.
     pub(super) fn required_terms(&self) -> Vec<Vec<Term>> {
         let mut terms = Vec::new();
-        let mut prefix = None;
+        let mut prefixes = Vec::new();
         for word in self.0.iter().flatten() {
             if word.is_prefix && !words::is_unspaced(&word.text) {
-                // A prefix has many terms, so only one is looked up.
-                prefix = prefix.or_else(|| Term::with_prefix(&word.text));
+                prefixes.extend(Term::with_prefix(&word.text));
             } else {
                 Term::push_word(&word.text, &mut terms);
             }
@@ -94,8 +101,9 @@ impl Phrases {
         terms.sort_unstable();
         terms.dedup();
         terms.truncate(MAX_REQUIRED_TERMS);
+        prefixes.truncate(MAX_REQUIRED_PREFIXES);
         let groups = terms.into_iter().map(|term| vec![term]);
-        groups.chain(prefix).collect()
+        groups.chain(prefixes).collect()
     }
 }
 
@@ -122,6 +130,14 @@ enum Separator {
 }
 
 impl QueryWord {
+    /// Returns `true` for a word without digits that is long enough for the index to find it as a
+    /// prefix. The start of a number or an ID would find other numbers and IDs.
+    fn is_plain(&self) -> bool {
+        !self.text.contains(char::is_numeric)
+            && !words::is_unspaced(&self.text)
+            && Term::with_prefix(&self.text).is_some()
+    }
+
     fn matches(&self, word: &Word<'_>) -> bool {
         word.text.len() >= self.text.len()
             && self.matches_text(word.text)
