@@ -49,8 +49,14 @@ export const HINTS = {
     privateNeedsAccount: "Log in with an account to create one.",
     history: (period) => `Its messages are kept ${period}.`,
   },
+  inbox: {
+    contents: "What programs send to your channels appears here, and so do your mentions.",
+    earlierChat: (channels) =>
+      `“Mark all read” also marks the earlier chat messages in ${channels} as read.`,
+  },
   channelSettings: {
-    deletion: "A script that still sends to this channel creates it again.",
+    deletion:
+      "Others who have joined keep it, empty, until they leave. A new message creates it again.",
     history: "The oldest messages are deleted when a limit is reached.",
     defaultHistory: (period) =>
       `For now, messages are kept ${period}. Once you change this, each is saved before it is delivered.`,

@@ -14,8 +14,9 @@ import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
 import { mentionedChannels, TEAM_RETENTION } from "../channels.js";
 import { hasCode } from "../connection.js";
-import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
+import { channelArgument, channelKey, kindOf, matchesPattern, nameOf } from "../names.js";
 import { foldName } from "../people.js";
+import { discardStored } from "../timeline.js";
 
 /**
  * @typedef {object} ChannelData
@@ -200,7 +201,10 @@ export class ChannelController {
     await this.#connection.request("delete", { channel: `#${name}` });
     this.#openAsMember = undefined;
     await this.#navigation.leave(channelKey(name));
-    this.#navigation.navigate("/?channels");
+    for (const conversation of this.#store.state.conversations.values()) {
+      if (matchesPattern(nameOf(conversation.key), name)) discardStored(conversation);
+    }
+    this.#navigation.navigate("/?list");
   }
 
   /** @param {string} name */

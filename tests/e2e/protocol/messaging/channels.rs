@@ -95,7 +95,9 @@ fn only_creator_or_operator_can_delete_channel(encoding: Encoding) {
     play(&hub, encoding, script);
 
     let mut operator = hub.operator();
+    operator.call("subscribe ops").ok();
     operator.call("delete ops").ok();
+    operator.call("unsubscribe ops").ok();
     assert_eq!(operator.call("channels ops").json()["channels"], json!([]));
 }
 

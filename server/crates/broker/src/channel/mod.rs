@@ -106,6 +106,8 @@ struct ChannelInner {
     activity_key: Hlc,
     /// The highest sequence number seen on a durable message. The database assigns these.
     durable_seq: Seq,
+    /// The values of `seq` and `durable_seq` when the channel was deleted while it had subscribers.
+    seqs_at_deletion: Option<(Seq, Seq)>,
     /// Number of durable messages committed by this server.
     committed_count: u64,
     /// The matcher version for which `matched` is valid.
@@ -408,8 +410,9 @@ impl Channel {
 
     /// Removes a subscriber. Returns `true` if the channel is now removed.
     ///
-    /// An idle channel is removed if it is an inbox (a temporary reply channel) or was never
-    /// published to. `seq_watermark` is then raised to the channel's last sequence number.
+    /// An idle channel is removed if it is an inbox (a temporary reply channel), or was not published
+    /// to since its creation or deletion. `seq_watermark` is then raised to the channel's last
+    /// sequence number.
     pub fn unsubscribe(
         &self,
         client: &Client,
@@ -424,10 +427,10 @@ impl Channel {
             }
         }
 
-        let is_disposable = state.seq == self.base_seq
-            && self.restored_messages == 0
-            && state.durable_seq == Seq::ZERO
-            || is_inbox(&self.name);
+        let seqs = (state.seq, state.durable_seq);
+        let is_unused = seqs == (self.base_seq, Seq::ZERO) && self.restored_messages == 0;
+        let is_deleted = state.seqs_at_deletion == Some(seqs);
+        let is_disposable = is_unused || is_deleted || is_inbox(&self.name);
         if is_disposable && state.is_idle() {
             self.mark_removed(&mut state, seq_watermark);
         }
@@ -466,6 +469,7 @@ impl Channel {
         }
         if state.subscribers.is_some() {
             state.epoch = version;
+            state.seqs_at_deletion = Some((state.seq, state.durable_seq));
         } else {
             // Leave the epoch unchanged. The history writer then treats the channel's counts as
             // obsolete and does not save them.
