@@ -6,6 +6,7 @@ import {
   linkify,
   MAX_ELEMENTS,
   parseMarkdown,
+  plainText,
   substringPattern,
 } from "../../server/web/lib/markdown.js";
 import {
@@ -147,9 +148,19 @@ test("actions cannot target command API", () => {
 test("link label cannot impersonate another host", () => {
   assert.deepEqual(parseMarkdown(`[${HUB}](https://evil.example)`)[0][2].slice(2), [
     HUB,
-    " (evil.example)",
+    ["span", { class: "host" }, " (evil.example)"],
   ]);
-  assert.match(linkify("https://\u0430pple.example")[0].at(-1), /\(xn--/);
+  assert.match(linkify("https://\u0430pple.example")[0].at(-1).at(-1), /\(xn--/);
+  const shown = (label) => plainText(`[${label}](https://evil.example/x)`, { isMarkdown: true });
+  for (const label of [
+    "Dashboard",
+    "bank.example",
+    "evil.example.bank.example",
+    "a https://evil.example",
+  ]) {
+    assert.equal(shown(label), `${label} (evil.example)`);
+  }
+  assert.equal(shown("evil.example/x"), "evil.example/x");
 });
 
 test("stacked combining marks are shortened, emoji preserved", () => {

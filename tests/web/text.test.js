@@ -12,6 +12,7 @@ import {
   linkify,
   mentionPattern,
   parseMarkdown,
+  plainText,
   substringPattern,
 } from "../../server/web/lib/markdown.js";
 import {
@@ -125,7 +126,12 @@ test("Markdown parses to known elements only", () => {
         "ol",
         {},
         ["li", {}, marker("1. "), ["code", {}, "deploy"]],
-        ["li", {}, marker("2. "), link("https://a.example", "more")],
+        [
+          "li",
+          {},
+          marker("2. "),
+          [...link("https://a.example", "more"), ["span", { class: "host" }, " (a.example)"]],
+        ],
       ],
     ],
   );
@@ -136,6 +142,16 @@ test("Markdown parses to known elements only", () => {
   assert.deepEqual(parseMarkdown("[x](javascript:alert(1))"), [
     ["p", {}, "[x](javascript:alert(1))"],
   ]);
+});
+
+test("a program's Markdown loses its markers, and a person's keeps them", () => {
+  const text = "## Done\n- **a** _b_ `c\\_d` e\\_f\n2. ![graph](https://a.example/g)\n> so";
+  assert.equal(
+    plainText(text, { isMarkdown: true, isTyped: false }),
+    "Done\n• a b c\\_d e_f\n2. graph (a.example)\nso",
+  );
+  assert.equal(plainText("rm *cache*", { isMarkdown: true, isTyped: true }), "rm *cache*");
+  assert.equal(plainText(text, { isMarkdown: false, isTyped: false }), text);
 });
 
 test("Markdown is detected only when formatting applies", () => {

@@ -3,11 +3,12 @@
 // A message tells an alert's state only as of the time when it was sent. The current state is in
 // `state.delivery.alerts`, which every reply and every live message about an alert updates.
 
-/** @import { AlertState } from "../lib/sanitize.js" */
+/** @import { AlertState, MessageHeaders } from "../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
 /** @import { Message } from "./conversations.js" */
 /** @import { AlertInfo } from "./protocol.js" */
 
+import { sanitize } from "../lib/sanitize.js";
 import { isDirectChannel } from "./names.js";
 
 /**
@@ -24,6 +25,7 @@ import { isDirectChannel } from "./names.js";
  * @property {string} author Who has reported the problem. Empty until the hub has told it.
  * @property {string} title
  * @property {unknown} data
+ * @property {MessageHeaders | undefined} headers Those of the report, if the message is a later one.
  * @property {string | undefined} handledBy Who has acknowledged or resolved the alert.
  * @property {unknown} comment What the sender of an acknowledgment or a resolution has added.
  * @property {number | undefined} priority
@@ -77,6 +79,7 @@ export function alertCard(alerts, message) {
     author: from,
     title: then.state === "open" ? headers.title : headers.title.replace(CHANGE_PREFIX, ""),
     data,
+    headers: undefined,
     handledBy: state === "resolved" ? now?.resolved_by : state && now?.acked_by,
     comment: undefined,
     priority: now?.priority,
@@ -93,6 +96,7 @@ export function alertCard(alerts, message) {
     author: now.opened_by,
     title: now.title ?? "",
     data: now.text,
+    headers: sanitize({ headers: now.headers }).headers,
     comment: isLatestChange && !repeatsText && data !== now.text ? data : undefined,
   };
 }

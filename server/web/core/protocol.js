@@ -288,6 +288,7 @@
  * @property {"open" | "acked" | "resolved"} state
  * @property {string} [title]
  * @property {string} text
+ * @property {Record<string, string>} [headers] Those of the latest message that opened the alert.
  * @property {number} priority
  * @property {number} count
  * @property {string} opened_by

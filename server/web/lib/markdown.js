@@ -2,7 +2,8 @@
 //
 // People paste commands, globs and code into chat, so formatting must not remove their characters.
 // The only markup that is hidden is `**`, `~~` and backticks in pairs around whole words, code
-// fences, and the brackets of links. All other markers are styled, but stay in the text.
+// fences, and the brackets of links. All other markers are styled, but stay in the text,
+// unless `withoutMarkers` removes them from what a program has written.
 //
 // Raw HTML is never interpreted, and links are limited to HTTP and HTTPS. Inline spans have a
 // maximum length, which bounds regex backtracking on hostile input.
@@ -31,7 +32,7 @@ const INLINE_SPAN = new RegExp(
       /(?<italic>(?<delimiter>[*_])(?![\s/.])[^*_\n]{1,300}(?<![\s/])\k<delimiter>)/,
       /~~(?![\s/])(?<deleted>[^~\n]{1,300})(?<!\s)~~/,
     ].map(({ source }) => SPAN_START.source + source + SPAN_END.source),
-    /\[(?<label>[^[\]\n]{1,300})\]\((?<target>https?:\/\/[^\s)]{1,2000})\)/.source,
+    /(?:(?<=^|\s)!)?\[(?<label>[^[\]\n]{1,300})\]\((?<target>https?:\/\/[^\s)]{1,2000})\)/.source,
     BARE_URL.source,
   ].join("|"),
   "g",
@@ -73,7 +74,8 @@ function textOf(node) {
 }
 
 /**
- * Builds an external link. If the label looks like a URL on another host, appends the real host.
+ * Builds an external link. Its host follows the label, so that a sender cannot disguise it, unless the
+ * label is the address itself, or names no host and the link leads to this hub.
  * @param {Readonly<URL> | string} url Must have passed `parseUrl`.
  * @param {Props} props
  * @param {...Child} label
@@ -81,13 +83,11 @@ function textOf(node) {
  */
 export function link(url, props, ...label) {
   const href = String(url);
-  const { host } = new URL(href);
-  const labelText = label
-    .map(textOf)
-    .join("")
-    .replace(/\p{Cf}/gu, "");
-  const claimedHost = /(?:https?:\/\/|(?=www\.))([^\s/?#]+)/i.exec(labelText)?.[1];
-  if (claimedHost && claimedHost.toLowerCase() !== host) label.push(` (${host})`);
+  const { host, origin } = new URL(href);
+  const text = label.map(textOf).join("");
+  const isAddress = text.replace(/^https?:\/\//, "").split(/[/?#]/)[0] === host;
+  const isOwn = origin === globalThis.location?.origin && !/:\/\/|www\./i.test(text);
+  if (text && !isAddress && !isOwn) label.push(h("span", { class: "host" }, ` (${host})`));
   return h("a", { href, target: "_blank", rel: "noopener noreferrer", ...props }, ...label);
 }
 
@@ -271,6 +271,50 @@ export function parseMarkdown(text, highlightPattern) {
   }
   if (countElements(blocks) > MAX_ELEMENTS) return unformatted;
   return blocks.filter((block) => block !== null);
+}
+
+/**
+ * Removes the markers and backslash escapes that {@link parseMarkdown} has kept. Lists keep their
+ * numbers, or get bullets.
+ * @param {Child[]} nodes
+ * @returns {Child[]}
+ */
+export function withoutMarkers(nodes) {
+  return nodes.flatMap(
+    /** @returns {Child[]} */ (node, index) => {
+      if (typeof node === "string") {
+        const text = node.replace(/\\([!-/:-@[-`{-~])/g, "$1");
+        return [/^(#+|>)$/.test(markerOf(nodes[index - 1])) ? text.trimStart() : text];
+      }
+      if (!Array.isArray(node) || ["a", "code", "pre"].includes(node[0])) return [node];
+      const text = markerOf(node);
+      if (!text) return [h(node[0], node[1], ...withoutMarkers(childrenOf(node)))];
+      // Only the marker of a list item includes its space.
+      return text.endsWith(" ") ? [marker(text.replace(/[-*+]/, "•"))] : [];
+    },
+  );
+}
+
+/**
+ * Returns the text of a marker, or "" for any other node.
+ * @param {Child} node
+ */
+const markerOf = (node) => (Array.isArray(node) && node[1].class === "marker" ? textOf(node) : "");
+
+/**
+ * Returns a payload for places that cannot display formatting, such as a notification.
+ * @template T
+ * @param {T} data
+ * @param {{ readonly isMarkdown: boolean, readonly isTyped: boolean }} headers
+ */
+export function plainText(data, { isMarkdown, isTyped }) {
+  if (!isMarkdown || typeof data !== "string") return data;
+  const parsed = parseMarkdown(data);
+  const lines = (isTyped ? parsed : withoutMarkers(parsed)).flatMap((block) => {
+    const isList = Array.isArray(block) && ["ol", "ul"].includes(block[0]);
+    return isList ? childrenOf(block) : [block];
+  });
+  return lines.map(textOf).join("\n");
 }
 
 /**

@@ -12,6 +12,7 @@ import { singleLine, truncate } from "./text.js";
  * @property {number} priority From 1 (lowest) to 5 (highest).
  * @property {string} tags Comma-separated.
  * @property {URL | null} click The link target of the title.
+ * @property {URL | null} icon
  * @property {Attachment | null} attachment
  * @property {string | null} image The payload as a `data:` URL, if it is a raster image.
  * @property {Action[]} actions
@@ -56,6 +57,8 @@ const MAX_DEPTH = 32;
 /** Matches the HTTP API's limit. */
 const MAX_TITLE_LENGTH = 1024;
 const MAX_TAGS = 20;
+/** Enough for a label whose value is a host name or a path. */
+const MAX_TAG_LENGTH = 128;
 const MAX_LABEL_LENGTH = 64;
 const MAX_FILE_NAME_LENGTH = 255;
 const MAX_SEQUENCE_LENGTH = 256;
@@ -270,9 +273,10 @@ export function sanitize({ data, headers }) {
       priority: PRIORITY_BY_NAME.get(header("priority").toLowerCase()) ?? Priority.DEFAULT,
       tags: header("tags")
         .split(",", MAX_TAGS)
-        .map((tag) => singleLine(tag, MAX_LABEL_LENGTH))
+        .map((tag) => singleLine(tag, MAX_TAG_LENGTH))
         .join(","),
       click: parseUrl(header("click")),
+      icon: parseUrl(header("icon")),
       attachment: parseAttachment(parseJson(header("attachment"))),
       image: format ? `data:image/${format};base64,${base64}` : null,
       actions: Array.isArray(actions)

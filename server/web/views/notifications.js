@@ -18,11 +18,14 @@ import { displayName } from "../core/people.js";
 import { pushedNotifications } from "../core/push.js";
 import { $ } from "../lib/dom.js";
 import { parseTags } from "../lib/emoji.js";
+import { plainText } from "../lib/markdown.js";
+import { uploadPath } from "../lib/sanitize.js";
 import { singleLine } from "../lib/text.js";
 import { canBePaged } from "./delivery/descriptions.js";
 
 /** @typedef {{ key: string, id: string, alertId?: number }} Source What a notification is about. */
 
+const DEFAULT_ICON = "/static/icons/192.png";
 const MAX_BODY_LENGTH = 300;
 /** Messages that arrive within this time are announced together. */
 const ANNOUNCE_DELAY_MS = 1000;
@@ -108,6 +111,12 @@ function isRead({ conversations }, { tag, data }) {
   return (isJoined || countedId !== undefined) && !unreadCount;
 }
 
+/**
+ * Returns the path of a picture that was uploaded to this hub. Others load only after a click.
+ * @param {Readonly<URL> | null} url
+ */
+const uploadedPicture = (url) => (url && uploadPath(url)) ?? undefined;
+
 /** @param {ViewContext} context */
 export function installNotifications({ state, actions, on }) {
   on("announce", announce);
@@ -158,9 +167,8 @@ export function installNotifications({ state, actions, on }) {
     batchSize++;
     if (batchSize === 1) setTimeout(flush, ANNOUNCE_DELAY_MS);
     if (batchSize > MAX_ANNOUNCED_MESSAGES) return;
-    texts.push(
-      `${displayName(state, from)}: ${headers.title} ${singleLine(data, MAX_BODY_LENGTH)}`,
-    );
+    const text = singleLine(plainText(data, headers), MAX_BODY_LENGTH);
+    texts.push(`${displayName(state, from)}: ${headers.title} ${text}`);
   });
 
   /** @type {Map<string, number>} When each tag has last rung, oldest first. */
@@ -179,12 +187,15 @@ export function installNotifications({ state, actions, on }) {
 
   /**
    * @param {string} title
-   * @param {NotificationOptions & { renotify?: boolean }} options
+   * @param {NotificationOptions & { renotify?: boolean, image?: string }} options
    * @param {Source} source
    * @param {() => void} open
    */
   const show = (title, options, source, open) => {
-    const notification = new Notification(title, { ...options, icon: "/static/icons/192.png" });
+    const notification = new Notification(title, {
+      ...options,
+      icon: options.icon ?? DEFAULT_ICON,
+    });
     shown.set(notification, source);
     const [oldest] = shown.values();
     if (shown.size > MAX_SHOWN) closeShown((other) => other === oldest);
@@ -251,14 +262,30 @@ export function installNotifications({ state, actions, on }) {
     // The sender comes first, so that a title cannot impersonate another sender.
     const place = kindOf(key) === "direct" ? "" : ` in ${channelTitle(nameOf(key))}`;
     const sender = displayName(state, from) + place;
-    const title =
-      parseTags(headers.tags).emoji + [sender, headers.title].filter(Boolean).join(": ");
-    const body = singleLine(data, MAX_BODY_LENGTH);
+    const { emoji, tags } = parseTags(headers.tags);
+    const title = emoji + [sender, headers.title].filter(Boolean).join(": ");
+    // An alert leads to its channel, where it can be acknowledged and has its links.
+    const click = headers.alert ? null : headers.click;
+    const lines = [
+      // The host precedes the text, which may be cut off.
+      click && `Opens ${click.host}`,
+      singleLine(plainText(data, headers), MAX_BODY_LENGTH),
+      singleLine(tags.join(", "), MAX_BODY_LENGTH),
+    ];
     // If a push arrives after all, the shared tag merges the two. Without push, a conversation has
     // one notification at a time.
     const tag = state.device.contactId || headers.alert ? pushTag(message) : key;
-    const options = { body, tag, requireInteraction: Boolean(headers.alert) };
+    const options = {
+      body: lines.filter(Boolean).join("\n"),
+      tag,
+      requireInteraction: Boolean(headers.alert),
+      icon: uploadedPicture(headers.icon),
+      image: uploadedPicture(headers.attachment?.isImage ? headers.attachment.url : null),
+    };
     const source = { key, id: message.id, alertId: headers.alert?.id };
-    show(title, options, source, () => actions.navigation.open(key));
+    show(title, options, source, () => {
+      if (click) window.open(click.href, "_blank", "noopener,noreferrer");
+      else actions.navigation.open(key);
+    });
   }
 }

@@ -2,13 +2,15 @@
 
 /** @import { Actions, ReadonlyState, ViewContext } from "../../core/app.js" */
 /** @import { AlertInfo, SilenceInfo } from "../../core/protocol.js" */
+/** @import { MessageHeaders } from "../../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Step } from "./descriptions.js" */
 /** @import { Page } from "./pane.js" */
 /** @import { RecordAction, RecordData } from "./record-list.js" */
 
 import { alertUrl } from "../../core/names.js";
-import { displayName } from "../../core/people.js";
+import { displayName, fullName } from "../../core/people.js";
+import { parseTags } from "../../lib/emoji.js";
 import {
   formatDate,
   formatDateTime,
@@ -16,11 +18,14 @@ import {
   formatNumber,
   pluralize,
 } from "../../lib/format.js";
-import { MAX_PAYLOAD_LENGTH } from "../../lib/sanitize.js";
+import { plainText } from "../../lib/markdown.js";
+import { MAX_PAYLOAD_LENGTH, sanitize } from "../../lib/sanitize.js";
 import { joinLines, singleLine, truncate } from "../../lib/text.js";
-import { h, icon } from "../../lib/tree.js";
+import { createElement, h, icon } from "../../lib/tree.js";
 import { button, textButton } from "../controls.js";
-import { PRIORITY_ICONS } from "../messages/message.js";
+import { renderActionButtons } from "../messages/action-buttons.js";
+import { renderAttachment, renderIcon } from "../messages/attachment.js";
+import { PRIORITY_ICONS, renderClickLink, renderTags, renderText } from "../messages/message.js";
 import { Task } from "../requests.js";
 import { ALERT_BADGES, describePaging, timelineOf } from "./descriptions.js";
 import { channelLink, renderBadge, renderFacts, renderSection, timedFact } from "./parts.js";
@@ -65,6 +70,10 @@ const urgencyOf = ({ state, priority }) => (state === "open" ? priority : 0);
 /** @param {string} text */
 const preview = (text) => singleLine(joinLines(text), MAX_PREVIEW_LENGTH);
 
+/** @param {Alert} alert */
+const headingOf = ({ title, text, key, headers }) =>
+  preview(title || plainText(text, sanitize({ headers }).headers) || key);
+
 /**
  * @param {ReadonlyState} state
  * @param {Alert} alert
@@ -85,26 +94,73 @@ function factsOf(state, alert) {
   ];
 }
 
+/** The text, labels, picture and links of alerts. Their elements are kept, so that they load once. */
+class AlertDetails {
+  /** @type {Map<number, { element: HTMLElement, signature: string }>} */
+  #byId = new Map();
+
+  /** @param {{ isExpanded: boolean }} options A list has a preview of the text, and no picture. */
+  constructor({ isExpanded }) {
+    this.isExpanded = isExpanded;
+  }
+
+  /**
+   * @param {ReadonlyState} state
+   * @param {Alert} alert
+   */
+  render(state, alert) {
+    const signature = JSON.stringify([alert.title, alert.text, alert.headers]);
+    const cached = this.#byId.get(alert.id);
+    if (cached?.signature === signature) return cached.element;
+
+    const { headers } = sanitize({ headers: alert.headers });
+    const { click, attachment, actions } = headers;
+    const element = createElement(
+      h(
+        "div",
+        { class: "content" },
+        this.isExpanded && headers.icon && renderIcon(headers.icon),
+        ...this.#renderText(alert, headers),
+        click && renderClickLink(click),
+        this.isExpanded && attachment && renderAttachment(attachment, (update) => update()),
+        renderTags(parseTags(headers.tags).tags),
+        renderActionButtons(actions, fullName(state, alert.opened_by)),
+      ),
+    );
+    this.#byId.set(alert.id, { element, signature });
+    return element;
+  }
+
+  /**
+   * @param {Alert} alert
+   * @param {MessageHeaders} headers
+   */
+  #renderText(alert, headers) {
+    const { title, text } = alert;
+    if (!text || text === headingOf(alert)) return [];
+    if (this.isExpanded) return renderText(truncate(text, MAX_PAYLOAD_LENGTH), headers);
+    return title ? [h("p", { class: "text" }, preview(plainText(text, headers)))] : [];
+  }
+}
+
 /**
  * @param {ViewContext} context
  * @param {Alert} alert
- * @param {{ isExpanded: boolean }} options
+ * @param {AlertDetails} details
  * @returns {RecordData}
  */
-function alertRecord(context, alert, { isExpanded }) {
-  const { id, key, state, title } = alert;
-  const { text } = alert;
+function alertRecord(context, alert, details) {
+  const { id, state } = alert;
   const priority = state === "open" && PRIORITY_ICONS.get(alert.priority);
-  const heading = preview(title || text || key);
-  const body = isExpanded ? truncate(text, MAX_PAYLOAD_LENGTH) : preview(text);
+  const heading = parseTags(alert.headers?.tags).emoji + headingOf(alert);
   const content = [
     h(
       "p",
       { class: "title" },
-      isExpanded ? heading : h("a", { href: alertUrl(id) }, heading),
+      details.isExpanded ? heading : h("a", { href: alertUrl(id) }, heading),
       priority && icon(priority.name, priority.label, priority.name),
     ),
-    body && body !== heading && h("p", { class: "text" }, body),
+    details.render(context.state, alert),
     renderFacts(...factsOf(context.state, alert)),
   ];
   return {
@@ -151,11 +207,12 @@ class AlertSelection {
    * @param {Alert} alert
    * @returns {RecordData["selection"]}
    */
-  checkboxOf({ id, title, text, key }) {
+  checkboxOf(alert) {
+    const { id } = alert;
     const toggle = () => {
       if (!this.#ids.delete(id)) this.#ids.add(id);
     };
-    const label = `Select ${preview(title || text || key)}`;
+    const label = `Select ${headingOf(alert)}`;
     return { label, isSelected: this.#ids.has(id), toggle };
   }
 
@@ -193,6 +250,7 @@ class AlertSelection {
 export function alertListPage(context, redraw) {
   const { state } = context;
   const alerts = new RecordList();
+  const details = new AlertDetails({ isExpanded: false });
   const selection = new AlertSelection(context);
   const silences = new RecordList();
   const silenceForm = new SilenceForm(context, redraw);
@@ -213,7 +271,7 @@ export function alertListPage(context, redraw) {
     const alertList = alerts.render(
       { ...listing, items },
       (alert) => ({
-        ...alertRecord(context, alert, { isExpanded: false }),
+        ...alertRecord(context, alert, details),
         selection: canSelect ? selection.checkboxOf(alert) : undefined,
       }),
       emptyContent,
@@ -257,15 +315,14 @@ function renderStep({ at, text, badge, detail, error }, previous) {
 export function alertPage(context) {
   const { state } = context;
   const summary = new RecordList();
+  const details = new AlertDetails({ isExpanded: true });
   const back = h("nav", { class: "tabs" }, h("a", { href: "/?alerts" }, "All alerts"));
 
   return () => {
     const { selected } = state.delivery;
-    const record = summary.render(
-      selected,
-      (alert) => alertRecord(context, alert, { isExpanded: true }),
-      ["There is no such alert. It may have been deleted, or you may not have access to it."],
-    );
+    const record = summary.render(selected, (alert) => alertRecord(context, alert, details), [
+      "There is no such alert. It may have been deleted, or you may not have access to it.",
+    ]);
     const top = renderSection("Alert", null, back, record);
 
     const [alert] = selected.items;

@@ -1,19 +1,23 @@
-// Renders attachments. Only images that were uploaded to this hub load without a click.
+// Renders attachments and icons. Only images that were uploaded to this hub load without a click.
 
 /** @import { Attachment } from "../../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
+import { $$ } from "../../lib/dom.js";
 import { formatBytes } from "../../lib/format.js";
 import { link } from "../../lib/markdown.js";
 import { uploadPath } from "../../lib/sanitize.js";
 import { createElement, h, icon, renderTree } from "../../lib/tree.js";
-import { textButton } from "../controls.js";
+import { iconButton, textButton } from "../controls.js";
 
 /**
  * Large enough for a photo from a phone. Larger images are displayed as links, because a small file
  * can decode to gigabytes.
  */
 const MAX_PIXELS = 52e6;
+
+/** @type {Set<string>} The URLs of the icons on other hosts that the user has chosen to load. */
+const allowedIcons = new Set();
 
 /**
  * Loads an image outside the document, and passes it to `onLoad` unless it is too large.
@@ -27,6 +31,43 @@ function loadImage(src, alt, onLoad, onerror) {
   image.onload = () => {
     if (image.naturalWidth * image.naturalHeight <= MAX_PIXELS) onLoad(image);
   };
+}
+
+/**
+ * Renders a sender's icon. One click on an icon from another host loads it for all messages that have
+ * it, until the page is reloaded.
+ * @param {Readonly<URL>} url
+ */
+export function renderIcon(url) {
+  const container = createElement(h("span", { class: "sender-icon" }));
+  /**
+   * @param {string} src
+   * @param {() => void} onError
+   */
+  const show = (src, onError) =>
+    loadImage(src, "", (image) => renderTree(container, [image]), onError);
+
+  function load() {
+    if (!allowedIcons.has(url.href)) {
+      allowedIcons.add(url.href);
+      for (const other of $$(".sender-icon button")) {
+        if (other.dataset.url === url.href) other.click();
+      }
+    }
+    show(url.href, () => renderTree(container, []));
+  }
+
+  function offerExternalIcon() {
+    if (url.origin === location.origin) return;
+    const props = { "data-url": url.href };
+    if (allowedIcons.has(url.href)) load();
+    else renderTree(container, [iconButton("image", `Load icon from ${url.host}`, load, props)]);
+  }
+
+  const path = uploadPath(url);
+  if (path) show(path, offerExternalIcon);
+  else offerExternalIcon();
+  return container;
 }
 
 /**

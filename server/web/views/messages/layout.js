@@ -49,6 +49,13 @@ export function columnsOf(data) {
   return fits ? keys : null;
 }
 
+/**
+ * Whether an item is displayed as a card, which always shows its sender and its time.
+ * @param {DeepReadonly<Item>} item
+ */
+export const isCard = (item) =>
+  item.type === "message" && Boolean(item.headers.title || item.headers.alert);
+
 /** @param {DeepReadonly<Notice>} notice */
 function noticeText({ content }) {
   if (typeof content === "string") return singleLine(content, MAX_NOTICE_LENGTH);
@@ -70,12 +77,11 @@ function groupWithPrevious(item, previous) {
     previous?.type === "message" &&
     previous.from === item.from &&
     previous.channel === item.channel &&
-    // An alert shows who has reported it, who need not be the sender of its latest message.
-    !item.headers.alert &&
-    !previous.headers.alert;
+    !isCard(item) &&
+    !isCard(previous);
   if (!isSameSender) return { showsSender: true, hasSameColumns: false };
 
-  const columns = item.headers.title ? null : columnsOf(item.data);
+  const columns = columnsOf(item.data);
   return {
     showsSender: Date.parse(item.at) - Date.parse(previous.at) > GROUP_INTERVAL_MS,
     hasSameColumns: columns !== null && String(columns) === String(columnsOf(previous.data)),
@@ -112,7 +118,8 @@ export function layoutRows(items, start, end, unreadDividerId = "") {
 
     const followsDivider = rows.at(-1)?.type === "divider";
     const grouping = groupWithPrevious(item, followsDivider ? undefined : previous);
-    rows.push({ type: "item", id, item, showsTime: followsDivider || !isSameMinute, ...grouping });
+    const showsTime = followsDivider || !isSameMinute || isCard(item);
+    rows.push({ type: "item", id, item, showsTime, ...grouping });
     previous = item;
   }
   return rows;

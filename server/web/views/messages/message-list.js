@@ -15,7 +15,7 @@
 
 import { alertCard, alertOf } from "../../core/alerts.js";
 import { channelTitle, kindOf } from "../../core/names.js";
-import { conversationName, displayName, isAutomated } from "../../core/people.js";
+import { conversationName } from "../../core/people.js";
 import { isInRange, upperBound } from "../../core/timeline.js";
 import { skipsUnread } from "../../core/unread.js";
 import { $, $$ } from "../../lib/dom.js";
@@ -24,7 +24,7 @@ import { createElement, h, renderTree } from "../../lib/tree.js";
 import { conversationLabel } from "../labels.js";
 import { renderEmptyState } from "./empty-state.js";
 import { layoutRows } from "./layout.js";
-import { channelUrls, renderItem } from "./message.js";
+import { appearanceOf, createRow } from "./message.js";
 import { MessageMenu } from "./message-menu.js";
 import { ScheduledRows } from "./scheduled.js";
 
@@ -316,17 +316,9 @@ export class MessageList {
   #signatureOf(row) {
     if (row.type === "divider") return row.text;
     const { item, showsTime, showsSender, hasSameColumns } = row;
-    const { user, connection } = this.#state;
-    const card = this.#cardOf(item);
     const messageState = item.type === "message" && [
+      appearanceOf(this.#state, item),
       this.#isExpanded(item),
-      item.isPending ? connection.isOnline : null,
-      isAutomated(this.#state, item.from),
-      displayName(this.#state, item.from),
-      user.name,
-      [...channelUrls(this.#state, item.data).values()],
-      card,
-      card && [card.author, card.handledBy ?? ""].map((name) => displayName(this.#state, name)),
       this.#menu.canDelete(item),
     ];
     return JSON.stringify([showsTime, showsSender, hasSameColumns, messageState]);
@@ -349,7 +341,7 @@ export class MessageList {
     if (row.type === "divider") {
       return createElement(h("li", { class: `divider ${row.style}` }, h("span", {}, row.text)));
     }
-    const element = this.#renderItemOrPlaceholder(row);
+    const element = this.#renderItem(row);
     element.dataset.id = row.id;
     const result = this.#resultOf(row.item);
     element.onclick = ({ target }) => {
@@ -375,39 +367,22 @@ export class MessageList {
     return isMixed ? channelTitle(item.channel ?? "") : undefined;
   }
 
-  /**
-   * Renders an item, or a placeholder if rendering throws, so that one item cannot break the list.
-   * @param {ItemRow} row
-   */
-  #renderItemOrPlaceholder(row) {
+  /** @param {ItemRow} row */
+  #renderItem(row) {
     const { item } = row;
-    try {
-      const tree = renderItem(row, this.#state, {
-        isExpanded: this.#isExpanded(item),
-        card: this.#cardOf(item),
-        delivery: this.#actions.delivery,
-        source: this.#sourceOf(item),
-        menuButton:
-          item.type === "message" && this.#menu.canDelete(item) && this.#menu.renderButton(item),
-        onToggleExpanded: () => {
-          if (!this.#toggledItems.delete(item)) this.#toggledItems.add(item);
-          this.render();
-        },
-        preserveScroll: (update) => this.#preserveScroll(update),
-      });
-      return createElement(tree);
-    } catch (error) {
-      console.error(error);
-      const sender = item.type === "message" ? displayName(this.#state, item.from) : item.command;
-      return createElement(
-        h(
-          "li",
-          { class: "message", tabindex: -1 },
-          h("b", { class: "sender" }, sender),
-          h("div", { class: "content error" }, "This message cannot be displayed."),
-        ),
-      );
-    }
+    return createRow(row, this.#state, {
+      isExpanded: this.#isExpanded(item),
+      card: this.#cardOf(item),
+      delivery: this.#actions.delivery,
+      source: this.#sourceOf(item),
+      control:
+        item.type === "message" && this.#menu.canDelete(item) && this.#menu.renderButton(item),
+      onToggleExpanded: () => {
+        if (!this.#toggledItems.delete(item)) this.#toggledItems.add(item);
+        this.render();
+      },
+      preserveScroll: (update) => this.#preserveScroll(update),
+    });
   }
 
   /** Returns the rows of an empty list. They are cached, because listing the channels is slow. */

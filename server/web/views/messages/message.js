@@ -3,10 +3,12 @@
 /** @import { AlertCard } from "../../core/alerts.js" */
 /** @import { Actions, ReadonlyState } from "../../core/app.js" */
 /** @import { Message } from "../../core/conversations.js" */
+/** @import { MessageHeaders } from "../../lib/sanitize.js" */
 /** @import { Child, Tree } from "../../lib/tree.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { ItemRow } from "./layout.js" */
 
+import { alertCard } from "../../core/alerts.js";
 import { mentionedChannels } from "../../core/channels.js";
 import { hasJoined } from "../../core/conversations.js";
 import { isAnonymous, previewUrl, urlOf } from "../../core/names.js";
@@ -22,16 +24,17 @@ import {
   mentionPattern,
   parseMarkdown,
   substringPattern,
+  withoutMarkers,
 } from "../../lib/markdown.js";
 import { MAX_PAYLOAD_LENGTH, Priority } from "../../lib/sanitize.js";
 import { applyCarriageReturns, singleLine, truncate } from "../../lib/text.js";
-import { classNames, h, icon } from "../../lib/tree.js";
+import { classNames, createElement, h, icon } from "../../lib/tree.js";
 import { textButton } from "../controls.js";
 import { renderActionButtons } from "./action-buttons.js";
 import { renderAlertControls } from "./alert-controls.js";
-import { renderAttachment, renderPayloadImage } from "./attachment.js";
+import { renderAttachment, renderIcon, renderPayloadImage } from "./attachment.js";
 import { renderCommandOutput, renderKeyValues } from "./command-output.js";
-import { columnsOf } from "./layout.js";
+import { columnsOf, isCard } from "./layout.js";
 
 /**
  * @typedef {object} RowOptions
@@ -39,7 +42,7 @@ import { columnsOf } from "./layout.js";
  * @property {AlertCard | null} card Present if the message is about an alert.
  * @property {Actions["delivery"]} delivery
  * @property {string | undefined} source The conversation or channel, in a list that has several.
- * @property {Child} menuButton
+ * @property {Child} control The button of the menu or, in the inbox, the link to the channel.
  * @property {() => void} onToggleExpanded
  * @property {(update: () => void) => void} preserveScroll Runs an update that changes the height.
  */
@@ -90,7 +93,7 @@ function renderJson(data, isExpanded) {
  * @param {ReadonlyState} state
  * @param {unknown} data
  */
-export const channelUrls = (state, data) =>
+const channelUrls = (state, data) =>
   new Map(
     mentionedChannels(state, data).known.map((name) => [
       name,
@@ -123,11 +126,39 @@ function renderBody(state, { data, headers }, isExpanded, highlightPattern) {
   // The attachment already displays its name.
   if (!text || data === headers.attachment?.name) return { blocks: [], isExpandable: false };
 
-  const blocks = headers.isMarkdown
-    ? parseMarkdown(text, highlightPattern)
-    : [h("p", {}, ...linkify(text, highlightPattern))];
-  return { blocks: linkChannels(blocks, urls), isExpandable };
+  return { blocks: linkChannels(renderText(text, headers, highlightPattern), urls), isExpandable };
 }
+
+/**
+ * @param {string} text
+ * @param {DeepReadonly<MessageHeaders>} headers
+ * @param {RegExp} [highlightPattern]
+ * @returns {Child[]}
+ */
+export function renderText(text, { isMarkdown, isTyped }, highlightPattern) {
+  if (!isMarkdown) return [h("p", {}, ...linkify(text, highlightPattern))];
+  const blocks = parseMarkdown(text, highlightPattern);
+  return isTyped ? blocks : withoutMarkers(blocks);
+}
+
+/**
+ * Renders the tags that are not emoji. One of the form `name=value` is a label.
+ * @param {string[]} tags
+ */
+export function renderTags(tags) {
+  const chips = tags.map((tag) => {
+    const [, name, value] = /^([^=]+=)(.+)$/.exec(tag) ?? [];
+    return h("span", { class: "tag" }, ...(name ? [name, h("b", {}, value)] : [tag]));
+  });
+  return chips.length > 0 && h("p", { class: "tags" }, ...chips);
+}
+
+/**
+ * Renders a message's link, where no title can carry it.
+ * @param {Readonly<URL>} url
+ */
+export const renderClickLink = (url) =>
+  h("p", {}, link(url, {}, url.host + truncate(url.pathname, MAX_PATH_LENGTH)));
 
 /**
  * @param {Child} block
@@ -185,7 +216,6 @@ function renderContent(message, state, options) {
   } else if (emoji) {
     heading.push(emoji);
   }
-  heading.push(...tags.map((tag) => h("span", { class: "tag" }, tag)));
 
   if (headers.isEdited) {
     const mark = h("small", { class: "edited" }, " (edited)");
@@ -195,14 +225,14 @@ function renderContent(message, state, options) {
   }
 
   return [
+    headers.icon && renderIcon(headers.icon),
     options.source && h("span", { class: "tag source" }, options.source),
     delivery && h("span", { class: "tag source" }, `/ack ${delivery}`),
     heading.length > 0 && h("p", {}, ...heading),
     ...(showsBody ? blocks : []),
-    click &&
-      !title &&
-      h("p", {}, link(click, {}, click.host + truncate(click.pathname, MAX_PATH_LENGTH))),
+    click && !title && renderClickLink(click),
     showsBody && attachment && renderAttachment(attachment, options.preserveScroll),
+    showsBody && renderTags(tags),
     showsBody && renderActionButtons(actions, fullName(state, from)),
     (isExpandable || isCollapsible) &&
       textButton(isExpanded ? "Show less" : "Show more", options.onToggleExpanded),
@@ -215,7 +245,7 @@ function renderContent(message, state, options) {
  * @param {ReadonlyState} state
  * @param {RowOptions} options
  */
-export function renderItem({ item, showsTime, showsSender, hasSameColumns }, state, options) {
+function renderItem({ item, showsTime, showsSender, hasSameColumns }, state, options) {
   const time =
     showsTime &&
     h("time", { datetime: item.at, title: formatDateTime(item.at) }, formatTime(item.at));
@@ -235,7 +265,7 @@ export function renderItem({ item, showsTime, showsSender, hasSameColumns }, sta
         ...item,
         from: card.author,
         data: card.data,
-        headers: { ...item.headers, title: card.title },
+        headers: { ...(card.headers ?? item.headers), title: card.title },
       }
     : item;
   const { from, isPending, headers } = message;
@@ -247,6 +277,7 @@ export function renderItem({ item, showsTime, showsSender, hasSameColumns }, sta
   const isQueued = isPending && !state.connection.isOnline;
   const rowClass = classNames(
     "message",
+    isCard(item) && "card",
     priority?.name,
     isLow && "low",
     isPending && "pending",
@@ -263,6 +294,48 @@ export function renderItem({ item, showsTime, showsSender, hasSameColumns }, sta
       : isQueued && icon("clock", "Waiting for connection", "status-icon"),
     h("div", { class: "content" }, ...renderContent(message, state, options)),
     time,
-    options.menuButton,
+    options.control,
   );
+}
+
+/**
+ * Creates a row, or a placeholder if rendering throws, so that one item cannot break its list.
+ * @param {ItemRow} row
+ * @param {ReadonlyState} state
+ * @param {RowOptions} options
+ */
+export function createRow(row, state, options) {
+  try {
+    return createElement(renderItem(row, state, options));
+  } catch (error) {
+    console.error(error);
+    const { item } = row;
+    const sender = item.type === "message" ? displayName(state, item.from) : item.command;
+    return createElement(
+      h(
+        "li",
+        { class: "message", tabindex: -1 },
+        h("b", { class: "sender" }, sender),
+        h("div", { class: "content error" }, "This message cannot be displayed."),
+      ),
+    );
+  }
+}
+
+/**
+ * Returns everything in the state that can change the appearance of a message's row.
+ * @param {ReadonlyState} state
+ * @param {DeepReadonly<Message>} message
+ */
+export function appearanceOf(state, message) {
+  const card = alertCard(state.delivery.alerts, message);
+  return [
+    message.isPending ? state.connection.isOnline : null,
+    isAutomated(state, message.from),
+    displayName(state, message.from),
+    state.user.name,
+    [...channelUrls(state, message.data).values()],
+    card,
+    card && [card.author, card.handledBy ?? ""].map((name) => displayName(state, name)),
+  ];
 }
