@@ -12,6 +12,7 @@ import { ChannelController } from "./controllers/channels.js";
 import { DeliveryController } from "./controllers/delivery.js";
 import { DeviceController } from "./controllers/device.js";
 import { HistoryController } from "./controllers/history.js";
+import { InboxController } from "./controllers/inbox.js";
 import { MessageController } from "./controllers/messages.js";
 import { NavigationController } from "./controllers/navigation.js";
 import { OncallController } from "./controllers/oncall.js";
@@ -39,6 +40,7 @@ import { Store } from "./store.js";
  *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "openMessage" | "leave"
  *   | "toggleExpanded" | "markSeen" | "markAllRead" | "resume">} navigation
  * @property {Pick<HistoryController, "open" | "showLatest" | "loadPage">} history
+ * @property {InboxController} inbox
  * @property {Pick<SearchController, "find" | "loadOlder">} search
  * @property {Pick<SyncController, "setNotify" | "toggleMute">} sync
  * @property {Pick<SubscriptionController, "refreshDetails" | "refreshNames">
@@ -114,6 +116,7 @@ export function createApp(isScrolledToEnd) {
   const history = new HistoryController(store, connection, sync);
   const search = new SearchController(store, connection);
   const loaders = { subscriptions, sync, history };
+  const inbox = new InboxController(store, loaders);
   const attention = new Attention(() => navigation.resume());
   const isWatchingEnd = () => attention.isPresent && isScrolledToEnd();
   /** @type {NavigationController} */
@@ -183,6 +186,7 @@ export function createApp(isScrolledToEnd) {
     sso,
     navigation,
     history,
+    inbox,
     search,
     sync,
     subscriptions,

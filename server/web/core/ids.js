@@ -20,6 +20,9 @@ export const toHubId = (id) => /^[\dA-Za-z]{12}(?=~|$)/.exec(id)?.[0] ?? FIRST_I
 /** @param {...string} ids */
 export const maxId = (...ids) => ids.sort().at(-1) ?? "";
 
+/** @param {...string} ids */
+export const minId = (...ids) => ids.sort()[0] ?? "";
+
 /**
  * Returns the first ID of a millisecond.
  * @param {string} timestamp In ISO 8601 format.

@@ -157,6 +157,7 @@ export function keyFromUrl({ hash, pathname }) {
 
 /** The titles of the pages that replace the conversation. */
 export const PAGE_TITLES = Object.freeze({
+  inbox: "Inbox",
   channels: "All channels",
   channel: "Channel",
   alerts: "Alerts",
@@ -172,6 +173,7 @@ export const PAGE_TITLES = Object.freeze({
 /** @typedef {{ id: number | null, showsResolved: boolean }} AlertsView `id` selects one alert. */
 
 const DELIVERY_PAGES = /** @type {const} */ ([
+  "inbox",
   "alerts",
   "oncall",
   "policy",

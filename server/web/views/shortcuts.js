@@ -58,6 +58,13 @@ const SHORTCUTS = [
     run: (_, { navigation }) => navigation.openNextUnread(),
   },
   {
+    modifier: "alt",
+    code: /^KeyN$/,
+    label: `${ALT} N`,
+    description: "Open the inbox of notifications",
+    run: (_, { navigation }) => navigation.navigate("/?inbox"),
+  },
+  {
     modifier: "ctrl",
     code: /^KeyF$/,
     label: `${CTRL} F`,

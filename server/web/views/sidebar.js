@@ -5,6 +5,7 @@
 
 import { alertCard } from "../core/alerts.js";
 import { createConversation, sortConversations } from "../core/conversations.js";
+import { listInbox } from "../core/inbox.js";
 import {
   isHubConversation,
   kindOf,
@@ -26,6 +27,7 @@ import { latestMessage } from "../core/timeline.js";
 import { totalCounts } from "../core/unread.js";
 import { $, $$ } from "../lib/dom.js";
 import { formatNumber, formatRounded } from "../lib/format.js";
+import { plainText } from "../lib/markdown.js";
 import { singleLine, splitLastToken } from "../lib/text.js";
 import { classNames, h, icon, renderTree } from "../lib/tree.js";
 import { iconButton, textButton } from "./controls.js";
@@ -36,6 +38,7 @@ import { OPEN_ALERT_ICON, PRIORITY_ICONS } from "./messages/message.js";
 const MAX_PREVIEW_LENGTH = 200;
 /** In a larger team, only the people with whom the user has a conversation are listed. */
 const MAX_LISTED_PEOPLE = 20;
+const MAX_INBOX_COUNT = 99;
 const PAGE_LINKS = /** @type {const} */ ([
   { page: "setup", iconName: "check" },
   { page: "channels", iconName: "tree" },
@@ -146,6 +149,7 @@ export class Sidebar {
     const isPage = page === "sidebar" && !$("#conversation").checkVisibility();
     $(".sidebar").role = isPage ? "main" : "navigation";
     $(".sidebar h1").hidden = !isPage;
+    renderTree($(".inbox-link"), [this.#renderInboxLink()]);
     renderTree($(".navigation"), this.#renderConversations());
     renderTree($(".page-links"), this.#renderPageLinks());
     for (const link of $$(".back")) renderTree(link, this.#renderBackLink());
@@ -173,6 +177,26 @@ export class Sidebar {
       unread > 0 && renderCount(mentions || unread, mentions ? "direct" : "unread"),
       alerts && h("span", { class: "trouble" }, icon("max", "", "max"), alerts),
     ];
+  }
+
+  #renderInboxLink() {
+    const { conversations, page } = this.#state;
+    const options = { limit: MAX_INBOX_COUNT, includesRead: false };
+    const { entries, hasMore, missing } = listInbox(conversations, options);
+    const count = h(
+      "span",
+      { class: "count" },
+      `${entries.length}${hasMore || missing.length ? "+" : ""}`,
+      h("span", { class: "visually-hidden" }, " unread"),
+    );
+    const isUnread = entries.length > 0;
+    return h(
+      "a",
+      { href: "/?inbox", class: isUnread && "unread", "aria-current": page === "inbox" && "page" },
+      icon("inbox"),
+      h("span", {}, PAGE_TITLES.inbox),
+      isUnread && count,
+    );
   }
 
   #renderPageLinks() {
@@ -279,7 +303,10 @@ export class Sidebar {
     if (!message) return null;
     const preview =
       this.#previews.get(message) ??
-      singleLine(message.headers.title || message.data, MAX_PREVIEW_LENGTH);
+      singleLine(
+        message.headers.title || plainText(message.data, message.headers),
+        MAX_PREVIEW_LENGTH,
+      );
     this.#previews.set(message, preview);
     // The message that acknowledges or resolves an alert names its sender itself.
     const card = alertCard(this.#state.delivery.alerts, message);

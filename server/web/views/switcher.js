@@ -18,6 +18,7 @@ import { Listbox } from "./listbox.js";
 /** @typedef {{ label: Child, hint: string, open: () => void }} Option */
 
 const PAGES = [
+  { label: "Inbox", hint: "notifications and mentions", url: "/?inbox" },
   { label: "All channels", hint: "browse and join", url: "/?channels" },
   { label: "Alerts", hint: "acknowledge, resolve, silence", url: "/?alerts" },
   { label: "On call", hint: "rotations, escalation policies", url: "/?oncall" },

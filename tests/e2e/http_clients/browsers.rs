@@ -125,6 +125,18 @@ fn web_client_opens_from_its_cache_and_notifies_of_own_scripts() {
 
 #[test]
 #[ignore = "system test"]
+fn inbox_shows_notifications_and_is_emptied_on_all_devices() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = browser_script(&web_script("inbox.py"));
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(program(AXE).get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 11);
+}
+
+#[test]
+#[ignore = "system test"]
 fn web_client_handles_login_and_revocation() {
     wait::allow_long_operations();
     let hub = Hub::start();

@@ -44,8 +44,13 @@ export class HistoryController {
   #requested;
   /** Identifies the latest call of `open`. */
   #openCount = 0;
-  /** When the next page may be requested after a failure, in Unix milliseconds. */
-  #retryAt = 0;
+  /**
+   * When the next page may be requested after a failure, in Unix milliseconds.
+   * @type {WeakMap<Conversation, number>}
+   */
+  #retryAt = new WeakMap();
+  /** @type {WeakMap<Conversation, Promise<boolean>>} The unfinished calls of `extendFromEnd`. */
+  #extensions = new WeakMap();
   /** @type {WeakMap<Conversation, object>} Identifies the load whose reply is still wanted. */
   #loads = new WeakMap();
 
@@ -134,15 +139,30 @@ export class HistoryController {
   }
 
   /**
-   * Extends the current conversation by one page. Resolves to whether it did.
+   * Loads a conversation's newest page or, if that is in memory, an older one. Resolves to whether it
+   * did.
+   * @param {Conversation} conversation
+   */
+  async extendFromEnd(conversation) {
+    const running = this.#extensions.get(conversation);
+    if (running) return running;
+    if (!this.#mayLoad(conversation)) return false;
+
+    const hasEnd = conversation.hasHistory && !conversation.newer;
+    const load = hasEnd ? this.loadPage("older", conversation) : this.#loadAround(conversation);
+    this.#extensions.set(conversation, load);
+    return load.finally(() => this.#extensions.delete(conversation));
+  }
+
+  /**
+   * Extends a conversation, by default the current one, by one page. Resolves to whether it did.
    * @param {"older" | "newer"} side
    */
-  async loadPage(side) {
-    const { conversations, state } = this.#store;
-    const conversation = state.current;
+  async loadPage(side, conversation = this.#store.state.current) {
+    const { conversations } = this.#store;
     const cursor = conversation[side];
     if (!cursor || !isPageable(conversation) || this.#loads.has(conversation)) return false;
-    if (!state.connection.isOnline || Date.now() < this.#retryAt) return false;
+    if (!this.#mayLoad(conversation)) return false;
 
     return this.#load(conversation, async (isWanted) => {
       const args = side === "older" ? { before: cursor } : { after: cursor };
@@ -154,6 +174,12 @@ export class HistoryController {
       if (side === "older") conversation.isExpired = expired;
       conversations.addPage(conversation, messages, range, side);
     });
+  }
+
+  /** @param {Conversation} conversation */
+  #mayLoad(conversation) {
+    const retryAt = this.#retryAt.get(conversation) ?? 0;
+    return this.#store.state.connection.isOnline && Date.now() >= retryAt;
   }
 
   /**
@@ -216,7 +242,7 @@ export class HistoryController {
       return isWanted();
     } catch (error) {
       if (hasCode(error, DISCONNECTED)) return false;
-      this.#retryAt = Date.now() + RETRY_DELAY_MS;
+      this.#retryAt.set(conversation, Date.now() + RETRY_DELAY_MS);
       conversation.isLoaded = true;
       // Some channels have no history, as an inbox has none.
       const hasMessages = hasCode(error, "storage") || Boolean(conversation.countedId);

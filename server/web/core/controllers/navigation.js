@@ -129,7 +129,8 @@ export class NavigationController {
     const { state } = this.#store;
     const isPreview = kindOf(key) === "channel" && !hasJoined(state.conversations, key);
     state.search = null;
-    if (key !== state.current.key) this.navigate(isPreview ? previewUrl(key) : urlOf(key));
+    const isShown = key === state.current.key && showsConversation(state.page);
+    if (!isShown) this.navigate(isPreview ? previewUrl(key) : urlOf(key));
     this.#history.open({ to: "message", id, alertId });
   }
 

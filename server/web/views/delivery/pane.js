@@ -1,5 +1,5 @@
-// The pane that displays the pages for alerts, on-call duty, monitors, contact methods, channels
-// and admins.
+// The pane that displays the inbox, and the pages for alerts, on-call duty, monitors, contact
+// methods, channels and admins.
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { Child } from "../../lib/tree.js" */
@@ -10,6 +10,7 @@ import { formatTime } from "../../lib/format.js";
 import { h, renderTree } from "../../lib/tree.js";
 import { adminPage } from "../admin/page.js";
 import { channelSettingsPage } from "../channels/settings.js";
+import { inboxPage } from "../messages/inbox.js";
 import { setupPage } from "../setup.js";
 import { alertListPage, alertPage } from "./alerts.js";
 import { contactsPage } from "./contacts.js";
@@ -33,6 +34,7 @@ const PAGES = {
   alerts: alertListPage,
   channel: channelSettingsPage,
   contacts: contactsPage,
+  inbox: inboxPage,
   monitors: monitorsPage,
   oncall: oncallPage,
   policy: policyPage,
