@@ -31,17 +31,27 @@ const OFFLINE_PAGE = `<!doctype html>
 const stringOrEmpty = (value) => (typeof value === "string" ? value : "");
 
 /**
- * Parses a URL. Returns `null` unless it belongs to the hub.
+ * Parses an absolute URL. Returns `undefined` unless it is one of the web.
  * @param {unknown} value
  */
-function hubUrl(value) {
-  const { origin } = worker.location;
+function webUrl(value) {
   try {
-    const url = new URL(stringOrEmpty(value), origin);
-    return value && url.origin === origin ? url : null;
+    const url = new URL(stringOrEmpty(value));
+    return /^https?:$/.test(url.protocol) ? url : undefined;
   } catch {
-    return null;
+    return undefined;
   }
+}
+
+/**
+ * Returns the buttons of a push that open a link.
+ * @param {unknown} actions
+ */
+function linkButtons(actions) {
+  return (Array.isArray(actions) ? actions : []).flatMap((button, index) => {
+    const url = webUrl(button?.navigate)?.href;
+    return url ? [{ action: `link-${index}`, title: stringOrEmpty(button.title), url }] : [];
+  });
 }
 
 /**
@@ -62,14 +72,18 @@ function parsePush(data) {
  * @param {PushMessageData | null} pushData
  */
 async function showPush(pushData) {
-  const { title, body, navigate, tag, silent, timestamp, requireInteraction, renotify, data } =
-    parsePush(pushData);
-  const ackUrl = hubUrl(data?.ack_url);
-  const canAck = ackUrl?.pathname.startsWith("/v1/ack/");
+  const push = parsePush(pushData);
+  const { title, body, navigate, tag, silent, timestamp, requireInteraction, renotify } = push;
+  const ackUrl = webUrl(push.data?.ack_url);
+  const canAck = ackUrl?.href.startsWith(`${worker.location.origin}/v1/ack/`);
+  const links = linkButtons(push.actions);
+  const buttons = links.map((link) => ({ action: link.action, title: link.title }));
 
   /** @type {Options} */
   const options = {
     ...IMAGES,
+    icon: webUrl(push.icon)?.href ?? IMAGES.icon,
+    image: webUrl(push.image)?.href,
     body: stringOrEmpty(body) || (title ? "" : "You have a new notification."),
     tag: stringOrEmpty(tag),
     silent: silent === true ? true : null,
@@ -77,8 +91,8 @@ async function showPush(pushData) {
     requireInteraction: requireInteraction === true,
     // `showNotification` rejects `renotify` without a tag.
     renotify: renotify === true && stringOrEmpty(tag) !== "",
-    actions: canAck ? [ACK_ACTION] : [],
-    data: { url: hubUrl(navigate)?.href, ackUrl: canAck ? ackUrl?.href : undefined },
+    actions: canAck ? [ACK_ACTION, ...buttons] : buttons,
+    data: { url: webUrl(navigate)?.href, ackUrl: canAck ? ackUrl?.href : undefined, links },
   };
   const heading = stringOrEmpty(title) || "Hubbub";
   await worker.registration
@@ -122,10 +136,13 @@ async function acknowledge({ title, tag, data }) {
 const openWindows = () => worker.clients.matchAll({ type: "window", includeUncontrolled: true });
 
 /** @param {string} url */
-const isClientUrl = (url) => CLIENT_PATH.test(new URL(url).pathname);
+function isClientUrl(url) {
+  const { origin, pathname } = new URL(url);
+  return origin === worker.location.origin && CLIENT_PATH.test(pathname);
+}
 
 /**
- * Shows a URL of the hub, in an open window if possible.
+ * Shows a URL. For a page of the web client, it uses an open window if possible.
  * @param {string} url
  */
 async function openUrl(url) {
@@ -176,7 +193,10 @@ worker.addEventListener("pushsubscriptionchange", (event) =>
 worker.addEventListener("notificationclick", (event) => {
   const { notification, action } = event;
   notification.close();
-  const url = notification.data?.url ?? `${worker.location.origin}/`;
+  /** @type {ReturnType<typeof linkButtons>} */
+  const links = notification.data?.links ?? [];
+  const link = links.find((it) => it.action === action);
+  const url = link?.url ?? notification.data?.url ?? `${worker.location.origin}/`;
   event.waitUntil(action === ACK_ACTION.action ? acknowledge(notification) : openUrl(url));
 });
 

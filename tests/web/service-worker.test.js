@@ -91,10 +91,23 @@ test("failed acknowledgment is reported and can be repeated", async () => {
   }
 });
 
-test("foreign URLs are ignored", async () => {
-  for (const ack_url of ["https://evil.example/v1/ack/t", "/v1/ack/../../ops"]) {
+test("tap and buttons open the publisher's links in a new window", async () => {
+  const worker = start({ windows: [`${HUB}/dev`] });
+  const [image, icon] = ["https://cam.example/a.jpg", "https://cam.example/icon.png"];
+  const actions = [{ action: "ack", title: "Log (nas.example)", navigate: "https://nas.example/" }];
+  await worker.push({ ...ALERT, navigate: "https://cam.example/live", image, icon, actions });
+  const [shown] = worker.shown;
+  assert.deepEqual([shown.image, shown.icon], [image, icon]);
+  assert.equal(shown.actions.map((it) => it.title).join(), "Acknowledge,Log (nas.example)");
+  await worker.click("");
+  await worker.click(shown.actions[1].action);
+  assert.deepEqual(worker.effects, ["open https://cam.example/live", "open https://nas.example/"]);
+});
+
+test("only the hub acknowledges, and only web links open", async () => {
+  for (const ack_url of ["https://evil.example/v1/ack/t", `${HUB}/v1/ack/../../ops`]) {
     const worker = start();
-    await worker.push({ title: "x", navigate: "//evil.example/", data: { ack_url } });
+    await worker.push({ title: "x", navigate: "javascript:alert(1)", data: { ack_url } });
     assert.equal(worker.shown[0].actions.length, 0);
     await worker.click("");
     assert.deepEqual(worker.effects, [`open ${HUB}/`]);

@@ -15,7 +15,7 @@ use hubbub_shared::encoding::text::{pluralize, quoted_list};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::notification::{
-    Action, ActionKind, Attachment, DEFAULT_PRIORITY, Notification,
+    ActionKind, Attachment, DEFAULT_PRIORITY, Notification,
 };
 use hubbub_shared::names::{direct, display_name};
 use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
@@ -174,12 +174,8 @@ pub fn tags_and_links(headers: &Headers<'_>) -> String {
     let mut out = String::new();
     out.extend(notification.tags.iter().map(|tag| format!(" #{tag}")));
 
-    let actions = notification
-        .actions
-        .as_ref()
-        .map_or("[]", |json| json.get());
     let mut click = notification.click.as_deref();
-    for action in serde_json::from_str::<Vec<Action>>(actions).unwrap_or_default() {
+    for action in notification.buttons() {
         if let (ActionKind::View, Some(url)) = (action.action, action.url) {
             click = click.filter(|click| *click != url);
             out += &format!(" {}: {url}", action.label);

@@ -148,6 +148,12 @@ impl<'a> Notification<'a> {
         notification
     }
 
+    /// Decodes [`Notification::actions`].
+    pub fn buttons(&self) -> Vec<Action> {
+        let json = self.actions.as_ref().map_or("[]", |json| json.get());
+        serde_json::from_str(json).unwrap_or_default()
+    }
+
     fn set(&mut self, name: &str, value: Cow<'a, str>) {
         match name {
             "title" => self.title = non_blank(value),

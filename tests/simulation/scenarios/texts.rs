@@ -15,7 +15,7 @@ const HUB: &str = "https://hub.example.org";
 const BOT: &str = "bot12:secret/sendMessage";
 const CALLS: &str = "2010-04-01/Accounts/AC1/Calls.json";
 const TEXTS: &str = "2010-04-01/Accounts/AC1/Messages.json";
-/// The owners of the Telegram chats, by their number.
+/// The owners of the Telegram chats, by their number. That of a group is negative.
 const READERS: [&str; 4] = ["nobody", "ann", "bob", "the team's chat"];
 
 /// What only programs and operators should see: the hub's identifiers, machine-readable times, and
@@ -97,7 +97,7 @@ fn take_sent() -> Vec<String> {
     let mut entries = Vec::new();
     for request in Receiver.take(BOT) {
         let body = request.json();
-        let reader = READERS[body["chat_id"].as_u64().unwrap() as usize];
+        let reader = READERS[body["chat_id"].as_i64().unwrap().unsigned_abs() as usize];
         entries.push(entry(reader, &text(&body["text"]).replace('\u{200b}', "")));
     }
     for (path, field, reader) in [
@@ -169,12 +169,12 @@ fn messages(world: &World, transcript: &mut Transcript) {
 
     ann.call("contact test").ok();
     ann.call("contact test person=bob").ok();
-    let route = ann.call("route add ops telegram:3").json()["route"]["id"].clone();
+    let route = ann.call("route add ops telegram:-3").json()["route"]["id"].clone();
     ann.call(&format!("route test {route}")).ok();
     ann.call("provider test telegram telegram:1").ok();
     transcript.record(world, "Tests");
 
-    for target in ["telegram:3", "sms:+12025550142", "call:+12025550142"] {
+    for target in ["telegram:-3", "sms:+12025550142", "call:+12025550142"] {
         bob.call(&format!("contact add {target}")).ok();
     }
     transcript.record(world, "New contact methods");
@@ -203,7 +203,7 @@ fn alerts(world: &World, transcript: &mut Transcript) {
     f.run("contact add person=bob after=1m sms:+12025550142");
     f.run("contact add person=bob after=1m call:+12025550142");
     f.run("policy set ops channels=ops repeat=10m person:bob 5m=person:ann");
-    f.run("route add ops telegram:3");
+    f.run("route add ops telegram:-3");
     discard(world);
     let headers = json!({"alert": "open", "sequence": "disk", "title": "Disk full"});
     f.publish("ops", "db1 has 2% left", headers.clone());
@@ -358,7 +358,7 @@ fn accounts(world: &World, transcript: &mut Transcript) {
     carol.call("account add ci can=publish=builds").ok();
     let token = text(&carol.call("token create ci nightly").json()["token"]);
     carol.call("monitor add backup every=1d").ok();
-    carol.call("route add builds telegram:3").ok();
+    carol.call("route add builds telegram:-3").ok();
     f.run("rotation set ops tz=UTC from=2036-01-01T00:00 carol bob");
     discard(world);
     ann.call("account delete carol").ok();

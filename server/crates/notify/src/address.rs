@@ -95,7 +95,7 @@ pub(crate) fn is_public(address: IpAddr) -> bool {
 }
 
 /// Returns the last label of a domain name.
-pub(crate) fn top_level_domain(name: &str) -> &str {
+fn top_level_domain(name: &str) -> &str {
     name.trim_end_matches('.')
         .rsplit('.')
         .next()
@@ -108,6 +108,15 @@ const fn v4([a, b, c, d]: [u8; 4], prefix_len: u8) -> Ipv4Net {
 
 const fn v6(first: u16, second: u16, prefix_len: u8) -> Ipv6Net {
     Ipv6Net::new_assert(Ipv6Addr::new(first, second, 0, 0, 0, 0, 0, 0), prefix_len)
+}
+
+/// Returns `true` if a domain name may exist on the internet.
+pub(crate) fn is_public_domain(domain: &str) -> bool {
+    let is_reserved = matches!(
+        top_level_domain(&domain.to_ascii_lowercase()),
+        "example" | "internal" | "invalid" | "local" | "localdomain" | "localhost" | "test"
+    );
+    domain.contains('.') && !is_reserved
 }
 
 #[cfg(test)]

@@ -1,5 +1,12 @@
 //! Escapes text that a chat service would interpret as markup.
 
+use crate::Link;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+
+/// The characters that a parsed URL may have, and that would end a link in Markdown or in Slack.
+pub(crate) const LINK_DELIMITERS: &AsciiSet =
+    &CONTROLS.add(b'(').add(b')').add(b'\\').add(b'`').add(b'|');
+
 /// Separates two characters without being visible.
 pub(crate) const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
@@ -61,6 +68,12 @@ pub(crate) fn markdown(text: &str, entities: &[(char, &str)]) -> String {
         }
     }
     escaped
+}
+
+/// Formats a link as Markdown. `escape` escapes its caption.
+pub(crate) fn markdown_link(link: &Link, escape: fn(&str) -> String) -> String {
+    let url = utf8_percent_encode(link.url(), LINK_DELIMITERS);
+    format!("[{}]({url})", escape(&link.caption()))
 }
 
 /// If `text` starts with a URL, returns what follows its host and port.

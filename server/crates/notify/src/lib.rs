@@ -5,11 +5,13 @@
 //! retries and concurrency limits are the caller's responsibility.
 
 mod address;
+mod content;
 mod endpoint;
 mod escape;
 mod http;
 mod jwt_cache;
 mod keys;
+mod markdown;
 mod notification;
 mod outcome;
 mod provider;
@@ -22,8 +24,10 @@ mod tls;
 mod transport;
 
 pub use address::Network;
+pub use content::{Content, Link, displayed_headers};
 pub use http::{HttpOverride, http_agent, retry_after};
 pub use keys::{LinkKey, VapidKey, new_signing_secret};
+pub use markdown::plain_text;
 pub use notification::{AlertDetails, Emergency, OutboundKind, OutboundMessage, first_line};
 pub use outcome::{SendOutcome, Verdict};
 pub use provider::{Provider, Providers};

@@ -1,5 +1,7 @@
 //! The content of a delivery, and its rendering as plain text.
 
+use crate::content::{Content, Link};
+use crate::markdown::plain_text;
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::terminal::strip_sequences;
 use hubbub_shared::encoding::text::pluralize;
@@ -16,6 +18,12 @@ use url::Url;
 
 /// The maximum size of the publisher's part of a title, in bytes.
 const MAX_HEADLINE_BYTES: usize = 150;
+
+/// The maximum size of the list of tags, in bytes.
+const MAX_TAGS_BYTES: usize = 400;
+
+/// The text that the hub gives a file without one, like ntfy. It may be followed by the name.
+const FILE_PLACEHOLDER: &str = "You received a file";
 
 /// The paths that the hub serves itself, so that the web client cannot use them for a channel.
 const RESERVED_PATHS: [&str; 5] = ["v1", "static", "file", "metrics", "openapi.json"];
@@ -106,6 +114,8 @@ pub struct Emergency {
 /// The plain text below a title.
 pub(crate) struct BodyText {
     text: String,
+    /// The tags that are not emojis, separated by commas.
+    tags: String,
     /// Its name and its URL follow the text, and survive its truncation.
     attachment: Option<Attachment>,
     /// Lines that follow the text and survive its truncation, each with a leading line feed.
@@ -194,6 +204,31 @@ impl OutboundMessage {
         }
     }
 
+    /// Returns the title, preceded by the emojis of the tags. The report that an alert is over has
+    /// none, because they describe the problem.
+    pub(crate) fn decorated_title(&self) -> String {
+        let emojis = self.content().emojis.concat();
+        if emojis.is_empty() || self.alert().is_some() && !self.is_page() {
+            return self.title();
+        }
+        format!("{emojis} {}", self.title())
+    }
+
+    pub(crate) fn content(&self) -> Content {
+        Content::new(&self.message.headers)
+    }
+
+    /// Returns `true` if a tap should open the publisher's link. For an alert, and for several
+    /// messages at once, it opens a page of the hub.
+    pub(crate) fn follows_click(&self) -> bool {
+        self.alert().is_none() && self.more == 0
+    }
+
+    /// Returns the publisher's link, if a tap [should open it](Self::follows_click).
+    pub(crate) fn click(&self) -> Option<Link> {
+        self.content().click.filter(|_| self.follows_click())
+    }
+
     /// Returns the attached file, if it has a URL of the web.
     pub(crate) fn attachment(&self) -> Option<Attachment> {
         let mut file: Attachment = serde_json::from_str(&self.header("attachment")?).ok()?;
@@ -220,6 +255,12 @@ impl OutboundMessage {
     pub(crate) fn body(&self) -> BodyText {
         let mut footer = String::new();
         let mut text = self.text();
+        let attachment = self.attachment();
+        if let Some(file) = &attachment
+            && (text == FILE_PLACEHOLDER || text == format!("{FILE_PLACEHOLDER}: {}", file.name))
+        {
+            text.clear();
+        }
         if let Some(alert) = self.alert() {
             if alert.count > 1 {
                 footer += &format!("\nReported {} times", alert.count);
@@ -235,16 +276,15 @@ impl OutboundMessage {
         }
         BodyText {
             text,
-            attachment: self.attachment(),
+            tags: self.content().tags.join(", "),
+            attachment,
             footer,
         }
     }
 
-    /// Returns the title, the body and the link as one text. The body is truncated to fit into
-    /// `max_bytes`.
-    pub(crate) fn chat_text(&self, hub_url: &str, max_bytes: usize) -> String {
-        let title = self.title();
-        let link = self.link(hub_url);
+    /// Returns the title and the body as one text. The body is truncated to fit into `max_bytes`.
+    pub(crate) fn chat_text(&self, max_bytes: usize) -> String {
+        let title = self.decorated_title();
         let mut body = self.body();
         // The title of an untitled alert already contains a short text.
         if self.alert().is_some() && self.header("title").is_none() && title.contains(&self.text())
@@ -252,12 +292,25 @@ impl OutboundMessage {
             body.text.clear();
         }
 
-        let body = body.fit(max_bytes.saturating_sub(title.len() + link.len() + 2));
+        let body = body.fit(max_bytes.saturating_sub(title.len() + 1));
         if body.is_empty() {
-            format!("{title}\n{link}")
+            title
         } else {
-            format!("{title}\n{body}\n{link}")
+            format!("{title}\n{body}")
         }
+    }
+
+    /// Returns a line for each of the publisher's links, each with a leading line feed. Those that
+    /// do not fit into `max_bytes` are left out, because the page in the hub has them too.
+    pub(crate) fn link_lines(&self, max_bytes: usize, format: fn(&Link) -> String) -> String {
+        let mut lines = String::new();
+        for link in self.content().links() {
+            let line = format!("\n{}", format(link));
+            if lines.len() + line.len() <= max_bytes {
+                lines += &line;
+            }
+        }
+        lines
     }
 
     /// Returns the URL of the web client's page for the notification. It grants no access.
@@ -296,7 +349,9 @@ impl OutboundMessage {
                 headers.append(name, &value);
             }
         });
+        // The text is plain from now on.
         headers.remove(BASE64.0);
+        headers.remove("content-type");
         OutboundMessage {
             message: ItemBuf::text(shorten(&self.text(), max_bytes).into_owned(), headers),
             ..self.clone()
@@ -308,7 +363,8 @@ impl OutboundMessage {
         let bytes = self.message.to_bytes();
         match str::from_utf8(&bytes) {
             Ok(text) if !self.message.headers.is_base64() && !text.contains('\0') => {
-                strip_sequences(text).trim().to_owned()
+                let text = strip_sequences(text);
+                plain_text(&text, &self.message.headers).trim().to_owned()
             }
             _ => format!("Binary message ({} bytes)", bytes.len()),
         }
@@ -346,6 +402,23 @@ impl AlertDetails {
 }
 
 impl BodyText {
+    /// Appends a line that survives truncation.
+    pub(crate) fn push_line(&mut self, line: &str) {
+        self.footer += &format!("\n{line}");
+    }
+
+    /// Leaves only the name of the attachment, for a target that shows the file itself.
+    pub(crate) fn hide_attachment_url(&mut self) {
+        if let Some(file) = &mut self.attachment {
+            file.url.clear();
+        }
+    }
+
+    /// Removes the tags, for a target that has a place for them.
+    pub(crate) fn hide_tags(&mut self) {
+        self.tags.clear();
+    }
+
     /// Returns the body in at most `max_bytes`, without control characters other than line feeds
     /// and tabs.
     pub(crate) fn fit(&self, max_bytes: usize) -> String {
@@ -353,11 +426,17 @@ impl BodyText {
         if let Some(file) = &self.attachment {
             footer = format!("\nAttachment: {}", first_line(&file.name));
             // A part of a URL is useless, and the link to the message also leads to the file.
-            if footer.len() + file.url.len() + self.footer.len() < max_bytes / 8 * 7 {
+            let fits = footer.len() + file.url.len() + self.footer.len() < max_bytes / 8 * 7;
+            if fits && !file.url.is_empty() {
                 footer += &format!("\n{}", file.url);
             }
         }
         footer += &self.footer;
+        if !self.tags.is_empty() {
+            let room = max_bytes.saturating_sub(footer.len()) / 2;
+            let tags = format!("\nTags: {}", self.tags);
+            footer.insert_str(0, &truncate(&tags, room.min(MAX_TAGS_BYTES)));
+        }
 
         let text = shorten(&self.text, max_bytes.saturating_sub(footer.len()));
         let mut body = format!("{text}{footer}");

@@ -5,7 +5,7 @@ use crate::http::{FORM_HEADER, HttpClient, HttpOverride, PostRequest, PostRespon
 use crate::jwt_cache::JwtCache;
 use crate::smtp::Relay;
 use crate::transport::TransportOptions;
-use crate::{Invalid, Network, OutboundMessage, Providers, SendOutcome, VapidKey};
+use crate::{Invalid, Link, Network, OutboundMessage, Providers, SendOutcome, VapidKey};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -53,8 +53,17 @@ pub(crate) struct SendAttempt<'a> {
     pub(crate) notification: &'a OutboundMessage,
     pub(crate) context: Context<'a>,
     pub(crate) deadline: Instant,
+    /// See [`Target::is_private`](crate::Target::is_private).
+    pub(crate) is_private: bool,
     /// Set if the service has answered 413.
     pub(crate) is_too_large: Cell<bool>,
+}
+
+/// How a chat service is sent text and links.
+pub(crate) struct ChatSyntax {
+    /// Keeps the service from interpreting markup and mentions.
+    pub(crate) escape: fn(&str) -> String,
+    pub(crate) link: fn(&Link) -> String,
 }
 
 impl Sender {
@@ -156,16 +165,26 @@ impl SendAttempt<'_> {
         self.post(endpoint, &[FORM_HEADER], encode_form(fields).as_bytes())
     }
 
-    /// Renders the notification for a chat service, and applies `escape`. The body is shortened until
-    /// the result fits into `max_bytes`.
-    pub(crate) fn chat_text(&self, max_bytes: usize, escape: fn(&str) -> String) -> String {
+    /// Renders the notification for a chat service: the title, the body, the publisher's links and
+    /// the hub's. The body is shortened until the result fits into `max_bytes`.
+    pub(crate) fn chat_text(&self, max_bytes: usize, syntax: &ChatSyntax) -> String {
+        let notification = self.notification;
+        let hub_url = self.sender.hub_url();
+        let hub_link = match notification.ack_link(hub_url) {
+            Some(link) if self.is_private => format!("Acknowledge: {link}"),
+            _ => notification.link(hub_url),
+        };
+        let links = notification.link_lines(max_bytes / 2, syntax.link);
+        let links = format!("{links}\n{}", (syntax.escape)(&hub_link));
+
+        let max_bytes = max_bytes.saturating_sub(links.len());
         let mut budget = max_bytes;
         loop {
-            let text = self.notification.chat_text(self.sender.hub_url(), budget);
-            let escaped = escape(&text);
-            // The title and the link are never shortened, so they alone can exceed the budget.
+            let text = notification.chat_text(budget);
+            let escaped = (syntax.escape)(&text);
+            // The title is never shortened, so it alone can exceed the budget.
             if escaped.len() <= max_bytes || text.len() > budget {
-                return escaped;
+                return escaped + &links;
             }
             budget = text.len() * max_bytes / escaped.len();
         }

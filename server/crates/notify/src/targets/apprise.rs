@@ -4,7 +4,7 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::escape::{self, ZERO_WIDTH_SPACE};
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundMessage, SendOutcome, Verdict};
+use crate::{Invalid, Link, OutboundMessage, SendOutcome, Verdict};
 use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use serde_json::json;
@@ -27,10 +27,12 @@ impl Notifier for Apprise {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let notification = attempt.notification;
         let text = escape_for_chats(&notification.body().fit(MAX_BODY_BYTES));
+        // The field `attach` would make the gateway request the publisher's URL.
+        let links = escape_for_chats(&notification.link_lines(MAX_BODY_BYTES, Link::to_text));
         let link = notification.link(attempt.sender.hub_url());
         let body = json!({
-            "title": escape_for_chats(&notification.title()),
-            "body": format!("{text}\n{link}").trim_start(),
+            "title": escape_for_chats(&notification.decorated_title()),
+            "body": format!("{text}{links}\n{link}").trim_start(),
             "type": notification_type(notification),
             "format": "text",
         });

@@ -2,16 +2,21 @@
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
-use crate::sender::SendAttempt;
-use crate::{SendOutcome, escape};
-use serde_json::json;
+use crate::sender::{ChatSyntax, SendAttempt};
+use crate::{Link, SendOutcome, escape};
+use serde_json::{Map, json};
 use std::sync::Arc;
 
 /// Discord accepts 2,000 characters.
 const MAX_CONTENT_BYTES: usize = 2000;
 
-/// The message flag that turns off link previews.
+/// The message flag that turns off link previews, but also pictures.
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
+
+const SYNTAX: ChatSyntax = ChatSyntax {
+    escape: |text| escape::markdown(text, &[]),
+    link: |link| escape::markdown_link(link, |text| escape::markdown(text, &[])),
+};
 
 struct Discord(PostUrl);
 
@@ -21,12 +26,26 @@ pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
 
 impl Notifier for Discord {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
-        let body = json!({
-            "content": attempt.chat_text(MAX_CONTENT_BYTES, |text| escape::markdown(text, &[])),
+        let mut body = json!({
+            "content": attempt.chat_text(MAX_CONTENT_BYTES, &SYNTAX),
             // Otherwise a publisher could mention everybody.
             "allowed_mentions": { "parse": [] },
-            "flags": SUPPRESS_EMBEDS,
         });
+        let content = attempt.notification.content();
+        let mut embed = Map::new();
+        for (name, link) in [
+            ("image", content.picture()),
+            ("thumbnail", content.icon.as_ref()),
+        ] {
+            if let Some(url) = link.and_then(Link::public_url) {
+                embed.insert(name.to_owned(), json!({ "url": url }));
+            }
+        }
+        if embed.is_empty() {
+            body["flags"] = json!(SUPPRESS_EMBEDS);
+        } else {
+            body["embeds"] = json!([embed]);
+        }
 
         let mut response = attempt.post_json(&self.0, &body)?;
         response.read_retry_after("/retry_after");

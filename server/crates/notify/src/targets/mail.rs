@@ -4,7 +4,7 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundMessage, SendOutcome};
+use crate::{Invalid, Link, OutboundMessage, SendOutcome};
 use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};
 use lettre::message::header::{HeaderName, HeaderValue};
@@ -68,7 +68,7 @@ fn compose(
     let mut builder = Message::builder()
         .from(from.clone())
         .to(to.clone().into())
-        .subject(notification.title())
+        .subject(notification.decorated_title())
         .message_id(Some(format!("<{}{MAIL_ID_MARK}{domain}>", notification.id)))
         .raw_header(HeaderValue::new(
             HeaderName::new_from_ascii_str(HOPS_HTTP_HEADER),
@@ -89,27 +89,62 @@ fn compose(
         builder = builder.in_reply_to(parent.clone()).references(parent);
     }
 
-    let mut text = notification.body().fit(MAX_BODY_BYTES);
-    let mut html = format!(
-        "<!DOCTYPE html>\n<p style=\"white-space: pre-wrap\">{}</p>\n",
-        escape_html(&text)
-    );
-    if let Some(file) = notification.attachment() {
-        let url = escape_html(&file.url);
-        html += &format!("<p>Attachment: <a href=\"{url}\">{url}</a></p>\n");
-    }
-    let acknowledge = notification
-        .ack_link(hub_url)
-        .map(|url| ("Acknowledge", url));
-    for (label, url) in acknowledge
-        .into_iter()
-        .chain([("Open in Hubbub", notification.link(hub_url))])
-    {
-        text += &format!("\n\n{label}:\n{url}");
-        html += &format!("<p><a href=\"{}\">{label}</a></p>\n", escape_html(&url));
-    }
+    let (text, html) = render(notification, hub_url);
     builder.multipart(MultiPart::alternative_plain_html(
         format!("{}\n", text.trim_start()),
         html,
     ))
+}
+
+/// Returns the plain text and the HTML of a mail.
+pub(crate) fn render(notification: &OutboundMessage, hub_url: &str) -> (String, String) {
+    let content = notification.content();
+    let mut text = notification.body().fit(MAX_BODY_BYTES);
+    let mut html = "<!DOCTYPE html>\n".to_owned();
+    if let Some(icon) = &content.icon {
+        html += &image(icon, "height: 48px");
+    }
+    html += &format!(
+        "<p style=\"white-space: pre-wrap\">{}</p>\n",
+        escape_html(&text)
+    );
+    if let Some(picture) = content.picture() {
+        html += &image(picture, "max-width: 100%");
+    }
+    if let Some(file) = &content.file {
+        html += &anchor(file.url(), file.url());
+    }
+
+    let mut links = Vec::new();
+    links.extend(
+        notification
+            .ack_link(hub_url)
+            .map(|url| ("Acknowledge".to_owned(), url)),
+    );
+    links.extend(
+        content
+            .links()
+            .map(|link| (link.caption(), link.url().to_owned())),
+    );
+    links.push(("Open in Hubbub".to_owned(), notification.link(hub_url)));
+    for (label, url) in links {
+        text += &format!("\n\n{label}:\n{url}");
+        html += &anchor(&label, &url);
+    }
+    (text, html)
+}
+
+fn anchor(label: &str, url: &str) -> String {
+    format!(
+        "<p><a href=\"{}\">{}</a></p>\n",
+        escape_html(url),
+        escape_html(label)
+    )
+}
+
+fn image(link: &Link, style: &str) -> String {
+    format!(
+        "<p><img src=\"{}\" alt=\"\" style=\"{style}\"></p>\n",
+        escape_html(link.url())
+    )
 }

@@ -5,14 +5,14 @@
 
 mod apprise;
 mod discord;
-mod mail;
+pub(crate) mod mail;
 mod notifier;
 mod ntfy_ios;
 mod pushover;
 mod slack;
 mod telegram;
 mod twilio;
-mod web_push;
+pub(crate) mod web_push;
 mod webhook;
 
 pub use self::pushover::EMERGENCY_DURATION;
@@ -269,10 +269,7 @@ impl Target {
 
     /// Returns `true` if only the recipient sees what is sent, so that it may contain a credential.
     pub fn is_private(&self) -> bool {
-        matches!(
-            self.row.kind,
-            "webpush" | "mail" | "pushover" | "sms" | "call"
-        )
+        self.is_device() || self.recipient().is_some()
     }
 
     /// Returns `true` if the target needs a [`signing_secret`](crate::Context::signing_secret).
@@ -285,7 +282,7 @@ impl Target {
         self.row.kind == "ntfy-ios"
     }
 
-    /// Returns a name for the recipient that others may see, if the target has one.
+    /// Returns a name for the recipient that others may see, if the target is one person's address.
     pub fn recipient(&self) -> Option<String> {
         self.notifier.recipient()
     }
@@ -376,6 +373,7 @@ impl Sender {
                 notification: &notification,
                 context,
                 deadline,
+                is_private: target.is_private(),
                 is_too_large: Cell::new(false),
             };
             let result = target.notifier.send(&attempt);

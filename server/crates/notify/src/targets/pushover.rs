@@ -9,7 +9,7 @@ use crate::http::{FORM_HEADER, PostRequest, PostResponse, encode_form};
 use crate::notification::truncate;
 use crate::provider::{Api, is_token};
 use crate::sender::SendAttempt;
-use crate::{Invalid, Network, Providers, SendOutcome, Sender};
+use crate::{Invalid, Link, Network, Providers, SendOutcome, Sender};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,7 @@ const RETRY_S: u64 = 60;
 const MAX_TITLE_BYTES: usize = 250;
 const MAX_TEXT_BYTES: usize = 1024;
 const MAX_URL_BYTES: usize = 512;
+const MAX_URL_TITLE_BYTES: usize = 100;
 const USER_KEY_BYTES: usize = 30;
 
 /// The key of a user or a group.
@@ -41,13 +42,23 @@ impl Notifier for Pushover {
         let notification = attempt.notification;
         let emergency = notification.alert().and_then(|it| it.emergency.as_ref());
 
-        let title = notification.title();
+        let title = notification.decorated_title();
         let title = truncate(&title, MAX_TITLE_BYTES);
-        let text = notification.body().fit(MAX_TEXT_BYTES);
-        let (url_title, url) = match notification.ack_link(sender.hub_url()) {
-            Some(link) => ("Acknowledge", link),
-            None => ("Open in Hubbub", notification.link(sender.hub_url())),
+        let links = notification.link_lines(MAX_TEXT_BYTES / 2, Link::to_text);
+        let text = notification.body().fit(MAX_TEXT_BYTES - links.len()) + &links;
+        let text = text.trim_start();
+        let click = notification
+            .click()
+            .filter(|it| it.url().len() <= MAX_URL_BYTES);
+        let (url_title, url) = match (notification.ack_link(sender.hub_url()), click) {
+            (Some(link), _) => ("Acknowledge".to_owned(), link),
+            (None, Some(click)) => (format!("Open {}", click.host()), click.url().to_owned()),
+            (None, None) => (
+                "Open in Hubbub".to_owned(),
+                notification.link(sender.hub_url()),
+            ),
         };
+        let url_title = truncate(&url_title, MAX_URL_TITLE_BYTES);
         let priority = match notification.priority() {
             _ if emergency.is_some() => "2",
             ..3 => "-1",
@@ -58,11 +69,11 @@ impl Notifier for Pushover {
             ("token", pushover.sender.as_str()),
             ("user", &self.0),
             ("title", &title),
-            ("message", if text.is_empty() { &title } else { &text }),
+            ("message", if text.is_empty() { &title } else { text }),
             ("priority", priority),
         ];
         if url.len() <= MAX_URL_BYTES {
-            form.extend([("url", url.as_str()), ("url_title", url_title)]);
+            form.extend([("url", url.as_str()), ("url_title", &url_title)]);
         }
 
         let retry = RETRY_S.to_string();

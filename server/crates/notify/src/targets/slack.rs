@@ -2,13 +2,23 @@
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
-use crate::sender::SendAttempt;
-use crate::{SendOutcome, escape};
+use crate::sender::{ChatSyntax, SendAttempt};
+use crate::{Link, SendOutcome, escape};
+use percent_encoding::utf8_percent_encode;
 use serde_json::json;
 use std::sync::Arc;
 
 /// Slack recommends at most 4,000 characters.
 const MAX_TEXT_BYTES: usize = 4000;
+
+const SLACK: ChatSyntax = ChatSyntax {
+    escape: escape_for_slack,
+    link: link_for_slack,
+};
+const MATTERMOST: ChatSyntax = ChatSyntax {
+    escape: escape_for_mattermost,
+    link: |link| escape::markdown_link(link, escape_for_mattermost),
+};
 
 struct Slack(PostUrl);
 
@@ -20,16 +30,24 @@ impl Notifier for Slack {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         // Mattermost and Rocket.Chat have their webhooks below `/hooks/`. They always render
         // Markdown, whose escapes Slack would show.
-        let escape = if self.0.url().path().contains("/hooks/") {
-            escape_for_mattermost
+        let syntax = if self.0.url().path().contains("/hooks/") {
+            &MATTERMOST
         } else {
-            escape_for_slack
+            &SLACK
         };
-        let body = json!({
-            "text": attempt.chat_text(MAX_TEXT_BYTES, escape),
+        let mut body = json!({
+            "text": attempt.chat_text(MAX_TEXT_BYTES, syntax),
             "mrkdwn": false,
             "unfurl_links": false,
         });
+        // Slack rejects a message if it cannot load the picture of a block, but not of an attachment.
+        let content = attempt.notification.content();
+        if let Some(url) = content.picture().and_then(Link::public_url) {
+            body["attachments"] = json!([{ "fallback": "Picture", "image_url": url }]);
+        }
+        if let Some(url) = content.icon.as_ref().and_then(Link::public_url) {
+            body["icon_url"] = json!(url);
+        }
         Ok(attempt.post_json(&self.0, &body)?.outcome())
     }
 
@@ -48,6 +66,15 @@ fn escape_for_slack(text: &str) -> String {
         .replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")
+}
+
+fn link_for_slack(link: &Link) -> String {
+    let url = utf8_percent_encode(link.url(), escape::LINK_DELIMITERS).to_string();
+    format!(
+        "<{}|{}>",
+        url.replace('&', "&amp;"),
+        escape_for_slack(&link.caption())
+    )
 }
 
 /// Escapes Markdown. Mattermost translates Slack's `<!channel>` even after a backslash.

@@ -6,8 +6,8 @@
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
-use crate::sender::SendAttempt;
-use crate::{Invalid, SendOutcome, Verdict, escape};
+use crate::sender::{ChatSyntax, SendAttempt};
+use crate::{Invalid, Link, SendOutcome, Verdict, escape};
 use serde_json::json;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -19,6 +19,12 @@ const MAX_TEXT_BYTES: usize = 4096;
 
 /// The id of the topic "General", which the API accepts only as the absence of a topic.
 const GENERAL_TOPIC: u32 = 1;
+
+/// Links are text, because Telegram rejects a message whose button leads to a host such as `nas`.
+const SYNTAX: ChatSyntax = ChatSyntax {
+    escape: escape::mentions,
+    link: |link| escape::mentions(&link.to_text()),
+};
 
 struct Telegram {
     /// `None` for the hub's bot.
@@ -99,10 +105,18 @@ impl Notifier for Telegram {
         // Without a `parse_mode`, Telegram interprets only mentions and visible URLs.
         let mut body = json!({
             "chat_id": self.chat.parse::<i64>().map_or_else(|_| json!(self.chat), |id| json!(id)),
-            "text": attempt.chat_text(MAX_TEXT_BYTES, escape::mentions),
+            "text": attempt.chat_text(MAX_TEXT_BYTES, &SYNTAX),
             "disable_notification": attempt.notification.is_silent(),
             "link_preview_options": { "is_disabled": true },
         });
+        if let Some(url) = attempt
+            .notification
+            .content()
+            .picture()
+            .and_then(Link::public_url)
+        {
+            body["link_preview_options"] = json!({ "url": url, "prefer_large_media": true });
+        }
         if let Some(topic) = self.topic {
             body["message_thread_id"] = json!(topic);
         }
@@ -142,6 +156,13 @@ impl Notifier for Telegram {
     fn identity(&self) -> String {
         let bot = self.endpoint().map(PostUrl::identity).unwrap_or_default();
         format!("{bot} {}", self.address(&self.chat.to_ascii_lowercase()))
+    }
+
+    fn recipient(&self) -> Option<String> {
+        // The ids of groups and channels are negative. All readers of the alert see this name, so it
+        // has only the last digits.
+        let user = self.chat.parse::<u64>().ok()?;
+        Some(format!("Telegram user …{}", user % 10_000))
     }
 }
 

@@ -4,7 +4,8 @@
 //! the web client's origin, percent-encoded.
 
 use super::notifier::{Notifier, Parsed};
-use crate::address::top_level_domain;
+use crate::address::is_public_domain;
+use crate::content::{Content, Link};
 use crate::endpoint::PostUrl;
 use crate::keys::{hmac_sha256, random, sha256_hex};
 use crate::sender::SendAttempt;
@@ -17,7 +18,7 @@ use aws_lc_rs::error::Unspecified;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use hubbub_shared::clock;
 use hubbub_shared::message::notification::URGENT_PRIORITY;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use url::{Url, form_urlencoded};
 
@@ -26,6 +27,8 @@ const RECORD_SIZE: u32 = 4096;
 /// [`RECORD_SIZE`] minus the header, the padding delimiter and the authentication tag (RFC 8291,
 /// section 4).
 const MAX_PAYLOAD_BYTES: usize = 3993;
+/// The room that links and pictures leave for the body. A lock screen shows less.
+const MIN_BODY_BYTES: usize = 600;
 /// The size of an uncompressed P-256 point.
 const PUBLIC_KEY_BYTES: u8 = 65;
 
@@ -196,9 +199,26 @@ impl SubscriptionKeys {
 
 /// Returns the declarative push message, with as much of the body as fits. Returns `None` if it is
 /// too large even without a body.
-fn payload(notification: &OutboundMessage, hub_url: &str) -> Option<String> {
-    let mut message = json!({ "web_push": 8030, "notification": options(notification, hub_url) });
-    let body = notification.body();
+pub(crate) fn payload(notification: &OutboundMessage, hub_url: &str) -> Option<String> {
+    let content = notification.content();
+    let mut options = options(notification, hub_url);
+    let mut body = notification.body();
+    if let Some(click) = notification.click()
+        && try_set(&mut options, "navigate", click.url().into())
+    {
+        body.push_line(&format!("Opens {}", click.host()));
+    }
+    if let Some(picture) = content.picture()
+        && try_set(&mut options, "image", picture.url().into())
+    {
+        body.hide_attachment_url();
+    }
+    add_buttons(&mut options, &content);
+    if let Some(icon) = &content.icon {
+        try_set(&mut options, "icon", icon.url().into());
+    }
+
+    let mut message = json!({ "web_push": 8030, "notification": options });
     let mut encode = |max_body_bytes: usize| {
         message["notification"]["body"] = body.fit(max_body_bytes).into();
         Some(message.to_string()).filter(|json| json.len() <= MAX_PAYLOAD_BYTES)
@@ -221,10 +241,40 @@ fn payload(notification: &OutboundMessage, hub_url: &str) -> Option<String> {
     encode(fits)
 }
 
-/// Returns the members of the `notification` object, except for `body`.
-fn options(notification: &OutboundMessage, hub_url: &str) -> serde_json::Value {
+/// Sets a member of `options`, unless that would leave too little room for the body.
+fn try_set(options: &mut Value, name: &str, value: Value) -> bool {
+    let mut changed = options.clone();
+    changed[name] = value;
+    let fits = changed.to_string().len() + MIN_BODY_BYTES <= MAX_PAYLOAD_BYTES;
+    if fits {
+        *options = changed;
+    }
+    fits
+}
+
+/// Adds a button for each link that fits, and that a tap does not open anyway.
+fn add_buttons(options: &mut Value, content: &Content) {
+    let mut actions = Vec::new();
+    for (index, link) in content.links().enumerate() {
+        let is_button = content.buttons.iter().any(|it| it.url() == link.url());
+        if options["navigate"] == link.url() && !is_button {
+            continue;
+        }
+        actions.push(action(index, link));
+        if !try_set(options, "actions", actions.clone().into()) {
+            actions.pop();
+        }
+    }
+}
+
+fn action(index: usize, link: &Link) -> Value {
+    json!({ "action": format!("link-{index}"), "title": link.caption(), "navigate": link.url() })
+}
+
+/// Returns the members of the `notification` object that do not depend on its [`Content`].
+fn options(notification: &OutboundMessage, hub_url: &str) -> Value {
     let mut options = json!({
-        "title": notification.title(),
+        "title": notification.decorated_title(),
         "navigate": notification.link(hub_url),
         "tag": tag(notification),
         "timestamp": notification.at.unix_ms(),
@@ -317,14 +367,6 @@ fn subject(settings: &SenderConfig, providers: &Providers, origin: Option<&str>)
         .unwrap_or_else(|| FALLBACK_SUBJECT.to_owned())
 }
 
-fn is_public_domain(domain: &str) -> bool {
-    let is_reserved = matches!(
-        top_level_domain(&domain.to_ascii_lowercase()),
-        "example" | "internal" | "invalid" | "local" | "localdomain" | "localhost" | "test"
-    );
-    domain.contains('.') && !is_reserved
-}
-
 fn parse_origin(text: &str) -> Result<String, Invalid> {
     PostUrl::parse(text)
         .ok()
@@ -351,7 +393,6 @@ mod tests {
     use super::*;
     use crate::tests::{AUTH, P256DH, alert, message};
     use hubbub_shared::protocol::delivery::DeliveryReason;
-    use serde_json::Value;
 
     fn decode(text: &str) -> Vec<u8> {
         BASE64_URL_SAFE_NO_PAD
@@ -410,10 +451,10 @@ mod tests {
     #[test]
     fn long_body_ends_with_the_link_to_its_attachment() {
         let mut notification = message(&"motion\n".repeat(5000));
-        let file = r#"{"name":"door.jpg","url":"https://camera/a.jpg"}"#;
+        let file = r#"{"name":"door.mp4","url":"https://camera/a.mp4"}"#;
         notification.message.headers.set("attachment", file);
         let body = parsed_payload(&notification)["notification"]["body"].to_string();
-        assert!(body.ends_with(r#"\nhttps://camera/a.jpg""#), "{body}");
+        assert!(body.ends_with(r#"\nhttps://camera/a.mp4""#), "{body}");
     }
 
     #[test]

@@ -178,7 +178,7 @@ fn shared_targets_link_to_the_alert_without_its_token() {
         "slack:",
         "discord:",
         "apprise:",
-        "telegram:1:abc/1?api=",
+        "telegram:1:abc/-1?api=",
     ] {
         let text = format!("{prefix}{}/notify", server.url);
         assert!(!target(&text).is_private());

@@ -10,7 +10,7 @@ use crate::paging::oncall::coverage::{Coverage, paged_destinations};
 use hubbub_auth::digest;
 use hubbub_broker::quota::{Tenant, Tier};
 use hubbub_broker::{Item, Principal};
-use hubbub_notify::first_line;
+use hubbub_notify::{first_line, plain_text};
 use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::message::id::MessageId;
@@ -179,7 +179,7 @@ pub(crate) fn audit_entry(channel: &str, headers: &Headers<'_>) -> Option<(Strin
 pub(super) fn summary(alert: &Alert) -> String {
     match alert.headers().get("title") {
         Some(title) => title.into_owned(),
-        None => alert.payload().to_text().into_owned(),
+        None => plain_text(&alert.payload().to_text(), &alert.headers()).into_owned(),
     }
 }
 
