@@ -7,7 +7,7 @@
 use super::offline;
 use crate::clients::{UserConnections, not_connected_here, resolve_name, successes};
 use crate::context::{Caller, OwnedCall, Result, Server, payload};
-use crate::paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
+use crate::paging::delivery::{DirectMessage, Wakeups, direct_content, enqueue_direct};
 use crate::publish::idempotency::scope_keys;
 use crate::publish::parse_headers;
 use crate::publish::single::SingleMessage;
@@ -278,12 +278,14 @@ fn routed_copy(call: &OwnedCall, direct: &OutgoingDirect) -> Option<DirectMessag
         Some(key) => digest(&[key]),
         None => broker.channels.history.next_id(now.wall, 1).to_string(),
     };
+    let command = &call.command();
+    let headers = parse_headers(&call.caller, command).ok()?;
     Some(DirectMessage {
         to,
         from: call.caller.name.to_string(),
         notification_id: format!("msg_{id}"),
         at: now.wall,
-        payload: direct.payload.clone(),
+        content: direct_content(payload(command, "data")?, &headers),
         is_confidential: call.caller.principal().account().is_some(),
         stored: None,
         is_quiet: false,

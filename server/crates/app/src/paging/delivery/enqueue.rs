@@ -12,6 +12,7 @@ use crate::queues::job::Envelope;
 use hubbub_auth::{AccessControl, digest};
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{AccountId, Item};
+use hubbub_notify::displayed_headers;
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, TYPED, shorten};
@@ -66,7 +67,8 @@ pub(crate) struct DirectMessage {
     pub notification_id: String,
     /// The send time.
     pub at: Timestamp,
-    pub payload: PayloadBuf<'static>,
+    /// Its text and its headers. Only the hub may give it a priority.
+    pub content: ItemBuf<'static>,
     /// Whether the message is between two accounts, so that nobody else may read it.
     pub is_confidential: bool,
     /// Where the message is stored, if it is.
@@ -212,13 +214,13 @@ pub(crate) fn enqueue_direct(
         };
         // If somebody else has added the contact method, they may control its target, so it gets no
         // confidential text.
-        let payload = match destination.purpose {
-            Purpose::ContactMethod { is_own: true, .. } => message.payload.get(),
-            _ if message.is_confidential => Payload::Text(WITHHELD_TEXT),
-            _ => message.payload.get(),
+        let item = match destination.purpose {
+            Purpose::ContactMethod { is_own: true, .. } => message.content.item(),
+            _ if message.is_confidential => Item::new(Payload::Text(WITHHELD_TEXT)),
+            _ => message.content.item(),
         };
         let channel = stored.map(|stored| &*stored.channel);
-        let item = fit(&direct_item(payload, message.is_quiet), destination);
+        let item = fit(&item, destination);
         let job = delivery.encode(channel, item.item());
         write(transaction, destination.id, &[job], wakeups)?;
     }
@@ -252,7 +254,10 @@ impl<'a> Notice<'a> {
             at,
             stored: None,
         };
-        let item = direct_item(Payload::Text(text), self.is_quiet);
+        let item = Item {
+            headers: self.is_quiet.then_some(r#"{"priority":"2"}"#),
+            ..Item::new(Payload::Text(text))
+        };
         let stored = (envelope, item.to_message());
         for account in recipients {
             let name = fold_case(&account.name);
@@ -270,7 +275,7 @@ impl<'a> Notice<'a> {
                 from: HUB_SENDER.to_owned(),
                 notification_id: format!("msg_{}", digest(&[key, &at.unix_ms().to_string()])),
                 at,
-                payload: Payload::Text(text).to_buf(),
+                content: item.to_message(),
                 is_confidential: false,
                 stored: None,
                 is_quiet: self.is_quiet,
@@ -281,10 +286,12 @@ impl<'a> Notice<'a> {
     }
 }
 
-fn direct_item(payload: Payload<'_>, is_quiet: bool) -> Item<'_> {
-    Item {
-        headers: is_quiet.then_some(r#"{"priority":"2"}"#),
-        ..Item::new(payload)
+/// Returns the [content](DirectMessage::content) of a direct message that somebody has sent.
+pub(crate) fn direct_content(payload: Payload<'_>, headers: &Headers<'_>) -> ItemBuf<'static> {
+    ItemBuf {
+        payload: payload.to_buf(),
+        headers: displayed_headers(headers),
+        reply: None,
     }
 }
 
@@ -305,7 +312,7 @@ pub(crate) fn enqueue_stored_direct(
             from: envelope.from.clone(),
             notification_id: job::message_job_key(envelope.id),
             at: envelope.at,
-            payload: item.payload.to_buf(),
+            content: direct_content(item.payload, &Headers::trusted(item.headers)),
             is_confidential: true,
             stored: Some(StoredDirect {
                 channel: channel.to_owned(),

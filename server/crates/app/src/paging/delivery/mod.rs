@@ -20,7 +20,8 @@ pub(crate) mod wakeups;
 pub use super::alerts::responders::{Skip, ack_denial, respond_permission};
 pub use destination::{Destination, Purpose};
 pub(crate) use enqueue::{
-    DirectMessage, Notice, enqueue_direct, enqueue_messages, enqueue_stored_direct, fit_payload,
+    DirectMessage, Notice, direct_content, enqueue_direct, enqueue_messages, enqueue_stored_direct,
+    fit_payload,
 };
 pub use table::{DeliveryTable, SigningKeys};
 pub use wakeups::Wakeups;
