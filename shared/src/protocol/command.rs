@@ -489,7 +489,7 @@ commands! {
         [req("token", Word), opt("name", Word), opt("password", RestOfLine),
          opt("display_name", JsonOnly)] Public + Scripts -> Done | Invited;
     Qr "qr" [] "TEXT…" "encode a short text, such as an invitation link, as a QR code"
-        [req("text", RestOfLine)] Admin -> Qr;
+        [req("text", RestOfLine)] AnyPermission + RateLimited -> Qr;
     Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public
         -> Done;
     Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"

@@ -24,10 +24,9 @@ import {
 } from "../controls.js";
 import { channelItem, offerChannels, Picker } from "../delivery/pickers.js";
 import { HINTS } from "../hints.js";
+import { renderQrCode } from "../qr-code.js";
 import { freshness, Query, Task } from "../requests.js";
 
-/** The light margin that scanners need around a QR code, in modules (ISO/IEC 18004). */
-const QUIET_ZONE = 4;
 /** @type {Options} */
 const EXPIRIES = [
   ["1h", "1 hour"],
@@ -37,22 +36,6 @@ const EXPIRIES = [
 ];
 
 export const TEAM_INVITATION = Object.freeze({ uses: "10", expires: "7d" });
-
-/** @param {readonly string[]} rows In which `1` is a dark module. */
-function renderQrCode(rows) {
-  const size = rows.length + 2 * QUIET_ZONE;
-  const runs = rows.flatMap((row, y) =>
-    [...row.matchAll(/1+/g)].map(
-      ({ index, 0: { length } }) =>
-        `M${index + QUIET_ZONE} ${y + QUIET_ZONE}h${length}v1h-${length}z`,
-    ),
-  );
-  return h(
-    "svg",
-    { class: "qr-code", viewBox: `0 0 ${size} ${size}`, role: "img", "aria-label": "QR code" },
-    h("path", { d: runs.join("") }),
-  );
-}
 
 /** The list of open invitations, which People and the checklist share. */
 export class Invitations {

@@ -53,7 +53,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "private" => ("create team.leads", "admin"),
         "invite" => ("create for Dan", "admin"),
         "invites" => ("", "admin"),
-        "qr" => ("https://hub.example.org", "admin"),
+        "qr" => ("https://hub.example.org", "reader writer admin"),
         "signup" => ("inv_unknown", "nobody"),
         "msg" => ("target hi", "writer admin"),
         "schedule" => ("team.x 1h later", "writer admin"),

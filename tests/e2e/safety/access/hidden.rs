@@ -435,7 +435,7 @@ fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
         "topic" | "who" | "members" => &["ops.db", "ops.shared", "ops.secret", "denied"],
         "alerts" => &["", "state=all", "ops.db disk", "denied", "alert_id=2"],
         "oncall" => &["", "ops.db", "ops.>", "ops.secret", "denied"],
-        "whois" | "reverse" => &["mia"],
+        "whois" | "reverse" | "qr" => &["mia"],
         "people" => &["", "bob"],
         _ if spec.args.iter().all(|arg| !arg.required) => &[""],
         name => panic!("add arguments for {name}, or list it among the commands that do not read"),

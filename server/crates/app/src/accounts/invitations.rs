@@ -11,6 +11,7 @@ use crate::chat::people::private::add_member;
 use crate::context::{
     Call, Outcome, OwnedCall, Result, Server, format_time, short_text, text_reply,
 };
+use crate::paging::delivery::commands::contacts::require_account;
 use hubbub_auth::records::{Account, AclChanges, Invitation, Role};
 use hubbub_auth::{constant_time_eq, random_secret, resembles_official, token_id_and_hash};
 use hubbub_net::rt;
@@ -185,6 +186,7 @@ pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 pub(crate) async fn qr(call: Arc<OwnedCall>) -> Result<Reply> {
+    require_account(&call)?;
     let text = call.command().required("text")?.into_owned();
     if text.len() > MAX_QR_BYTES {
         let message = format!("a QR code holds at most {MAX_QR_BYTES} bytes");
