@@ -2,6 +2,7 @@
 
 use super::oncall::Obstacle;
 use crate::message::alert::AlertState;
+use crate::message::headers::Headers;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -198,6 +199,10 @@ pub struct AlertInfo {
     /// The text of the latest message that opened the alert, shortened in lists. Empty if the
     /// caller may write to the channel but not read it.
     pub text: String,
+    /// The headers `click`, `actions`, `attachment`, `icon`, `tags` and `content-type` of that
+    /// message, as far as it has them. Absent if the caller may not read the channel.
+    #[serde(default, skip_serializing_if = "Headers::is_none")]
+    pub headers: Headers<'static>,
     /// The priority, from 1 to 5.
     pub priority: u8,
     /// The number of messages that have opened this occurrence, including duplicates.

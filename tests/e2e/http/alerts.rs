@@ -124,7 +124,8 @@ fn link_acknowledges_by_post_without_login() {
     for request_line in [
         "POST /v1/contact?action=add&person=ann&target=mailto:ann@example.org",
         "POST /v1/policy?action=set&name=ops&channels=ops&steps=person:ann",
-        "POST /ops?alert=open&title=%3Cb%3Edb1&message=a+%26+%3Cscript%3E",
+        "POST /ops?alert=open&title=%3Cb%3Edb1&message=**a**+%26+%3Cscript%3E&markdown=1\
+         &tags=%3Ci%3E&actions=view,Runbook,https://wiki.example.org/a",
     ] {
         as_operator(&hub, request_line);
     }
@@ -136,7 +137,13 @@ fn link_acknowledges_by_post_without_login() {
 
     let page = hub.http(&format!("GET {link}"), &["Sec-Fetch-Site: cross-site"], "");
     assert_eq!(page.status, 200, "{page:?}");
-    for expected in ["&lt;b&gt;db1", "a &amp; &lt;script&gt;", "<button>"] {
+    for expected in [
+        "&lt;b&gt;db1",
+        "a &amp; &lt;script&gt;",
+        "<li>&lt;i&gt;</li>",
+        "Runbook (wiki.example.org)",
+        "<button>",
+    ] {
         assert!(page.body.contains(expected), "{expected} in {page:?}");
     }
     for expected in ["default-src 'none'", "no-referrer", "no-store"] {

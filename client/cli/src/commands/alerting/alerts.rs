@@ -20,6 +20,7 @@ use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::notification::{ActionKind, Notification};
 use hubbub_shared::names::{Pattern, display_name, quote, validate_channel_name};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -345,6 +346,7 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
     let opened_at = format_timestamp(&alert.opened_at);
     let opened = format!("{opened_at} by {}", display_name(&alert.opened_by));
     let time = |at: &Option<String>| at.as_deref().map(format_timestamp);
+    let notification = Notification::from_headers(&alert.headers);
     let details = [
         ("channel", Some(alert.channel.clone())),
         ("key", Some(alert.key.clone())),
@@ -352,6 +354,10 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
         ("state", Some(alert.state.to_string())),
         ("title", alert.title.clone()),
         ("text", Some(alert.text.clone())),
+        (
+            "tags",
+            Some(notification.tags.join(", ")).filter(|it| !it.is_empty()),
+        ),
         ("priority", Some(priority_name(alert.priority))),
         ("count", Some(alert.count.to_string())),
         ("opened", Some(opened)),
@@ -368,6 +374,24 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
     details
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
+        .chain(links(&notification).into_iter().map(|link| ("link", link)))
+}
+
+/// Returns the URLs of a notification's tap, buttons and file, the latter two with their labels.
+fn links(notification: &Notification<'_>) -> Vec<String> {
+    let mut links = Vec::from_iter(notification.click.as_deref().map(str::to_owned));
+    for button in notification.buttons() {
+        if let (ActionKind::View, Some(url)) = (button.action, button.url) {
+            links.push(format!("{}: {url}", button.label));
+        }
+    }
+    links.extend(
+        notification
+            .attachment
+            .iter()
+            .map(|it| format!("{}: {}", it.name, it.url)),
+    );
+    links
 }
 
 /// A notification about an alert, or a recipient that was skipped.

@@ -19,6 +19,7 @@ use futures::future::try_join_all;
 use hubbub_broker::TurnContext;
 use hubbub_broker::quota::Tenant;
 use hubbub_net::logging::audit::Actor;
+use hubbub_notify::displayed_headers;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS, Pattern, quote, strip_hash};
@@ -72,6 +73,7 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
     info.successor_id = db::successor(sql, alert)?.map(|it| it.id as u64);
     if !call.may(Permission::Read, &alert.channel) {
         (info.title, info.text) = (None, String::new());
+        info.headers = Headers::default();
         return Ok(info);
     }
 
@@ -140,13 +142,15 @@ pub(crate) fn describe(
     let can_escalate = alert.is_unresolved()
         && silence.is_none()
         && last_step_ms > Some(elapsed_ms(alert, now).unwrap_or(0));
+    let mut headers = displayed_headers(&alert.headers());
     AlertInfo {
         id: alert.id as u64,
         channel: alert.channel.clone(),
         key: alert.key.clone(),
         state: alert.state(),
-        title: alert.headers().get("title").map(Into::into),
+        title: headers.remove("title"),
         text: format!("{}{ellipsis}", &text[..end]),
+        headers,
         priority: alert.priority,
         count: alert.open_count,
         opened_by: alert.opened_by.clone(),

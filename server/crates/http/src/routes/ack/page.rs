@@ -5,6 +5,7 @@ use crate::response::{self, Response, ResponseExt};
 use crate::web::DRILL_BANNER;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_app::{AckLink, LinkedAlert};
+use hubbub_notify::{Content, plain_text};
 use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::encoding::text::{approximate_duration, pluralize};
@@ -28,8 +29,8 @@ const MAX_ROW_BYTES: usize = 150;
 static CONTENT_SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
     let style_hash = BASE64_STANDARD.encode(Sha256::digest(STYLE));
     format!(
-        "default-src 'none'; style-src 'sha256-{style_hash}'; form-action 'self'; \
-         base-uri 'none'; frame-ancestors 'none'"
+        "default-src 'none'; style-src 'sha256-{style_hash}'; img-src http: https:; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
     )
 });
 
@@ -39,7 +40,8 @@ pub(super) fn link(link: &AckLink, notice: &str, is_drill: bool) -> Response {
     let alert = &first.info;
     let channel = display_name(&alert.channel);
     let state = state_label(alert.state);
-    let text = shorten(alert.text.trim(), MAX_TEXT_BYTES);
+    let text = plain_text(alert.text.trim(), &alert.headers);
+    let text = shorten(&text, MAX_TEXT_BYTES);
     let (heading, text) = match (&alert.title, text.split_once('\n')) {
         (Some(title), _) => (title.as_str(), &*text),
         (None, Some(lines)) => lines,
@@ -58,13 +60,14 @@ pub(super) fn link(link: &AckLink, notice: &str, is_drill: bool) -> Response {
 
     let content = format!(
         "<header><span class=\"state {class}\">{state}</span> <span>{channel}</span></header>\n\
-         <h1>{heading}</h1>\n<p class=\"text\">{text}</p>\n<dl>{timeline}</dl>\n{list}\
+         <h1>{heading}</h1>\n<p class=\"text\">{text}</p>\n{extras}<dl>{timeline}</dl>\n{list}\
          <footer><p role=\"status\">{notice}</p>\n{form}{successor}\
          <a href=\"/?{query}\">Open in Hubbub</a></footer>",
         class = alert.state,
         channel = escape_html(channel),
         heading = escape_html(heading),
         text = escape_html(text.trim()),
+        extras = extras(&Content::new(&alert.headers)),
         timeline = timeline(alert, clock::timestamp()),
         notice = escape_html(notice),
         form = form(link),
@@ -107,6 +110,27 @@ fn state_label(state: AlertState) -> &'static str {
     }
 }
 
+/// Renders an alert's tags, links and picture.
+fn extras(content: &Content) -> String {
+    let mut html = String::new();
+    let emojis = content.emojis.iter().copied();
+    for tag in emojis.chain(content.tags.iter().map(String::as_str)) {
+        html += &format!("<li>{}</li>", escape_html(tag));
+    }
+    html = format!("<ul class=\"tags\">{html}</ul>\n");
+    for link in content.links().chain(&content.file) {
+        html += &format!(
+            "<a class=\"link\" href=\"{}\" rel=\"noreferrer\">{}</a>\n",
+            escape_html(link.url()),
+            escape_html(&link.caption())
+        );
+    }
+    if let Some(picture) = content.picture() {
+        html += &format!("<img src=\"{}\" alt=\"\">\n", escape_html(picture.url()));
+    }
+    html
+}
+
 fn form(link: &AckLink) -> String {
     let (what, pronoun) = match link.pending().count() {
         0 => return String::new(),
@@ -123,12 +147,13 @@ fn form(link: &AckLink) -> String {
 
 /// Renders one of the alerts that a page has counted.
 fn row(alert: &LinkedAlert) -> String {
-    let info = &alert.info;
+    let mut info = alert.info.clone();
+    info.text = plain_text(&info.text, &info.headers).into_owned();
     format!(
         "<li><span class=\"state {}\">{}</span> {} ({}) {}</li>\n",
         info.state,
         state_label(info.state),
-        escape_html(&shorten(&alert_summary(info), MAX_ROW_BYTES)),
+        escape_html(&shorten(&alert_summary(&info), MAX_ROW_BYTES)),
         escape_html(display_name(&info.channel)),
         successor_link(alert)
     )
