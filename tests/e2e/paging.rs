@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -387,6 +388,61 @@ fn ntfy_upstream_relays_poll_request_for_ios_app() {
         .read_lines_to_end();
     let fetched: Vec<Value> = fetched.iter().map(|line| line.parse().unwrap()).collect();
     assert_eq!(fetched, [published]);
+}
+
+#[test]
+#[ignore = "system test"]
+fn ntfy_client_gets_a_page_and_its_button_acknowledges() {
+    let addr = port::reserve();
+    let base_url = format!("http://{addr}");
+    let builder = hub::builder().listen(addr).args(["--base-url", &base_url]);
+    let (hub, _) = with_accounts(builder.start());
+    let upstream = Receiver::start();
+    let target = format!("ntfy-ios:{}", upstream.url(""));
+    let added = call(
+        &hub,
+        "contact",
+        json!({"action": "add", "person": "ann", "target": target}),
+    );
+    let url = added["topic_url"].as_str().unwrap();
+    hub.operator()
+        .call("policy set ops channels=ops person:ann")
+        .ok();
+
+    let mut ntfy = program("ntfy/bin/ntfy");
+    ntfy.args(["subscribe", "--config", "/dev/null", url]);
+    let mut ntfy = Program::start(ntfy);
+    hub.operator()
+        .call(&format!("alert open ops {SUMMARY}"))
+        .ok();
+    let page: Value = ntfy.line().unwrap().parse().unwrap();
+    assert_eq!(page["title"], format!("Alert: {SUMMARY} (ops)"));
+
+    // The app on iOS is woken through the hash of the topic's URL, and fetches the same page.
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "sha256sum"]);
+    let mut sha256sum = Program::start(shell);
+    sha256sum.feed(url);
+    let wake_up = upstream.next(&sha256sum.finish().ok()[..64]);
+    assert_eq!(page["id"], wake_up.headers["x-poll-id"]);
+    let path = url.strip_prefix(&base_url).unwrap();
+    let poll = format!("{path}/json?poll=1&id={}", page["id"].as_str().unwrap());
+    let fetched = hub.stream(&poll, &[]).read_lines_to_end().concat();
+    assert_eq!(fetched.parse::<Value>().unwrap(), page);
+
+    let button = &page["actions"][0];
+    assert_eq!(
+        (&button["label"], &button["action"]),
+        (&json!("Acknowledge"), &json!("http"))
+    );
+    let path = button["url"]
+        .as_str()
+        .unwrap()
+        .strip_prefix(&base_url)
+        .unwrap();
+    let request = format!("{} {path}", button["method"].as_str().unwrap());
+    assert_eq!(hub.http(&request, &[], "").status, 200);
+    assert_eq!(only_alert(&hub, "unresolved")["acked_by"], "ann");
 }
 
 /// The name and the summary of the alert that [`Alertmanager`] sends.

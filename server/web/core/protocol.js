@@ -201,7 +201,8 @@
  */
 /**
  * @typedef {{
- *   contact: ContactInfo, created: boolean, code_sent?: boolean, secret?: string, warning?: string
+ *   contact: ContactInfo, created: boolean, code_sent?: boolean, secret?: string, warning?: string,
+ *   topic_url?: string
  * }} ContactReply
  */
 /**
@@ -317,7 +318,7 @@
  * @property {string} kind
  * @property {string} [person]
  * @property {"opened" | "escalated" | "repeated" | "acked" | "resolved"} reason
- * @property {"queued" | "retrying" | "accepted" | "bundled" | "failed" | "canceled"} state
+ * @property {"queued" | "retrying" | "waiting" | "accepted" | "bundled" | "failed" | "canceled"} state
  * @property {string} queued_at
  * @property {number} attempts
  * @property {string} [error]

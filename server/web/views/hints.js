@@ -114,6 +114,11 @@ export const HINTS = {
     askAdmin: "Ask an admin to set it up, or choose another method.",
     delay: "The delay is only for pages. It is skipped if no earlier method works.",
     hours: "At other times, only the highest priority gets through.",
+    ntfy: "You get a private topic with your pages, mentions and other notifications.",
+    ntfyIos: "An iPhone must be woken through ntfy.sh, which sees neither the text nor the topic.",
+    ntfyLink:
+      "Scan the code with the phone, or open the link there. Whoever has it can read the notifications.",
+    ntfyLocal: "A phone cannot reach this address. Start the hub with --base-url.",
   },
   address: {
     mail: "Enter an address such as ann@example.org.",

@@ -4,8 +4,12 @@
 //! an account's conversations are announced on `$account.KEY`. A *key* is an account's case-folded
 //! name, a tilde and the account's serial number in hexadecimal. The serial number keeps a later
 //! account of the same name out of these channels.
+//!
+//! A person's *private topic* for the ntfy app is stored in `$ntfy.ID`, after the id of its contact
+//! method. The name that the app knows is a secret, and is never the name of a channel.
 
 use super::{fold_case, token};
+use crate::protocol::access::{SECRET_ALPHABET, SECRET_BYTES, TOKEN_PREFIX};
 use std::borrow::Cow;
 
 /// The start of the name of every direct conversation.
@@ -13,6 +17,23 @@ pub const DIRECT_PREFIX: &str = "$dm.";
 
 /// The start of the name of every channel that announces changes to an account's conversations.
 pub const ACCOUNT_PREFIX: &str = "$account.";
+
+/// The start of the name of every channel that stores a private topic.
+pub const TOPIC_CHANNEL_PREFIX: &str = "$ntfy.";
+
+/// The start of the name by which the ntfy app knows a private topic.
+pub const PRIVATE_TOPIC_PREFIX: &str = "hubbub_";
+
+/// Returns `true` if `name` has the form of a private topic: [`PRIVATE_TOPIC_PREFIX`], and a secret
+/// like that of a token.
+#[inline]
+pub fn is_private_topic(name: &str) -> bool {
+    name.strip_prefix(PRIVATE_TOPIC_PREFIX)
+        .is_some_and(|secret| {
+            secret.len() == SECRET_BYTES - TOKEN_PREFIX.len()
+                && secret.bytes().all(|byte| SECRET_ALPHABET.contains(&byte))
+        })
+}
 
 /// Returns the token that stands for an account in channel names.
 pub fn account_key(name: &str, serial: u64) -> String {
@@ -41,7 +62,9 @@ pub fn is_direct_channel(channel: &str) -> bool {
 /// consumer group may take messages from such a channel.
 #[inline]
 pub fn is_personal_channel(channel: &str) -> bool {
-    is_direct_channel(channel) || channel.starts_with(ACCOUNT_PREFIX)
+    is_direct_channel(channel)
+        || channel.starts_with(ACCOUNT_PREFIX)
+        || channel.starts_with(TOPIC_CHANNEL_PREFIX)
 }
 
 /// Returns the keys of the two participants of a direct conversation. In a pattern, either may be a

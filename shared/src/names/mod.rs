@@ -349,6 +349,10 @@ pub fn overlap(first: &str, second: &str) -> Option<bool> {
 }
 
 fn bad_channel(text: &str, reason: Cow<'static, str>) -> ProtocolError {
+    // Errors are logged, so this one must not quote the secret.
+    if direct::is_private_topic(strip_hash(text)) {
+        return ProtocolError::new(Code::BadChannel, reason);
+    }
     let reason = if text == "#" {
         "# is an MQTT wildcard; use > instead".into()
     } else {
@@ -386,6 +390,11 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
     let bytes = name.as_bytes();
     if bytes.is_empty() || bytes.len() > MAX_ENCODED_CHANNEL_BYTES {
         return Err(BAD_LENGTH.into());
+    }
+    if direct::is_private_topic(name) {
+        return Err(
+            "this is a private topic, which only the ntfy app can read; name a channel".into(),
+        );
     }
 
     let mut token_count = 1;

@@ -354,7 +354,7 @@ commands! {
         "list routes with their backlog, last success and last error; only admins see any"
         [opt("match", Word)] AnyPermission -> Routes, ReadOnly;
     Contact "contact" [] "add|verify|delete|test|retry [TARGET|ID] [CODE] [OPTION=VALUE…]"
-        "manage how you are reached, such as mailto:ADDRESS; add also changes after=, label=, \
+        "manage how you are reached, such as mailto:ADDRESS or ntfy; add also changes after=, label=, \
          priority=, hours= and tz=; verify without a CODE sends a new one; admins may name a person="
         [req("action", Choice(&["add", "verify", "delete", "test", "retry"])), opt("person", Flag),
          opt("target", Word), opt("after", Flag), opt("code", Word), opt("label", Flag),

@@ -18,7 +18,7 @@ pub struct RouteInfo {
     /// A channel or a pattern.
     pub source: String,
     /// The type of the target: `webhook`, `mail`, `slack`, `discord`, `telegram`, `apprise`,
-    /// `ntfy-ios` or, for a contact method, `webpush`, `pushover`, `sms` or `call`.
+    /// `ntfy-ios` or, for a contact method, `webpush`, `ntfy`, `pushover`, `sms` or `call`.
     pub kind: String,
     /// The target, with its secret parts masked.
     pub target: String,
@@ -372,6 +372,8 @@ pub enum DeliveryState {
     Queued,
     /// An attempt failed, and another will follow.
     Retrying,
+    /// The notification is in a person's private topic, and no ntfy app has taken it yet.
+    Waiting,
     /// The other service accepted the notification.
     Accepted,
     /// The service accepted a page about another alert that counts this one, as in "37 more alerts".

@@ -42,6 +42,10 @@ pub const MAX_COUNTED_CHANNELS: usize = 10_000;
 /// Maximum size in bytes of the stored messages of a direct conversation. Beyond it, the oldest
 /// messages are deleted.
 pub const MAX_DIRECT_HISTORY_BYTES: u64 = 16 << 20;
+/// How long a person's private topic keeps a notification for an ntfy app that is offline.
+pub const PRIVATE_TOPIC_TTL: Duration = Duration::from_secs(86_400);
+/// Maximum size in bytes of the notifications in such a topic. Beyond it, the oldest are deleted.
+pub const MAX_PRIVATE_TOPIC_BYTES: u64 = 4 << 20;
 /// Maximum number of words in a search (`too-many`).
 pub const MAX_SEARCH_WORDS: usize = 128;
 /// Maximum number of messages in a page of search results. A greater `limit` is lowered to this.

@@ -12,6 +12,7 @@ pub(crate) mod fixture;
 mod monitors;
 mod oncall;
 mod ownership;
+mod private_topics;
 mod privileges;
 mod routes;
 mod stores;

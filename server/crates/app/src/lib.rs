@@ -44,6 +44,7 @@ pub use history::replay::{ReplayMode, ReplayStart, replay};
 pub use interop::PublishBatch;
 pub use interop::encoded_words::decode_words;
 pub use paging::alerts::links::{AckLink, LinkedAlert};
+pub use paging::delivery::topics::PrivateTopic;
 pub use paging::monitors::pings::{MAX_PING_BYTES, PingSignal};
 pub use paging::oncall::calendar::CalendarFeed;
 pub use publish::database_watcher::watch_database;

@@ -32,7 +32,7 @@ pub use notification::{AlertDetails, Emergency, OutboundKind, OutboundMessage, f
 pub use outcome::{SendOutcome, Verdict};
 pub use provider::{Provider, Providers};
 pub use sender::{Context, SEND_TIMEOUT, Sender, SenderConfig};
-pub use targets::{EMERGENCY_DURATION, Target};
+pub use targets::{EMERGENCY_DURATION, TOPIC_HEADER, Target};
 
 /// The error for a target or a setting that cannot be used. The message gives an example of a valid
 /// one, and contains no secret.

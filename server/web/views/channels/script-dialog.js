@@ -180,7 +180,7 @@ class ScriptForm {
 
     const contacts = delivery.contacts.items.filter(canBePaged);
     const hasOtherDevice = contacts.some(
-      (it) => it.kind === "webpush" && it.id !== device.contactId,
+      (it) => ["webpush", "ntfy"].includes(it.kind) && it.id !== device.contactId,
     );
     const mayAddPhone = !hasOtherDevice && !isLocal() && !matchMedia("(pointer: coarse)").matches;
     const phone = mayAddPhone && hint(HINTS.script.phone(location.host));

@@ -15,6 +15,8 @@ import { singleLine } from "../../lib/text.js";
 import { h, icon } from "../../lib/tree.js";
 import {
   button,
+  buttonLink,
+  copyable,
   durations,
   form,
   hint,
@@ -28,6 +30,7 @@ import {
   problem,
   secretNotice,
   section,
+  segments,
   select,
   small,
   soft,
@@ -37,6 +40,7 @@ import {
 } from "../controls.js";
 import { DeviceControl } from "../device-control.js";
 import { HINTS } from "../hints.js";
+import { renderQrCode } from "../qr-code.js";
 import { Query, Task } from "../requests.js";
 import {
   canBePaged,
@@ -50,12 +54,13 @@ import { OUTSIDE_KINDS, TargetFields, targetName } from "./pickers.js";
 
 /** @typedef {Readonly<ContactInfo>} Contact */
 
-const OWN_KINDS = ["webpush", "mail", "sms", "call", "pushover", "telegram"];
+const OWN_KINDS = ["webpush", "ntfy", "mail", "sms", "call", "pushover", "telegram"];
 const DELAY_MINUTES = [0, 1, 2, 5, 10, 15, 30];
 const MAX_ERROR_LENGTH = 300;
 /** @type {Record<string, { icon: string, description: string }>} */
 const KINDS = {
   webpush: { icon: "mobile", description: "Push notification" },
+  ntfy: { icon: "mobile", description: "Private topic" },
   mail: { icon: "mail", description: "E-mail" },
   sms: { icon: "sms", description: "SMS" },
   call: { icon: "call", description: "Call, which can wake a silenced phone" },
@@ -64,7 +69,10 @@ const KINDS = {
 };
 
 /** @param {Contact} contact */
-const addressOf = ({ target }) => target.replace(/^[a-z]+:(?!\/\/)/, "");
+function addressOf({ kind, target }) {
+  if (kind === "ntfy") return target === "ntfy" ? "ntfy app" : "ntfy app, also on an iPhone";
+  return target.replace(/^[a-z]+:(?!\/\/)/, "");
+}
 
 /** @param {Contact} contact */
 const hasConditions = ({ hours, priority = 1 }) => Boolean(hours) || priority > 1;
@@ -77,8 +85,41 @@ const delayLine = (draft) =>
     draft.after !== "0" && hint(HINTS.contactMethod.delay),
   );
 
+/** @param {{ phone: string }} draft `phone` is the target to add. */
+const phoneLine = (draft) =>
+  line(
+    "Phone",
+    segments(draft, "phone", "Phone", [
+      ["ntfy", "Android"],
+      ["ntfy-ios", "iPhone"],
+    ]),
+    hint(HINTS.contactMethod.ntfy, draft.phone === "ntfy-ios" && ` ${HINTS.contactMethod.ntfyIos}`),
+  );
+
+/**
+ * Shows the link that adds a private topic to the ntfy app.
+ * @param {ViewContext["actions"]} actions
+ * @param {string} url
+ */
+async function renderTopicLink(actions, url) {
+  return h(
+    "div",
+    { class: "topic-link" },
+    h("p", {}, HINTS.contactMethod.ntfyLink),
+    /^https?:\/\/(localhost|127\.|\[::1\])/.test(url) &&
+      status("warn", HINTS.contactMethod.ntfyLocal),
+    renderQrCode(await actions.setup.fetchQrCode(url)),
+    copyable(url),
+    buttonLink("Open on this device", url),
+  );
+}
+
 /** @param {Contact} contact */
-function renderState({ state, last_error_at = "", waiting }) {
+function renderState({ kind, state, last_error_at = "", waiting }) {
+  if (kind === "ntfy" && state !== "failing" && (waiting || state === "untested")) {
+    const detail = waiting ? `${formatNumber(waiting)} waiting` : "no app has subscribed yet";
+    return [status("warn", "Not connected"), small(detail)];
+  }
   switch (state) {
     case "ok":
       return [status("good", "Working")];
@@ -127,6 +168,7 @@ class MethodRow {
       id === this.#state.device.contactId && "this device",
       added_by && `added by ${displayName(this.#state, added_by)}`,
     ];
+    const success = kind === "ntfy" ? "Reached the app" : "Accepted by the service";
     const edit = () => {
       const values = {
         label: label ?? "",
@@ -157,7 +199,7 @@ class MethodRow {
         ),
         h("p", {}, ...renderState(contact)),
         last_success_at
-          ? h("p", {}, capitalize(formatMoment(last_success_at)), small("Accepted by the service"))
+          ? h("p", {}, capitalize(formatMoment(last_success_at)), small(success))
           : h("p", {}, soft("Never")),
         inline(
           h("button", editButton, "Edit"),
@@ -175,7 +217,7 @@ class MethodRow {
    * @param {Contact} contact
    * @param {string} name
    */
-  #renderActions({ id, state }, name) {
+  #renderActions({ id, kind, person, state }, name) {
     const { oncall, device } = this.#actions;
     const target = String(id);
     const remove = () =>
@@ -188,7 +230,13 @@ class MethodRow {
         },
       );
     const test = () => this.#task.test(() => oncall.contact({ action: "test", target }));
+    const showLink = () =>
+      this.#task.run(async () => {
+        const { topic_url = "" } = await oncall.contact({ action: "add", target });
+        return renderTopicLink(this.#actions, topic_url);
+      });
     const buttons = [
+      kind === "ntfy" && isOwnAccount(this.#state, person) && button("Show the link", showLink),
       state !== "unverified" && button("Send a test", test),
       button("Delete", remove),
     ];
@@ -277,7 +325,7 @@ export function contactsPage(context, redraw) {
   const { state, actions } = context;
   const device = new DeviceControl(context);
   const fields = new TargetFields(state.query.person ? "mail" : "webpush");
-  const draft = { after: "0" };
+  const draft = { after: "0", phone: "ntfy" };
   const addition = new Task();
   const test = new Task();
   /** @type {Query<unknown>} */
@@ -385,7 +433,7 @@ export function contactsPage(context, redraw) {
 
     const submit = () =>
       addition.run(async () => {
-        const target = fields.read();
+        const target = kind === "ntfy" ? draft.phone : fields.read();
         if (!target) return null;
         // A method that is already in the list keeps its delay.
         const after = draft.after === "0" ? undefined : `${draft.after}s`;
@@ -397,12 +445,14 @@ export function contactsPage(context, redraw) {
           dry_run: false,
         });
         fields.address = "";
+        if (reply.topic_url) return renderTopicLink(actions, reply.topic_url);
         if (reply.secret) return secretNotice(reply.secret);
         if (reply.warning) return status("warn", rephrase(reply.warning));
         if (reply.code_sent) return status("good", "A code is on its way. Enter it above.");
         return status("good", reply.created ? "Added." : "That method was already in the list.");
       });
-    const label = isOwn && OWN_KINDS.includes(kind) ? "Add and send a code" : "Add";
+    const needsCode = isOwn && OWN_KINDS.includes(kind) && kind !== "ntfy";
+    const label = needsCode ? "Add and send a code" : "Add";
     const hasAddress = kind !== "webpush" && !unavailable;
     return section(
       { title: "Add a method", note: HINTS.contactMethod.privacy },
@@ -410,6 +460,7 @@ export function contactsPage(context, redraw) {
         { submit },
         ...fields.render(kinds, { mayUseOwnBot: isAdmin, unavailable }),
         kind === "webpush" && line("This device", device.render()),
+        kind === "ntfy" && phoneLine(draft),
         hasAddress && delayLine(draft),
         hasAddress && line(null, submitButton(label, ""), addition.render()),
       ),

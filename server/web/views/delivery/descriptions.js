@@ -38,6 +38,7 @@ export const ALERT_BADGES = {
 const DELIVERY_BADGES = {
   queued: { label: "Queued", tone: "neutral" },
   retrying: { label: "Retrying", tone: "warning" },
+  waiting: { label: "Waiting for the ntfy app", tone: "warning" },
   accepted: { label: "Accepted by the service", tone: "good" },
   bundled: { label: "Counted in another page", tone: "good" },
   failed: { label: "Failed", tone: "bad" },
@@ -60,6 +61,7 @@ const KINDS = new Map([
   ["discord", "Discord"],
   ["telegram", "Telegram"],
   ["apprise", "Apprise"],
+  ["ntfy", "the ntfy app"],
   ["ntfy-ios", "ntfy for iOS"],
   ["pushover", "Pushover"],
   ["sms", "SMS"],

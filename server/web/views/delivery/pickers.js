@@ -243,6 +243,7 @@ const WEB_ADDRESS = {
  */
 const TARGETS = {
   webpush: { name: "Device", prefix: "" },
+  ntfy: { name: "ntfy app", prefix: "ntfy" },
   mail: {
     name: "E-mail",
     prefix: "mailto:",

@@ -125,6 +125,11 @@ pub(super) fn contact(reply: &ContactReply, rows: &mut RowWriter<'_>) -> String 
     if let Some(secret) = &reply.secret {
         rows.row(&format!("secret: {secret} (shown only once)"));
     }
+    if let Some(url) = &reply.topic_url {
+        rows.row(&format!(
+            "open this on your phone, and keep it secret: {url}"
+        ));
+    }
     if reply.code_sent {
         rows.row(&format!(
             "enter the code that was sent: contact verify {id} CODE"

@@ -1,10 +1,10 @@
-//! The verification of contact methods.
+//! The verification of contact methods, and private topics that no app reads.
 
 use crate::fixture::{Fixture, text};
 use hubbub_shared::protocol::limits::{
     MAX_VERIFICATION_ATTEMPTS, MAX_VERIFICATION_CODES_PER_HOUR, VERIFICATION_CODE_TTL,
 };
-use hubbub_simulation::{HOUR, Receiver, SECOND, World, simulate};
+use hubbub_simulation::{HOUR, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Client;
 use hubbub_tests::environment::receiver::Response;
 use serde_json::Value;
@@ -13,6 +13,7 @@ simulate!(
     address_gets_nothing_until_it_is_verified,
     code_ends_with_its_attempts_its_time_and_its_successor,
     codes_are_limited_per_account_and_per_address,
+    waiting_page_neither_escalates_early_nor_alerts_the_admins,
 );
 
 /// The path at which the receiver stands in for Telegram.
@@ -151,4 +152,27 @@ fn codes_are_limited_per_account_and_per_address(world: &World) {
     world.fast_forward(HOUR);
     let token = f.token("ann");
     assert_eq!(f.login(&token).call(&verify).json()["code_sent"], true);
+}
+
+fn waiting_page_neither_escalates_early_nor_alerts_the_admins(world: &World) {
+    let mut f = start(world);
+    let mut ann = f.account("ann", "role=member");
+    ann.call("contact add ntfy").ok();
+    let bob = f.person("bob");
+    f.run("policy set ops channels=ops person:ann 10m=person:bob");
+    let test = ann.call("contact test").json()["results"][0].clone();
+    assert_eq!(test["accepted"], false);
+
+    f.run("alert open ops key=db down");
+    world.advance(9 * MINUTE);
+    assert_eq!(f.alert("ops", "db")["deliveries"][0]["state"], "waiting");
+    assert_eq!(f.pages(&bob).len(), 0);
+    let problems = f.run("alerts $sys.alerts").to_string();
+    assert!(
+        !problems.contains("ntfy") && !problems.contains("ann"),
+        "{problems}"
+    );
+
+    world.advance(2 * MINUTE);
+    assert_eq!(f.pages(&bob).len(), 1);
 }

@@ -144,7 +144,7 @@ fn members_verify_phones_within_limits(world: &World) {
     let mut ann = f.account("ann", "role=member");
     assert_eq!(
         ann.call("contacts").json()["available"],
-        json!(["webpush", "telegram", "pushover", "sms", "call"])
+        json!(["webpush", "ntfy", "telegram", "pushover", "sms", "call"])
     );
     let (_, error) = ann.call("contact add sms:202-555-0142").error();
     assert!(error.starts_with("start with the country code"), "{error}");
@@ -267,7 +267,7 @@ fn missing_settings_are_named(world: &World) {
     let mut ann = f.account("ann", "role=admin");
     assert_eq!(
         ann.call("contacts").json()["available"],
-        json!(["webpush", "sms"])
+        json!(["webpush", "ntfy", "sms"])
     );
     for (target, option) in [
         (CALL, "--base-url"),

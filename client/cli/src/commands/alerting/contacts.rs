@@ -8,16 +8,18 @@ use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
 use hubbub_client::delivery::TargetState;
 use hubbub_client::oncall::{ContactInfo, ContactReply, ContactsReply};
+use hubbub_client::people::QrReply;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
+use hubbub_console::link::loopback_warning;
 use hubbub_console::output::{Output, print_notice, print_result};
-use hubbub_console::prompt;
 use hubbub_console::table::{Table, or_dash};
+use hubbub_console::{prompt, qr};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
 use serde::Serialize;
 use serde_json::json;
-use std::io::{IsTerminal, stdin};
+use std::io::{IsTerminal, stdin, stdout};
 
 /// Manage the contact methods by which you are paged
 #[derive(Debug, Args, Serialize)]
@@ -41,6 +43,8 @@ enum ContactCommand {
     /// Add a contact method, or change the given options of an existing one
     #[command(after_help = "\
 Targets:
+  ntfy               the ntfy app on Android or a desktop; prints a link that adds it
+  ntfy-ios           the same, and ntfy.sh wakes the app on an iPhone
   mailto:ADDRESS     e-mail
   telegram:CHAT_ID   a message from the hub's Telegram bot
   pushover:USER_KEY  a Pushover notification
@@ -170,8 +174,20 @@ async fn connect<'a>(globals: &'a Globals, person: &Option<String>) -> Result<Ru
 async fn add_or_verify(hub: Runner<'_>, args: &ContactArgs) -> Result<(), Failure> {
     let globals = hub.globals;
     let reply: ContactReply = hub.call(Op::Contact, args).await?;
+    let mut qr_code = None;
+    if let Some(url) = reply.topic_url.as_ref().filter(|_| stdout().is_terminal()) {
+        qr_code = hub
+            .call::<QrReply>(Op::Qr, json!({ "text": url }))
+            .await
+            .ok();
+    }
     let _ = hub.client.close().await;
-    print_result(globals.json, &reply, |out| print_contact(&reply, out))?;
+    print_result(globals.json, &reply, |out| {
+        if let Some(code) = &qr_code {
+            out.text(&qr::render(&code.rows))?;
+        }
+        print_contact(&reply, out)
+    })?;
     if !reply.code_sent || globals.json || !stdin().is_terminal() {
         return Ok(());
     }
@@ -193,10 +209,21 @@ fn print_contact(reply: &ContactReply, out: &mut Output) -> Result<(), Failure> 
     let options = options(contact).map_or(String::new(), |text| format!(" ({text})"));
     let is_verified = contact.status.state != TargetState::Unverified;
     let state = if is_verified { "" } else { "not " };
-    out.line(&format!(
-        "{verb}contact method {id} of {}: {}{options}, {state}verified",
+    let method = format!(
+        "{verb}contact method {id} of {}: {}{options}",
         contact.person, contact.target
-    ))?;
+    );
+    if let Some(url) = &reply.topic_url {
+        out.line(&method)?;
+        out.line(url)?;
+        out.flush()?;
+        print_notice("open that link on the phone, and keep it secret");
+        if loopback_warning(url).is_some() {
+            print_notice("a phone cannot reach that address; start the server with --base-url");
+        }
+    } else {
+        out.line(&format!("{method}, {state}verified"))?;
+    }
     print_secret(out, reply.secret.as_deref())?;
     print_problems(out, reply.warning.as_deref())?;
 

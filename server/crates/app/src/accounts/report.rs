@@ -206,6 +206,10 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
             ended.push(format!(
                 "the {name}, which is not paged until you log in there again"
             ));
+        } else if contact.ends_with_password() {
+            ended.push(format!(
+                "the {name}, which is not paged until you add it again"
+            ));
         } else {
             kept.push(format!("the {name} (hubbub contact delete {})", contact.id));
         }

@@ -208,8 +208,9 @@ impl<'a> Comparison<'a> {
             || ban.is_some_and(|ban| ban.until.is_none_or(|until| until > at))
     }
 
-    /// Iterates over the contact methods to delete: all those of a deleted account, and each device
-    /// whose account has a new password or whose token is revoked. A token's expiry does not count.
+    /// Iterates over the contact methods to delete: all those of a deleted account, each device whose
+    /// token is revoked, and the devices and the private topic of an account with a new password. A
+    /// token's expiry does not count.
     pub(super) fn ended_contacts(&self) -> impl Iterator<Item = &Arc<Destination>> {
         let changes = self.changes;
         let ends_login = |id: &String| {
@@ -221,8 +222,9 @@ impl<'a> Comparison<'a> {
             it.person().is_some_and(|key| {
                 matches!(changes.accounts.get(key), Some(None))
                     || it.definition.is_device
-                        && (it.definition.token.as_ref().is_some_and(ends_login)
-                            || changes.has_new_password(&self.before.cache(), key))
+                        && it.definition.token.as_ref().is_some_and(ends_login)
+                    || it.ends_with_password()
+                        && changes.has_new_password(&self.before.cache(), key)
             })
         })
     }

@@ -72,7 +72,9 @@ impl Server {
                 .handler
                 .as_ref()
                 .and_then(|handler| handler.filter());
-            if filter.is_some() && access.may_read_some_channels(login, pattern) {
+            if subscription.has_capability
+                || filter.is_some() && access.may_read_some_channels(login, pattern)
+            {
                 continue;
             }
             let kind = SubjectKind::Channel;

@@ -49,10 +49,10 @@ pub(crate) async fn start(server: &Arc<Server>) -> Result<oneshot::Receiver<()>>
 
 /// Sends the routes' deliveries until the server drains, and then drops `_guard`.
 async fn dispatch_routes(server: Arc<Server>, _guard: oneshot::Sender<()>) {
-    let delivery = server.delivery.clone();
     let max_backlog_bytes = MAX_ROUTE_BACKLOG_BYTES.min(server.broker.limits.max_job_bytes);
-    let stop = async move { server.drain_requested().await };
-    dispatcher::run(delivery, max_backlog_bytes, stop).await;
+    let draining = server.clone();
+    let stop = async move { draining.drain_requested().await };
+    dispatcher::run(server, max_backlog_bytes, stop).await;
 }
 
 /// Starts the tasks that publish messages. Call this after the server has connected to its peers.

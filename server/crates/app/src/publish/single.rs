@@ -29,6 +29,8 @@ pub struct SingleMessage<'a> {
     pub(crate) source: Source,
     /// Whether to commit the message before it is delivered, even if its channel is not durable.
     pub(crate) is_durable: bool,
+    /// A transient message is neither committed nor stored, and so needs no database.
+    pub(crate) scope: DeliveryScope,
     /// The scoped idempotency key of a durable message. A duplicate gets the original's outcome.
     pub(crate) key: Option<IdempotencyKeys<'a>>,
     /// The lease on a job that the message completes, such as a schedule. A durable message
@@ -47,6 +49,7 @@ impl<'a> SingleMessage<'a> {
             author: AlertAuthor::publisher(Tenant::default(), None),
             source: Source::Other,
             is_durable: false,
+            scope: DeliveryScope::Cluster,
             key: None,
             job: None,
         }
@@ -92,10 +95,14 @@ impl Server {
         let channel = &message.channel;
         let publisher = Publisher {
             idempotency_keys: message.key.as_slice(),
-            ..Publisher::named(message.from.as_str(), DeliveryScope::Cluster)
+            ..Publisher::named(message.from.as_str(), message.scope)
         };
         let is_alert = alert_state(&channel.name, &message.item).is_some();
         let items = [message.item];
+        if message.scope == DeliveryScope::Transient {
+            let published = deliver(&self.broker, channel, &publisher, &items, turn)?;
+            return Ok(self.ack_job(Some(published), message.job));
+        }
         if message.is_durable || needs_commit(channel, &items) || is_alert {
             let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
             let effects = BatchEffects::new(&self.effects, &batch, &items, message.source, || {

@@ -291,6 +291,8 @@ pub struct ClientSubscription {
     /// handler, but only one copy in total for those without. Subscriptions with handlers may share
     /// a pattern if their numbers differ.
     pub handler: Option<Arc<dyn Handler>>,
+    /// Whether the client has presented a secret for this channel, so that the ACLs do not apply.
+    pub has_capability: bool,
     /// The charges against the client's quota for the subscription's memory, channel and group, in
     /// that order. Set when the subscription is added, and released on drop.
     pub permits: [QuotaPermit; 3],
@@ -306,6 +308,7 @@ impl ClientSubscription {
             number: 0,
             consumer_config: None,
             handler: None,
+            has_capability: false,
             permits: Default::default(),
         }
     }

@@ -32,10 +32,11 @@ use crate::time::Now;
 use futures::task::AtomicWaker;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
-use hubbub_shared::names::direct::is_direct_channel;
+use hubbub_shared::names::direct::{TOPIC_CHANNEL_PREFIX, is_direct_channel};
 use hubbub_shared::names::{HUB_ALERTS, Pattern, is_dead_letter_channel, is_inbox};
 use hubbub_shared::protocol::limits::{
     CONSUMER_GROUP_TTL, Limits, MAX_DEAD_LETTER_BYTES, MAX_DIRECT_HISTORY_BYTES,
+    MAX_PRIVATE_TOPIC_BYTES, PRIVATE_TOPIC_TTL,
 };
 use hubbub_shared::{Retention, Timestamp};
 use parking_lot::Mutex;
@@ -173,12 +174,14 @@ impl History {
     }
 
     /// Returns the retention of a channel that matches no rule. This is `None`, except for dead
-    /// letters, the hub's alerts and direct conversations on a server with a database.
+    /// letters, the hub's alerts, direct conversations and private topics on a server with a database.
     pub fn default_retention(&self, channel: &str) -> Option<Retention> {
         let (seconds, bytes) = if is_dead_letter_channel(channel) || channel == HUB_ALERTS {
             (Some(CONSUMER_GROUP_TTL.as_secs()), MAX_DEAD_LETTER_BYTES)
         } else if is_direct_channel(channel) {
             (None, MAX_DIRECT_HISTORY_BYTES)
+        } else if channel.starts_with(TOPIC_CHANNEL_PREFIX) {
+            (Some(PRIVATE_TOPIC_TTL.as_secs()), MAX_PRIVATE_TOPIC_BYTES)
         } else {
             return None;
         };

@@ -3,11 +3,13 @@
 
 use super::publication::Publication;
 use hubbub_broker::HttpReply;
+use hubbub_notify::TOPIC_HEADER;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{Action, Attachment, Notification};
 use hubbub_shared::message::{BASE64, Headers};
+use hubbub_shared::names::direct::TOPIC_CHANNEL_PREFIX;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -59,7 +61,7 @@ impl<'a> JsonEvent<'a> {
             time: clock::timestamp().unix_ms() / 1000,
             content: Content {
                 event: name,
-                topic: topics,
+                topic: topics.into(),
                 ..Content::default()
             },
         }
@@ -118,7 +120,7 @@ struct Content<'a> {
     event: &'a str,
     /// The channel. In `open` and `keepalive` events, it lists the stream's channels, separated by
     /// commas. In `gap` and `error` events, it is empty.
-    topic: &'a str,
+    topic: Cow<'a, str>,
     /// A publisher-assigned notification id. A later message with the same id replaces, deletes or
     /// clears the notification.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -161,10 +163,13 @@ struct Content<'a> {
 }
 
 impl<'a> Content<'a> {
-    fn from_message(topic: &'a str, headers: &'a Headers<'_>, payload: Payload<'a>) -> Self {
+    fn from_message(channel: &'a str, headers: &'a Headers<'_>, payload: Payload<'a>) -> Self {
         let notification = Notification::from_headers(headers);
+        let private_topic = headers
+            .get(TOPIC_HEADER)
+            .filter(|_| channel.starts_with(TOPIC_CHANNEL_PREFIX));
         let common = Content {
-            topic,
+            topic: private_topic.unwrap_or(channel.into()),
             sequence_id: notification.sequence,
             ..Content::default()
         };

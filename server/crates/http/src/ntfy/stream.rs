@@ -12,17 +12,19 @@ use crate::error::HttpError;
 use crate::request::HttpRequest;
 use hubbub_app::replay;
 use hubbub_app::{
-    Call, Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, Server, confirm_subscriptions,
-    replay_latest,
+    Call, Caller, CommandSlot, Outcome, PrivateTopic, ReplayMode, ReplayStart, Server,
+    confirm_subscriptions, replay_latest,
 };
 use hubbub_broker::quota::QuotaPermit;
 use hubbub_broker::{Broker, Client, ClientSubscription, CloseReason, Format, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
+use hubbub_net::rt;
 use hubbub_net::websocket::{self, WsDecoded};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::id::{LENGTH, MessageId};
 use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::names::Pattern;
+use hubbub_shared::names::direct::is_private_topic;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::reply::{Reply, SchedulesReply};
 use hubbub_shared::{Op, Timestamp, clock, duration};
@@ -31,6 +33,8 @@ use std::time::{Duration, Instant};
 
 /// The keepalive interval of an idle stream. ntfy's Android app times out after 77 seconds.
 const KEEPALIVE: Duration = Duration::from_secs(45);
+/// How long a stream waits for the database to record that a private topic is being read.
+const TAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size in bytes of an incoming message on a subscriber's WebSocket.
 const MAX_INCOMING_MESSAGE: usize = 4 << 10;
 
@@ -196,6 +200,8 @@ pub(crate) struct StreamRequest {
     kind: &'static StreamKind,
     topics: String,
     subscriptions: Vec<ClientSubscription>,
+    /// Those of `topics` that are people's private topics.
+    private_topics: Vec<PrivateTopic>,
     filter: FilterHandle,
     /// Whether the stream ends after the stored messages.
     is_poll: bool,
@@ -215,10 +221,18 @@ impl StreamRequest {
     ) -> Result<StreamRequest, HttpError> {
         let filter = FilterHandle::from_request(request, client)?;
         let mut subscriptions = Vec::new();
+        let mut private_topics = Vec::new();
         for name in topics.split(',') {
+            let subscription = if is_private_topic(name) {
+                let topic = find_private_topic(server, name)?;
+                private_topics.push(topic);
+                topic.subscription()
+            } else {
+                ClientSubscription::new(Pattern::parse(name)?)
+            };
             subscriptions.push(ClientSubscription {
                 number: filter.filter_id,
-                ..ClientSubscription::new(Pattern::parse(name)?)
+                ..subscription
             });
         }
         server.authorize_subscribe(client, &subscriptions)?;
@@ -228,11 +242,33 @@ impl StreamRequest {
             kind,
             topics: topics.to_owned(),
             subscriptions,
+            private_topics,
             filter,
             is_poll,
             since,
             scheduled: Vec::new(),
         })
+    }
+
+    pub(crate) fn has_private_topics(&self) -> bool {
+        !self.private_topics.is_empty()
+    }
+
+    /// Records that an app reads the request's private topics. Even if it has asked for no history,
+    /// the stream starts with the pages that are waiting there, and with all that is published from
+    /// now on, because those count as taken.
+    pub(crate) async fn take_private_topics(&mut self, server: &Server) {
+        let mut start = clock::timestamp();
+        for &topic in &self.private_topics {
+            // While the database is down, the app must still get the notice about that.
+            let taken = rt::timeout_at(clock::now() + TAKE_TIMEOUT, server.take_topic(topic));
+            if let Some(Ok(Some(since))) = taken.await {
+                start = start.min(since);
+            }
+        }
+        if matches!(self.since, NtfySince::Now) {
+            self.since = NtfySince::Replay(ReplayStart::At(start));
+        }
     }
 
     /// Returns `true` if the response ends after the stored messages.
@@ -351,6 +387,15 @@ impl StreamRequest {
         stream.send_scheduled(turn);
         Ok(Box::new(stream))
     }
+}
+
+/// Returns the private topic with this secret name. Fails with 403 if there is none.
+pub(crate) fn find_private_topic(server: &Server, name: &str) -> Result<PrivateTopic, HttpError> {
+    server.find_topic(name).ok_or_else(|| {
+        let message = "this private topic is no longer valid; in Hubbub, add the ntfy app again \
+                       under \"How I am reached\"";
+        HttpError::new(40301, message)
+    })
 }
 
 impl NtfyStream {
@@ -479,7 +524,13 @@ impl Protocol for NtfyStream {
         // stream, so that the client reconnects and receives a permission error.
         let has_no_subscriptions =
             self.command_slot.is_empty() && self.client.subscription_count() == 0;
-        if has_no_subscriptions || self.awaits_pong {
+        let mut private_topics = self
+            .request
+            .topics
+            .split(',')
+            .filter(|it| is_private_topic(it));
+        let is_revoked = private_topics.any(|name| self.server.find_topic(name).is_none());
+        if has_no_subscriptions || is_revoked || self.awaits_pong {
             self.is_done = true;
             return;
         }

@@ -39,6 +39,7 @@ use hubbub_app::attachments::{RETENTION_MS, Upload};
 use hubbub_app::{BlockingTask, Call, Outcome};
 use hubbub_broker::{DeliveryScope, HttpReply, Now, TurnContext};
 use hubbub_net::rt;
+use hubbub_shared::names::direct::is_private_topic;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 use hubbub_shared::protocol::command::{Command, CommandSpec, Value};
@@ -455,6 +456,10 @@ impl HttpSession {
             [_] if request.is_enabled(&["up", "unifiedpush"]) => {
                 response::ok(JSON, "{\"unifiedpush\":{\"version\":1}}\n")
             }
+            [name] if is_private_topic(name) => {
+                let is_valid = server.find_topic(name).is_some();
+                ack::page::private_topic(server.delivery.sender.hub_url(), name, is_valid, is_drill)
+            }
             // Browsers get the web client, both at the root and at any channel path.
             [] | [_]
                 if request
@@ -483,7 +488,11 @@ impl HttpSession {
             }
             [topics, "auth"] => {
                 for topic in topics.split(',') {
-                    self.authorize(Permission::Read, topic)?;
+                    if is_private_topic(topic) {
+                        stream::find_private_topic(server, topic)?;
+                    } else {
+                        self.authorize(Permission::Read, topic)?;
+                    }
                 }
                 response::json(&account::Authorized { success: true })
             }
@@ -508,6 +517,11 @@ impl HttpSession {
             .transpose()?;
         let mut stream_request =
             StreamRequest::parse(&server, &self.client, kind, topics, request)?;
+        if stream_request.has_private_topics() && !request.is_head {
+            self.admit_public()?;
+            self.wait_for(stream_request.take_private_topics(&server))
+                .await;
+        }
         if stream_request.reads_history_only() {
             // Check up front, because an HTTP status is the only error signal that all clients
             // understand.

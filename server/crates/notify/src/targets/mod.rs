@@ -7,6 +7,7 @@ mod apprise;
 mod discord;
 pub(crate) mod mail;
 mod notifier;
+mod ntfy;
 mod ntfy_ios;
 mod pushover;
 mod slack;
@@ -15,6 +16,7 @@ mod twilio;
 pub(crate) mod web_push;
 mod webhook;
 
+pub use self::ntfy::TOPIC_HEADER;
 pub use self::pushover::EMERGENCY_DURATION;
 pub(crate) use self::telegram::bot_endpoint;
 pub(crate) use self::twilio::parse_number;
@@ -34,7 +36,7 @@ const MAX_TARGET_BYTES: usize = 2 << 10;
 /// The number of deliveries to one webhook that may be in progress at once.
 const WEBHOOK_CONCURRENCY: usize = 8;
 
-static TARGET_TYPES: [TargetType; 11] = [
+static TARGET_TYPES: [TargetType; 12] = [
     TargetType {
         kind: "webhook",
         noun: "webhook",
@@ -108,6 +110,14 @@ static TARGET_TYPES: [TargetType; 11] = [
         example: "apprise:http://apprise.example.org:8000/notify/KEY",
     },
     TargetType {
+        kind: "ntfy",
+        noun: "ntfy app",
+        schemes: &["ntfy"],
+        parse: ntfy::parse,
+        form: "ntfy",
+        example: "ntfy or ntfy-ios, after contact add",
+    },
+    TargetType {
         kind: "ntfy-ios",
         noun: "ntfy app for iOS",
         schemes: &["ntfy-ios"],
@@ -126,8 +136,9 @@ static TARGET_TYPES: [TargetType; 11] = [
 ];
 
 /// The types of target that people may add for themselves, each with the provider that it needs.
-const SELF_SERVICE: [(&str, Option<&str>); 6] = [
+const SELF_SERVICE: [(&str, Option<&str>); 7] = [
     ("webpush", None),
+    ("ntfy", None),
     ("mail", Some("mail")),
     ("telegram", Some("telegram")),
     ("pushover", Some("pushover")),
@@ -250,11 +261,16 @@ impl Target {
         self.row.kind == "webpush"
     }
 
-    /// Returns `true` if anybody may add the target as their own contact method: it is a device, or
-    /// uses one of the hub's providers. In that case, they must prove with a code that it reaches
-    /// them.
+    /// Returns the secret name of the topic, if the target is a person's ntfy app.
+    pub fn private_topic(&self) -> Option<&str> {
+        self.notifier.private_topic()
+    }
+
+    /// Returns `true` if anybody may add the target as their own contact method: it is a device or a
+    /// private topic, or uses one of the hub's providers. In the last case, they must prove with a
+    /// code that it reaches them.
     pub fn is_self_service(&self) -> bool {
-        self.is_device() || self.provider().is_some()
+        self.is_device() || self.private_topic().is_some() || self.provider().is_some()
     }
 
     /// Returns `true` if each notification costs the operator money.
@@ -269,7 +285,7 @@ impl Target {
 
     /// Returns `true` if only the recipient sees what is sent, so that it may contain a credential.
     pub fn is_private(&self) -> bool {
-        self.is_device() || self.recipient().is_some()
+        self.is_device() || self.private_topic().is_some() || self.recipient().is_some()
     }
 
     /// Returns `true` if the target needs a [`signing_secret`](crate::Context::signing_secret).
@@ -330,6 +346,9 @@ impl Sender {
     ) -> Result<(), Invalid> {
         providers.check(target)?;
         self.check_settings(target.row.kind)?;
+        if target.private_topic().is_some() && target.notifier.endpoint().is_some() {
+            self.check_settings("ntfy-ios")?;
+        }
         check_address(target, network)
     }
 

@@ -27,4 +27,8 @@ pub(crate) trait Notifier: Send + Sync {
     fn recipient(&self) -> Option<String> {
         None
     }
+
+    fn private_topic(&self) -> Option<&str> {
+        None
+    }
 }

@@ -7,7 +7,7 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{OutboundKind, SendOutcome};
+use crate::{Invalid, OutboundKind, SendOutcome};
 use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
@@ -24,9 +24,15 @@ const TEST_POLL_ID: &str = "hubbubtest00";
 pub(super) const NEEDS_BASE_URL: &str = "ntfy-ios needs the server option --base-url, set to the URL that the \
                               app uses, such as https://hub.example.org";
 
-struct NtfyIos(PostUrl);
+/// An upstream server.
+pub(super) struct NtfyIos(PostUrl);
 
 pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
+    Ok(Arc::new(parse_upstream(text)?))
+}
+
+/// Parses the URL of an upstream server. An empty text stands for ntfy.sh.
+pub(super) fn parse_upstream(text: &str) -> Result<NtfyIos, Invalid> {
     let text = if text.is_empty() {
         DEFAULT_UPSTREAM
     } else {
@@ -41,15 +47,32 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
     {
         upstream = upstream.with_authorization("Bearer", &percent_decode(url.username()));
     }
-    Ok(Arc::new(NtfyIos(upstream)))
+    Ok(NtfyIos(upstream))
+}
+
+impl NtfyIos {
+    /// Asks the apps that subscribe to `topic` to fetch the message with the id `poll_id`.
+    pub(super) fn wake(
+        &self,
+        attempt: &SendAttempt<'_>,
+        topic: &str,
+        poll_id: &str,
+    ) -> Result<SendOutcome, SendOutcome> {
+        let Some(base_url) = &attempt.sender.settings.base_url else {
+            return Err(SendOutcome::retry(NEEDS_BASE_URL));
+        };
+        let endpoint = self.0.join(&sha256_hex(&format!("{base_url}/{topic}")));
+        let mut response = attempt.post(&endpoint, &[("x-poll-id", poll_id)], &[])?;
+        if response.status == 429 {
+            response.retry_after.get_or_insert(RATE_LIMIT_DELAY);
+        }
+        Ok(response.outcome())
+    }
 }
 
 impl Notifier for NtfyIos {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
         let notification = attempt.notification;
-        let Some(base_url) = &attempt.sender.settings.base_url else {
-            return Err(SendOutcome::retry(NEEDS_BASE_URL));
-        };
         let poll_id = match notification.kind {
             OutboundKind::Test => Some(TEST_POLL_ID),
             _ => notification.message_id.as_deref(),
@@ -59,13 +82,7 @@ impl Notifier for NtfyIos {
                 "ntfy's app can only fetch messages that are stored in a channel",
             ));
         };
-
-        let topic = self.0.join(&sha256_hex(&format!("{base_url}/{channel}")));
-        let mut response = attempt.post(&topic, &[("x-poll-id", poll_id)], &[])?;
-        if response.status == 429 {
-            response.retry_after.get_or_insert(RATE_LIMIT_DELAY);
-        }
-        Ok(response.outcome())
+        self.wake(attempt, channel, poll_id)
     }
 
     fn masked(&self) -> String {

@@ -10,6 +10,7 @@ use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
+use hubbub_shared::protocol::limits::PRIVATE_TOPIC_TTL;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::queue::{self, NewJob, QueueId};
 use hubbub_store::{Error, FromRow, Row, Sql, SqlExt};
@@ -216,7 +217,8 @@ macro_rules! is_unpaged {
 /// The condition that a row of `alert_delivery` is a page that may reach its target or has done so.
 macro_rules! may_have_paged {
     () => {
-        "step >= 0 AND (state = 'accepted' OR is_unconfirmed OR EXISTS (SELECT 1 FROM job AS page
+        "step >= 0 AND (state IN ('accepted', 'waiting') OR is_unconfirmed OR EXISTS (SELECT 1
+            FROM job AS page
             WHERE page.queue = destination AND page.key = 'page-' || alert.id AND page.is_leased))"
     };
 }
@@ -515,7 +517,7 @@ pub fn trim_resolved(
             ORDER BY resolved_ms DESC LIMIT 100 OFFSET $2
         ) AS old
         WHERE NOT EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON destination.queue = destination + 0
-            WHERE alert = old.id AND state NOT IN ('accepted', 'bundled', 'failed', 'canceled'))";
+            WHERE alert = old.id AND state IN ('queued', 'retrying'))";
     let ids = sql.query(select, &[&tenant_key(tenant), &retained])?;
     delete(sql, &ids)
 }
@@ -634,9 +636,26 @@ pub fn update_delivery(
 ) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET state = $2, error = $3, attempts = attempts + 1,
             updated_ms = now_ms()
-        WHERE id = $1 AND state <> 'accepted'";
+        WHERE id = $1 AND state NOT IN ('accepted', 'waiting')";
     sql.execute(update, &[&id, &state.to_string(), &error])
         .map(drop)
+}
+
+/// Returns the number of notifications about alerts that wait for an ntfy app in a private topic.
+pub fn count_waiting(sql: &mut dyn Sql, destination: QueueId) -> Result<u64, Error> {
+    let select = "SELECT count(*) FROM alert_delivery
+        WHERE destination = $1 AND state = 'waiting' AND updated_ms + $2 > now_ms()";
+    sql.query_one(select, &[&destination, &PRIVATE_TOPIC_TTL])
+}
+
+/// Records that an app has taken the notifications of [`count_waiting`]. Returns when the first of
+/// them was queued.
+pub fn take_waiting(sql: &mut dyn Sql, destination: QueueId) -> Result<Option<Timestamp>, Error> {
+    let update = "UPDATE alert_delivery SET state = 'accepted', updated_ms = now_ms()
+        WHERE destination = $1 AND state = 'waiting' AND updated_ms + $2 > now_ms()
+        RETURNING queued_ms";
+    let queued: Vec<Timestamp> = sql.query(update, &[&destination, &PRIVATE_TOPIC_TTL])?;
+    Ok(queued.into_iter().min())
 }
 
 /// Records that a notification may have arrived, although its attempt has timed out.
@@ -655,7 +674,7 @@ pub fn cancel_delivery(
 ) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET state = 'canceled',
             is_unconfirmed = is_unconfirmed OR attempts < $2, error = $3, updated_ms = now_ms()
-        WHERE id = $1 AND state <> 'accepted'";
+        WHERE id = $1 AND state NOT IN ('accepted', 'waiting')";
     sql.execute(update, &[&id, &attempts, &error])?;
     if error.is_some() {
         // Copy the error to the pages that this one has replaced, so that `add_delivery` can queue
@@ -737,7 +756,8 @@ pub fn wants_follow_up(
     destination: QueueId,
 ) -> Result<bool, Error> {
     let select = select_thread!(
-        "(state = 'accepted' OR is_unconfirmed AND step >= 0 OR state = 'bundled' AND alert > $1)
+        "(state IN ('accepted', 'waiting') OR is_unconfirmed AND step >= 0
+            OR state = 'bundled' AND alert > $1)
         ORDER BY id DESC LIMIT 1"
     );
     let last: Option<(PendingNotice, DeliveryState)> =

@@ -107,6 +107,12 @@ impl Destination {
         self.definition.is_verified && !self.definition.is_ended
     }
 
+    /// Returns `true` if a new password of its person deletes the contact method, because whoever knew
+    /// the old one may be reading it.
+    pub(crate) fn ends_with_password(&self) -> bool {
+        self.definition.is_device || self.target.private_topic().is_some()
+    }
+
     /// Returns the patterns of the channels from which the destination forwards anything.
     pub(crate) fn subscriptions(&self) -> &[Pattern] {
         match &self.purpose {

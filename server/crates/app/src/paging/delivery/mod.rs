@@ -14,7 +14,9 @@ mod emergency_timers;
 pub(crate) mod enqueue;
 pub(crate) mod job;
 pub(crate) mod metrics;
+mod send;
 mod table;
+pub(crate) mod topics;
 pub(crate) mod wakeups;
 
 pub use super::alerts::responders::{Skip, ack_denial, respond_permission};
@@ -203,7 +205,7 @@ impl DeliveryService {
     }
 
     /// Makes one attempt to send a notification. Blocks for up to [`hubbub_notify::SEND_TIMEOUT`].
-    pub fn send(&self, destination: &Destination, notification: &OutboundMessage) -> SendOutcome {
+    fn send(&self, destination: &Destination, notification: &OutboundMessage) -> SendOutcome {
         let table = self.table();
         let context = Context {
             network: destination.network(),

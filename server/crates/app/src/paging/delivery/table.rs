@@ -47,6 +47,8 @@ pub struct DeliveryTable {
     by_pattern: Index,
     /// The enabled contact methods, by the case-folded name of their account.
     by_person: Index,
+    /// The enabled contact methods that are private topics, by their secret names.
+    by_topic: Index,
     /// The keys of `by_pattern` that have wildcards.
     wildcards: Arc<PatternTree<Wildcard>>,
     silences: Vec<(Pattern, Silence)>,
@@ -151,6 +153,7 @@ impl DeliveryTable {
         table.by_id = previous.by_id.clone();
         table.by_pattern = previous.by_pattern.clone();
         table.by_person = previous.by_person.clone();
+        table.by_topic = previous.by_topic.clone();
         table.wildcards = previous.wildcards.clone();
         for id in &changed {
             table.remove(*id);
@@ -219,6 +222,9 @@ impl DeliveryTable {
         if let Some(person) = destination.person() {
             update(&mut self.by_person, person);
         }
+        if let Some(topic) = destination.target.private_topic() {
+            update(&mut self.by_topic, topic);
+        }
         for pattern in destination.subscriptions() {
             update(&mut self.by_pattern, pattern.as_str());
         }
@@ -255,6 +261,11 @@ impl DeliveryTable {
     /// Returns the enabled contact methods of the account with this case-folded name, by delay.
     pub fn contacts_of(&self, name: &str) -> &[Arc<Destination>] {
         self.by_person.get(name).map_or(&[], |contacts| contacts)
+    }
+
+    /// Returns the contact method that has the private topic with this name.
+    pub(super) fn with_topic(&self, name: &str) -> Option<&Arc<Destination>> {
+        self.by_topic.get(name)?.first()
     }
 
     /// Returns the time zone of the first contact method of this person that has hours.

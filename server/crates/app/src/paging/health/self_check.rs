@@ -4,6 +4,7 @@
 //! can page. It writes nothing while nothing changes. If several checks in a row fail or hang, the
 //! server notifies the admins without the database.
 
+use super::notice::send_notice;
 use super::problems::{Inspection, REDUNDANCY_KEY};
 use super::status::{self, PagingHealth};
 use super::watchdog::{self, Watchdog, WatchdogUrl};
@@ -256,10 +257,10 @@ struct OutageDetector {
 impl OutageDetector {
     fn new(server: Arc<Server>) -> OutageDetector {
         let (notices, pending) = async_channel::unbounded();
-        let delivery = server.delivery.clone();
+        let sender = server.clone();
         rt::spawn(async move {
             while let Ok(notice) = pending.recv().await {
-                status::send_notice(&delivery, notice).await;
+                send_notice(&sender, notice).await;
             }
         });
         OutageDetector {

@@ -3,7 +3,7 @@
 //! The token in the URL is the only credential. `GET` shows a button and only `POST` acknowledges,
 //! because mail scanners open links.
 
-mod page;
+pub(super) mod page;
 
 use crate::body::RequestBody;
 use crate::error::HttpError;

@@ -1,5 +1,5 @@
-//! Renders the acknowledgment page. It has no script and loads nothing, so it needs one request on
-//! a poor connection.
+//! Renders the pages that a phone opens without a login: that of an acknowledgment link, and that of
+//! a private topic. They have no script, so they need one request on a poor connection.
 
 use crate::response::{self, Response, ResponseExt};
 use crate::web::DRILL_BANNER;
@@ -14,7 +14,7 @@ use hubbub_shared::message::notification::shorten;
 use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_shared::{Timestamp, clock};
-use hyper::header;
+use hyper::{StatusCode, header};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -74,6 +74,35 @@ pub(super) fn link(link: &AckLink, notice: &str, is_drill: bool) -> Response {
         successor = successor_link(first),
     );
     page(&format!("{state}: {channel}"), &content, is_drill)
+}
+
+/// Explains how to subscribe to the private topic `name` of the hub at `hub_url`, if it `is_valid`.
+pub(crate) fn private_topic(hub_url: &str, name: &str, is_valid: bool, is_drill: bool) -> Response {
+    if !is_valid {
+        let explanation = "In Hubbub, add the ntfy app again under “How I am reached”.";
+        let mut response = error("This link is no longer valid", explanation, is_drill);
+        *response.status_mut() = StatusCode::NOT_FOUND;
+        return response;
+    }
+
+    let (scheme, address) = hub_url.split_once("://").unwrap_or_default();
+    let content = format!(
+        "<h1>Get your notifications in the ntfy app</h1>\n\
+         <h2>On Android</h2>\n\
+         <a class=\"link\" href=\"ntfy://{address}/{name}?display=Hubbub&amp;secure={is_secure}\">\
+         Subscribe in the ntfy app</a>\n\
+         <h2>On an iPhone</h2>\n\
+         <p>In the ntfy app, tap +, turn on “Use another server”, and enter:</p>\n\
+         <dl><dt>Topic</dt><dd><code>{name}</code></dd>\
+         <dt>Server</dt><dd><code>{server}</code></dd></dl>\n\
+         <p>You need no password. Keep this link to yourself: whoever has it can read your \
+         notifications, and acknowledge alerts in your name.</p>\n\
+         <footer><a href=\"https://docs.ntfy.sh/subscribe/phone/\">Get the ntfy app</a></footer>",
+        address = escape_html(address),
+        is_secure = scheme == "https",
+        server = escape_html(hub_url),
+    );
+    page("Add the ntfy app", &content, is_drill)
 }
 
 /// Renders an error.

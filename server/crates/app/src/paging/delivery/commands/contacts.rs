@@ -10,8 +10,9 @@ use crate::paging::{arguments, lists};
 use hubbub_auth::{digest, random_secret};
 use hubbub_broker::Principal;
 use hubbub_net::rt;
-use hubbub_notify::OutboundKind;
+use hubbub_notify::{OutboundKind, Target};
 use hubbub_shared::clock;
+use hubbub_shared::names::direct::PRIVATE_TOPIC_PREFIX;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::delivery::{PushKeyReply, TargetState};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
@@ -156,11 +157,41 @@ fn find(call: &OwnedCall, table: &DeliveryTable) -> Result<Option<Arc<Destinatio
         return Ok(contact.cloned());
     }
     let (person, _) = person(call)?;
-    let fingerprint = targets::parse(&call.command().required("target")?)?.fingerprint();
+    let text = call.command().required("target")?.into_owned();
+    if ntfy_options(&text).is_some() {
+        let mut contacts = table.contacts_of(&person).iter();
+        return Ok(contacts
+            .find(|it| it.target.private_topic().is_some())
+            .cloned());
+    }
+    let fingerprint = targets::parse(&text)?.fingerprint();
     let mut all = table.destinations();
     Ok(all
         .find(|it| it.person() == Some(&person) && it.definition.fingerprint == fingerprint)
         .cloned())
+}
+
+/// If a target stands for the person's private topic, returns what follows the topic's name in its
+/// stored form: nothing for `ntfy`, and `:ios[:URL]` for `ntfy-ios[:URL]`.
+fn ntfy_options(target: &str) -> Option<String> {
+    let (scheme, url) = target.split_at(target.find(':').unwrap_or(target.len()));
+    match scheme.to_ascii_lowercase().as_str() {
+        "ntfy" if url.is_empty() => Some(String::new()),
+        "ntfy-ios" => Some(format!(":ios{url}")),
+        _ => None,
+    }
+}
+
+/// Returns the stored form of a private topic with these [`ntfy_options`], and its target. Fails
+/// unless the caller may add it.
+fn topic_target(call: &OwnedCall, topic: &str, options: &str) -> Result<(String, Target)> {
+    if options.starts_with(":ios:") {
+        call.require_admin("choosing the server that wakes the ntfy app")?;
+    }
+    let text = format!("ntfy:{topic}{options}");
+    let target = Target::parse(&text).map_err(|error| ProtocolError::bad_argument(error.0))?;
+    targets::check(call, &target)?;
+    Ok((text, target))
 }
 
 fn no_such_contact() -> ProtocolError {
@@ -204,6 +235,7 @@ fn reply(draft: &mut Draft<'_>, id: DestinationId) -> SqlResult<ContactReply> {
         created: false,
         code_sent: false,
         secret: None,
+        topic_url: None,
         warning: None,
     })
 }
@@ -246,12 +278,29 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
             draft.delete_destination(&other)?;
         }
     }
+    // Somebody who also gets an iPhone keeps their topic.
+    if let Some(topic) = old.as_ref().and_then(|old| old.target.private_topic())
+        && let Some(options) = ntfy_options(&command.required("target")?)
+        && !options.is_empty()
+    {
+        definition.target = topic_target(call, topic, &options)?.0;
+    }
     let id = draft.put_destination(old.as_ref().map(|old| old.id), definition)?;
     if old.is_none() {
         announce(draft, id, &person)?;
     }
+
+    // An admin must not learn the topic that gets somebody else's direct messages.
+    let contact = draft
+        .table
+        .get(id)
+        .filter(|_| old.is_none() || call.is_own_account(&person));
+    let topic = contact.and_then(|it| it.target.private_topic());
+    let hub_url = call.server.delivery.sender.hub_url();
+    let topic_url = topic.map(|topic| format!("{hub_url}/{topic}"));
     Ok(ContactReply {
         created: old.is_none(),
+        topic_url,
         secret: draft.new_secrets.pop().map(|(_, secret)| secret),
         ..reply(draft, id)?
     })
@@ -274,8 +323,14 @@ fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> SqlResult
 fn define(draft: &mut Draft<'_>) -> SqlResult<Definition> {
     let call = draft.call;
     let (person, serial) = person(call)?;
-    let text = call.command().required("target")?;
-    let target = targets::parse(&text)?;
+    let text = call.command().required("target")?.into_owned();
+    let (text, target) = if let Some(options) = ntfy_options(&text) {
+        let topic = format!("{PRIVATE_TOPIC_PREFIX}{}", random_secret()?);
+        topic_target(call, &topic, &options)?
+    } else {
+        let target = targets::parse(&text)?;
+        (text, target)
+    };
     if !target.is_self_service() && !call.is_admin() {
         let message = "this contact method does not use one of the hub's providers; ask an admin to \
              add it for you";
@@ -307,7 +362,7 @@ fn define(draft: &mut Draft<'_>) -> SqlResult<Definition> {
     Ok(Definition {
         person: Some(person.into()),
         is_device: target.is_device(),
-        is_verified: target.is_device() || !target.is_self_service(),
+        is_verified: target.provider().is_none(),
         ..draft.define(&text, &target)
     })
 }
@@ -354,10 +409,10 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
         code: code.clone(),
     };
     let results = targets::send_now(call, vec![contact.clone()], kind, &text).await?;
-    match results.into_iter().find(|(result, _)| !result.accepted) {
-        Some((failure, _)) => Err(ProtocolError::bad_argument(format!(
+    match results.into_iter().find(|test| !test.result.accepted) {
+        Some(failure) => Err(ProtocolError::bad_argument(format!(
             "the code could not be sent: {}; check the address, or try again with contact verify {id}",
-            failure.response
+            failure.result.response
         ))),
         None => Ok(()),
     }

@@ -1,6 +1,6 @@
 //! The `provider` and `providers` commands, and the task that notices when a provider works again.
 
-use super::targets;
+use super::targets::{self, TestAttempt};
 use crate::context::{OwnedCall, Result, Server, SqlResult, format_time};
 use crate::paging::change::{Draft, change};
 use crate::paging::delivery::db::destinations::{
@@ -304,7 +304,9 @@ async fn test(call: Arc<OwnedCall>, kind: &'static str) -> Result<Reply> {
     let provider = display_name(kind);
     let text = format!("It works: Hubbub can send by {provider}. This test is from {name}.");
     let sent = targets::send_now(&call, vec![destination.into()], OutboundKind::Test, &text);
-    let (result, is_outage) = call.in_background(sent).await?.remove(0);
+    let TestAttempt {
+        result, is_outage, ..
+    } = call.in_background(sent).await?.remove(0);
 
     let error = (!result.accepted).then(|| result.response.clone());
     let store = &call.server.store;

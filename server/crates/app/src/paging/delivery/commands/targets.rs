@@ -1,22 +1,23 @@
 //! The status, tests and retries of routes, contact methods and the outside targets of policies.
 
-use crate::context::{OwnedCall, Result, SqlResult, format_time, text_reply};
+use crate::context::{OwnedCall, Result, Server, SqlResult, format_time, text_reply};
 use crate::paging::alerts;
 use crate::paging::change::change;
 use crate::paging::delivery::db::destinations::{self, DestinationId, StoredDestination};
 use crate::paging::delivery::db::providers;
 use crate::paging::delivery::{DeliveryTable, Destination};
+use futures::channel::oneshot;
 use futures::future::join_all;
-use hubbub_broker::Item;
 use hubbub_broker::quota::{QuotaPermit, Resource, Tenant};
+use hubbub_broker::{DeliveryScope, Item};
 use hubbub_net::rt;
 use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
-use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, TestResult};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_HUB_PAID_TESTS_PER_DAY, MAX_PAID_TESTS_PER_DAY};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Sql, Transaction, lock_hub};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,6 +25,19 @@ use std::time::Duration;
 /// While tests occupy this many threads of a server, not even an admin can start another. Deliveries
 /// need the same pool.
 const MAX_TEST_THREADS: usize = 100;
+
+/// How many seconds a test waits for an ntfy app to take it. An iPhone must be woken first.
+const APP_WAIT_S: usize = 8;
+
+/// The outcome of a test or a verification code for one target.
+#[derive(Clone)]
+pub(crate) struct TestAttempt {
+    pub result: TestResult,
+    /// Whether it shows an outage of the target's service.
+    pub is_outage: bool,
+    /// Whether it waits in a private topic, which is not a failure of the contact method.
+    is_waiting: bool,
+}
 
 /// Parses a target. Fails with `bad-argument`.
 pub(crate) fn parse(text: &str) -> Result<Target> {
@@ -37,7 +51,12 @@ pub(crate) fn parse(text: &str) -> Result<Target> {
              message or call:+12025550187 for a call",
         ));
     }
-    Target::parse(text).map_err(|error| ProtocolError::bad_argument(error.0))
+    let target = Target::parse(text).map_err(|error| ProtocolError::bad_argument(error.0))?;
+    if target.private_topic().is_some() {
+        let message = "the hub chooses the topic of the ntfy app; add it with contact add ntfy";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    Ok(target)
 }
 
 /// Checks that this server can send to a target for the caller. Fails with `bad-argument`.
@@ -73,6 +92,10 @@ pub(crate) fn status(
     let status = &stored.status;
     let destination = table.get(stored.id);
     let missing_provider = destination.and_then(|it| table.providers.check(&it.target).err());
+    let mut waiting = destinations::count_jobs(sql, stored.id)?;
+    if destination.is_some_and(|it| it.target.private_topic().is_some()) {
+        waiting += alerts::db::count_waiting(sql, stored.id)?;
+    }
     Ok(TargetStatus {
         state: if !definition.is_verified {
             TargetState::Unverified
@@ -85,7 +108,7 @@ pub(crate) fn status(
         } else {
             TargetState::Untested
         },
-        waiting: destinations::count_jobs(sql, stored.id)?,
+        waiting,
         last_success_at: status.success_at.map(format_time),
         last_error: missing_provider.map(|it| it.0).or(status.error.clone()),
         last_error_at: status.error_at.map(format_time),
@@ -98,7 +121,7 @@ pub(crate) async fn test(call: &Arc<OwnedCall>, targets: Vec<Arc<Destination>>) 
     let text = format!("It works: Hubbub can reach you here. This test is from {name}.");
     let sent = send_now(call, targets, OutboundKind::Test, &text);
     let results = call.in_background(sent).await?;
-    let results = results.into_iter().map(|(result, _)| result).collect();
+    let results = results.into_iter().map(|test| test.result).collect();
     Ok(Reply::Test(TestReply { results }))
 }
 
@@ -152,8 +175,7 @@ async fn charge_paid(call: &OwnedCall, targets: &[Arc<Destination>]) -> Result<(
     Err(ProtocolError::new(Code::RateLimited, message))
 }
 
-/// Makes one attempt to send a notification to each of `targets`, and records the responses. Returns
-/// each with whether it shows an outage of the target's service.
+/// Makes one attempt to send a notification to each of `targets`, and records the responses.
 ///
 /// # Errors
 /// `too-many` if the caller, or all callers together, occupy too many threads. Otherwise like
@@ -163,13 +185,13 @@ pub(crate) async fn send_now(
     targets: Vec<Arc<Destination>>,
     kind: OutboundKind,
     text: &str,
-) -> Result<Vec<(TestResult, bool)>> {
+) -> Result<Vec<TestAttempt>> {
     let OwnedCall { server, caller, .. } = call;
     let (tenant, permit) = reserve_threads(call, targets.len())?;
     let permit = Arc::new(permit);
     charge_paid(call, &targets).await?;
 
-    let send = |destination: Arc<Destination>| {
+    let sends = targets.into_iter().map(|destination| {
         let notification = OutboundMessage {
             id: format!("test_{}", uuid::Uuid::now_v7().simple()),
             message_id: None,
@@ -183,38 +205,80 @@ pub(crate) async fn send_now(
             more: 0,
             hops: 1,
         };
-        let service = server.delivery.clone();
+        let server = server.clone();
         let thread = (tenant.clone(), permit.clone());
-        rt::unblock(move || {
-            let _thread = thread;
-            let outcome = service.send(&destination, &notification);
-            let result = TestResult {
-                id: destination.id as u64,
-                target: destination.target.masked(),
-                accepted: outcome.verdict == Verdict::Accepted,
-                response: outcome.response,
-            };
-            (result, outcome.is_outage)
-        })
-    };
-    let results = join_all(targets.into_iter().map(send)).await;
+        // A task holds the reservation for as long as the thread runs, even if the caller leaves.
+        let (result, received) = oneshot::channel();
+        rt::spawn(async move {
+            let attempt = send_test(&server, destination, notification).await;
+            drop(thread);
+            let _ = result.send(attempt);
+        });
+        received
+    });
+    let sends = join_all(sends);
     drop((tenant, permit));
+    let results = Vec::from_iter(sends.await.into_iter().flatten());
 
     let stored = results.clone();
     let record = server.store.transact_without_fsync(move |sql| {
         lock_hub(sql)?;
-        stored.iter().try_for_each(|(result, is_outage)| {
-            let id = result.id as i64;
-            if result.accepted {
-                destinations::record_success(sql, &[id])
+        for test in stored.iter().filter(|test| !test.is_waiting) {
+            let id = test.result.id as i64;
+            if test.result.accepted {
+                destinations::record_success(sql, &[id])?;
             } else {
-                destinations::record_error(sql, id, &result.response, *is_outage, Duration::ZERO)
+                let error = &test.result.response;
+                destinations::record_error(sql, id, error, test.is_outage, Duration::ZERO)?;
             }
-        })
+        }
+        Ok(())
     });
     // Return the responses even if they cannot be stored.
     let _ = record.await;
     Ok(results)
+}
+
+async fn send_test(
+    server: &Server,
+    destination: Arc<Destination>,
+    notification: OutboundMessage,
+) -> TestAttempt {
+    let sent_at = notification.at;
+    let sent = server.send_notification(destination.clone(), notification, DeliveryScope::Cluster);
+    let mut outcome = sent.await;
+    let is_sent = outcome.verdict == Verdict::Accepted;
+    let is_topic = destination.target.private_topic().is_some();
+    let is_waiting = is_sent && is_topic && !await_app(server, &destination, sent_at).await;
+    if is_waiting {
+        "it is waiting, because no ntfy app has taken it".clone_into(&mut outcome.response);
+    }
+    TestAttempt {
+        result: TestResult {
+            id: destination.id as u64,
+            target: destination.target.masked(),
+            accepted: is_sent && !is_waiting,
+            response: outcome.response,
+        },
+        is_outage: outcome.is_outage,
+        is_waiting,
+    }
+}
+
+/// Returns `true` once an app has taken what was published to a private topic at `sent_at`, and
+/// `false` after [`APP_WAIT_S`].
+async fn await_app(server: &Server, topic: &Arc<Destination>, sent_at: Timestamp) -> bool {
+    for _ in 0..APP_WAIT_S {
+        let (service, topic) = (server.delivery.clone(), topic.clone());
+        let is_waiting = server.store.query(Tenant::default().id, move |sql| {
+            service.is_waiting(sql, &topic, sent_at)
+        });
+        if matches!(is_waiting.await, Ok(false)) {
+            return true;
+        }
+        rt::sleep(Duration::from_secs(1)).await;
+    }
+    false
 }
 
 /// Runs [`resend`] for one destination, and returns the command's reply.

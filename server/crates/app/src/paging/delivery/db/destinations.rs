@@ -455,6 +455,15 @@ pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, 
     sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
 }
 
+/// Returns when the oldest of the deliveries that are being sent to a destination was created.
+pub fn oldest_claimed_job_at(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+) -> Result<Option<Timestamp>, Error> {
+    let select = "SELECT min(created_ms) FROM job WHERE queue = $1 AND is_leased";
+    sql.query_one(select, &[&destination])
+}
+
 /// Returns the ids of a destination's oldest deliveries, without which the rest fit into
 /// `max_bytes`. The cost is linear in the number of deliveries.
 pub fn excess_jobs(

@@ -149,11 +149,12 @@ fn check_jobs(
         let decoded = match envelope::decode::<DeliveryJob>(job) {
             Ok(decoded) => decoded,
             Err(error) => {
-                recorder.fail(&Attempt::new(destination, job, None), &error.message)?;
+                let attempt = Attempt::new(destination, job, None, recorder.now);
+                recorder.fail(&attempt, &error.message)?;
                 continue;
             }
         };
-        let mut attempt = Attempt::new(destination, job, Some(&decoded));
+        let mut attempt = Attempt::new(destination, job, Some(&decoded), recorder.now);
         let (mut delivery, message) = decoded;
         if destination.definition.is_ended {
             recorder.fail(&attempt, "the target no longer exists")?;

@@ -15,12 +15,13 @@ use self::recorder::{Attempt, Recorder};
 use self::scheduler::{PARALLEL_AFTER, Pool, Profile, Scheduler, Start};
 use super::db::destinations::{self, DestinationId, LEASE_DURATION, PURGE_QUEUE};
 use super::{DeliveryService, Destination, Wakeups};
+use crate::context::Server;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use hubbub_auth::records::Role;
-use hubbub_broker::Now;
 use hubbub_broker::quota::Tenant;
+use hubbub_broker::{DeliveryScope, Now};
 use hubbub_net::rt;
 use hubbub_notify::{SEND_TIMEOUT, SendOutcome, Verdict};
 use hubbub_shared::clock;
@@ -111,6 +112,7 @@ impl Batch {
 }
 
 struct Dispatcher {
+    server: Arc<Server>,
     service: Arc<DeliveryService>,
     max_backlog_bytes: usize,
     events: FuturesUnordered<BoxFuture<'static, DispatchEvent>>,
@@ -136,12 +138,14 @@ struct Dispatcher {
 ///
 /// If the jobs of a destination exceed `max_backlog_bytes`, the oldest are dead-lettered.
 pub(crate) async fn run(
-    service: Arc<DeliveryService>,
+    server: Arc<Server>,
     max_backlog_bytes: usize,
     stop: impl Future + Send + 'static,
 ) {
+    let service = server.delivery.clone();
     rt::spawn(purge_deleted_destinations(service.store.clone()));
     let mut dispatcher = Dispatcher {
+        server,
         service,
         max_backlog_bytes,
         events: FuturesUnordered::new(),
@@ -294,12 +298,15 @@ impl Dispatcher {
         }
         self.leases.insert(job.attempt.lease);
 
-        let cache = self.service.clone();
-        self.add_event(rt::unblock(move || {
+        let server = self.server.clone();
+        self.add_event(async move {
             let started = clock::now();
-            let outcome = cache.send(&job.attempt.destination, &job.notification);
+            let destination = job.attempt.destination.clone();
+            let sent =
+                server.send_notification(destination, job.notification, DeliveryScope::Cluster);
+            let outcome = sent.await;
             DispatchEvent::Sent(job.attempt, pool, outcome, clock::since(started))
-        }));
+        });
     }
 
     fn finish_send(

@@ -53,6 +53,7 @@ pub(super) struct Attempt {
     pub attempts: u32,
     /// The enqueue time.
     pub created_at: Timestamp,
+    pub claimed_at: Timestamp,
     pub alert: Option<AlertNotice>,
     /// Whether the job tests a contact method before a hand-over.
     pub is_test: bool,
@@ -71,12 +72,14 @@ impl Attempt {
         destination: &Arc<Destination>,
         job: &Job,
         content: Option<&(DeliveryJob, ItemBuf<'_>)>,
+        claimed_at: Timestamp,
     ) -> Attempt {
         Attempt {
             destination: destination.clone(),
             lease: job.lease,
             attempts: job.attempts,
             created_at: job.created_at,
+            claimed_at,
             alert: content.and_then(|(delivery, _)| delivery.alert().cloned()),
             is_test: content
                 .is_some_and(|(delivery, _)| matches!(delivery.subject, JobSubject::Test)),
@@ -150,8 +153,16 @@ impl<'a> Recorder<'a> {
                 self.move_destination(destination, target)?;
             }
             if outcome.verdict == Verdict::Accepted {
-                working.insert(destination);
-                self.close(attempt, DeliveryState::Accepted, None)?;
+                if self
+                    .service
+                    .is_waiting(self.sql, &attempt.destination, attempt.claimed_at)?
+                {
+                    destinations::record_recovery(self.sql, &[destination], self.now)?;
+                    self.close(attempt, DeliveryState::Waiting, None)?;
+                } else {
+                    working.insert(destination);
+                    self.close(attempt, DeliveryState::Accepted, None)?;
+                }
                 self.close_bundle(attempt)?;
                 if let Some(timer) = attempt.emergency.clone() {
                     timer.poll(self.sql, outcome.receipt.clone(), self.now)?;
@@ -252,7 +263,7 @@ impl<'a> Recorder<'a> {
 
         for job in queue::load(self.sql, jobs)? {
             let content = envelope::decode::<DeliveryJob>(&job).ok();
-            let attempt = Attempt::new(destination, &job, content.as_ref());
+            let attempt = Attempt::new(destination, &job, content.as_ref(), self.now);
             if !self.is_page_of_open_alert(&attempt)? {
                 self.fail(&attempt, REASON)?;
             }

@@ -1,0 +1,113 @@
+//! The private topics through which people's ntfy apps get their notifications.
+//!
+//! A topic is a contact method. Its name is a secret, and the only credential that an app needs. Its
+//! messages are in a system channel that nobody may read by name, so no wildcard, list or log can
+//! reveal either. A notification is *waiting* from its publication until an app asks for the topic.
+
+use super::db::destinations::{self, DestinationId};
+use super::{DeliveryService, Destination};
+use crate::context::{Result, Server};
+use crate::paging::alerts;
+use crate::publish::single::SingleMessage;
+use hubbub_auth::digest;
+use hubbub_broker::dedup::IdempotencyKeys;
+use hubbub_broker::{ClientSubscription, DeliveryScope};
+use hubbub_notify::OutboundMessage;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::direct::TOPIC_CHANNEL_PREFIX;
+use hubbub_shared::names::{ClientName, Pattern};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::{Timestamp, clock};
+use hubbub_store::{Error, Sql, lock_hub};
+
+/// Proof that a client knows the name of a private topic.
+#[derive(Debug, Clone, Copy)]
+pub struct PrivateTopic(DestinationId);
+
+impl PrivateTopic {
+    /// Returns a subscription to the topic's messages, which needs no permission.
+    pub fn subscription(self) -> ClientSubscription {
+        let pattern = Pattern::parse(&channel(self.0)).expect("an id is a valid token");
+        ClientSubscription {
+            has_capability: true,
+            ..ClientSubscription::new(pattern)
+        }
+    }
+}
+
+impl Server {
+    /// Returns the private topic with this secret name, unless it was deleted or its person is banned.
+    pub fn find_topic(&self, name: &str) -> Option<PrivateTopic> {
+        let table = self.delivery.table();
+        let contact = table.with_topic(name)?;
+        let is_allowed = contact
+            .authorize(None, &self.access, clock::timestamp())
+            .is_ok();
+        is_allowed.then_some(PrivateTopic(contact.id))
+    }
+
+    /// Records that an app is about to read a topic. Returns since when notifications have been
+    /// waiting there or on their way. The app must be sent those.
+    ///
+    /// # Errors
+    /// `storage` if the database is unavailable.
+    pub async fn take_topic(&self, PrivateTopic(id): PrivateTopic) -> Result<Option<Timestamp>> {
+        let take = self.store.transact_without_fsync(move |sql| {
+            lock_hub(sql)?;
+            destinations::record_success(sql, &[id])?;
+            let waiting = alerts::db::take_waiting(sql, id)?;
+            let sending = destinations::oldest_claimed_job_at(sql, id)?;
+            Ok(waiting.into_iter().chain(sending).min())
+        });
+        take.await
+    }
+
+    /// Publishes a notification to the private `topic` of `contact`, and returns the message's id.
+    /// A retry returns the id of the first copy.
+    pub(super) async fn publish_to_topic(
+        &self,
+        contact: &Destination,
+        topic: &str,
+        notification: &OutboundMessage,
+        scope: DeliveryScope,
+    ) -> Result<MessageId> {
+        let item = self.delivery.sender.topic_message(topic, notification);
+        let item = item.map_err(|error| ProtocolError::bad_argument(error.0))?;
+        let from = ClientName::hub();
+        let mut turn = self.writer.turn();
+        let channel = self.broker.channels.open(&channel(contact.id), turn.now)?;
+        // A retry may count more alerts than the first attempt did.
+        let key = digest(&[&notification.id, &notification.more.to_string()]);
+        let mut message = SingleMessage::new(channel, &from, item.item());
+        message.scope = scope;
+        message.is_durable = true;
+        message.key = Some(IdempotencyKeys::new(key.into(), 0)?);
+        let commit = self.publish_message(message, &mut turn)?;
+        turn.finish().await;
+        let published = commit.await?.map(|it| it.first_id);
+        published.ok_or_else(|| ProtocolError::new(Code::Internal, "the message was not published"))
+    }
+}
+
+impl DeliveryService {
+    /// Returns `true` if `destination` is a private topic that no app reads now, or has asked for
+    /// `since` a notification was published there.
+    pub(super) fn is_waiting(
+        &self,
+        sql: &mut dyn Sql,
+        destination: &Destination,
+        since: Timestamp,
+    ) -> std::result::Result<bool, Error> {
+        if destination.target.private_topic().is_none()
+            || self.broker.channels.is_subscribed(&channel(destination.id))
+        {
+            return Ok(false);
+        }
+        let stored = destinations::load(sql, &[destination.id])?.pop();
+        Ok(stored.and_then(|it| it.status.success_at) <= Some(since))
+    }
+}
+
+fn channel(contact: DestinationId) -> String {
+    format!("{TOPIC_CHANNEL_PREFIX}{contact}")
+}

@@ -1,0 +1,170 @@
+//! People's private topics for the ntfy app. An HTTP stream without a login plays the app.
+
+use super::fixture::{Fixture, server, text};
+use hubbub_tests::{Client, Socket, Storage, hub, on_every_store, wait};
+use serde_json::{Value, json};
+
+on_every_store!(page_waits_until_an_app_takes_it_on_any_server);
+
+/// Adds the ntfy app for `person`, and returns the id of the contact method and the topic.
+fn add_app(person: &mut Client) -> (u64, String) {
+    let reply = person.call("contact add ntfy").json().clone();
+    let url = text(&reply["topic_url"]);
+    let topic = url.rsplit('/').next().unwrap().to_owned();
+    (reply["contact"]["id"].as_u64().unwrap(), topic)
+}
+
+fn start() -> (Fixture, Client) {
+    let mut f = Fixture::with_accounts(hub::builder());
+    let ann = f.account("ann", "role=member");
+    f.run("policy set ops channels=ops person:ann");
+    (f, ann)
+}
+
+fn next_message(stream: &mut Socket) -> Value {
+    let mut events = std::iter::repeat_with(|| stream.expect_line().parse::<Value>().unwrap());
+    events.find(|event| event["event"] != "open").unwrap()
+}
+
+fn wait_for_page(f: &mut Fixture, state: &str) {
+    wait::until(state, || {
+        (f.alert("ops", "db")["deliveries"][0]["state"] == state).then_some(())
+    });
+}
+
+#[test]
+fn topic_carries_all_that_notifies_its_person() {
+    let (mut f, mut ann) = start();
+    let mut bob = f.account("bob", "role=member");
+    let (id, topic) = add_app(&mut ann);
+    assert_eq!(add_app(&mut ann), (id, topic.clone()));
+    assert_eq!(f.destination(id).unwrap()["state"], "untested");
+    f.hub.http(&format!("GET /{topic}/auth"), &[], "").ok();
+    let mut app = f.hub.stream(&format!("/{topic}/json"), &[]);
+    app.expect_line();
+    // A change of the rules authorizes all subscriptions again.
+    f.run("deny everyone >");
+
+    ann.call("conversation add home.door notify=all").ok();
+    f.publish(
+        "home.door",
+        "rang",
+        json!({"click": "https://cam.example.org/"}),
+    );
+    let message = next_message(&mut app);
+    assert_eq!(message["topic"], topic);
+    assert_eq!(message["click"], "https://cam.example.org/");
+
+    bob.call("publish lobby look, @ann").ok();
+    assert_eq!(
+        next_message(&mut app)["title"],
+        "bob mentioned you in lobby"
+    );
+    let headers = json!({"content-type": "text/markdown", "priority": "5"});
+    bob.call_json(json!({"op": "msg", "to": "ann", "data": "**psst**", "headers": headers}))
+        .ok();
+    let message = next_message(&mut app);
+    assert_eq!(
+        (&message["message"], &message["priority"]),
+        (&json!("psst"), &json!(3))
+    );
+    f.run("alert open ops key=db down");
+    assert_eq!(next_message(&mut app)["actions"][0]["label"], "Acknowledge");
+    wait_for_page(&mut f, "accepted");
+    f.run("alert resolve ops key=db");
+    assert_eq!(next_message(&mut app)["priority"], 2);
+    assert_eq!(
+        ann.call("contact test").json()["results"][0]["accepted"],
+        true
+    );
+}
+
+fn page_waits_until_an_app_takes_it_on_any_server(storage: &Storage) {
+    let mut f = Fixture::with_accounts(server(storage, "alpha"));
+    let (id, topic) = add_app(&mut f.account("ann", "role=member"));
+    f.run("policy set ops channels=ops person:ann");
+    f.run("alert open ops key=db down");
+    wait_for_page(&mut f, "waiting");
+    assert_eq!(f.wait_for(id, "waiting", 1)["state"], "untested");
+
+    // The app asks for no history, as it does until it has had a message.
+    f.switch_to(server(storage, "beta").start());
+    let mut app = f.hub.stream(&format!("/{topic}/json"), &[]);
+    assert_eq!(next_message(&mut app)["title"], "Alert: down (ops)");
+    wait_for_page(&mut f, "accepted");
+    assert_eq!(f.wait_for(id, "waiting", 0)["state"], "ok");
+}
+
+#[test]
+fn nobody_else_learns_or_reads_a_topic() {
+    let (mut f, mut ann) = start();
+    let (id, topic) = add_app(&mut ann);
+    let mut root = f.subscriber("> $sys.>");
+    let mut app = f.hub.stream(&format!("/{topic}/json"), &[]);
+    app.expect_line();
+    f.account("bob", "role=member").call("msg ann psst").ok();
+    assert_eq!(next_message(&mut app)["message"], "psst");
+
+    let again = f.run("contact add person=ann ntfy label=Pocket");
+    assert_eq!(again["topic_url"], Value::Null);
+    for command in [
+        "channels",
+        "clients",
+        "contacts",
+        "history >",
+        "search psst",
+    ] {
+        let reply = f.operator.call(command).json().to_string();
+        let is_revealed = ["psst", "$ntfy", &topic]
+            .iter()
+            .any(|it| reply.contains(it));
+        assert!(!is_revealed, "{command}: {reply}");
+    }
+    let login = format!("Authorization: Bearer {}", f.hub.token());
+    for channel in [&format!("$ntfy.{id}"), "$ntfy.>"] {
+        assert_eq!(
+            root.call(&format!("subscribe {channel}")).code(),
+            "not-allowed"
+        );
+        assert_eq!(
+            root.call(&format!("history {channel}")).code(),
+            "not-allowed"
+        );
+        let path = channel.replace('>', "%3E");
+        let request = format!("GET /{topic},{path}/json?poll=1");
+        assert_eq!(f.hub.http(&request, &[&login], "").status, 403);
+    }
+
+    // As the name of a channel, it would appear in lists and logs.
+    assert_eq!(
+        ann.call(&format!("subscribe {topic}")).code(),
+        "bad-channel"
+    );
+    let refusal = f.hub.http(&format!("PUT /{topic}"), &[&login], "hi");
+    assert_eq!(refusal.status, 400);
+    assert!(!refusal.json().to_string().contains(&topic));
+    let chosen = format!("contact add ntfy:{topic}");
+    assert_eq!(ann.call(&chosen).code(), "bad-argument");
+}
+
+#[test]
+fn topic_is_revoked_like_a_device() {
+    let (mut f, mut ann) = start();
+    let status = |f: &Fixture, topic: &str| {
+        let request = format!("GET /{topic}/json?poll=1");
+        f.hub.http(&request, &[], "").status
+    };
+    let (_, deleted) = add_app(&mut ann);
+    ann.call("contact delete ntfy").ok();
+    let (_, topic) = add_app(&mut ann);
+    assert_eq!((status(&f, &deleted), status(&f, &topic)), (403, 200));
+
+    // The session that has added it is usually not on the phone.
+    let session = text(&f.run("access ann")["tokens"][0]["id"]);
+    f.run(&format!("token delete {session}"));
+    assert_eq!(status(&f, &topic), 200);
+    f.run("account change ann correct-horse-battery");
+    wait::until("the revocation", || {
+        (status(&f, &topic) == 403).then_some(())
+    });
+}
