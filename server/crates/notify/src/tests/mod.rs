@@ -3,6 +3,7 @@
 mod http;
 mod mail;
 mod server;
+mod snapshot;
 mod targets;
 
 use crate::transport::TransportOptions;
