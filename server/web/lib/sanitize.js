@@ -56,7 +56,8 @@ export const MAX_PAYLOAD_LENGTH = 64 * 1024;
 const MAX_DEPTH = 32;
 /** Matches the HTTP API's limit. */
 const MAX_TITLE_LENGTH = 1024;
-const MAX_TAGS = 20;
+/** Alerts from Kubernetes often have more than 20 labels. */
+const MAX_TAGS = 40;
 /** Enough for a label whose value is a host name or a path. */
 const MAX_TAG_LENGTH = 128;
 const MAX_LABEL_LENGTH = 64;
