@@ -114,11 +114,12 @@ export const HINTS = {
     askAdmin: "Ask an admin to set it up, or choose another method.",
     delay: "The delay is only for pages. It is skipped if no earlier method works.",
     hours: "At other times, only the highest priority gets through.",
-    ntfy: "You get a private topic with your pages, mentions and other notifications.",
+    ntfy: "You get your pages, mentions, direct and urgent messages. For everything in a channel, choose “All messages” there.",
     ntfyIos: "An iPhone must be woken through ntfy.sh, which sees neither the text nor the topic.",
     ntfyLink:
-      "Scan the code with the phone, or open the link there. Whoever has it can read the notifications.",
-    ntfyLocal: "A phone cannot reach this address. Start the hub with --base-url.",
+      "Scan the code with each phone, or open the link there. It is shown only once, because whoever has it can read the notifications.",
+    ntfyExists: "The ntfy app is already in the list. For a new link, delete it and add it again.",
+    ntfyLocal: "A phone cannot reach this address. Set the hub's --base-url to one that it can.",
   },
   address: {
     mail: "Enter an address such as ann@example.org.",

@@ -50,8 +50,8 @@ pub struct ContactReply {
     /// The secret that verifies the signatures of a new webhook. It cannot be retrieved again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// The URL of the person's private topic for the ntfy app. Whoever has it can read their
-    /// notifications, so only the person gets it again. In a browser, it shows how to subscribe.
+    /// The URL of a new private topic for the ntfy app. Whoever has it can read the person's
+    /// notifications, so it cannot be retrieved again. In a browser, it shows how to subscribe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic_url: Option<String>,
     /// Why no code could be sent, or how the change reduces coverage.

@@ -37,7 +37,11 @@ fn topic_carries_all_that_notifies_its_person() {
     let (mut f, mut ann) = start();
     let mut bob = f.account("bob", "role=member");
     let (id, topic) = add_app(&mut ann);
-    assert_eq!(add_app(&mut ann), (id, topic.clone()));
+    let again = ann.call("contact add ntfy").json().clone();
+    assert_eq!(
+        (&again["contact"]["id"], &again["topic_url"]),
+        (&json!(id), &Value::Null)
+    );
     assert_eq!(f.destination(id).unwrap()["state"], "untested");
     f.hub.http(&format!("GET /{topic}/auth"), &[], "").ok();
     let mut app = f.hub.stream(&format!("/{topic}/json"), &[]);
@@ -99,12 +103,14 @@ fn page_waits_until_an_app_takes_it_on_any_server(storage: &Storage) {
 fn nobody_else_learns_or_reads_a_topic() {
     let (mut f, mut ann) = start();
     let (id, topic) = add_app(&mut ann);
-    let mut root = f.subscriber("> $sys.>");
+    let mut root = f.subscriber(">");
     let mut app = f.hub.stream(&format!("/{topic}/json"), &[]);
     app.expect_line();
     f.account("bob", "role=member").call("msg ann psst").ok();
     assert_eq!(next_message(&mut app)["message"], "psst");
 
+    f.run("publish ops later");
+    assert_eq!(root.message().get("data"), "later");
     let again = f.run("contact add person=ann ntfy label=Pocket");
     assert_eq!(again["topic_url"], Value::Null);
     for command in [

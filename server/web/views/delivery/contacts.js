@@ -217,7 +217,7 @@ class MethodRow {
    * @param {Contact} contact
    * @param {string} name
    */
-  #renderActions({ id, kind, person, state }, name) {
+  #renderActions({ id, state }, name) {
     const { oncall, device } = this.#actions;
     const target = String(id);
     const remove = () =>
@@ -230,13 +230,7 @@ class MethodRow {
         },
       );
     const test = () => this.#task.test(() => oncall.contact({ action: "test", target }));
-    const showLink = () =>
-      this.#task.run(async () => {
-        const { topic_url = "" } = await oncall.contact({ action: "add", target });
-        return renderTopicLink(this.#actions, topic_url);
-      });
     const buttons = [
-      kind === "ntfy" && isOwnAccount(this.#state, person) && button("Show the link", showLink),
       state !== "unverified" && button("Send a test", test),
       button("Delete", remove),
     ];
@@ -355,7 +349,7 @@ export function contactsPage(context, redraw) {
     const isOwn = isOwnAccount(state, person);
     const subject = isOwn ? "You" : displayName(state, person);
     const usable = contacts.filter(canBePaged);
-    const proven = usable.filter((contact) => contact.state === "ok");
+    const proven = usable.filter((it) => it.state === "ok" && !(it.kind === "ntfy" && it.waiting));
     const methods = describeMethods((proven.length ? proven : usable).map(({ kind }) => kind));
     const [shift] = state.delivery.rotations.items
       .filter(({ unused }) => !unused)
@@ -446,6 +440,7 @@ export function contactsPage(context, redraw) {
         });
         fields.address = "";
         if (reply.topic_url) return renderTopicLink(actions, reply.topic_url);
+        if (kind === "ntfy") return status("warn", HINTS.contactMethod.ntfyExists);
         if (reply.secret) return secretNotice(reply.secret);
         if (reply.warning) return status("warn", rephrase(reply.warning));
         if (reply.code_sent) return status("good", "A code is on its way. Enter it above.");

@@ -43,7 +43,7 @@ enum ContactCommand {
     /// Add a contact method, or change the given options of an existing one
     #[command(after_help = "\
 Targets:
-  ntfy               the ntfy app on Android or a desktop; prints a link that adds it
+  ntfy               the ntfy app on Android; prints a link that adds it
   ntfy-ios           the same, and ntfy.sh wakes the app on an iPhone
   mailto:ADDRESS     e-mail
   telegram:CHAT_ID   a message from the hub's Telegram bot
@@ -217,10 +217,15 @@ fn print_contact(reply: &ContactReply, out: &mut Output) -> Result<(), Failure> 
         out.line(&method)?;
         out.line(url)?;
         out.flush()?;
-        print_notice("open that link on the phone, and keep it secret");
+        print_notice("open that link on each phone, and keep it secret; it is shown only once");
         if loopback_warning(url).is_some() {
-            print_notice("a phone cannot reach that address; start the server with --base-url");
+            print_notice("a phone cannot reach that address; set --base-url to one that it can");
         }
+    } else if contact.kind == "ntfy" {
+        out.line(&method)?;
+        print_notice(&format!(
+            "for a new link, delete it with hubbub contact delete {id}, and add it again"
+        ));
     } else {
         out.line(&format!("{method}, {state}verified"))?;
     }

@@ -290,11 +290,8 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
         announce(draft, id, &person)?;
     }
 
-    // An admin must not learn the topic that gets somebody else's direct messages.
-    let contact = draft
-        .table
-        .get(id)
-        .filter(|_| old.is_none() || call.is_own_account(&person));
+    // Showing an existing topic would give a stolen session, or an admin, access that nobody is told of.
+    let contact = draft.table.get(id).filter(|_| old.is_none());
     let topic = contact.and_then(|it| it.target.private_topic());
     let hub_url = call.server.delivery.sender.hub_url();
     let topic_url = topic.map(|topic| format!("{hub_url}/{topic}"));
