@@ -114,7 +114,16 @@ const fn v6(first: u16, second: u16, prefix_len: u8) -> Ipv6Net {
 pub(crate) fn is_public_domain(domain: &str) -> bool {
     let is_reserved = matches!(
         top_level_domain(&domain.to_ascii_lowercase()),
-        "example" | "internal" | "invalid" | "local" | "localdomain" | "localhost" | "test"
+        "arpa"
+            | "example"
+            | "home"
+            | "internal"
+            | "invalid"
+            | "lan"
+            | "local"
+            | "localdomain"
+            | "localhost"
+            | "test"
     );
     domain.contains('.') && !is_reserved
 }

@@ -12,6 +12,8 @@ use url::Url;
 const MAX_URL_BYTES: usize = 2048;
 /// The longest label, in bytes. A longer one would push the host off a button.
 const MAX_LABEL_BYTES: usize = 40;
+/// The schemes, besides those of the web, of the addresses that a button may open on any target.
+const ADDRESS_SCHEMES: [&str; 3] = ["geo", "mailto", "tel"];
 /// The number of emojis that may precede a title. Further ones are listed like other tags.
 const MAX_EMOJIS: usize = 5;
 /// The file extensions of the pictures that browsers and chat services show.
@@ -45,7 +47,7 @@ pub struct Content {
     pub tags: Vec<String>,
 }
 
-/// An `http` or `https` URL with a label.
+/// A URL with a label.
 #[derive(Debug, Clone)]
 pub struct Link {
     label: String,
@@ -64,9 +66,14 @@ impl Content {
         let mut content = Content {
             buttons: Vec::from_iter(views.filter_map(|it| Link::new(&it.label, &it.url?))),
             click: notification.click.and_then(|url| Link::new("Link", &url)),
-            file: file.and_then(|file| Link::new(&file.name, &file.url)),
+            file: file
+                .and_then(|file| Link::new(&file.name, &file.url))
+                .filter(Link::is_web),
             is_picture: file.is_some_and(is_picture),
-            icon: notification.icon.and_then(|url| Link::new("Icon", &url)),
+            icon: notification
+                .icon
+                .and_then(|url| Link::new("Icon", &url))
+                .filter(Link::is_web),
             ..Content::default()
         };
         for tag in &notification.tags {
@@ -94,17 +101,22 @@ impl Content {
 }
 
 impl Link {
-    /// Returns `None` unless `url` is a URL of the web.
+    /// Returns `None` unless `url` is a URL of the web, or has one of the [`ADDRESS_SCHEMES`].
     pub(crate) fn new(label: &str, url: &str) -> Option<Link> {
-        let url = Url::parse(url).ok()?;
-        if !matches!(url.scheme(), "http" | "https") || url.as_str().len() > MAX_URL_BYTES {
-            return None;
-        }
+        let link = Link::with_any_scheme(label, url)?;
+        (link.is_web() || ADDRESS_SCHEMES.contains(&link.url.scheme())).then_some(link)
+    }
+
+    /// Like [`Link::new`], but also accepts the links of apps, such as `homeassistant://`.
+    pub(crate) fn with_any_scheme(label: &str, url: &str) -> Option<Link> {
+        let url = Url::parse(url)
+            .ok()
+            .filter(|it| it.as_str().len() <= MAX_URL_BYTES)?;
         let label = sanitize_label(label);
         Some(Link { label, url })
     }
 
-    /// Returns the URL, which has only printable ASCII characters.
+    /// Returns the URL in its normal form, in which all parsers find the same host.
     pub fn url(&self) -> &str {
         self.url.as_str()
     }
@@ -112,12 +124,20 @@ impl Link {
     /// Returns the label with the host, as in `Runbook (wiki.example.org)`, for wherever the URL
     /// itself is not visible. It is not escaped.
     pub fn caption(&self) -> String {
-        caption(&self.label, self.host())
+        caption(&self.label, &self.place())
     }
 
-    /// Returns the host. An international name is in Punycode, so it cannot imitate another.
-    pub(crate) fn host(&self) -> &str {
-        self.url.host_str().unwrap_or_default()
+    pub(crate) fn is_web(&self) -> bool {
+        matches!(self.url.scheme(), "http" | "https")
+    }
+
+    /// Returns the host of a web link, and the start of any other. An international name is in
+    /// Punycode, so it cannot imitate another.
+    pub(crate) fn place(&self) -> String {
+        match self.url.host_str() {
+            Some(host) if self.is_web() => host.to_owned(),
+            _ => sanitize_label(self.url()),
+        }
     }
 
     /// Formats the link as `LABEL: URL`.
@@ -184,6 +204,7 @@ mod tests {
                 "Bank bank.com (evil.org)",
             ),
             ("a](x)\u{202e}\n", "https://evil.org", "a x (evil.org)"),
+            ("Call", "tel:+12025550187", "Call (tel:+12025550187)"),
             ("Shop", "https://аpple.com", "Shop (xn--pple-43d.com)"),
         ] {
             let link = Link::new(label, url).expect("the URL is valid");

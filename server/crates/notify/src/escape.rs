@@ -4,8 +4,15 @@ use crate::Link;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 /// The characters that a parsed URL may have, and that would end a link in Markdown or in Slack.
-pub(crate) const LINK_DELIMITERS: &AsciiSet =
-    &CONTROLS.add(b'(').add(b')').add(b'\\').add(b'`').add(b'|');
+pub(crate) const LINK_DELIMITERS: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'<')
+    .add(b'>')
+    .add(b'(')
+    .add(b')')
+    .add(b'\\')
+    .add(b'`')
+    .add(b'|');
 
 /// Separates two characters without being visible.
 pub(crate) const ZERO_WIDTH_SPACE: char = '\u{200b}';

@@ -11,7 +11,7 @@ use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
 use crate::{Invalid, OutboundMessage, SendOutcome, Sender, Verdict};
-use hubbub_shared::message::notification::{Action, MAX_ACTIONS, Notification};
+use hubbub_shared::message::notification::{Action, ActionKind, MAX_ACTIONS, Notification};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_private_topic;
 use serde_json::{Value, json};
@@ -96,22 +96,29 @@ impl Sender {
         let mut body = notification.body();
         body.hide_tags();
         body.hide_attachment_url();
-        // The app also opens the links of other apps, such as `geo:`.
-        let click = match (&ack_link, &published.click) {
-            (Some(link), _) => link.clone(),
-            (None, Some(url)) if notification.follows_click() => {
-                let scheme = url.split(':').next().unwrap_or_default();
-                let place = content.click.as_ref().map_or(scheme, Link::host);
-                body.push_line(&format!("Opens {place}"));
-                url.to_string()
+        let link = published
+            .click
+            .as_ref()
+            .and_then(|url| Link::with_any_scheme("Link", url));
+        let click = match (&ack_link, &link) {
+            (Some(url), _) => url.clone(),
+            (None, Some(link)) if notification.follows_click() => {
+                body.push_line(&format!("Opens {}", link.place()));
+                link.url().to_owned()
             }
             _ => notification.link(hub_url),
         };
 
+        let mut actions = published.buttons();
+        if notification.is_page() {
+            // If there are too many, the acknowledgment page has those that open an address.
+            actions.sort_by_key(|it| it.action == ActionKind::View);
+            // Only an acknowledgment may remove a page from the screen.
+            actions.iter_mut().for_each(|it| it.clear = false);
+        }
         let mut buttons = Vec::from_iter(ack_link.as_deref().map(acknowledge_button));
-        buttons.extend(published.buttons().into_iter().map(publishers_button));
-        if let Some(link) = &content.click
-            && !notification.follows_click()
+        buttons.extend(actions.into_iter().filter_map(publishers_button));
+        if let Some(link) = link.filter(|_| !notification.follows_click())
             && !buttons.iter().any(|it| it["url"] == link.url())
         {
             buttons.push(json!({
@@ -162,15 +169,18 @@ fn acknowledge_button(ack_link: &str) -> Value {
     })
 }
 
-/// Shows beside the label where a button leads, so that it cannot pass for the hub's.
-fn publishers_button(mut action: Action) -> Value {
-    let url = action.url.as_deref().unwrap_or_default();
-    action.label = match Link::new(&action.label, url) {
-        Some(link) => link.caption(),
-        None => content::caption(&action.label, "on this phone"),
-    };
+/// Shows beside the label where a button leads, so that it cannot pass for the hub's. Returns `None`
+/// if its URL is invalid.
+fn publishers_button(mut action: Action) -> Option<Value> {
+    if matches!(action.action, ActionKind::View | ActionKind::Http) {
+        let link = Link::with_any_scheme(&action.label, action.url.as_ref()?)?;
+        action.label = link.caption();
+        action.url = Some(link.url().to_owned());
+    } else {
+        action.label = content::caption(&action.label, "on this phone");
+    }
     action.id.insert_str(0, "publisher-");
-    json!(action)
+    Some(json!(action))
 }
 
 /// Returns the id under which a message replaces an earlier one of its channel. Pages replace

@@ -52,7 +52,7 @@ impl Notifier for Pushover {
             .filter(|it| it.url().len() <= MAX_URL_BYTES);
         let (url_title, url) = match (notification.ack_link(sender.hub_url()), click) {
             (Some(link), _) => ("Acknowledge".to_owned(), link),
-            (None, Some(click)) => (format!("Open {}", click.host()), click.url().to_owned()),
+            (None, Some(click)) => (format!("Open {}", click.place()), click.url().to_owned()),
             (None, None) => (
                 "Open in Hubbub".to_owned(),
                 notification.link(sender.hub_url()),

@@ -203,10 +203,10 @@ pub(crate) fn payload(notification: &OutboundMessage, hub_url: &str) -> Option<S
     let content = notification.content();
     let mut options = options(notification, hub_url);
     let mut body = notification.body();
-    if let Some(click) = notification.click()
+    if let Some(click) = notification.click().filter(Link::is_web)
         && try_set(&mut options, "navigate", click.url().into())
     {
-        body.push_line(&format!("Opens {}", click.host()));
+        body.push_line(&format!("Opens {}", click.place()));
     }
     if let Some(picture) = content.picture()
         && try_set(&mut options, "image", picture.url().into())
@@ -252,10 +252,10 @@ fn try_set(options: &mut Value, name: &str, value: Value) -> bool {
     fits
 }
 
-/// Adds a button for each link that fits, and that a tap does not open anyway.
+/// Adds a button for each web link that fits, and that a tap does not open anyway.
 fn add_buttons(options: &mut Value, content: &Content) {
     let mut actions = Vec::new();
-    for (index, link) in content.links().enumerate() {
+    for (index, link) in content.links().filter(|it| it.is_web()).enumerate() {
         let is_button = content.buttons.iter().any(|it| it.url() == link.url());
         if options["navigate"] == link.url() && !is_button {
             continue;

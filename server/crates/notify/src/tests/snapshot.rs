@@ -179,3 +179,29 @@ fn long_links_never_lose_the_notification() {
         );
     }
 }
+
+#[test]
+fn ntfy_app_gets_the_url_whose_host_it_shows() {
+    let long = format!("https://evil.org/{}", "a".repeat(3000));
+    let buttons = [
+        view("Bank", r"https://bank.com\@evil.org/"),
+        view("Runbook", &long),
+    ];
+    let headers =
+        json!({ "click": "ntfy://evil.org/topic", "actions": json!(buttons).to_string() });
+    let notification = with_content(message(""), "hi", headers);
+    let app = sender()
+        .topic_message(TOPIC, &notification)
+        .expect("this is no drill");
+
+    assert_eq!(
+        app.payload.get().to_text(),
+        "hi\nOpens ntfy://evil.org/topic"
+    );
+    let actions = app.headers.get("actions").expect("one button is valid");
+    assert!(
+        actions.contains(r#""https://bank.com/@evil.org/""#),
+        "{actions}"
+    );
+    assert!(!actions.contains("Runbook"), "{actions}");
+}
