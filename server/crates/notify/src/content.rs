@@ -145,8 +145,7 @@ impl Link {
         format!("{}: {}", self.label, self.url)
     }
 
-    /// Returns the URL if a service on the internet could load it. Chat services reject a whole
-    /// message because of a picture on a host such as `nas`.
+    /// Returns the URL if a service on the internet could load it.
     pub(crate) fn public_url(&self) -> Option<&str> {
         let is_public = self.url.domain().is_some_and(is_public_domain);
         is_public.then(|| self.url())

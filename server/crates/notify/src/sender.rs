@@ -156,6 +156,27 @@ impl SendAttempt<'_> {
         )
     }
 
+    /// Like [`SendAttempt::post_json`], with the members of `pictures` in place of those of `body`. If
+    /// the service rejects that, as it may for a URL that it dislikes, sends `body` alone.
+    pub(crate) fn post_with_pictures(
+        &self,
+        endpoint: &PostUrl,
+        body: &serde_json::Value,
+        pictures: Vec<(&str, serde_json::Value)>,
+    ) -> Result<PostResponse, SendOutcome> {
+        if !pictures.is_empty() {
+            let mut illustrated = body.clone();
+            for (name, value) in pictures {
+                illustrated[name] = value;
+            }
+            let response = self.post_json(endpoint, &illustrated)?;
+            if response.status != 400 {
+                return Ok(response);
+            }
+        }
+        self.post_json(endpoint, body)
+    }
+
     /// Like [`SendAttempt::post`], with a form.
     pub(crate) fn post_form(
         &self,

@@ -26,10 +26,11 @@ pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
 
 impl Notifier for Discord {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
-        let mut body = json!({
+        let body = json!({
             "content": attempt.chat_text(MAX_CONTENT_BYTES, &SYNTAX),
             // Otherwise a publisher could mention everybody.
             "allowed_mentions": { "parse": [] },
+            "flags": SUPPRESS_EMBEDS,
         });
         let content = attempt.notification.content();
         let mut embed = Map::new();
@@ -41,13 +42,12 @@ impl Notifier for Discord {
                 embed.insert(name.to_owned(), json!({ "url": url }));
             }
         }
-        if embed.is_empty() {
-            body["flags"] = json!(SUPPRESS_EMBEDS);
-        } else {
-            body["embeds"] = json!([embed]);
+        let mut pictures = Vec::new();
+        if !embed.is_empty() {
+            pictures = vec![("embeds", json!([embed])), ("flags", json!(0))];
         }
 
-        let mut response = attempt.post_json(&self.0, &body)?;
+        let mut response = attempt.post_with_pictures(&self.0, &body, pictures)?;
         response.read_retry_after("/retry_after");
         Ok(response.outcome())
     }

@@ -35,20 +35,23 @@ impl Notifier for Slack {
         } else {
             &SLACK
         };
-        let mut body = json!({
+        let body = json!({
             "text": attempt.chat_text(MAX_TEXT_BYTES, syntax),
             "mrkdwn": false,
             "unfurl_links": false,
         });
-        // Slack rejects a message if it cannot load the picture of a block, but not of an attachment.
         let content = attempt.notification.content();
+        let mut pictures = Vec::new();
         if let Some(url) = content.picture().and_then(Link::public_url) {
-            body["attachments"] = json!([{ "fallback": "Picture", "image_url": url }]);
+            let attachment = json!({ "fallback": "Picture", "image_url": url });
+            pictures.push(("attachments", json!([attachment])));
         }
         if let Some(url) = content.icon.as_ref().and_then(Link::public_url) {
-            body["icon_url"] = json!(url);
+            pictures.push(("icon_url", json!(url)));
         }
-        Ok(attempt.post_json(&self.0, &body)?.outcome())
+        Ok(attempt
+            .post_with_pictures(&self.0, &body, pictures)?
+            .outcome())
     }
 
     fn masked(&self) -> String {

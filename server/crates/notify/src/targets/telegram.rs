@@ -109,18 +109,14 @@ impl Notifier for Telegram {
             "disable_notification": attempt.notification.is_silent(),
             "link_preview_options": { "is_disabled": true },
         });
-        if let Some(url) = attempt
-            .notification
-            .content()
-            .picture()
-            .and_then(Link::public_url)
-        {
-            body["link_preview_options"] = json!({ "url": url, "prefer_large_media": true });
-        }
         if let Some(topic) = self.topic {
             body["message_thread_id"] = json!(topic);
         }
-        let mut response = attempt.post_json(endpoint, &body)?;
+        let content = attempt.notification.content();
+        let picture = content.picture().and_then(Link::public_url);
+        let preview = picture.map(|url| json!({ "url": url, "prefer_large_media": true }));
+        let pictures = Vec::from_iter(preview.map(|it| ("link_preview_options", it)));
+        let mut response = attempt.post_with_pictures(endpoint, &body, pictures)?;
 
         // A group gets a new id when it becomes a supergroup.
         let new_chat = response

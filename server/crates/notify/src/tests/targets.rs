@@ -398,3 +398,14 @@ fn attachment_is_linked_however_long_the_text_is() {
         }
     }
 }
+
+#[test]
+fn rejected_picture_is_left_out() {
+    let mut notification = message("hi");
+    let file = r#"{"name":"a.jpg","url":"https://my_cam.example.org/a.jpg"}"#;
+    notification.message.headers.set("attachment", file);
+    let server = HttpServer::start("400 Bad Request", "");
+    send(&sender(), &format!("discord:{}", server.url), &notification);
+    assert!(server.request().json()["embeds"].is_array());
+    assert!(server.request().json()["embeds"].is_null());
+}
