@@ -191,6 +191,7 @@ impl OutboundMessage {
             (OutboundKind::Alert(alert), headline) => {
                 let headline = headline
                     .or_else(|| Some(first_line(&self.text())).filter(|line| !line.is_empty()))
+                    .or_else(|| Some(first_line(&self.attachment()?.name)))
                     .unwrap_or_else(|| first_line(&alert.key));
                 format!("{}: {}", alert.prefix(), with_channel(&headline, &channel))
             }
@@ -255,12 +256,6 @@ impl OutboundMessage {
     pub(crate) fn body(&self) -> BodyText {
         let mut footer = String::new();
         let mut text = self.text();
-        let attachment = self.attachment();
-        if let Some(file) = &attachment
-            && (text == FILE_PLACEHOLDER || text == format!("{FILE_PLACEHOLDER}: {}", file.name))
-        {
-            text.clear();
-        }
         if let Some(alert) = self.alert() {
             if alert.count > 1 {
                 footer += &format!("\nReported {} times", alert.count);
@@ -277,7 +272,7 @@ impl OutboundMessage {
         BodyText {
             text,
             tags: self.content().tags.join(", "),
-            attachment,
+            attachment: self.attachment(),
             footer,
         }
     }
@@ -362,12 +357,21 @@ impl OutboundMessage {
     fn text(&self) -> String {
         let bytes = self.message.to_bytes();
         match str::from_utf8(&bytes) {
+            Ok(text) if self.is_file_placeholder(text) => String::new(),
             Ok(text) if !self.message.headers.is_base64() && !text.contains('\0') => {
                 let text = strip_sequences(text);
                 plain_text(&text, &self.message.headers).trim().to_owned()
             }
             _ => format!("Binary message ({} bytes)", bytes.len()),
         }
+    }
+
+    fn is_file_placeholder(&self, text: &str) -> bool {
+        let (Some(rest), Some(file)) = (text.strip_prefix(FILE_PLACEHOLDER), self.attachment())
+        else {
+            return false;
+        };
+        rest.is_empty() || rest.strip_prefix(": ") == Some(&file.name)
     }
 }
 
@@ -549,6 +553,16 @@ mod tests {
             .set("title", "\x1b]0;x\x07\x1b[1mdb1");
         assert_eq!(notification.title(), "db1 (ops)");
         assert_eq!(notification.body().fit(100), "FAILED backup");
+    }
+
+    #[test]
+    fn file_without_a_text_is_named() {
+        let mut page = alert(DeliveryReason::Opened);
+        page.message = message("You received a file: door.jpg").message;
+        let file = r#"{"name":"door.jpg","url":"https://cam/1"}"#;
+        page.message.headers.set("attachment", file);
+        assert_eq!(page.title(), "Alert: door.jpg (ops)");
+        assert_eq!(page.body().fit(100), "Attachment: door.jpg\nhttps://cam/1");
     }
 
     #[test]
