@@ -1,7 +1,7 @@
 //! People's private topics for the ntfy app. An HTTP stream without a login plays the app.
 
 use super::fixture::{Fixture, server, text};
-use hubbub_tests::{Client, Socket, Storage, hub, on_every_store, wait};
+use hubbub_tests::{Client, Socket, Storage, hub, on_every_store, port, wait};
 use serde_json::{Value, json};
 
 on_every_store!(page_waits_until_an_app_takes_it_on_any_server);
@@ -173,4 +173,26 @@ fn topic_is_revoked_like_a_device() {
     wait::until("the revocation", || {
         (status(&f, &topic) == 403).then_some(())
     });
+}
+
+#[test]
+fn failure_to_wake_an_iphone_does_not_hold_back_a_connected_app() {
+    let builder = hub::builder().args(["--base-url", "https://hub.example.org"]);
+    let mut f = Fixture::with_accounts(builder);
+    let (id, topic) = add_app(&mut f.account("ann", "role=member"));
+    f.run(&format!(
+        "contact add person=ann ntfy-ios:http://{}",
+        port::reserve()
+    ));
+    f.run("policy set ops channels=ops person:ann");
+    let mut app = f.hub.stream(&format!("/{topic}/json"), &[]);
+    app.expect_line();
+
+    f.run("alert open ops key=db down");
+    assert_eq!(next_message(&mut app)["title"], "Alert: down (ops)");
+    wait_for_page(&mut f, "accepted");
+    assert_eq!(
+        f.run(&format!("contact test {id}"))["results"][0]["accepted"],
+        false
+    );
 }

@@ -44,13 +44,23 @@ pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
 
 impl Notifier for PrivateTopic {
     fn send(&self, attempt: &SendAttempt<'_>) -> Result<SendOutcome, SendOutcome> {
-        match (&self.upstream, &attempt.notification.message_id) {
-            (Some(upstream), Some(id)) => upstream.wake(attempt, &self.name, id),
-            _ => Ok(SendOutcome::new(
+        let notification = attempt.notification;
+        let (Some(upstream), Some(id)) = (&self.upstream, &notification.message_id) else {
+            return Ok(SendOutcome::new(
                 Verdict::Accepted,
                 "published to the topic",
-            )),
+            ));
+        };
+        let mut outcome = upstream.wake(attempt, &self.name, id)?;
+        // A pause would also keep later messages out of the topic. Only pages are worth asking again.
+        if matches!(outcome.verdict, Verdict::Retry(Some(_))) {
+            outcome.verdict = if notification.is_page() {
+                Verdict::Retry(None)
+            } else {
+                Verdict::Rejected
+            };
         }
+        Ok(outcome)
     }
 
     fn masked(&self) -> String {

@@ -4,7 +4,7 @@ use super::Destination;
 use crate::context::Server;
 use hubbub_broker::DeliveryScope;
 use hubbub_net::rt;
-use hubbub_notify::{Invalid, OutboundMessage, SendOutcome};
+use hubbub_notify::{Invalid, OutboundKind, OutboundMessage, SendOutcome, Verdict};
 use std::sync::Arc;
 
 impl Server {
@@ -25,7 +25,15 @@ impl Server {
                 Err(error) => return Invalid(error.message.into_owned()).into(),
             }
         }
+
+        // If a connected app has the notification, a failure to wake another fails only a test.
         let service = self.delivery.clone();
-        rt::unblock(move || service.send(&destination, &notification)).await
+        let is_taken = service.has_connected_app(&destination)
+            && !matches!(notification.kind, OutboundKind::Test);
+        let mut outcome = rt::unblock(move || service.send(&destination, &notification)).await;
+        if is_taken {
+            outcome.verdict = Verdict::Accepted;
+        }
+        outcome
     }
 }

@@ -90,6 +90,12 @@ impl Server {
 }
 
 impl DeliveryService {
+    /// Returns `true` if `destination` is a private topic that an app is reading, on any server.
+    pub(super) fn has_connected_app(&self, destination: &Destination) -> bool {
+        destination.target.private_topic().is_some()
+            && self.broker.channels.is_subscribed(&channel(destination.id))
+    }
+
     /// Returns `true` if `destination` is a private topic that no app reads now, or has asked for
     /// `since` a notification was published there.
     pub(super) fn is_waiting(
@@ -98,9 +104,7 @@ impl DeliveryService {
         destination: &Destination,
         since: Timestamp,
     ) -> std::result::Result<bool, Error> {
-        if destination.target.private_topic().is_none()
-            || self.broker.channels.is_subscribed(&channel(destination.id))
-        {
+        if destination.target.private_topic().is_none() || self.has_connected_app(destination) {
             return Ok(false);
         }
         let stored = destinations::load(sql, &[destination.id])?.pop();
