@@ -91,6 +91,13 @@ fn page_waits_until_an_app_takes_it_on_any_server(storage: &Storage) {
     wait_for_page(&mut f, "waiting");
     assert_eq!(f.wait_for(id, "waiting", 1)["state"], "untested");
 
+    for filter in ["priority=1", "id=000000000001"] {
+        f.hub
+            .stream(&format!("/{topic}/json?poll=1&{filter}"), &[])
+            .read_lines_to_end();
+    }
+    assert_eq!(f.alert("ops", "db")["deliveries"][0]["state"], "waiting");
+
     // The app asks for no history, as it does until it has had a message.
     f.switch_to(server(storage, "beta").start());
     let mut app = f.hub.stream(&format!("/{topic}/json"), &[]);

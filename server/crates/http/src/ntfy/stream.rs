@@ -257,11 +257,19 @@ impl StreamRequest {
     /// Records that an app reads the request's private topics. Even if it has asked for no history,
     /// the stream starts with the pages that are waiting there, and with all that is published from
     /// now on, because those count as taken.
-    pub(crate) async fn take_private_topics(&mut self, server: &Server) {
+    pub(crate) async fn take_private_topics(&mut self, server: &Server, request: &HttpRequest<'_>) {
+        // The app on iOS asks for the message that has woken it. Other filters may exclude any page.
+        let only = request
+            .parameter(&["x-id", "id"])
+            .and_then(|id| id.parse().ok());
+        if only.is_none() && self.filter.filter_id != 0 {
+            return;
+        }
+
         let mut start = clock::timestamp();
         for &topic in &self.private_topics {
             // While the database is down, the app must still get the notice about that.
-            let taken = rt::timeout_at(clock::now() + TAKE_TIMEOUT, server.take_topic(topic));
+            let taken = rt::timeout_at(clock::now() + TAKE_TIMEOUT, server.take_topic(topic, only));
             if let Some(Ok(Some(since))) = taken.await {
                 start = start.min(since);
             }

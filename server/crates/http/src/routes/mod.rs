@@ -519,7 +519,7 @@ impl HttpSession {
             StreamRequest::parse(&server, &self.client, kind, topics, request)?;
         if stream_request.has_private_topics() && !request.is_head {
             self.admit_public()?;
-            self.wait_for(stream_request.take_private_topics(&server))
+            self.wait_for(stream_request.take_private_topics(&server, request))
                 .await;
         }
         if stream_request.reads_history_only() {

@@ -648,13 +648,19 @@ pub fn count_waiting(sql: &mut dyn Sql, destination: QueueId) -> Result<u64, Err
     sql.query_one(select, &[&destination, &PRIVATE_TOPIC_TTL])
 }
 
-/// Records that an app has taken the notifications of [`count_waiting`]. Returns when the first of
-/// them was queued.
-pub fn take_waiting(sql: &mut dyn Sql, destination: QueueId) -> Result<Option<Timestamp>, Error> {
+/// Records that an app has taken the notifications of [`count_waiting`], or only the one that was
+/// `published_at` that time. Returns when the first of them was queued.
+pub fn take_waiting(
+    sql: &mut dyn Sql,
+    destination: QueueId,
+    published_at: Option<Timestamp>,
+) -> Result<Option<Timestamp>, Error> {
     let update = "UPDATE alert_delivery SET state = 'accepted', updated_ms = now_ms()
         WHERE destination = $1 AND state = 'waiting' AND updated_ms + $2 > now_ms()
+            AND coalesce($3, queued_ms) BETWEEN queued_ms AND updated_ms
         RETURNING queued_ms";
-    let queued: Vec<Timestamp> = sql.query(update, &[&destination, &PRIVATE_TOPIC_TTL])?;
+    let queued: Vec<Timestamp> =
+        sql.query(update, &[&destination, &PRIVATE_TOPIC_TTL, &published_at])?;
     Ok(queued.into_iter().min())
 }
 

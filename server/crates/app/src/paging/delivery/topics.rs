@@ -46,16 +46,20 @@ impl Server {
         is_allowed.then_some(PrivateTopic(contact.id))
     }
 
-    /// Records that an app is about to read a topic. Returns since when notifications have been
-    /// waiting there or on their way. The app must be sent those.
+    /// Records that an app is about to read a topic, or `only` one of its messages. Returns since
+    /// when notifications have been waiting there or on their way. The app must be sent those.
     ///
     /// # Errors
     /// `storage` if the database is unavailable.
-    pub async fn take_topic(&self, PrivateTopic(id): PrivateTopic) -> Result<Option<Timestamp>> {
+    pub async fn take_topic(
+        &self,
+        PrivateTopic(id): PrivateTopic,
+        only: Option<MessageId>,
+    ) -> Result<Option<Timestamp>> {
         let take = self.store.transact_without_fsync(move |sql| {
             lock_hub(sql)?;
             destinations::record_success(sql, &[id])?;
-            let waiting = alerts::db::take_waiting(sql, id)?;
+            let waiting = alerts::db::take_waiting(sql, id, only.map(|id| id.timestamp()))?;
             let sending = destinations::oldest_claimed_job_at(sql, id)?;
             Ok(waiting.into_iter().chain(sending).min())
         });
