@@ -73,10 +73,13 @@ fn topic_carries_all_that_notifies_its_person() {
         (&json!("psst"), &json!(3))
     );
     f.run("alert open ops key=db down");
-    assert_eq!(next_message(&mut app)["actions"][0]["label"], "Acknowledge");
+    let page = next_message(&mut app);
+    assert_eq!(page["actions"][0]["label"], "Acknowledge");
     wait_for_page(&mut f, "accepted");
     f.run("alert resolve ops key=db");
-    assert_eq!(next_message(&mut app)["priority"], 2);
+    let resolution = next_message(&mut app);
+    assert_eq!(resolution["priority"], 2);
+    assert_eq!(text(&resolution["sequence_id"]), text(&page["sequence_id"]));
     assert_eq!(
         ann.call("contact test").json()["results"][0]["accepted"],
         true

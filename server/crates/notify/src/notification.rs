@@ -100,6 +100,9 @@ pub struct AlertDetails {
     /// Only [private](crate::Target::is_private) targets may reveal it.
     pub ack_token: Option<String>,
     pub emergency: Option<Emergency>,
+    /// Identifies this page to this target. In a follow-up to a private topic, it identifies the
+    /// latest page, which the follow-up replaces.
+    pub page_id: i64,
 }
 
 /// Makes a page ring until it is acknowledged, if the target [can](crate::Target::has_emergencies).

@@ -193,11 +193,16 @@ fn publishers_button(mut action: Action) -> Option<Value> {
     Some(json!(action))
 }
 
-/// Returns the id under which a message replaces an earlier one of its channel. Pages replace
-/// nothing, because the app on Android does not ring for a replacement.
+/// Returns the id under which a message replaces an earlier one of its channel, or a resolution its
+/// page. Pages replace nothing, because the app on Android does not ring for a replacement.
 fn sequence_id(notification: &OutboundMessage) -> Option<String> {
+    if notification.more > 0 {
+        return None;
+    }
+    if let Some(alert) = notification.alert() {
+        return Some(format!("page-{}", alert.page_id));
+    }
     let sequence = notification.header("sequence")?;
     let channel = notification.channel.as_ref()?;
-    let is_single_message = notification.alert().is_none() && notification.more == 0;
-    is_single_message.then(|| sha256_hex(&format!("{channel} {sequence}")))
+    Some(sha256_hex(&format!("{channel} {sequence}")))
 }

@@ -58,6 +58,7 @@ pub(crate) fn alert(reason: DeliveryReason) -> OutboundMessage {
         is_early: false,
         ack_token: Some("ACKTOKEN".into()),
         emergency: None,
+        page_id: 70,
     });
     OutboundMessage {
         kind,

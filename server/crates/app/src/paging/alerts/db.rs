@@ -641,6 +641,17 @@ pub fn update_delivery(
         .map(drop)
 }
 
+/// Returns the id of the latest page about an alert that was sent to a destination.
+pub fn latest_sent_page(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    destination: QueueId,
+) -> Result<Option<i64>, Error> {
+    let select = "SELECT max(id) FROM alert_delivery
+        WHERE alert = $1 AND destination = $2 AND step >= 0 AND state IN ('accepted', 'waiting')";
+    sql.query_one(select, &[&alert, &destination])
+}
+
 /// Returns the number of notifications about alerts that wait for an ntfy app in a private topic.
 pub fn count_waiting(sql: &mut dyn Sql, destination: QueueId) -> Result<u64, Error> {
     let select = "SELECT count(*) FROM alert_delivery

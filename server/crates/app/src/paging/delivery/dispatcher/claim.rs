@@ -196,6 +196,7 @@ fn check_jobs(
             to_notification(job, delivery, message, ack_token(recorder, &attempt)?)
         };
         mark_emergency(recorder, &mut attempt, &mut notification)?;
+        mark_replaced_page(recorder, &attempt, &mut notification)?;
         jobs.push(Claimed {
             attempt,
             notification,
@@ -445,6 +446,24 @@ fn mark_emergency(
     Ok(())
 }
 
+/// Makes a follow-up replace the latest page about its alert, if its target is a private topic.
+fn mark_replaced_page(
+    recorder: &mut Recorder<'_>,
+    attempt: &Attempt,
+    notification: &mut OutboundMessage,
+) -> Result<(), Error> {
+    let destination = &attempt.destination;
+    if destination.target.private_topic().is_some()
+        && let Some(notice) = attempt.alert.as_ref().filter(|it| !it.reason.is_page())
+        && let OutboundKind::Alert(details) = &mut notification.kind
+        && let Some(page) =
+            alerts::db::latest_sent_page(recorder.sql, notice.alert, destination.id)?
+    {
+        details.page_id = page;
+    }
+    Ok(())
+}
+
 /// Removes everything from a notification about an alert that comes from its private channel.
 fn withhold(mut notification: OutboundMessage) -> OutboundMessage {
     let mut headers = Headers::default();
@@ -485,6 +504,7 @@ fn to_notification(
             is_early: notice.is_early,
             ack_token,
             emergency: None,
+            page_id: notice.record,
         }),
     };
     OutboundMessage {
