@@ -316,6 +316,8 @@ impl OutboundMessage {
         match (&self.kind, &self.channel) {
             (OutboundKind::Alert(_), _) if self.more > 0 => format!("{hub_url}/?alerts"),
             (OutboundKind::Alert(alert), _) => format!("{hub_url}/?alerts={}", alert.id),
+            // The others may be in any channel.
+            (OutboundKind::Message, _) if self.more > 0 => format!("{hub_url}/?inbox"),
             (OutboundKind::Test, Some(_)) => format!("{hub_url}/?admin=routes"),
             (OutboundKind::Test, None) => format!("{hub_url}/?contacts"),
             (OutboundKind::Verification { contact, code }, _) => {

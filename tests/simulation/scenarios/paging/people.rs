@@ -8,6 +8,7 @@ use serde_json::json;
 
 simulate!(
     person_receives_each_message_once,
+    flood_does_not_hide_urgent_messages_of_other_channels,
     notification_level_selects_chat_for_all_devices_but_never_pages,
     conditions_select_messages_and_alerts,
     device_ends_with_its_login_but_not_with_its_expiry,
@@ -192,4 +193,21 @@ fn device_ends_with_its_login_but_not_with_its_expiry(world: &World) {
         [phone, desktop].map(|id| f.contact_method(id)),
         [None, None]
     );
+}
+
+fn flood_does_not_hide_urgent_messages_of_other_channels(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    let phone = f.contact("ann", "phone", "");
+    ann.call("conversation add home.> notify=all").ok();
+
+    for _ in 0..30 {
+        f.run("publish home.nas copied");
+    }
+    f.publish("home.cellar", "water", json!({"priority": "5"}));
+    f.publish("home.door", "rang", json!({"priority": "4"}));
+    world.advance(MINUTE);
+    let mut sent = f.sent(&phone);
+    sent.retain(|summary| summary != "message copied");
+    assert_eq!(sent, ["message rang", "message water"]);
 }

@@ -185,7 +185,7 @@ fn check_jobs(
             attempt.bundled = bundled.into();
         }
         if destination.person().is_some() && job.attempts == 1 {
-            buckets.charge(&delivery.subject, recorder.now);
+            buckets.charge(&delivery.subject, priority, recorder.now);
         }
 
         let mut notification = if let Some(channel) = &job.channel

@@ -1,11 +1,12 @@
 //! Collapses a flood of ordinary messages to a person into one notification: "and 40 more".
 //!
-//! Each destination from a person has two token buckets. Channel traffic has its own, so that it
-//! cannot swallow a direct message or a mention.
+//! Each destination from a person has three token buckets: for ordinary channel traffic, for urgent
+//! messages, and for direct messages and mentions. A flood of one kind cannot swallow another.
 
 use crate::paging::delivery::db::destinations::DestinationId;
 use crate::paging::delivery::job::{DeliveryJob, JobSubject, priority};
 use hubbub_shared::Timestamp;
+use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use hubbub_store::queue::{self, Job, envelope};
 use hubbub_store::{Error, Sql};
@@ -21,12 +22,12 @@ const MAX_JOBS: usize = 256;
 
 /// The token buckets of one destination.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Buckets([TokenBucket<Timestamp>; 2]);
+pub(super) struct Buckets([TokenBucket<Timestamp>; 3]);
 
 impl Buckets {
     /// Takes a token for the first attempt of a delivery.
-    pub(super) fn charge(&mut self, subject: &JobSubject, now: Timestamp) {
-        if let Some(index) = bucket_index(subject) {
+    pub(super) fn charge(&mut self, subject: &JobSubject, priority: u8, now: Timestamp) {
+        if let Some(index) = bucket_index(subject, priority) {
             self.0[index].take(RATE, now);
         }
     }
@@ -47,10 +48,10 @@ impl Buckets {
         now: Timestamp,
     ) -> Result<bool, Error> {
         let jobs = queue::list_unattempted(sql, destination, MAX_JOBS)?;
-        let mut fresh: [Vec<(&Job, DeliveryJob)>; 2] = Default::default();
+        let mut fresh: [Vec<(&Job, DeliveryJob)>; 3] = Default::default();
         for job in &jobs {
-            if let Some(delivery) = DeliveryJob::of(job)
-                && let Some(index) = bucket_index(&delivery.subject)
+            if let Ok((delivery, message)) = envelope::decode::<DeliveryJob>(job)
+                && let Some(index) = bucket_index(&delivery.subject, priority(&message.headers))
             {
                 fresh[index].push((job, delivery));
             }
@@ -73,8 +74,9 @@ impl Buckets {
     }
 }
 
-fn bucket_index(subject: &JobSubject) -> Option<usize> {
+fn bucket_index(subject: &JobSubject, priority: u8) -> Option<usize> {
     match subject {
+        JobSubject::Message if priority >= URGENT_PRIORITY => Some(2),
         JobSubject::Message => Some(0),
         JobSubject::Mention | JobSubject::Direct => Some(1),
         JobSubject::Test | JobSubject::Alert(_) => None,
