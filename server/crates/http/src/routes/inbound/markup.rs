@@ -279,14 +279,17 @@ fn push_discord_sequence(sequence: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
-/// Returns `true` if a marker between these texts starts a word, and not a glob or a URL's segment.
+/// Returns `true` if a marker between these texts starts a word, and is not part of code, a glob or
+/// a URL.
 fn starts_emphasis(before: &str, after: &str) -> bool {
-    !before.ends_with(|c: char| c.is_alphanumeric() || "/=?&.-".contains(c))
-        && !after.starts_with(|c: char| c.is_whitespace() || "./".contains(c))
+    !before.ends_with(|c: char| c.is_alphanumeric() || r"/=?&.-\#".contains(c))
+        && !after.starts_with(|c: char| c.is_whitespace() || "./),".contains(c))
 }
 
-/// Returns `true` if a marker between these texts ends a word.
+/// Returns `true` if a marker between these texts ends a word, and not a part of `__init__.py`.
 fn ends_emphasis(before: &str, after: &str) -> bool {
+    let after = after.trim_start_matches('_');
+    let after = after.strip_prefix('.').unwrap_or(after);
     !before.ends_with(char::is_whitespace) && !after.starts_with(char::is_alphanumeric)
 }
 
@@ -317,6 +320,11 @@ mod tests {
                 "*Host:* _*db1*_ *_is_* ~up~ `*x* :x:`",
                 "Host: db1 is up *x* :x:",
             ),
+            (
+                "[*FIRING*] Status:*down* *Failed*...again",
+                "[FIRING] Status:down Failed...again",
+            ),
+            (r"C:\_tmp_\x", r"C:\_tmp_\x"),
             ("**Log** [7](https://ci/7)", "Log 7 (https://ci/7)"),
             ("a ```*b* &lt;``` c\n```sh\nd\n```\ne", "a \n*b* <\nc\nd\ne"),
             (":x:Down :fire::+1::skin-tone-3:", "❌Down 🔥👍🏼"),
@@ -354,6 +362,8 @@ mod tests {
             "1 < 2, Vec<é> <",
             "*/5 * * * * rm *.log /tmp/*",
             "max_open_files, файл_имя_два, ~/a ~/b, 2*3*4",
+            "SELECT count(*), sum(*) https://x.org/a#_b_",
+            "__init__.py",
             "main.rs:100: fe80::a:1 12:100:30",
             "https://x/_a_/?b=*c* a[0](1) C:\\Users",
             "***** ----- _____ `open",
