@@ -86,6 +86,10 @@ impl<'a> Overview<'a> {
         overview.add_link("Panel", text(&first["panelURL"]));
         overview.add_link("Dashboard", text(&first["dashboardURL"]));
         overview.add_link("Source", text(&first["generatorURL"]));
+        // A tap on a page cannot open it, and a button says what it is.
+        if overview.click.contains("/graph?") {
+            overview.buttons.add("Graph", overview.click);
+        }
         overview
     }
 
