@@ -94,6 +94,8 @@ fn page_waits_until_an_app_takes_it_on_any_server(storage: &Storage) {
     wait_for_page(&mut f, "waiting");
     assert_eq!(f.wait_for(id, "waiting", 1)["state"], "untested");
 
+    let filtered = format!("GET /{topic}/json?priority=1");
+    assert_eq!(f.hub.http(&filtered, &[], "").status, 400);
     for filter in ["priority=1", "id=000000000001"] {
         f.hub
             .stream(&format!("/{topic}/json?poll=1&{filter}"), &[])

@@ -220,6 +220,7 @@ impl StreamRequest {
         request: &HttpRequest<'_>,
     ) -> Result<StreamRequest, HttpError> {
         let filter = FilterHandle::from_request(request, client)?;
+        let is_poll = request.is_enabled(&["x-poll", "poll", "po"]);
         let mut subscriptions = Vec::new();
         let mut private_topics = Vec::new();
         for name in topics.split(',') {
@@ -236,7 +237,11 @@ impl StreamRequest {
             });
         }
         server.authorize_subscribe(client, &subscriptions)?;
-        let is_poll = request.is_enabled(&["x-poll", "poll", "po"]);
+        if filter.filter_id != 0 && !is_poll && !private_topics.is_empty() {
+            let message =
+                "a stream of a private topic cannot have a filter, which could hide a page";
+            return Err(HttpError::bad_request(message));
+        }
         let since = parse_since(request, is_poll, clock::timestamp(), &server.broker)?;
         Ok(StreamRequest {
             kind,

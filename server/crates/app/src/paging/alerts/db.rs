@@ -666,9 +666,10 @@ pub fn take_waiting(
     destination: QueueId,
     published_at: Option<Timestamp>,
 ) -> Result<Option<Timestamp>, Error> {
+    // The margin allows for the difference between the clocks of a server and PostgreSQL.
     let update = "UPDATE alert_delivery SET state = 'accepted', updated_ms = now_ms()
         WHERE destination = $1 AND state = 'waiting' AND updated_ms + $2 > now_ms()
-            AND coalesce($3, queued_ms) BETWEEN queued_ms AND updated_ms
+            AND coalesce($3, queued_ms) BETWEEN queued_ms - 1000 AND updated_ms + 1000
         RETURNING queued_ms";
     let queued: Vec<Timestamp> =
         sql.query(update, &[&destination, &PRIVATE_TOPIC_TTL, &published_at])?;

@@ -60,7 +60,7 @@ impl Server {
             lock_hub(sql)?;
             destinations::record_success(sql, &[id])?;
             let waiting = alerts::db::take_waiting(sql, id, only.map(|id| id.timestamp()))?;
-            let sending = destinations::oldest_claimed_job_at(sql, id)?;
+            let sending = destinations::oldest_attempted_job_at(sql, id)?;
             Ok(waiting.into_iter().chain(sending).min())
         });
         take.await

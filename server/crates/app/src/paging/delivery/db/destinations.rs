@@ -455,12 +455,13 @@ pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, 
     sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
 }
 
-/// Returns when the oldest of the deliveries that are being sent to a destination was created.
-pub fn oldest_claimed_job_at(
+/// Returns when the oldest of the deliveries that a destination has attempted, or is attempting, was
+/// created.
+pub fn oldest_attempted_job_at(
     sql: &mut dyn Sql,
     destination: DestinationId,
 ) -> Result<Option<Timestamp>, Error> {
-    let select = "SELECT min(created_ms) FROM job WHERE queue = $1 AND is_leased";
+    let select = "SELECT min(created_ms) FROM job WHERE queue = $1 AND attempts > 0";
     sql.query_one(select, &[&destination])
 }
 
