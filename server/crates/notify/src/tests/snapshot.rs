@@ -57,12 +57,17 @@ fn message_with_every_field() -> OutboundMessage {
 
 /// Returns the page for a group of Alertmanager, as its endpoint converts it.
 fn alertmanager_page() -> OutboundMessage {
+    let graph = "http://prometheus:9090/graph?g0.expr=disk_free";
+    let buttons = [
+        view("Runbook", "https://wiki.example.org/disk"),
+        view("Graph", graph),
+    ];
     let headers = json!({
         "title": "DiskFull: checkout",
         "priority": "5",
-        "tags": "service=checkout,severity=critical",
-        "click": "http://prometheus:9090/graph?g0.expr=disk_free",
-        "actions": json!([view("Runbook", "https://wiki.example.org/disk")]).to_string(),
+        "tags": "alertname=DiskFull,service=checkout,severity=critical",
+        "click": graph,
+        "actions": json!(buttons).to_string(),
     });
     with_content(alert(DeliveryReason::Opened), "/var is 97% full", headers)
 }
