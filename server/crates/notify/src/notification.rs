@@ -230,7 +230,10 @@ impl OutboundMessage {
 
     /// Returns the publisher's link, if a tap [should open it](Self::follows_click).
     pub(crate) fn click(&self) -> Option<Link> {
-        self.content().click.filter(|_| self.follows_click())
+        if !self.follows_click() {
+            return None;
+        }
+        self.content().click
     }
 
     /// Returns the attached file, if it has a URL of the web.

@@ -175,7 +175,9 @@ async fn add_or_verify(hub: Runner<'_>, args: &ContactArgs) -> Result<(), Failur
     let globals = hub.globals;
     let reply: ContactReply = hub.call(Op::Contact, args).await?;
     let mut qr_code = None;
-    if let Some(url) = reply.topic_url.as_ref().filter(|_| stdout().is_terminal()) {
+    if let Some(url) = &reply.topic_url
+        && stdout().is_terminal()
+    {
         qr_code = hub
             .call::<QrReply>(Op::Qr, json!({ "text": url }))
             .await

@@ -165,11 +165,13 @@ struct Content<'a> {
 impl<'a> Content<'a> {
     fn from_message(channel: &'a str, headers: &'a Headers<'_>, payload: Payload<'a>) -> Self {
         let notification = Notification::from_headers(headers);
-        let private_topic = headers
-            .get(TOPIC_HEADER)
-            .filter(|_| channel.starts_with(TOPIC_CHANNEL_PREFIX));
+        let topic = if channel.starts_with(TOPIC_CHANNEL_PREFIX) {
+            headers.get(TOPIC_HEADER).unwrap_or_default()
+        } else {
+            channel.into()
+        };
         let common = Content {
-            topic: private_topic.unwrap_or(channel.into()),
+            topic,
             sequence_id: notification.sequence,
             ..Content::default()
         };

@@ -128,7 +128,8 @@ impl Sender {
         }
         let mut buttons = Vec::from_iter(ack_link.as_deref().map(acknowledge_button));
         buttons.extend(actions.into_iter().filter_map(publishers_button));
-        if let Some(link) = link.filter(|_| !notification.follows_click())
+        if let Some(link) = link
+            && !notification.follows_click()
             && !buttons.iter().any(|it| it["url"] == link.url())
         {
             buttons.push(json!({

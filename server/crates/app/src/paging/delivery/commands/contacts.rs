@@ -291,10 +291,12 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     }
 
     // Showing an existing topic would give a stolen session, or an admin, access that nobody is told of.
-    let contact = draft.table.get(id).filter(|_| old.is_none());
-    let topic = contact.and_then(|it| it.target.private_topic());
-    let hub_url = call.server.delivery.sender.hub_url();
-    let topic_url = topic.map(|topic| format!("{hub_url}/{topic}"));
+    let mut topic_url = None;
+    if old.is_none()
+        && let Some(topic) = draft.table.get(id).and_then(|it| it.target.private_topic())
+    {
+        topic_url = Some(format!("{}/{topic}", call.server.delivery.sender.hub_url()));
+    }
     Ok(ContactReply {
         created: old.is_none(),
         topic_url,
