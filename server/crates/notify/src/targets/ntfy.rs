@@ -124,7 +124,9 @@ impl Sender {
             // If there are too many, the acknowledgment page has those that open an address.
             actions.sort_by_key(|it| it.action == ActionKind::View);
             // Only an acknowledgment may remove a page from the screen.
-            actions.iter_mut().for_each(|it| it.clear = false);
+            for action in &mut actions {
+                action.clear = false;
+            }
         }
         let mut buttons = Vec::from_iter(ack_link.as_deref().map(acknowledge_button));
         buttons.extend(actions.into_iter().filter_map(publishers_button));
