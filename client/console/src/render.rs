@@ -173,16 +173,23 @@ pub fn tags_and_links(headers: &Headers<'_>) -> String {
     let notification = Notification::from_headers(headers);
     let mut out = String::new();
     out.extend(notification.tags.iter().map(|tag| format!(" #{tag}")));
+    out.extend(links(&notification).iter().map(|link| format!(" {link}")));
+    out
+}
 
+/// Returns `LABEL: URL` for each button that opens a URL, and then the URL of a click unless a button
+/// has it. The results are not yet escaped.
+pub fn links(notification: &Notification<'_>) -> Vec<String> {
+    let mut links = Vec::new();
     let mut click = notification.click.as_deref();
     for action in notification.buttons() {
         if let (ActionKind::View, Some(url)) = (action.action, action.url) {
             click = click.filter(|click| *click != url);
-            out += &format!(" {}: {url}", action.label);
+            links.push(format!("{}: {url}", action.label));
         }
     }
-    out.extend(click.map(|url| format!(" {url}")));
-    out
+    links.extend(click.map(str::to_owned));
+    links
 }
 
 /// Returns the text that replaces a binary payload, such as `(binary, 900 kB)`, or `None` for any

@@ -12,6 +12,7 @@ use hubbub_client::{AlertFilter, Client};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{print_error, print_notice, print_result};
+use hubbub_console::render;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_console::units::parse_period;
@@ -20,7 +21,7 @@ use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::message::notification::{ActionKind, Notification};
+use hubbub_shared::message::notification::Notification;
 use hubbub_shared::names::{Pattern, display_name, quote, validate_channel_name};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -347,6 +348,10 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
     let opened = format!("{opened_at} by {}", display_name(&alert.opened_by));
     let time = |at: &Option<String>| at.as_deref().map(format_timestamp);
     let notification = Notification::from_headers(&alert.headers);
+    let mut links = render::links(&notification);
+    if let Some(file) = &notification.attachment {
+        links.push(format!("{}: {}", file.name, file.url));
+    }
     let details = [
         ("channel", Some(alert.channel.clone())),
         ("key", Some(alert.key.clone())),
@@ -374,24 +379,7 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
     details
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
-        .chain(links(&notification).into_iter().map(|link| ("link", link)))
-}
-
-/// Returns the URLs of a notification's tap, buttons and file, the latter two with their labels.
-fn links(notification: &Notification<'_>) -> Vec<String> {
-    let mut links = Vec::from_iter(notification.click.as_deref().map(str::to_owned));
-    for button in notification.buttons() {
-        if let (ActionKind::View, Some(url)) = (button.action, button.url) {
-            links.push(format!("{}: {url}", button.label));
-        }
-    }
-    links.extend(
-        notification
-            .attachment
-            .iter()
-            .map(|it| format!("{}: {}", it.name, it.url)),
-    );
-    links
+        .chain(links.into_iter().map(|link| ("link", link)))
 }
 
 /// A notification about an alert, or a recipient that was skipped.
