@@ -259,3 +259,9 @@ export function isBot({ name, client, encoding }) {
   if (client === CLIENT_NAME) return false;
   return isAnonymous(name) || !(client?.startsWith("hubbub ") || encoding === "text");
 }
+
+/**
+ * Whether a URL works only on the machine on which it is opened.
+ * @param {string} url
+ */
+export const isLoopbackUrl = (url) => /^https?:\/\/(localhost|127\.|\[::1\])/.test(url);

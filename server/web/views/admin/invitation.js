@@ -5,7 +5,7 @@
 /** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
 
-import { invitationUrl } from "../../core/names.js";
+import { invitationUrl, isLoopbackUrl } from "../../core/names.js";
 import { formatDateTime, formatList } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
@@ -118,8 +118,7 @@ export class Invitations {
           button("Delete", revoke, "bare"),
         ),
       ),
-      /^https?:\/\/(localhost|127\.|\[::1\])/.test(url) &&
-        status("warn", HINTS.invitation.localAddress),
+      isLoopbackUrl(url) && status("warn", HINTS.invitation.localAddress),
       row.qrRows && renderQrCode(row.qrRows),
       row.task.render(),
     );

@@ -6,7 +6,7 @@
 /** @import { Options } from "../controls.js" */
 /** @import { Page } from "./pane.js" */
 
-import { adminUrl, contactsUrl } from "../../core/names.js";
+import { adminUrl, contactsUrl, isLoopbackUrl } from "../../core/names.js";
 import { displayName, foldName, isOwnAccount } from "../../core/people.js";
 import { hoursArguments, parseHours } from "../../core/schedules.js";
 import { isNewHub } from "../../core/setup.js";
@@ -106,8 +106,7 @@ async function renderTopicLink(actions, url) {
     "div",
     { class: "topic-link" },
     h("p", {}, HINTS.contactMethod.ntfyLink),
-    /^https?:\/\/(localhost|127\.|\[::1\])/.test(url) &&
-      status("warn", HINTS.contactMethod.ntfyLocal),
+    isLoopbackUrl(url) && status("warn", HINTS.contactMethod.ntfyLocal),
     renderQrCode(await actions.setup.fetchQrCode(url)),
     copyable(url),
     buttonLink("Open on this device", url),
