@@ -28,7 +28,8 @@ const NUMBER_WORDS: [&str; 12] = [
 /// order: `tomorrow at 9:30`, `6am Monday`, `Dec 24th`, `2026-12-24 18:00`.
 ///
 /// A time without a day means its next occurrence, and a day without a time uses the time of `now`.
-/// A weekday means its next occurrence after today.
+/// A weekday means its next occurrence. That is today if a time is given whose minute has not
+/// passed, unless the text says `next`.
 ///
 /// # Errors
 ///
@@ -61,7 +62,7 @@ pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz
     }
 
     let today = now.date_naive();
-    let local = match parse_day_and_time(&words, today).ok_or_else(invalid)? {
+    let local = match parse_day_and_time(&words, now.naive_local()).ok_or_else(invalid)? {
         (None, None) => return Err(invalid()),
         (None, Some(time)) if time <= now.time() => (today + Days::new(1)).and_time(time),
         (date, time) => date.unwrap_or(today).and_time(time.unwrap_or(now.time())),
@@ -106,8 +107,9 @@ fn parse_delay_words(words: &[&str]) -> Option<Duration> {
 /// Parses at most one day and one time of day. Returns `None` if any word is not recognized.
 fn parse_day_and_time(
     words: &[&str],
-    today: NaiveDate,
+    now: NaiveDateTime,
 ) -> Option<(Option<NaiveDate>, Option<NaiveTime>)> {
+    let today = now.date();
     let mut date = None;
     let mut weekday = None;
     let mut time = None;
@@ -151,8 +153,6 @@ fn parse_day_and_time(
         }
         _ => return None,
     };
-    let mut next_week = today.iter_days().skip(1).take(7);
-    let date = date.or_else(|| next_week.find(|date| Some(date.weekday()) == weekday));
     // In `tonight at 9:30`, the part of the day implies `pm`.
     let time = match (time, day_part) {
         (Some(time), Some(part)) if part.hour() > 12 && time.hour() < 12 => {
@@ -160,6 +160,11 @@ fn parse_day_and_time(
         }
         _ => time.or(day_part),
     };
+
+    let has_passed = time.is_none_or(|time| now.time() - time >= Duration::minutes(1));
+    let skips_today = has_passed || words.contains(&"next");
+    let mut week = today.iter_days().skip(skips_today.into()).take(7);
+    let date = date.or_else(|| week.find(|date| Some(date.weekday()) == weekday));
     Some((date, time))
 }
 
@@ -273,7 +278,11 @@ mod tests {
             ("noon", "2026-12-18T12:00:00+01:00"),
             ("tonight at 9:30", "2026-12-17T21:30:00+01:00"),
             ("on Monday at 6pm", "2026-12-21T18:00:00+01:00"),
-            ("thu 11pm", "2026-12-24T23:00:00+01:00"),
+            ("thu 11pm", "2026-12-17T23:00:00+01:00"),
+            ("thu 20:15", "2026-12-17T20:15:00+01:00"),
+            ("thu 20:14", "2026-12-24T20:14:00+01:00"),
+            ("next thu 11pm", "2026-12-24T23:00:00+01:00"),
+            ("Thursday", "2026-12-24T20:15:30+01:00"),
             ("Jan 2nd, 9am", "2027-01-02T09:00:00+01:00"),
             ("in an hour and five minutes", "2026-12-17T21:20:30+01:00"),
             ("2 days from now", "2026-12-19T20:15:30+01:00"),
