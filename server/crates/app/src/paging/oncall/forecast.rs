@@ -199,18 +199,25 @@ pub(crate) fn example_channel(pattern: &str) -> String {
 /// is never shadowed, because it handles the hub's own alerts.
 pub(crate) fn is_shadowed(table: &DeliveryTable, policy: &Policy, now: Timestamp) -> bool {
     let is_followed = |pattern: &Pattern| {
-        followed_policies([table], pattern.as_str(), now).any(|[it]| it == Some(policy))
+        followed_policies([table], pattern.as_str(), now).any(|it| it.policies == [Some(policy)])
     };
     policy.name != DEFAULT_POLICY && !policy.channels.iter().any(is_followed)
 }
 
+/// An alert that stands for many, with the policy that it follows in each of `N` tables.
+pub(crate) struct SampleAlert<'a, const N: usize> {
+    pub priority: u8,
+    pub at: Timestamp,
+    pub policies: [Option<&'a Policy>; N],
+}
+
 /// Iterates over sample alerts in the channels of `pattern`, of all priorities and at all times of the
-/// week from `now`. Each item has the policy that one of them follows in each of the `tables`.
+/// week from `now`.
 pub(crate) fn followed_policies<'a, const N: usize>(
     tables: [&'a DeliveryTable; N],
     pattern: &str,
     now: Timestamp,
-) -> impl Iterator<Item = [Option<&'a Policy>; N]> {
+) -> impl Iterator<Item = SampleAlert<'a, N>> {
     let channels = [pattern, &pattern.replace('>', "*")].map(example_channel);
     let samples = channels.into_iter().flat_map(move |channel| {
         successors(Some((channel, now)), move |(channel, at)| {
@@ -220,7 +227,11 @@ pub(crate) fn followed_policies<'a, const N: usize>(
         })
     });
     samples.flat_map(move |(channel, at)| {
-        (1..=5).map(move |priority| tables.map(|it| it.policies.select(&channel, priority, at)))
+        (1..=5).map(move |priority| SampleAlert {
+            priority,
+            at,
+            policies: tables.map(|it| it.policies.select(&channel, priority, at)),
+        })
     })
 }
 

@@ -1,14 +1,14 @@
-//! Warns of a change that moves alerts to another policy, or leaves a policy or a rotation unused.
+//! Warns of a change that leaves alerts to another policy, or leaves a policy or a rotation unused.
 
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::oncall::forecast::{Forecast, followed_policies, is_shadowed};
-use crate::paging::oncall::policy::Policy;
+use crate::paging::oncall::policy::{Policy, Recipient};
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::oncall::{unused_policy, unused_rotation};
 use hubbub_shared::protocol::oncall::Impact;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns a warning for each policy that takes over alerts from a changed one, and for each policy
+/// Returns a warning for each policy that gets alerts instead of a changed one, and for each policy
 /// or rotation that the change leaves unused. `forecast` is that of `new`.
 pub(crate) fn policy_warnings(
     old: &DeliveryTable,
@@ -23,7 +23,23 @@ pub(crate) fn policy_warnings(
     }
 
     for policy in before.iter().filter(|it| after.get(&it.name) != Some(it)) {
-        warnings.extend(describe_narrowing(old, new, policy, forecast, now));
+        let alerts = format!("that policy {} no longer covers now", policy.name);
+        for (successor, places) in successors([old, new], policy, true, now) {
+            let effect = describe_successor(new, successor, forecast);
+            warnings.push(format!("alerts in {places} {alerts} {effect}"));
+        }
+    }
+    for policy in after.iter().filter(|it| before.get(&it.name) != Some(it)) {
+        let alerts = match (policy.filter.min_priority(), policy.filter.has_hours()) {
+            (1, false) => continue,
+            (1, true) => "outside these hours",
+            (_, false) => "with a lower priority",
+            (_, true) => "with a lower priority or outside these hours",
+        };
+        for (successor, places) in successors([old, new], policy, false, now) {
+            let effect = describe_successor(new, successor, forecast);
+            warnings.push(format!("alerts in {places} {alerts} {effect}"));
+        }
     }
     for policy in after.iter().filter(|it| is_shadowed(new, it, now)) {
         if before.get(&policy.name) != Some(policy) || !is_shadowed(old, policy, now) {
@@ -38,48 +54,59 @@ pub(crate) fn policy_warnings(
     warnings
 }
 
-/// Returns a sentence for each policy that takes over alerts from the `old` version of `policy`.
-fn describe_narrowing(
-    old: &DeliveryTable,
-    new: &DeliveryTable,
+/// Finds the alerts in the channels of `policy` that do not follow it after a change, among those
+/// that `have_followed` it before or those that have not. Returns the name of each policy that they
+/// follow instead, with a list of the channels.
+fn successors<'a>(
+    tables: [&'a DeliveryTable; 2],
     policy: &Policy,
-    forecast: &Forecast,
+    have_followed: bool,
     now: Timestamp,
-) -> Vec<String> {
-    let name = &policy.name;
-    let mut moved = BTreeMap::<_, BTreeSet<_>>::new();
+) -> Vec<(Option<&'a str>, String)> {
+    let mut places = BTreeMap::<_, BTreeSet<_>>::new();
     for pattern in policy.patterns() {
-        for [before, after] in followed_policies([old, new], pattern, now) {
-            let successor = after.map(|it| &it.name);
-            if before == Some(policy) && successor != Some(name) {
-                let place = match pattern {
-                    ">" => "any channel",
-                    _ => pattern,
-                };
-                moved.entry(successor).or_default().insert(place);
+        let place = match pattern {
+            ">" => "any channel",
+            _ => pattern,
+        };
+        for followed in followed_policies(tables, pattern, now) {
+            let [before, after] = followed.policies.map(|it| it.map(|it| &*it.name));
+            let has_followed = before == Some(&policy.name);
+            let is_excluded = followed.priority < policy.filter.min_priority()
+                || !policy.filter.is_open(followed.at).0;
+            if after != Some(&policy.name)
+                && has_followed == have_followed
+                && (has_followed || is_excluded)
+            {
+                places.entry(after).or_default().insert(place);
             }
         }
     }
+    let places = places.into_iter();
+    places
+        .map(|(name, places)| (name, Vec::from_iter(places).join(", ")))
+        .collect()
+}
 
-    let mut sentences = Vec::new();
-    for (successor, places) in moved {
-        let places = Vec::from_iter(places).join(", ");
-        let alerts = format!("alerts in {places} that policy {name} no longer covers");
-        let Some(successor) = successor else {
-            sentences.push(format!("{alerts} now page nobody"));
-            continue;
-        };
-        let mut sentence = format!("{alerts} now follow policy {successor}");
-        // The successor's gap may have existed before, in which case no other warning mentions it.
-        let mut problems = forecast.problems();
-        if let Some(gap) =
-            problems.find(|it| it.policy == *successor && it.impact == Impact::NobodyPaged)
-        {
-            sentence += &format!(", and {gap}");
-        } else if new.policies.get(successor) == Some(&Policy::default()) {
-            sentence += ", which pages the admins";
-        }
-        sentences.push(sentence);
+/// Says whom alerts page under the policy with this name, as in `follow policy ops, which pages ann`.
+fn describe_successor(table: &DeliveryTable, name: Option<&str>, forecast: &Forecast) -> String {
+    let Some(policy) = name.and_then(|name| table.policies.get(name)) else {
+        return "page nobody".to_owned();
+    };
+    let name = &policy.name;
+    // The gap may have existed before, in which case no other warning mentions it.
+    let mut problems = forecast.problems();
+    if let Some(gap) = problems.find(|it| it.policy == *name && it.impact == Impact::NobodyPaged) {
+        return format!("follow policy {name}, and {gap}");
     }
-    sentences
+
+    let recipients = policy.steps[0].recipients.iter().map(|it| match it {
+        Recipient::Admins => "the admins".to_owned(),
+        Recipient::Person(account) => account.name.to_string(),
+        Recipient::OnCall(name) => format!("whoever is on call in rotation {name}"),
+        Recipient::NextOnCall(name) => format!("the backup in rotation {name}"),
+        Recipient::Target(_) => "an outside target".to_owned(),
+    });
+    let recipients = Vec::from_iter(recipients).join(" and ");
+    format!("follow policy {name}, which pages {recipients}")
 }
