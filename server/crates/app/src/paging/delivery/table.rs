@@ -312,7 +312,7 @@ impl DeliveryTable {
         let recipients = policy.into_iter().flat_map(Policy::recipients);
         let hand_overs = recipients
             .filter_map(|recipient| self.rotation(recipient.rotation()?))
-            .map(|rotation| rotation.shift_at(at).period.end);
+            .map(|rotation| rotation.next_change(at));
         hours.chain(hand_overs).min().unwrap_or(Timestamp::MAX)
     }
 

@@ -196,8 +196,8 @@ impl<'a> Coverage<'a> {
                 let rotation = self.table.rotation(name);
                 let shift = rotation.map(|rotation| rotation.shift_at(at));
                 let mut person = shift.as_ref().and_then(|shift| shift.person);
-                if person.is_some() && matches!(recipient, Recipient::NextOnCall(_)) {
-                    person = rotation.and_then(|rotation| rotation.next_shift(at)?.person);
+                if matches!(recipient, Recipient::NextOnCall(_)) {
+                    person = rotation.and_then(|rotation| rotation.backup_at(at));
                 }
                 match person {
                     Some(person) => reach_person(person),

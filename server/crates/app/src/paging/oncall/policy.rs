@@ -50,7 +50,7 @@ pub enum Recipient {
     Person(AccountId),
     /// The person on call in the rotation with this name.
     OnCall(String),
-    /// The next person on call in the rotation with this name, while somebody is on call.
+    /// The [backup](super::rotation::Rotation::backup_at) in the rotation with this name.
     NextOnCall(String),
     /// An outside target.
     Target(DestinationId),

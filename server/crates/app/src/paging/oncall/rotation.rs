@@ -442,15 +442,26 @@ impl Rotation {
     /// Returns the first shift after `at` that belongs to another person than the one on call at
     /// `at`.
     pub fn next_shift(&self, at: Timestamp) -> Option<Shift<'_>> {
-        let current = self.shift_at(at);
-        let substitutes = self.overrides(at).map(|it| &it.person);
-        let mut everybody = self.participants(at).chain(substitutes);
-        if everybody.all(|person| Some(person) == current.person) {
-            return None;
-        }
-        self.shifts(current.period.end..Timestamp::MAX)
-            .take(MAX_LOOKAHEAD)
-            .find(|shift| shift.person != current.person)
+        self.next_shift_without(at, self.shift_at(at).person.as_slice())
+    }
+
+    /// Returns who backs up the person on call at `at`: the next one on call, except for those whom
+    /// an override relieves at that time.
+    pub fn backup_at(&self, at: Timestamp) -> Option<&AccountId> {
+        self.shift_at(at).person?;
+        let overrides = self.overrides.iter().filter(|it| it.period.contains(&at));
+        let mut excluded = Vec::from_iter(overrides.map(|it| &it.person));
+        excluded.extend(self.scheduled_at(at).person);
+        self.next_shift_without(at, &excluded)?.person
+    }
+
+    /// Returns the first time after `at` at which the person on call or their backup may change.
+    pub fn next_change(&self, at: Timestamp) -> Timestamp {
+        let bounds = self
+            .overrides(at)
+            .flat_map(|it| [it.period.start, it.period.end]);
+        let scheduled = self.scheduled_at(at).period.end;
+        bounds.filter(|bound| *bound > at).fold(scheduled, Ord::min)
     }
 
     /// Iterates over the shifts that overlap `period` and have somebody on call.
@@ -459,6 +470,18 @@ impl Rotation {
             (shift.period.end < period.end).then(|| self.shift_at(shift.period.end))
         };
         successors(Some(self.shift_at(period.start)), next).filter(|shift| shift.person.is_some())
+    }
+
+    /// Returns the first shift after the one at `at` that belongs to none of the `excluded`.
+    fn next_shift_without(&self, at: Timestamp, excluded: &[&AccountId]) -> Option<Shift<'_>> {
+        let substitutes = self.overrides(at).map(|it| &it.person);
+        let mut everybody = self.participants(at).chain(substitutes);
+        if everybody.all(|person| excluded.contains(&person)) {
+            return None;
+        }
+        self.shifts(self.shift_at(at).period.end..Timestamp::MAX)
+            .take(MAX_LOOKAHEAD)
+            .find(|shift| shift.person.is_some_and(|it| !excluded.contains(&it)))
     }
 
     /// Returns the version at `at`, or `None` if the rotation has not begun, and the period in
@@ -605,6 +628,13 @@ mod tests {
         assert_eq!(order(&rotation, now, 6), "a b c b a b");
         assert_eq!(next(&rotation, day(1)), "c");
         assert_eq!(next(&rotation, day(2)), "b");
+
+        // Neither the person on the schedule nor an earlier substitute is the backup.
+        let backup = |at| rotation.backup_at(at).map(|person| &*person.name);
+        assert_eq!(
+            [0, 1, 2, 3, 4].map(day).map(backup),
+            [Some("b"), Some("c"), None, None, Some("b")]
+        );
 
         assert!(rotation.cancel_override(1));
         assert_eq!(order(&rotation, now, 4), "a c a b");

@@ -6,7 +6,7 @@ use crate::paging::change::{Draft, change, describe_changes};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::delivery::commands::contacts::require_account;
 use crate::paging::oncall::forecast::HORIZON;
-use crate::paging::oncall::policy::DEFAULT_POLICY;
+use crate::paging::oncall::policy::{DEFAULT_POLICY, Recipient};
 use crate::paging::oncall::rotation::{Override, Rotation, RotationSchedule, Shift};
 use crate::paging::oncall::validate_name;
 use crate::paging::time::{Hours, LocalTime, TimeSpec, Zone};
@@ -20,6 +20,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
 use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -325,8 +326,29 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     } else if rotation.scheduled_at(start).is_off_hours {
         change += ", also outside the rotation's hours";
     }
-    draft.put_rotation(&rotation.name.clone(), Some(rotation), &change)?;
-    Ok(vec![change])
+
+    let mut changes = vec![change];
+    changes.extend(describe_missing_backup(&draft.table, &rotation, start..end));
+    draft.put_rotation(&rotation.name.clone(), Some(rotation), &changes[0])?;
+    Ok(changes)
+}
+
+/// Says so if a policy pages the backup of a rotation, and somebody has none during `period`.
+fn describe_missing_backup(
+    table: &DeliveryTable,
+    rotation: &Rotation,
+    period: Range<Timestamp>,
+) -> Option<String> {
+    let backup = Recipient::NextOnCall(rotation.name.clone());
+    let mut policies = table.policies.iter();
+    let policy = policies.find(|policy| policy.recipients().any(|it| *it == backup))?;
+
+    let mut shifts = rotation.shifts(period).take(MAX_ROTATION_ITEMS);
+    let alone = shifts.find(|shift| rotation.backup_at(shift.period.start).is_none())?;
+    Some(format!(
+        "nobody is left to back up {}, so policy {} skips {backup} during this override",
+        alone.person?.name, policy.name
+    ))
 }
 
 fn cancel_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
