@@ -201,6 +201,10 @@ pub struct StepInfo {
     pub after_s: u64,
     /// The delay that would apply. It is shorter if the previous step reaches nobody.
     pub starts_s: u64,
+    /// When the quiet hours end (RFC 3339), if an alert of this priority would wait for them. Unless
+    /// an earlier step reaches somebody, the later steps wait too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_until: Option<String>,
     /// Whom the step would page. `admins` has one entry for each admin.
     pub recipients: Vec<RecipientInfo>,
 }

@@ -132,6 +132,12 @@ fn first_page(policy: &PolicyInfo) -> String {
         if !reached.is_empty() {
             return format!("policy {} first pages {}", policy.name, reached.join("; "));
         }
+        if let Some(until) = step.waits_until.as_deref().map(local_time) {
+            return format!(
+                "policy {} waits until quiet hours end on {until}",
+                policy.name
+            );
+        }
     }
     format!("policy {} pages nobody", policy.name)
 }

@@ -331,15 +331,18 @@ impl<'a> Pager<'a> {
         };
 
         if let Some(policy) = policy {
-            let steps = self.cover(policy, alert, &round)?;
+            let mut steps = self.cover(policy, alert, &round)?;
             let missed_ms = self.missed_ms(alert, &steps, round.since);
             round.since = round.since.add_ms(missed_ms);
             clock::set(alert, now.ms_since(round.since), now);
-            if paged_destinations(&steps).next().is_none() {
-                // Nobody can be paged, so the clock stops. It still runs until the first step,
-                // whose delay only gives the problem time to go away.
-                let first_ms = policy.steps[0].after_s as i64 * 1000;
-                alert.paused_after_ms = Some(first_ms.max(now.ms_since(round.since)));
+
+            let reached_ms = reached_ms(policy, now.ms_since(round.since));
+            let is_waiting = is_waiting(&steps, reached_ms);
+            if is_waiting {
+                steps.retain(|step| step.has_started(reached_ms));
+            }
+            if is_waiting || paged_destinations(&steps).next().is_none() {
+                alert.paused_after_ms = Some(reached_ms);
             }
             for step in &steps {
                 for reach in &step.reaches {
@@ -706,6 +709,20 @@ pub(crate) fn expiry_at(alert: &Alert) -> Timestamp {
     alert
         .resolved_at
         .map_or(Timestamp::MAX, |at| at + RESOLVED_ALERT_TTL)
+}
+
+/// Returns the reading of the escalation clock, or the delay of the first step if that is later. That
+/// delay only gives the problem time to go away, so it passes even if nobody can be paged.
+pub(super) fn reached_ms(policy: &Policy, elapsed_ms: i64) -> i64 {
+    elapsed_ms.max(policy.steps[0].after_s as i64 * 1000)
+}
+
+/// Returns `true` if none of the steps that have started reaches anybody, and one of them waits for
+/// the end of quiet hours.
+fn is_waiting(steps: &[StepCoverage<'_>], elapsed_ms: i64) -> bool {
+    let mut started = steps.iter().filter(|step| step.has_started(elapsed_ms));
+    started.clone().any(|step| step.waits_until.is_some())
+        && !started.any(StepCoverage::reaches_anybody)
 }
 
 /// Returns when a policy repeats the `pages` of an address.

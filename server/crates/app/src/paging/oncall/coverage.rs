@@ -11,6 +11,7 @@ use crate::paging::delivery::destination::{Destination, authorize_person};
 use hubbub_auth::AccessControl;
 use hubbub_broker::AccountId;
 use hubbub_shared::Timestamp;
+use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, fold_case};
 use hubbub_shared::protocol::oncall::Obstacle;
 use std::cell::OnceCell;
@@ -29,9 +30,12 @@ pub(crate) struct Coverage<'a> {
 pub(crate) struct StepCoverage<'a> {
     /// The configured delay, in seconds.
     pub after_s: u64,
-    /// The delay that applies, in seconds. If the previous step reaches nobody, this step starts in
-    /// its place.
+    /// The delay that applies, in seconds. If the previous step reaches nobody and is not waited
+    /// for, this step starts in its place.
     pub starts_s: u64,
+    /// When the quiet hours end, if only they keep the step from reaching somebody, and the alert is
+    /// not urgent. It then waits for them.
+    pub waits_until: Option<Timestamp>,
     pub reaches: Vec<Reach<'a>>,
 }
 
@@ -52,6 +56,16 @@ impl StepCoverage<'_> {
     /// Returns `true` if a page of this step would arrive.
     pub(crate) fn reaches_anybody(&self) -> bool {
         self.reaches.iter().any(|reach| reach.obstacle.is_none())
+    }
+
+    /// Returns `true` if the step has started when the escalation clock reads `elapsed_ms`.
+    pub(crate) fn has_started(&self, elapsed_ms: i64) -> bool {
+        self.starts_s as i64 * 1000 <= elapsed_ms
+    }
+
+    /// Returns `true` if the next step takes the place of this one.
+    fn is_skipped(&self) -> bool {
+        !self.reaches_anybody() && self.waits_until.is_none()
     }
 }
 
@@ -95,23 +109,31 @@ impl<'a> Coverage<'a> {
     ) -> Vec<StepCoverage<'a>> {
         let mut steps: Vec<StepCoverage<'a>> = Vec::new();
         for step in &policy.steps {
-            let skipped = steps.last().filter(|previous| !previous.reaches_anybody());
+            let skipped = steps.last().filter(|previous| previous.is_skipped());
             let recipients = step.recipients.iter();
             let reaches = recipients.flat_map(|it| self.resolve(it, channel, priority, at));
-            steps.push(StepCoverage {
+            let mut covered = StepCoverage {
                 after_s: step.after_s,
                 starts_s: skipped.map_or(step.after_s, |previous| previous.starts_s),
+                waits_until: None,
                 reaches: reaches.collect(),
-            });
+            };
+            if priority < URGENT_PRIORITY && !covered.reaches_anybody() {
+                let reaches = covered.reaches.iter();
+                let quiet = reaches.filter(|it| it.obstacle == Some(Obstacle::QuietHours));
+                covered.waits_until = quiet.filter_map(|it| it.quiet_until).min();
+            }
+            steps.push(covered);
         }
         let is_named = !policy.channels.is_empty();
         if channel == HUB_ALERTS
             && *policy != Policy::default()
-            && !(is_named && steps.iter().any(StepCoverage::reaches_anybody))
+            && (!is_named || steps.iter().all(StepCoverage::is_skipped))
         {
             steps.push(StepCoverage {
                 after_s: 0,
                 starts_s: 0,
+                waits_until: None,
                 reaches: self.resolve(&Recipient::Admins, channel, priority, at),
             });
         }

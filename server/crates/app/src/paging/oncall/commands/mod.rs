@@ -219,6 +219,7 @@ impl<'a> Viewer<'a> {
         let steps = steps.iter().map(|step| StepInfo {
             after_s: step.after_s,
             starts_s: step.starts_s,
+            waits_until: step.waits_until.map(format_time),
             recipients: step.reaches.iter().map(|it| self.recipient(it)).collect(),
         });
         PolicyInfo {
