@@ -44,7 +44,10 @@ impl Server {
     ) -> Result<()> {
         let login = login.filter(|login| login.is_authenticated());
         let addr = client.ip();
-        let quota = self.quotas.for_tenant(self.tenant(login, addr), now);
+        let sender = login.map(|login| &login.principal);
+        let quota = self
+            .quotas
+            .for_sender(self.tenant(login, addr), sender, now);
         let has_permissions = login.is_some() || self.access.has_any_permission(None, None);
 
         let admission = &mut *client.admission.lock();

@@ -111,7 +111,10 @@ impl Server {
         let tenant = self.tenant(Some(&login), client.ip());
         let mut caller = Caller::new(client.clone());
         caller.name = default_name(&login.principal)?;
-        caller.rate = self.quotas.for_tenant(tenant, now.instant).rate;
+        caller.rate = self
+            .quotas
+            .for_sender(tenant, Some(&login.principal), now.instant)
+            .rate;
         caller.login = Some(login.into());
         Some(caller)
     }

@@ -77,23 +77,41 @@ impl Quotas {
         let has_rate = self.tenant_limits.messages > 0 || self.tenant_limits.bytes > 0;
         // The default tenant is the operator, who is not rate-limited.
         let rate = (has_rate && tenant != Tenant::default()).then(|| {
-            let mut rates = self.rates.lock();
-            if rates.len() == rates.capacity() {
-                rates.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.is_idle(now));
-                // Double the capacity, so that the scan above runs rarely.
-                let live = rates.len();
-                rates.reserve(live);
-            }
-            rates
-                .entry(tenant.id)
-                .or_insert_with(|| RateLimiter::new(self.tenant_limits, now).into())
-                .clone()
+            self.rate_limiter(tenant.id, now, || RateLimiter::new(self.tenant_limits, now))
         });
         Quota {
             tenant,
             rate,
             quotas: self.clone(),
         }
+    }
+
+    /// Like [`Quotas::for_tenant`], with the rate limiter of one of the tenant's senders, such as a
+    /// token.
+    pub fn for_sender(self: &Arc<Self>, tenant: Tenant, sender: impl Hash, now: Instant) -> Quota {
+        let mut quota = self.for_tenant(tenant, now);
+        quota.rate = quota.rate.map(|shared| {
+            let key = self.hasher.hash_one((tenant.id, sender));
+            self.rate_limiter(key, now, || RateLimiter::for_sender(shared, now))
+        });
+        quota
+    }
+
+    /// Returns the rate limiter with this key, or else a `new` one.
+    fn rate_limiter(
+        &self,
+        key: u64,
+        now: Instant,
+        new: impl FnOnce() -> RateLimiter,
+    ) -> Arc<RateLimiter> {
+        let mut rates = self.rates.lock();
+        if rates.len() == rates.capacity() {
+            rates.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.is_idle(now));
+            // Double the capacity, so that the scan above runs rarely.
+            let live = rates.len();
+            rates.reserve(live);
+        }
+        rates.entry(key).or_insert_with(|| new().into()).clone()
     }
 
     /// Charges a tenant's rate limit for messages that the hub writes on its behalf. This never

@@ -1,13 +1,19 @@
 //! Rate limits on messages and bytes for each tenant (an account or an anonymous address).
+//!
+//! A tenant's *senders*, such as its tokens and ping URLs, share its limit. One that is within its
+//! [share](SENDER_SHARE) may take a second burst, so that a runaway script leaves room for it.
 
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::token_bucket::TokenBucket;
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A tenant may send this many seconds' worth of traffic in one burst. Accommodates a script that
 /// publishes a file, or a client that reconnects.
 const BURST: Duration = Duration::from_secs(5);
+/// The rate that is reserved for a sender is its tenant's divided by this number.
+const SENDER_SHARE: u64 = 4;
 
 /// The configured limits for each tenant. A value of 0 means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -20,12 +26,14 @@ pub struct TenantLimits {
     pub bytes: u64,
 }
 
-/// Limits the send rate of one tenant.
+/// Limits the send rate of one tenant, or of one of its senders.
 #[derive(Debug)]
 pub struct RateLimiter {
     limits: TenantLimits,
     /// The buckets for messages and for bytes.
     buckets: Mutex<[TokenBucket; 2]>,
+    /// The limiter of a sender's tenant.
+    tenant: Option<Arc<RateLimiter>>,
 }
 
 impl RateLimiter {
@@ -34,6 +42,15 @@ impl RateLimiter {
         RateLimiter {
             limits,
             buckets: Mutex::new([TokenBucket::new(now); 2]),
+            tenant: None,
+        }
+    }
+
+    /// Creates the limiter for one of the senders of `tenant`.
+    pub(super) fn for_sender(tenant: Arc<RateLimiter>, now: Instant) -> RateLimiter {
+        RateLimiter {
+            tenant: Some(tenant.clone()),
+            ..RateLimiter::new(tenant.limits, now)
         }
     }
 
@@ -61,12 +78,27 @@ impl RateLimiter {
         bytes: u64,
         now: Instant,
     ) -> Result<(), ProtocolError> {
+        let Some(tenant) = &self.tenant else {
+            return self.try_take(messages, bytes, BURST, now);
+        };
+        let share = self.try_take(messages * SENDER_SHARE, bytes * SENDER_SHARE, BURST, now);
+        let burst = if share.is_ok() { 2 * BURST } else { BURST };
+        tenant.try_take(messages, bytes, burst, now)
+    }
+
+    fn try_take(
+        &self,
+        messages: u64,
+        bytes: u64,
+        burst: Duration,
+        now: Instant,
+    ) -> Result<(), ProtocolError> {
         let mut buckets = self.buckets.lock();
         for (bucket, max, unit) in [
             (buckets[0], self.limits.messages, "messages"),
             (buckets[1], self.limits.bytes, "bytes"),
         ] {
-            let wait = bucket.time_until_full(now).saturating_sub(BURST);
+            let wait = bucket.time_until_full(now).saturating_sub(burst);
             if !wait.is_zero() {
                 let message =
                     format!("rate limit of {max} {unit} per second exceeded; retry in {wait:.1?}");

@@ -181,7 +181,10 @@ impl Server {
         if has_key {
             // Anonymous clients are limited by address, so use the address of the ping.
             let tenant = self.tenant(Some(&self.access.login(owner)), caller.client()?.ip());
-            sender.rate = self.quotas.for_tenant(tenant, turn.now.instant).rate;
+            sender.rate = self
+                .quotas
+                .for_sender(tenant, channel, turn.now.instant)
+                .rate;
             sender.login = Some(self.access.login(Principal::Operator).into());
             // The quota of anonymous connections does not apply.
             sender.client = None;
