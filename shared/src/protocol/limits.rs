@@ -289,8 +289,8 @@ pub const MIN_ALERT_REPEAT: Duration = Duration::from_secs(30);
 pub const MAX_ALERTS: usize = 20_000;
 /// The maximum number of unresolved alerts that a non-admin account or an address has opened.
 pub const MAX_ALERTS_PER_TENANT: usize = 1_000;
-/// An alert may exceed the limits on unresolved alerts while its sender has fewer than this many of
-/// at least the same priority, so that warnings cannot keep a critical alert out.
+/// An alert may exceed the limits on unresolved alerts while its token has opened fewer than this
+/// many of at least the same priority, so that neither warnings nor another script can keep it out.
 pub const RESERVED_ALERTS_PER_PRIORITY: usize = 100;
 /// The number of resolved alerts that are retained per account or address. Older ones are deleted,
 /// but their messages remain in the history.

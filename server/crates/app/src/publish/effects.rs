@@ -215,8 +215,15 @@ impl BatchEffects {
         transaction.set_urgency(urgencies.max().unwrap_or(Urgency::Ordinary))?;
         lock_hub(transaction)?;
         if let Some(tenant) = author.tenant {
+            let token = author.actor.as_ref().and_then(|it| it.principal.token());
             for (_, record) in messages.iter() {
-                quota::check(transaction, channel, &record.item, tenant)?;
+                quota::check(
+                    transaction,
+                    channel,
+                    &record.item,
+                    tenant,
+                    token.unwrap_or_default(),
+                )?;
             }
         }
         if let Some(Actor { principal, .. }) = &author.actor {

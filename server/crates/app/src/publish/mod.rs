@@ -41,6 +41,7 @@ use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{PublishedReply, Reply};
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -417,7 +418,14 @@ impl Server {
 
     /// Returns the author of the changes that a caller's messages make to alerts.
     fn alert_author(&self, caller: &Caller) -> AlertAuthor {
-        AlertAuthor::publisher(self.tenant_of(caller), Some(caller.actor()))
+        // A mail has the login of its recipient's token, but the connection of whoever relays it.
+        let tenant = match caller.login.as_deref() {
+            Some(login) if login.is_authenticated() => {
+                self.tenant(Some(login), Ipv4Addr::UNSPECIFIED.into())
+            }
+            _ => self.tenant_of(caller),
+        };
+        AlertAuthor::publisher(tenant, Some(caller.actor()))
     }
 }
 

@@ -35,6 +35,8 @@ pub struct Alert {
     pub key: String,
     /// The tenant whose quota the alert counts toward, or `None` if the hub has opened it.
     pub tenant: Option<Tenant>,
+    /// The id of the token that has opened the alert. Empty if that was no token.
+    pub token: String,
     pub opened_by: String,
     pub opened_at: Timestamp,
     /// The id of the message that last opened or reopened the alert.
@@ -177,7 +179,7 @@ macro_rules! select {
                 acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal,
                 paging_status, paging_status_ms, announced_priority, next_news_ms,
                 has_deferred_news, skipped, paused_after_ms, policy_digest, reminded_ms,
-                escalated_by, escalated_ms
+                escalated_by, escalated_ms, token
             FROM alert WHERE ",
             $condition
         )
@@ -328,17 +330,24 @@ pub fn count_unresolved(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
     Ok([open, acked])
 }
 
-/// Returns the number of a tenant's unresolved alerts that have at least this priority.
-pub fn count_urgent(sql: &mut dyn Sql, tenant: Tenant, priority: u8) -> Result<usize, Error> {
-    let select =
-        "SELECT count(*) FROM alert WHERE tenant = $1 AND priority >= $2 AND resolved_ms IS NULL";
-    sql.query_one(select, &[&tenant.to_string(), &priority])
+/// Returns the number of the unresolved alerts with this tenant and [`Alert::token`] that have at
+/// least this priority.
+pub fn count_urgent(
+    sql: &mut dyn Sql,
+    tenant: Tenant,
+    token: &str,
+    priority: u8,
+) -> Result<usize, Error> {
+    let select = "SELECT count(*) FROM alert
+        WHERE tenant = $1 AND token = $2 AND priority >= $3 AND resolved_ms IS NULL";
+    sql.query_one(select, &[&tenant.to_string(), &token, &priority])
 }
 
-/// Returns the [`Alert::opened_by`] of the oldest of a tenant's unresolved alerts.
-pub fn first_author(sql: &mut dyn Sql, tenant: Tenant) -> Result<Option<String>, Error> {
-    let select = "SELECT opened_by FROM alert WHERE tenant = $1 AND resolved_ms IS NULL
-        ORDER BY id LIMIT 1";
+/// Returns the [`Alert::token`] that has opened most of a tenant's unresolved alerts, and its
+/// [`Alert::opened_by`].
+pub fn main_sender(sql: &mut dyn Sql, tenant: Tenant) -> Result<Option<(String, String)>, Error> {
+    let select = "SELECT token, min(opened_by) FROM alert WHERE tenant = $1 AND resolved_ms IS NULL
+        GROUP BY token ORDER BY count(*) DESC, token LIMIT 1";
     sql.query_opt(select, &[&tenant.to_string()])
 }
 
@@ -384,8 +393,8 @@ pub fn undelivered(sql: &mut dyn Sql, since: Timestamp, limit: usize) -> Result<
 pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
     let insert =
         "INSERT INTO alert (channel, key, tenant, opened_by, opened_ms, message_id, payload,
-            is_json, priority, members, open_count, round)
-        VALUES ($1, $2, $3, $4, $5, '', '', false, 0, '', 0, 0) RETURNING id";
+            is_json, priority, members, open_count, round, token)
+        VALUES ($1, $2, $3, $4, $5, '', '', false, 0, '', 0, 0, $6) RETURNING id";
     alert.id = sql.query_one(
         insert,
         &[
@@ -394,6 +403,7 @@ pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
             &tenant_key(alert.tenant),
             &alert.opened_by,
             &alert.opened_at,
+            &alert.token,
         ],
     )?;
     update(sql, alert)
@@ -905,6 +915,7 @@ impl FromRow for Alert {
             channel: row.take("channel")?,
             key: row.take("key")?,
             tenant: (tenant != HUB_TENANT).then(|| Tenant::from_stored(&tenant)),
+            token: row.take("token")?,
             opened_by: row.take("opened_by")?,
             opened_at: row.take("opened_ms")?,
             message_id: row.take("message_id")?,

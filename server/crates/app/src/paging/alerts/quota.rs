@@ -1,4 +1,5 @@
-//! The limits on unresolved alerts, and the reserve that keeps room for urgent ones.
+//! The limits on unresolved alerts, and the reserve that keeps room for urgent ones and for the
+//! other tokens of an account.
 
 use super::db;
 use super::transition::{key_of, requested_priority};
@@ -13,8 +14,8 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_store::{Error, Sql};
 
-/// Checks that the alert that `item` opens, if any, fits the quota of `tenant` or its reserve.
-/// Requires the hub lock.
+/// Checks that the alert that `item` opens, if any, fits the quota of `tenant`, or the reserve of
+/// its [`token`](db::Alert::token). Requires the hub lock.
 ///
 /// # Errors
 /// `too-many` if it does not.
@@ -23,6 +24,7 @@ pub(crate) fn check(
     channel: &str,
     item: &Item<'_>,
     tenant: Tenant,
+    token: &str,
 ) -> Result<(), Error> {
     if AlertState::from_headers(item.headers) != Some(AlertState::Open) {
         return Ok(());
@@ -36,11 +38,13 @@ pub(crate) fn check(
     }
 
     let priority = requested_priority(&Headers::trusted(item.headers));
-    // Many senders together could otherwise exceed the hub's limit without bound.
-    let capacity = 2 * MAX_ALERTS;
-    if usage.total < capacity
-        && tenant.may_hold(usage.own + 1, usage.total, capacity)
-        && db::count_urgent(sql, tenant, priority)? < RESERVED_ALERTS_PER_PRIORITY
+    // Many senders together could otherwise exceed the limits without bound.
+    if tenant.may_add(
+        usage.own,
+        3 * MAX_ALERTS_PER_TENANT,
+        usage.total,
+        2 * MAX_ALERTS,
+    ) && db::count_urgent(sql, tenant, token, priority)? < RESERVED_ALERTS_PER_PRIORITY
     {
         return Ok(());
     }

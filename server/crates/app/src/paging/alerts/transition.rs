@@ -64,6 +64,15 @@ pub(crate) struct AlertMessage<'a> {
     pub item: &'a Item<'a>,
 }
 
+impl AlertMessage<'_> {
+    /// Returns the id of the author's token, or an empty string.
+    fn token(&self) -> &str {
+        self.principal
+            .and_then(Principal::token)
+            .unwrap_or_default()
+    }
+}
+
 /// Returns the form in which a key is stored: the key itself if it is one short word, and otherwise
 /// its hash.
 pub(crate) fn normalize_key(key: &str) -> Cow<'_, str> {
@@ -246,6 +255,7 @@ fn new_alert(message: &AlertMessage<'_>, key: String, now: Timestamp) -> Alert {
         channel: message.channel.to_owned(),
         key,
         tenant: message.tenant,
+        token: message.token().to_owned(),
         opened_by: message.author.to_owned(),
         opened_at: now,
         ..Alert::default()

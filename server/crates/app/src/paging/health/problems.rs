@@ -540,9 +540,9 @@ fn exhausted_quotas(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
     let mut members = Vec::new();
     for tenant in usage::tenants_with_alerts(sql, RESERVED_ALERTS_PER_PRIORITY)? {
         if quota::is_exhausted(sql, tenant)?
-            && let Some(sender) = alerts::db::first_author(sql, tenant)?
+            && let Some((token, sender)) = alerts::db::main_sender(sql, tenant)?
         {
-            let urgent = alerts::db::count_urgent(sql, tenant, URGENT_PRIORITY)?;
+            let urgent = alerts::db::count_urgent(sql, tenant, &token, URGENT_PRIORITY)?;
             let consequence = if urgent < RESERVED_ALERTS_PER_PRIORITY {
                 Consequence::Minor
             } else {
