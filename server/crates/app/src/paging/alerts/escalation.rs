@@ -692,7 +692,7 @@ impl<'a> Pager<'a> {
         let sender = match alert.key.as_str() {
             HEARTBEAT_KEY => monitors::db::get(self.sql, &alert.channel)?
                 .map(|monitor| monitor.tenant.to_string()),
-            _ => Some(db::tenant_key(alert.tenant)),
+            _ => Some(db::tenant_key(alert.tenant) + &alert.token),
         };
         let owner = format!("$alerts/{}", sender.unwrap_or_default());
         let row = NewJob {

@@ -107,7 +107,8 @@ pub(super) fn refund(sql: &mut dyn Sql, destination: &Destination) -> Result<(),
     destinations::set_paid_pages(sql, destination.id, &sent)
 }
 
-/// Like [`admit`], with a sliding window. All due pages are bundled, regardless of their sender.
+/// Like [`admit`], with a sliding window. Only the pages of one sender are ever bundled, because the
+/// recipient acknowledges them all after hearing of one.
 fn admit_paid(
     sql: &mut dyn Sql,
     destination: &Destination,
@@ -143,7 +144,8 @@ fn admit_paid(
 
     sent.push(now);
     destinations::set_paid_pages(sql, destination.id, &sent)?;
-    destinations::hold_pages(sql, destination.id, priority, None, now + interval).map(Some)
+    let owner = job.owner.as_deref();
+    destinations::hold_pages(sql, destination.id, priority, owner, now + interval).map(Some)
 }
 
 /// Returns `true` if a page, or one that would be bundled into it, has waited for [`MAX_WAIT`].
