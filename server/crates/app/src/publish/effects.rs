@@ -7,6 +7,7 @@ use crate::channels::durable::make_persistent;
 use crate::channels::sync::ChannelSync;
 use crate::chat::db::conversations;
 use crate::paging::alerts::escalation::Pager;
+use crate::paging::alerts::responders::unseen_alert;
 use crate::paging::alerts::transition::{self, AlertMessage};
 use crate::paging::alerts::{self, quota};
 use crate::paging::delivery::{
@@ -25,6 +26,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{HUB_ALERTS, is_system_channel};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::messages::channels::StoredChannel;
 use hubbub_store::{Error, Transaction, Urgency, lock_hub};
@@ -67,6 +69,26 @@ pub struct EffectContext {
 }
 
 impl EffectContext {
+    /// Returns `true` if `item` acknowledges or resolves an alert that `author` can neither read nor
+    /// has reported, on behalf of `tenant`. Requires the hub lock.
+    fn is_unseen_change(
+        &self,
+        sql: &mut dyn Transaction,
+        channel: &str,
+        item: &Item<'_>,
+        author: &Principal,
+        tenant: Tenant,
+    ) -> Result<bool, Error> {
+        let login = self.access.login(author.clone());
+        if matches!(alert_state(channel, item), None | Some(AlertState::Open))
+            || self.access.may(Some(&login), Permission::Read, channel)
+        {
+            return Ok(false);
+        }
+        let alert = alerts::db::unresolved(sql, channel, &transition::key_of(item))?;
+        Ok(alert.is_some_and(|alert| !transition::has_reported(&alert, tenant)))
+    }
+
     /// Returns `true` for a public default channel. See [`make_persistent`].
     pub(crate) fn is_team_channel(&self, name: &str) -> bool {
         self.default_channels.iter().any(|channel| channel == name)
@@ -232,6 +254,17 @@ impl BatchEffects {
                 if context.is_revoked_ack(transaction, channel, &record.item, principal)? {
                     let message = format!("you may no longer acknowledge the alerts of {channel}");
                     return Err(ProtocolError::new(Code::NotAllowed, message).into());
+                }
+                if let Some(tenant) = author.tenant
+                    && context.is_unseen_change(
+                        transaction,
+                        channel,
+                        &record.item,
+                        principal,
+                        tenant,
+                    )?
+                {
+                    return Err(unseen_alert(channel).into());
                 }
             }
         }

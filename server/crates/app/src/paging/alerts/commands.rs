@@ -6,6 +6,7 @@
 use super::clock::elapsed_ms;
 use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
+use super::responders::unseen_alert;
 use super::timers::reopening;
 use super::transition::{self, key_of, normalize_key};
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, format_time, optional_pattern};
@@ -227,10 +228,18 @@ fn show(sql: &mut dyn Sql, call: &OwnedCall, selector: &AlertRef) -> SqlResult<O
     let Some(alert) = selector.find(sql)? else {
         return Ok(None);
     };
-    if !call.may(Permission::Read, &alert.channel) && !call.may(Permission::Write, &alert.channel) {
+    if !may_know(call, &alert) {
         return Ok(None);
     }
     describe_fully(sql, call, &alert).map(Some)
+}
+
+/// Returns `true` if the caller may read an alert's channel, or may write to it and has reported the
+/// alert.
+fn may_know(call: &OwnedCall, alert: &Alert) -> bool {
+    call.may(Permission::Read, &alert.channel)
+        || call.may(Permission::Write, &alert.channel)
+            && transition::has_reported(alert, call.tenant())
 }
 
 /// Lists the readable alerts. `states` holds, for each kind to list, whether it is resolved.
@@ -313,6 +322,9 @@ async fn find_authorized(
 
     let find = call.query(move |sql, call| {
         let alert = find_to_change(sql, &channel, selector.as_ref(), state)?;
+        if !may_know(call, &alert) {
+            return Err(unseen_alert(&channel).into());
+        }
         match ack_denial(sql, &call.server.access, call.login(), &alert)? {
             Some(denial) => Err(denial.into()),
             None => Ok(alert),

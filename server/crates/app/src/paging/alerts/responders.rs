@@ -6,7 +6,7 @@ use hubbub_broker::Login;
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{HUB_ALERTS, fold_case};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::{Error, Sql};
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,15 @@ pub fn respond_permission(channel: &str) -> Permission {
     } else {
         Permission::Write
     }
+}
+
+/// Returns the error for a change to another's alert in a channel that the caller cannot read.
+pub(crate) fn unseen_alert(channel: &str) -> ProtocolError {
+    let message = format!(
+        "another sender has reported this alert; to acknowledge or resolve it, you need read \
+         access to {channel}"
+    );
+    ProtocolError::new(Code::NotAllowed, message)
 }
 
 /// Returns why `login` may not acknowledge an alert, or `None` if it may.

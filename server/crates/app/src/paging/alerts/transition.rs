@@ -578,6 +578,13 @@ fn reporter(tenant: Option<Tenant>) -> String {
     }
 }
 
+/// Returns `true` if `tenant` has reported an alert.
+pub(crate) fn has_reported(alert: &Alert, tenant: Tenant) -> bool {
+    // An admin's restricted token has the account's id, but another tier.
+    alert.tenant.is_some_and(|opener| opener.id == tenant.id)
+        || alert.reporters.contains(&reporter(Some(tenant)))
+}
+
 /// Records who has reported an alert. Returns `true` for their first report.
 fn add_reporter(alert: &mut Alert, tenant: Option<Tenant>) -> bool {
     let reporter = reporter(tenant);
