@@ -81,7 +81,8 @@ pub(crate) async fn acknowledge(client: &Client, ids: BTreeSet<u64>) -> Result<S
 /// `/ack` replaces the hub's command for acknowledging jobs, which the terminal client never
 /// receives.
 pub(crate) fn expand(op: Op, args: &str, channel: &str, joined: &[String]) -> Option<String> {
-    let mut words = split_arguments(args);
+    let (selection, note) = args.split_at(args.find("note=").unwrap_or(args.len()));
+    let mut words = split_arguments(selection);
     let action = match op {
         Op::Ack => "ack",
         Op::Alert => words.next()?,
@@ -113,7 +114,7 @@ pub(crate) fn expand(op: Op, args: &str, channel: &str, joined: &[String]) -> Op
     };
     let key = key.map(|key| format!(" key={}", quoted(key)));
     Some(format!(
-        "alert {action} {} {}{}",
+        "alert {action} {} {}{} {note}",
         quoted(channel),
         flags.join(" "),
         key.unwrap_or_default()
@@ -147,6 +148,11 @@ mod tests {
             (Op::Ack, "web key=db", Some("alert ack web key=db")),
             (Op::Alert, "resolve #web", Some("alert resolve #web")),
             (Op::Alert, "ack web db", Some("alert ack web key=db")),
+            (
+                Op::Ack,
+                r#"db note="on it""#,
+                Some(r#"alert ack ops key=db note="on it""#),
+            ),
             (Op::Alert, "open web disk", None),
             (Op::Silence, "2h upgrade", Some("silence ops 2h upgrade")),
             (Op::Silence, "web 2h", None),

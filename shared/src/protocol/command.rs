@@ -405,17 +405,17 @@ commands! {
         AnyPermission + SharedDatabase + RateLimited -> Calendar | Done;
     PushKey "pushkey" [] "" "show the public key with which browsers subscribe to Web Push"
         [] AnyPermission + SharedDatabase -> PushKey, ReadOnly;
-    Alert "alert" [] "open|ack|escalate|resolve CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]"
+    Alert "alert" [] "open|ack|escalate|resolve|note CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]"
         "open an alert with TEXT, or acknowledge or resolve the alert with KEY; escalate starts the \
-         next step of its policy now; for= ends an acknowledgment after that time; open also \
-         takes title= and priority="
-        [req("action", Choice(&["open", "ack", "escalate", "resolve"])), req("channel", Word),
-         opt("key", Flag), opt("for", Flag), opt("title", Flag), opt("priority", Flag),
+         next step of its policy now; note adds TEXT to its timeline, as does note= with a change; \
+         for= ends an acknowledgment after that time; open also takes title= and priority="
+        [req("action", Choice(&["open", "ack", "escalate", "resolve", "note"])), req("channel", Word),
+         opt("key", Flag), opt("for", Flag), opt("title", Flag), opt("priority", Flag), opt("note", Flag),
          opt("text", RestOfLine), opt("headers", JsonOnly), opt("alert_id", JsonOnly)]
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Alert;
     Alerts "alerts" ["list alerts"] "[PATTERN [KEY]] [state=unresolved|resolved|all]"
         "list unresolved alerts; with a channel and KEY, or alert_id=, show one alert and its \
-         deliveries"
+         timeline"
         [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag)]
         AnyPermission + Scripts -> Alerts, ReadOnly;
     Silence "silence" [] "CHANNEL TIME|off [from=TIME] [tz=ZONE] [REASON…]"

@@ -254,6 +254,10 @@ pub struct AlertInfo {
     /// unless the command named a single alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor_id: Option<u64>,
+    /// The changes of the alert and the notes about it, oldest first. Empty unless the command named
+    /// a single alert.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub events: Vec<AlertEvent>,
     /// The most recent notifications about the alert, oldest first. Empty unless the command named
     /// a single alert.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -262,6 +266,43 @@ pub struct AlertInfo {
     /// alert.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<SkipInfo>,
+}
+
+/// A change of an alert, or a note about it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct AlertEvent {
+    /// What has happened.
+    pub kind: AlertEventKind,
+    /// The author, as in an alert's `acked_by`, or `$hub` for the hub itself.
+    pub by: String,
+    /// When it happened (RFC 3339).
+    pub at: String,
+    /// When an acknowledgment was to expire (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
+    /// The text of a note.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+}
+
+/// The kind of an [`AlertEvent`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum AlertEventKind {
+    /// The first report of this occurrence.
+    Opened,
+    /// Somebody has acknowledged the alert, or changed when the acknowledgment expires.
+    Acked,
+    /// The acknowledgment has ended, because it expired or the problem got worse.
+    Reopened,
+    /// Somebody has started the next step by hand.
+    Escalated,
+    /// The problem is over.
+    Resolved,
+    /// Somebody has added a note.
+    Note,
 }
 
 /// A recipient that an alert's escalation has skipped.
@@ -581,6 +622,7 @@ macro_rules! display_as_json_name {
 
 display_as_json_name!(
     TargetState,
+    AlertEventKind,
     PagingStatus,
     DeliveryReason,
     DeliveryState,

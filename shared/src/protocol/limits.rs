@@ -307,6 +307,12 @@ pub const MAX_ALERT_BODY_BYTES: usize = 32 << 20;
 pub const MAX_PUSH_BYTES: usize = 4096;
 /// The size in bytes to which the HTTP API and the `hubbub` command shorten an alert's text.
 pub const MAX_ALERT_TEXT_BYTES: usize = 32 << 10;
+/// The number of changes, and of notes, that an alert's timeline retains: half from its start, and
+/// half from its end.
+pub const MAX_ALERT_EVENTS: usize = 400;
+/// The maximum bytes of notes about alerts that a non-admin account adds per day and server
+/// (`too-many`).
+pub const MAX_NOTE_BYTES_PER_DAY: u64 = 1 << 20;
 /// How long a resolved alert is retained.
 pub const RESOLVED_ALERT_TTL: Duration = Duration::from_secs(30 * 86_400);
 /// The maximum number of silences in a hub. Further silences are rejected with `too-many`.

@@ -145,6 +145,7 @@ fn people_of(alert: &mut AlertInfo) -> impl Iterator<Item = &mut String> {
     let recipients = alert.deliveries.iter_mut().flat_map(|row| &mut row.person);
     recipients
         .chain(alert.skipped.iter_mut().map(|row| &mut row.recipient))
+        .chain(alert.events.iter_mut().map(|row| &mut row.by))
         .chain([&mut alert.opened_by])
         .chain(&mut alert.escalated_by)
         .chain(&mut alert.acked_by)

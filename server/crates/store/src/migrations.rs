@@ -96,6 +96,7 @@ pub(crate) const TABLES: &[&str] = &[
     "secret_use",
     "paid_test",
     "monitor_activity",
+    "alert_event",
     // Append here.
 ];
 

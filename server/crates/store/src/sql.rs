@@ -28,7 +28,9 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::principal::Principal;
-use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
+use hubbub_shared::protocol::delivery::{
+    AlertEventKind, DeliveryReason, DeliveryState, PagingStatus,
+};
 use hubbub_shared::tenant::Tenant;
 use serde::de::DeserializeOwned;
 use serde::de::value::{self, StrDeserializer};
@@ -350,6 +352,7 @@ from_value! {
     bool => SqlValue::Int(number) => Some(number != 0);
     String => SqlValue::Text(text) => Some(text);
     Vec<u8> => SqlValue::Bytes(bytes) => Some(bytes);
+    AlertEventKind => SqlValue::Text(name) => parse_variant(&name);
     DeliveryReason => SqlValue::Text(name) => parse_variant(&name);
     DeliveryState => SqlValue::Text(name) => parse_variant(&name);
     PagingStatus => SqlValue::Text(name) => parse_variant(&name);

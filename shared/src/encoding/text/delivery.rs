@@ -208,6 +208,16 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             details.concat(),
             remark(&alert_summary(alert))
         ));
+        for event in &alert.events {
+            rows.row(&format!(
+                "  {} {} by={}{}{}",
+                rows.time(&event.at),
+                event.kind,
+                event.by,
+                rows.time_field("until", event.until.as_ref()),
+                remark(event.note.as_deref().unwrap_or_default())
+            ));
+        }
         for skip in &alert.skipped {
             let reason = skip.obstacle.predicate(&skip.recipient);
             rows.row(&format!(

@@ -7,7 +7,7 @@ use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
 use chrono::DateTime;
 use clap::{Args, Subcommand};
-use hubbub_client::delivery::{AlertInfo, AlertReply, PagingStatus};
+use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryReason, PagingStatus};
 use hubbub_client::{AlertFilter, Client};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
@@ -58,7 +58,7 @@ enum AlertsCommand {
     /// List alerts; this is the default
     #[command(after_help = "Example:\n  hubbub alerts list 'ops.>' --all")]
     List(ListArgs),
-    /// Show an alert, the notifications that were sent about it, and who was skipped
+    /// Show an alert with its timeline: changes, notes, notifications, and who was skipped
     #[command(after_help = "\
 Example:
   hubbub alerts show ops db1-disk
@@ -81,6 +81,23 @@ Examples:
   hubbub alerts resolve 'ops.>' --all"
     )]
     Resolve(Selection),
+    /// Add a note to the timeline of an alert
+    #[command(after_help = "\
+Examples:
+  hubbub alerts note ops db1-disk 'deleted old logs; watch it tomorrow'
+  hubbub alerts note 12 'the vendor has been told'
+
+A hand-over shows the last note of each unresolved alert.")]
+    Note(NoteArgs),
+}
+
+#[derive(Debug, Args)]
+struct NoteArgs {
+    /// A channel and the key of its alert, or the ID of an alert
+    #[arg(value_name = "NAME", required = true, num_args = 1..)]
+    names: Vec<String>,
+    /// The note, in quotes
+    text: String,
 }
 
 #[derive(Debug, Args)]
@@ -96,7 +113,7 @@ struct AlertKeyArgs {
 #[command(after_help = "\
 Examples:
   hubbub ack
-  hubbub ack ops db1-disk --for 2h
+  hubbub ack ops db1-disk --for 2h --note 'cleaning up'
   hubbub ack db1-disk 12 13
   hubbub ack 'ops.>' --all
 
@@ -109,7 +126,7 @@ pub(crate) struct AckArgs {
     duration: Option<Duration>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 struct Selection {
     /// A channel and the keys of its alerts, or the IDs of alerts. If only one alert fits, you can
     /// omit its key, and to acknowledge it, also its channel
@@ -118,6 +135,9 @@ struct Selection {
     /// Select all alerts, or all in the channels and patterns that you name
     #[arg(long, short = 'a')]
     all: bool,
+    /// Also add this note to the timeline
+    #[arg(long, value_name = "TEXT")]
+    note: Option<String>,
 }
 
 impl From<AckArgs> for AlertsArgs {
@@ -155,6 +175,14 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
         }
         Some(AlertsCommand::Escalate(alerts)) => change(&runner, "escalate", alerts, None).await?,
         Some(AlertsCommand::Resolve(alerts)) => change(&runner, "resolve", alerts, None).await?,
+        Some(AlertsCommand::Note(NoteArgs { names, text })) => {
+            let alerts = Selection {
+                names: names.clone(),
+                note: Some(text.clone()),
+                ..Selection::default()
+            };
+            change(&runner, "note", &alerts, None).await?
+        }
     }
     let _ = runner.client.close().await;
     Ok(())
@@ -172,7 +200,9 @@ async fn change(
     for mut args in select(runner, selection, action == "ack").await? {
         args["action"] = action.into();
         args["for"] = duration.map(|it| format!("{}ms", it.as_millis())).into();
+        args["note"] = selection.note.clone().into();
         match runner.call(Op::Alert, args).await {
+            Ok(reply) if action == "note" => print_note(runner.globals, &reply)?,
             Ok(reply) => print_change(runner.globals, &reply)?,
             Err(failure) if failure.exit != Exit::Rejected => return Err(failure),
             Err(failure) => {
@@ -318,7 +348,7 @@ async fn show(globals: &Globals, client: &Client, selector: &AlertKeyArgs) -> Re
 
     print_result(globals.json, &alert, |out| {
         out.text(&key_values(details(&alert), out.style))?;
-        if !alert.deliveries.is_empty() || !alert.skipped.is_empty() {
+        if !alert.events.is_empty() {
             out.text(&format!("\n{}", timeline(&alert, out.style)))?;
         }
         Ok(())
@@ -382,23 +412,33 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
         .chain(links.into_iter().map(|link| ("link", link)))
 }
 
-/// A notification about an alert, or a recipient that was skipped.
+/// A change of an alert, a note or a notification about it, or a recipient that was skipped.
 struct TimelineRow<'a> {
     at: &'a str,
     reason: String,
     policy: Option<&'a str>,
-    recipient: String,
-    outcome: String,
+    who: String,
+    detail: String,
 }
 
 fn timeline(alert: &AlertInfo, style: Style) -> String {
-    // Deliveries can be seconds apart, so relative times would be too coarse.
+    let events = alert.events.iter().map(|event| {
+        let until = event.until.as_deref().map(localize);
+        let detail = until.map(|until| format!("until {until}"));
+        TimelineRow {
+            at: &event.at,
+            reason: event.kind.to_string(),
+            policy: None,
+            who: display_name(&event.by).to_owned(),
+            detail: detail.or(event.note.clone()).unwrap_or_default(),
+        }
+    });
     let skipped = alert.skipped.iter().map(|skip| TimelineRow {
         at: &skip.at,
         reason: skip.label().to_owned(),
         policy: None,
-        recipient: skip.recipient.clone(),
-        outcome: skip.obstacle.predicate(&skip.recipient).to_owned(),
+        who: skip.recipient.clone(),
+        detail: skip.obstacle.predicate(&skip.recipient).to_owned(),
     });
     let sent = alert.deliveries.iter().map(|delivery| {
         let mut outcome = format!("{} {}", delivery.state, localize(&delivery.updated_at));
@@ -411,26 +451,33 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
         let target = format!("{} {}", delivery.kind, delivery.destination);
         TimelineRow {
             at: &delivery.queued_at,
-            reason: delivery.reason.to_string(),
+            reason: match delivery.reason {
+                DeliveryReason::Opened if delivery.policy.is_some() => "page".to_owned(),
+                DeliveryReason::Opened => "forward".to_owned(),
+                DeliveryReason::Escalated => "escalation".to_owned(),
+                DeliveryReason::Repeated => "repeat".to_owned(),
+                DeliveryReason::Acked | DeliveryReason::Resolved => "follow-up".to_owned(),
+            },
             policy: delivery.policy.as_deref(),
-            recipient: match &delivery.person {
+            who: match &delivery.person {
                 Some(person) => format!("{person} ({target})"),
                 None => target,
             },
-            outcome,
+            detail: outcome,
         }
     });
-    // The sort is stable, so a skipped recipient is listed before a page that was sent at the same
-    // time.
-    let mut rows: Vec<_> = skipped.chain(sent).collect();
+    // The sort is stable, so a change and a skipped recipient are listed before a page that was sent
+    // at the same time.
+    let mut rows: Vec<_> = events.chain(skipped).chain(sent).collect();
     rows.sort_by_key(|row| DateTime::parse_from_rfc3339(row.at).ok());
 
+    // Deliveries can be seconds apart, so relative times would be too coarse.
     Table::new(&rows)
         .left("TIME", |row| localize(row.at))
         .left("EVENT", |row| &row.reason)
         .left("POLICY", |row| or_dash(row.policy))
-        .left("RECIPIENT", |row| &row.recipient)
-        .left("OUTCOME", |row| &row.outcome)
+        .left("WHO", |row| &row.who)
+        .left("DETAILS", |row| &row.detail)
         .render(style)
 }
 
@@ -453,6 +500,12 @@ fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     if let Some(id) = alert.successor_id {
         line += &format!("; a new one is open, with the ID {id}");
     }
+    print_result(globals.json, reply, |out| out.line(&line))
+}
+
+fn print_note(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
+    let AlertInfo { key, channel, .. } = &reply.alert;
+    let line = format!("added a note to alert {key} in {channel}");
     print_result(globals.json, reply, |out| out.line(&line))
 }
 

@@ -32,7 +32,7 @@ type Version = (String, i64, i64);
 const SELECT_VERSIONS: &str = "
     SELECT CASE name WHEN 'acl' THEN 'accounts' WHEN 'amendments' THEN 'edits' ELSE name END,
         version, 0 FROM feed WHERE name IN ('acl', 'amendments', 'channels')
-    UNION ALL SELECT 'alerts', coalesce((SELECT max(id) FROM alert), 0),
+    UNION ALL SELECT 'alerts', coalesce((SELECT max(id) FROM alert_event), 0),
         CAST(coalesce(sum(id * (round + priority + open_count) + coalesce(acked_ms, 0)), 0) AS BIGINT)
         FROM alert WHERE resolved_ms IS NULL
     UNION ALL SELECT 'monitors', count(*), count(CASE WHEN is_down THEN 1 END) FROM monitor

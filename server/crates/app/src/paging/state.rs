@@ -5,8 +5,8 @@ use event_listener::Event;
 use hubbub_broker::quota::WindowQuota;
 use hubbub_shared::duration::{DAY, HOUR};
 use hubbub_shared::protocol::limits::{
-    MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_PAID_TESTS_PER_DAY,
-    MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_VERIFICATION_CODES_PER_HOUR,
+    MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_NOTE_BYTES_PER_DAY,
+    MAX_PAID_TESTS_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_VERIFICATION_CODES_PER_HOUR,
 };
 use hubbub_shared::tenant::Tenant;
 use parking_lot::Mutex;
@@ -14,7 +14,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-/// The result of the self-check, the activity of devices, and the limits on tests, verifications and snoozes.
+/// The result of the self-check, the activity of devices, and the limits on tests, verifications,
+/// snoozes and notes.
 pub(crate) struct PagingState {
     /// The result of the latest self-check. See [`crate::Server::paging_health`].
     pub health: Mutex<PagingHealth>,
@@ -31,6 +32,8 @@ pub(crate) struct PagingState {
     pub address_verification_quota: WindowQuota,
     /// Limits the bytes that each account's snoozes add per day to channels that it may only read.
     pub snooze_quota: WindowQuota,
+    /// Limits the bytes of the notes that each non-admin account adds to alerts per day.
+    pub note_quota: WindowQuota,
 }
 
 impl Default for PagingState {
@@ -44,6 +47,7 @@ impl Default for PagingState {
             verification_quota: WindowQuota::new(MAX_VERIFICATION_CODES_PER_HOUR, HOUR),
             address_verification_quota: WindowQuota::new(MAX_ADDRESS_CODES_PER_HOUR, HOUR),
             snooze_quota: WindowQuota::new(MAX_READER_SNOOZE_BYTES_PER_DAY, DAY),
+            note_quota: WindowQuota::new(MAX_NOTE_BYTES_PER_DAY, DAY),
         }
     }
 }

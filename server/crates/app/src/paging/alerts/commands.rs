@@ -7,9 +7,13 @@ use super::clock::elapsed_ms;
 use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
 use super::responders::unseen_alert;
+use super::timeline;
 use super::timers::reopening;
 use super::transition::{self, key_of, normalize_key};
-use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, format_time, optional_pattern};
+use crate::context::{
+    Caller, OwnedCall, Result, Server, SqlResult, format_time, optional_pattern,
+    validate_short_text,
+};
 use crate::paging::delivery::{DeliveryTable, Skip, Wakeups, ack_denial, respond_permission};
 use crate::paging::hub_message::{HubMessage, alert_item};
 use crate::paging::oncall::coverage::Coverage;
@@ -17,8 +21,8 @@ use crate::paging::{arguments, lists};
 use crate::publish::parse_headers;
 use crate::publish::submission::PublishFuture;
 use futures::future::try_join_all;
-use hubbub_broker::TurnContext;
 use hubbub_broker::quota::Tenant;
+use hubbub_broker::{PublishOutcome, TurnContext};
 use hubbub_net::logging::audit::Actor;
 use hubbub_notify::displayed_headers;
 use hubbub_shared::message::alert::{self as header, AlertState};
@@ -78,6 +82,7 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
         return Ok(info);
     }
 
+    info.events = timeline::events(sql, alert.id)?;
     let skips = Skip::all(alert).into_iter();
     info.skipped.extend(skips.map(|skip| SkipInfo {
         recipient: skip.recipient,
@@ -170,6 +175,7 @@ pub(crate) fn describe(
         can_escalate,
         policy: paging.and(policy).map(|policy| policy.name.clone()),
         successor_id: None,
+        events: Vec::new(),
         deliveries: Vec::new(),
         skipped: Vec::new(),
     }
@@ -182,11 +188,16 @@ pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
     } else {
         arguments::channel(&call.command())?
     };
-    let actions = ["open", "ack", "escalate", "resolve"];
-    match call.command().choice("action", &actions)? {
+    let actions = ["open", "ack", "escalate", "resolve", "note"];
+    let action = call.command().choice("action", &actions)?;
+    if action != Some("ack") && call.command().value("for").is_some() {
+        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
+    }
+    match action {
         Some("open") => open(call, channel).await,
         Some("ack") => change(call, channel, AlertState::Acked).await,
         Some("escalate") => escalate(call, channel).await,
+        Some("note") => annotate(call, channel).await,
         _ => change(call, channel, AlertState::Resolved).await,
     }
 }
@@ -280,12 +291,14 @@ async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         let message = server.authorize_message(caller, &channel, &message, turn.now)?;
         server.publish_message(message, turn)
     })?;
+    let published = call.commit(published).await?;
     reply_after(&call, published, selector, AlertState::Open).await
 }
 
 fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a>> {
-    if command.value("for").is_some() {
-        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
+    if command.value("note").is_some() {
+        let message = "note applies to an alert that is open already, as in alert ack";
+        return Err(ProtocolError::bad_argument(message));
     }
 
     let mut headers = parse_headers(caller, command)?;
@@ -314,7 +327,10 @@ async fn find_authorized(
         authorize(respond_permission(&channel))?;
     }
 
-    let key = command.text("key")?.or(command.text("text")?);
+    let is_note = command.required("action")?.eq_ignore_ascii_case("note");
+    let key = command
+        .text("key")?
+        .or(command.text("text")?.filter(|_| !is_note));
     let selector = match command.number("alert_id")? {
         Some(id) => Some(AlertRef::Id(id as AlertId)),
         None => key.map(|key| AlertRef::key(&channel, key.trim())),
@@ -336,10 +352,8 @@ async fn find_authorized(
 /// Acknowledges or resolves an alert.
 async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Result<Reply> {
     let ack_for_s = arguments::seconds(&call.command(), "for", Duration::from_secs(1))?;
-    if ack_for_s.is_some() && state == AlertState::Resolved {
-        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
-    }
     let alert = find_authorized(&call, channel, state).await?;
+    let note = admit_note(&call, &alert, "note")?;
     if ack_for_s.is_some() {
         charge_snooze(&call, &alert)?;
     }
@@ -351,17 +365,66 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
         by: call.caller.actor(),
     };
     let published = call.turn(|turn| call.server.change_alert(&alert, change, turn))?;
+    let published = call.commit(published).await?;
+    add_note(&call, alert.id, note).await?;
     reply_after(&call, published, AlertRef::Id(alert.id), state).await
+}
+
+/// Adds a note to the timeline of an alert.
+async fn annotate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
+    let alert = find_authorized(&call, channel, AlertState::Acked).await?;
+    let has_text = call.command().value("text").is_some();
+    let note = admit_note(&call, &alert, if has_text { "text" } else { "note" })?;
+    if note.is_none() {
+        let message = "a note needs a text, as in alert note ops key=db1 restarted the replica";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    add_note(&call, alert.id, note).await?;
+    reply_with(&call, AlertRef::Id(alert.id), 0, |_| true).await
+}
+
+/// Returns the note in an `argument`, if there is one, and charges it to the caller's quota.
+///
+/// # Errors
+/// `not-allowed` unless the caller may read the alert, `too-large` and `too-many`.
+fn admit_note(call: &OwnedCall, alert: &Alert, argument: &str) -> Result<Option<String>> {
+    /// An allowance for the author and the time.
+    const OVERHEAD_BYTES: usize = 100;
+
+    let text = call.command().text(argument)?.unwrap_or_default();
+    let note = validate_short_text(&text, "a note")?;
+    if note.is_empty() {
+        return Ok(None);
+    }
+    call.authorize(Permission::Read, &alert.channel)?;
+
+    let account = call.caller.principal().namespace();
+    let bytes = (note.len() + OVERHEAD_BYTES) as u64;
+    let quota = &call.server.paging.note_quota;
+    if call.tenant().is_limited() && !quota.consume(&account, bytes, clock::now()) {
+        let message = "you have added too many notes today; leave the note out";
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
+    Ok(Some(note))
+}
+
+async fn add_note(call: &Arc<OwnedCall>, alert: AlertId, note: Option<String>) -> Result<()> {
+    let Some(note) = note else {
+        return Ok(());
+    };
+    let write = call.transact(move |sql, call| {
+        lock_hub(sql)?;
+        timeline::add_note(sql, alert, &call.caller.actor().name, &note)
+    });
+    write.await
 }
 
 /// Starts the next step of an alert's policy now. An acknowledged alert reopens.
 async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
-    if call.command().value("for").is_some() {
-        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
-    }
     // Require read access, so that a token that may only publish cannot skip the steps' delays.
     call.authorize(Permission::Read, &channel)?;
     let alert = find_authorized(&call, channel, AlertState::Acked).await?;
+    let note = admit_note(&call, &alert, "note")?;
     let table = call.server.delivery.table();
     if table.silence(&alert.channel, clock::timestamp()).is_some() {
         let message = "the alert's channel is silenced; lift the silence first";
@@ -395,6 +458,7 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     let reopening = reopening(&alert);
     let published = call.turn(|turn| call.server.publish_hub_message(reopening, turn))?;
     call.commit(published).await?;
+    add_note(&call, alert.id, note).await?;
     reply_with(&call, AlertRef::Id(alert.id), 0, |_| true).await
 }
 
@@ -484,14 +548,13 @@ fn find_to_change(
     .into())
 }
 
-/// Replies with the state of an alert, once the message that requests `state` is committed.
+/// Replies with the state of an alert, after the message that requests `state` was committed.
 async fn reply_after(
     call: &Arc<OwnedCall>,
-    published: PublishFuture,
+    published: Option<PublishOutcome>,
     selector: AlertRef,
     state: AlertState,
 ) -> Result<Reply> {
-    let published = call.commit(published).await?;
     let message_id = published.map(|published| published.first_id.to_string());
     let receivers = published.map_or(0, |published| published.receivers);
     // An `open` message is a duplicate unless it has paged, in which case the alert stores its ID.

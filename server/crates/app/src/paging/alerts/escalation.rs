@@ -5,7 +5,7 @@
 //! and on any server.
 
 use super::db::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
-use super::{clock, reminder, transition};
+use super::{clock, reminder, timeline, transition};
 use crate::paging::delivery::db::destinations::{self, MAX_PAGE_PAUSE};
 use crate::paging::delivery::job::{
     AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
@@ -22,7 +22,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::conversation::PageEvent;
-use hubbub_shared::protocol::delivery::{DeliveryReason, PagingStatus};
+use hubbub_shared::protocol::delivery::{AlertEventKind, DeliveryReason, PagingStatus};
 use hubbub_shared::protocol::limits::{MIN_PAID_PAGE_INTERVAL, RESOLVED_ALERT_TTL};
 use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::queue::{self, Job, NewJob};
@@ -215,6 +215,7 @@ impl<'a> Pager<'a> {
             alert.acked_until = alert.escalated_at;
         }
         db::update(self.sql, &alert)?;
+        timeline::add_change(self.sql, &alert, AlertEventKind::Escalated, by)?;
         self.advance(&mut alert)?;
         Ok(true)
     }

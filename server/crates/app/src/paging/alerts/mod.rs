@@ -13,5 +13,6 @@ pub(crate) mod links;
 pub(crate) mod quota;
 pub(crate) mod reminder;
 pub(crate) mod responders;
+pub(crate) mod timeline;
 pub(crate) mod timers;
 pub(crate) mod transition;

@@ -12,7 +12,7 @@ use hubbub_store::{Error, Sql};
 use serde::{Deserialize, Serialize};
 
 /// The number of skipped recipients that an alert remembers in each round. Further ones are neither
-/// listed nor paged in their open clients.
+/// listed nor paged in their open clients. It remembers as many from earlier rounds.
 const MAX_SKIPS: usize = 50;
 
 /// A recipient that could not be paged: an element of [`Alert::skipped`].
@@ -28,7 +28,7 @@ pub struct Skip {
 }
 
 impl Skip {
-    /// Returns the recipients that an alert's latest escalation has skipped, oldest first.
+    /// Returns the recipients that an alert's escalations have skipped, oldest first.
     pub fn all(alert: &Alert) -> Vec<Skip> {
         serde_json::from_str(&alert.skipped).unwrap_or_default()
     }
@@ -45,13 +45,14 @@ impl Skip {
     /// recorded, or the list is full.
     pub(crate) fn record(self, alert: &mut Alert) -> bool {
         let mut skips = Skip::all(alert);
-        // The timeline of a silenced alert still shows what has led up to the silence.
-        let is_silence = self.obstacle == Obstacle::Silenced;
-        skips.retain(|old| old.round == self.round || is_silence && old.obstacle != self.obstacle);
-        let is_known =
-            |old: &Skip| old.recipient == self.recipient && old.obstacle == self.obstacle;
-        if skips.len() >= MAX_SKIPS || skips.iter().any(is_known) {
+        let mut current = skips.iter().filter(|old| old.round == self.round);
+        if current.clone().count() >= MAX_SKIPS
+            || current.any(|old| old.recipient == self.recipient && old.obstacle == self.obstacle)
+        {
             return false;
+        }
+        if skips.len() >= 2 * MAX_SKIPS {
+            skips.remove(0);
         }
         skips.push(self);
         alert.skipped = serde_json::to_string(&skips).expect("skips serialize to JSON");

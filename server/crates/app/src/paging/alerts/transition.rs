@@ -4,6 +4,7 @@ use super::clock;
 use super::db::{self, Alert};
 use super::escalation::Pager;
 use super::group::{self, Content, Group};
+use super::timeline;
 use crate::paging::delivery::job;
 use crate::paging::monitors;
 use crate::paging::oncall::coverage::{Coverage, paged_destinations};
@@ -16,8 +17,8 @@ use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PR
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{URGENT_PRIORITY, shorten};
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::HUB_ALERTS;
-use hubbub_shared::protocol::delivery::DeliveryReason;
+use hubbub_shared::names::{HUB_ALERTS, HUB_SENDER};
+use hubbub_shared::protocol::delivery::{AlertEventKind, DeliveryReason};
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_TIME, MAX_HOPS, MAX_RESOLVED_ALERTS_PER_TENANT, MAX_SHORT_TEXT_BYTES,
 };
@@ -431,6 +432,11 @@ fn open(
         let is_escalated = alert.acked_until.is_some() && alert.acked_until == alert.escalated_at;
         (alert.acked_by, alert.acked_at, alert.acked_until) = (None, None, None);
         pager.start_round(alert)?;
+        if is_acked {
+            // A timer's message has the name of the alert's sender.
+            let author = if is_due { HUB_SENDER } else { message.author };
+            timeline::add_change(pager.sql, alert, AlertEventKind::Reopened, author)?;
+        }
         // In the other cases the escalation clock keeps running: the steps that have started page
         // again, and the later ones keep their times.
         if is_acked && !is_escalated || is_awakening {
@@ -439,6 +445,7 @@ fn open(
     }
     if is_new {
         db::create(pager.sql, alert)?;
+        timeline::add_change(pager.sql, alert, AlertEventKind::Opened, message.author)?;
     } else {
         db::update(pager.sql, alert)?;
     }
@@ -475,12 +482,13 @@ fn acknowledge(
     message: &AlertMessage<'_>,
     headers: &Headers<'_>,
 ) -> Result<bool, Error> {
-    let was_open = alert.state() == AlertState::Open;
-    if is_changed_by_ack(alert, headers) {
-        alert.acked_by = Some(message.author.to_owned());
-        alert.acked_principal = message.principal.cloned();
-        alert.acked_at = Some(pager.now);
+    if !is_changed_by_ack(alert, headers) {
+        return Ok(false);
     }
+    let was_open = alert.state() == AlertState::Open;
+    alert.acked_by = Some(message.author.to_owned());
+    alert.acked_principal = message.principal.cloned();
+    alert.acked_at = Some(pager.now);
     if was_open {
         alert.announced_priority = alert.priority;
         alert.acked_until = ack_timeout_ms(pager, alert).map(|ms| pager.now.add_ms(ms));
@@ -489,6 +497,7 @@ fn acknowledge(
         alert.acked_until = Some(pager.now + time);
     }
     db::update(pager.sql, alert)?;
+    timeline::add_change(pager.sql, alert, AlertEventKind::Acked, message.author)?;
 
     if was_open {
         pager.follow_up(alert, DeliveryReason::Acked, message.id, message.author)?;
@@ -534,6 +543,7 @@ fn resolve(
     group.end();
     alert.members = group.encode();
     db::update(pager.sql, alert)?;
+    timeline::add_change(pager.sql, alert, AlertEventKind::Resolved, message.author)?;
 
     let shown = with_recovery_title(alert, message);
     pager.follow_up(&shown, DeliveryReason::Resolved, message.id, message.author)?;

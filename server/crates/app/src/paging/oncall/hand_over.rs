@@ -7,12 +7,13 @@
 use super::rotation::Rotation;
 use crate::paging::alerts::db::{Alert, TIMER_QUEUE};
 use crate::paging::alerts::escalation::Pager;
-use crate::paging::alerts::{self, transition};
+use crate::paging::alerts::{self, timeline, transition};
 use crate::paging::delivery::destination::authorize_person;
 use crate::paging::delivery::job::{DeliveryJob, JobSubject};
 use crate::paging::delivery::{Destination, Notice, enqueue};
 use hubbub_auth::{Visibility, digest};
 use hubbub_broker::{AccountId, Item};
+use hubbub_notify::first_line;
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
@@ -186,7 +187,7 @@ impl Pager<'_> {
         unresolved.sort_by_key(|alert| Reverse(alert.priority));
         let mut text = "\n\nUnresolved alerts:".to_owned();
         for alert in unresolved.iter().take(MAX_LISTED_ALERTS) {
-            text += &format!("\n- {}", self.describe(alert, reader));
+            text += &format!("\n- {}", self.describe(alert, reader)?);
         }
         if unresolved.len() > MAX_LISTED_ALERTS {
             text += "\n\nThere are more under \"Alerts\".";
@@ -194,14 +195,21 @@ impl Pager<'_> {
         Ok(text)
     }
 
-    /// Describes an unresolved alert in one line, such as `disk full (ops), acknowledged by ann`.
-    fn describe(&self, alert: &Alert, reader: &AccountId) -> String {
+    /// Describes an unresolved alert, as in `disk full (ops), acknowledged by ann`. Its last note
+    /// follows in a second line.
+    fn describe(&mut self, alert: &Alert, reader: &AccountId) -> Result<String, Error> {
         let headline = transition::headline(alert);
         let state = match (alert.acked_at, &alert.acked_by) {
             (Some(_), Some(name)) => format!("acknowledged by {}", self.name_for(reader, name)),
             _ => "open".to_owned(),
         };
-        format!("{headline} ({}), {state}", display_name(&alert.channel))
+        let mut text = format!("{headline} ({}), {state}", display_name(&alert.channel));
+        if let Some((author, note)) = timeline::last_note(self.sql, alert.id)? {
+            let author = self.name_for(reader, &author);
+            let words = Vec::from_iter(note.split_whitespace()).join(" ");
+            text += &format!("\n  Note from {author}: {}", first_line(&words));
+        }
+        Ok(text)
     }
 
     fn report(&mut self, person: &AccountId, text: &str) -> Result<(), Error> {
