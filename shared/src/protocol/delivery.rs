@@ -295,6 +295,8 @@ pub enum AlertEventKind {
     Opened,
     /// Somebody has acknowledged the alert, or changed when the acknowledgment expires.
     Acked,
+    /// The alert has fired again during its author's snooze of an earlier occurrence.
+    StillSnoozed,
     /// The acknowledgment has ended, because it expired or the problem got worse.
     Reopened,
     /// Somebody has started the next step by hand.

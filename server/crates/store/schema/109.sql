@@ -23,3 +23,6 @@ INSERT INTO alert_event (alert, kind, author, at_ms, until_ms)
         UNION ALL SELECT id, 4, 'resolved', resolved_by, resolved_ms, NULL FROM alert
     ) AS event
     WHERE author IS NOT NULL AND at_ms IS NOT NULL ORDER BY at_ms, rank;
+
+-- What an acknowledgment with a chosen duration covers: JSON, or NULL for any other state.
+ALTER TABLE alert ADD COLUMN snooze TEXT;

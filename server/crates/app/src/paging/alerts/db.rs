@@ -14,7 +14,8 @@ use hubbub_shared::protocol::limits::PRIVATE_TOPIC_TTL;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::queue::{self, NewJob, QueueId};
 use hubbub_store::{Error, FromRow, Row, Sql, SqlExt};
-use std::collections::HashMap;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeSet, HashMap};
 
 /// The name of the queue of alert timers. A timer's key is the alert's id.
 pub const TIMER_QUEUE: &str = "alert-timers";
@@ -26,6 +27,13 @@ pub(crate) const HUB_TENANT: &str = "hub";
 
 /// The id of an occurrence. It is never reused.
 pub type AlertId = i64;
+
+/// What an acknowledgment with a chosen duration covers, also in the alert's next occurrences.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snooze {
+    /// The hashed names of the group's members that were firing.
+    pub members: BTreeSet<String>,
+}
 
 /// One occurrence of an alert.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -86,6 +94,8 @@ pub struct Alert {
     pub acked_at: Option<Timestamp>,
     /// When the acknowledgment expires.
     pub acked_until: Option<Timestamp>,
+    /// Set if somebody has chosen `acked_until`. Both outlast a resolution by the alert's sender.
+    pub snooze: Option<Snooze>,
     /// When somebody was last reminded of the acknowledged alert.
     pub reminded_at: Option<Timestamp>,
     pub resolved_by: Option<String>,
@@ -179,7 +189,7 @@ macro_rules! select {
                 acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal,
                 paging_status, paging_status_ms, announced_priority, next_news_ms,
                 has_deferred_news, skipped, paused_after_ms, policy_digest, reminded_ms,
-                escalated_by, escalated_ms, token
+                escalated_by, escalated_ms, token, snooze
             FROM alert WHERE ",
             $condition
         )
@@ -416,8 +426,10 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             acked_by = $11, acked_ms = $12, acked_until_ms = $13, resolved_by = $14,
             resolved_ms = $15, sender = $16, reporters = $17, acked_principal = $18,
             announced_priority = $19, next_news_ms = $20, has_deferred_news = $21,
-            paused_after_ms = $22, policy_digest = $23, escalated_by = $24, escalated_ms = $25
+            paused_after_ms = $22, policy_digest = $23, escalated_by = $24, escalated_ms = $25,
+            snooze = $26
         WHERE id = $1";
+    let snooze = alert.snooze.as_ref().map(serde_json::to_string);
     sql.execute(
         update,
         &[
@@ -446,6 +458,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.policy_digest,
             &alert.escalated_by,
             &alert.escalated_at,
+            &snooze.and_then(Result::ok),
         ],
     )
     .map(drop)
@@ -910,6 +923,7 @@ impl FromRow for Alert {
         let tenant: String = row.take("tenant")?;
         let reporters: String = row.take("reporters")?;
         let status: Option<PagingStatus> = row.take("paging_status")?;
+        let snooze: Option<String> = row.take("snooze")?;
         Ok(Alert {
             id: row.take("id")?,
             channel: row.take("channel")?,
@@ -942,6 +956,7 @@ impl FromRow for Alert {
             acked_principal: row.take("acked_principal")?,
             acked_at: row.take("acked_ms")?,
             acked_until: row.take("acked_until_ms")?,
+            snooze: snooze.and_then(|json| serde_json::from_str(&json).ok()),
             reminded_at: row.take("reminded_ms")?,
             resolved_by: row.take("resolved_by")?,
             resolved_at: row.take("resolved_ms")?,

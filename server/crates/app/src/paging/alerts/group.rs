@@ -11,6 +11,7 @@ use hubbub_shared::message::alert::{AlertState, GroupReport, Members};
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::protocol::limits::{MAX_ALERT_MEMBERS, MAX_ALERT_SENDERS};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// How long after a resolution another replica's report of the same member counts as late.
 const LATE_REPORT_MS: i64 = 5 * 60_000;
@@ -128,6 +129,13 @@ impl Group {
     pub(super) fn contains(&self, name: &str) -> bool {
         let id = to_hash(name);
         self.0.iter().any(|sender| sender.firing.contains_key(&id))
+    }
+
+    /// Returns the hashed names of the firing members, or `None` if a sender has omitted some.
+    pub(super) fn firing(&self) -> Option<BTreeSet<String>> {
+        let names = self.0.iter().flat_map(|sender| sender.firing.keys());
+        let is_complete = self.0.iter().all(|sender| sender.omitted == 0);
+        is_complete.then(|| names.cloned().collect())
     }
 
     /// Applies a result of [`parse_report`], which the account `reporter` has sent. A resolution has

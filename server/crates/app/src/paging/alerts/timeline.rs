@@ -19,7 +19,7 @@ pub(crate) fn add_change(
     let insert = "INSERT INTO alert_event (alert, kind, author, at_ms, until_ms)
         VALUES ($1, $2, $3, now_ms(), $4)";
     let until = match kind {
-        AlertEventKind::Acked => alert.acked_until,
+        AlertEventKind::Acked | AlertEventKind::StillSnoozed => alert.acked_until,
         _ => None,
     };
     sql.execute(insert, &[&alert.id, &kind.to_string(), &author, &until])?;

@@ -1,7 +1,7 @@
 //! The state machine of an alert: open, acknowledged, resolved.
 
 use super::clock;
-use super::db::{self, Alert};
+use super::db::{self, Alert, Snooze};
 use super::escalation::Pager;
 use super::group::{self, Content, Group};
 use super::timeline;
@@ -18,6 +18,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{URGENT_PRIORITY, shorten};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_ALERTS, HUB_SENDER};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::delivery::{AlertEventKind, DeliveryReason};
 use hubbub_shared::protocol::limits::{
     MAX_ALERT_TIME, MAX_HOPS, MAX_RESOLVED_ALERTS_PER_TENANT, MAX_SHORT_TEXT_BYTES,
@@ -49,6 +50,8 @@ const QUIET_PRIORITY: u8 = 2;
 /// The bounds of the interval at which a growing group pages. Within them, it is the alert's age.
 const MIN_NEWS_INTERVAL_MS: i64 = 30_000;
 const MAX_NEWS_INTERVAL_MS: i64 = 300_000;
+/// For how long after an alert has resolved by itself its snooze applies to a new occurrence.
+const SNOOZE_MEMORY: Duration = duration::DAY;
 
 /// A message with the `alert` header.
 pub(crate) struct AlertMessage<'a> {
@@ -119,11 +122,24 @@ pub(crate) fn apply<'a>(
         .map_or(String::new(), |it| it.members.clone());
     let (is_firing, has_new_member) = update_group(&mut members, message, &mut item, pager.now);
     if is_firing && !alert.as_ref().is_some_and(Alert::is_unresolved) {
-        alert = Some(new_alert(message, key.clone(), pager.now));
+        let mut new = new_alert(message, key.clone(), pager.now);
+        if let Some(previous) = alert
+            && is_still_snoozed(pager, &previous, message, &item.headers)
+            && is_snoozed(&previous, &members)
+        {
+            new.acked_by = previous.acked_by;
+            new.acked_principal = previous.acked_principal;
+            new.acked_at = Some(pager.now);
+            new.acked_until = previous.acked_until;
+            new.snooze = previous.snooze;
+            new.announced_priority = previous.announced_priority;
+        }
+        alert = Some(new);
     }
 
     let mut has_changed = false;
     if let Some(alert) = alert.as_mut().filter(|alert| alert.is_unresolved()) {
+        let has_new_member = has_new_member && !is_snoozed(alert, &members);
         alert.members = members;
         if is_firing {
             has_changed = open(pager, alert, message, &mut item, has_new_member)?;
@@ -261,6 +277,35 @@ fn new_alert(message: &AlertMessage<'_>, key: String, now: Timestamp) -> Alert {
         opened_at: now,
         ..Alert::default()
     }
+}
+
+/// Returns `true` if an alert has a snooze that covers all the `members` of its encoded [`Group`].
+fn is_snoozed(alert: &Alert, members: &str) -> bool {
+    let Some(snooze) = &alert.snooze else {
+        return false;
+    };
+    let firing = Group::decode(members).firing();
+    firing.is_some_and(|firing| firing.is_subset(&snooze.members))
+}
+
+/// Returns `true` if the acknowledgment of a `resolved` alert is still in force, and a message with
+/// these `headers` reports nothing worse.
+fn is_still_snoozed(
+    pager: &Pager<'_>,
+    resolved: &Alert,
+    message: &AlertMessage<'_>,
+    headers: &Headers<'_>,
+) -> bool {
+    let Pager { access, now, .. } = *pager;
+    let may_respond = resolved.acked_principal.as_ref().is_some_and(|author| {
+        let account = author.without_credential();
+        access.still_allows(&account, &[Permission::Read], &resolved.channel, now)
+    });
+    may_respond
+        && resolved.acked_until > Some(now)
+        && resolved.resolved_at > Some(now - SNOOZE_MEMORY)
+        && requested_priority(headers) <= resolved.announced_priority
+        && resolved.reporters.contains(&reporter(message.tenant))
 }
 
 /// Applies a message's `alert-members` header to `members`, an encoded [`Group`], and makes `item`
@@ -410,13 +455,14 @@ fn open(
     alert.has_deferred_news |= has_new_member && !is_new;
     // A longer wait means that the clock was set back.
     let is_too_soon = (1..=MAX_NEWS_INTERVAL_MS).contains(&alert.next_news_at.ms_since(now));
-    let pages = is_new
-        || is_due
+    let is_news = is_due
         || alert.priority > alert.announced_priority
         || has_new_member && (is_acked || !is_too_soon)
         || has_new_reporter && is_acked
         || is_other_problem
         || has_fewer_hops;
+    // A new occurrence is acknowledged only if it has inherited a snooze.
+    let pages = if is_new { !is_acked } else { is_news };
     let is_awakening = pages && !is_new && is_awakening(pager, alert);
     if pages {
         alert.message_id = message.id.to_string();
@@ -431,6 +477,7 @@ fn open(
     if pages && !is_new {
         let is_escalated = alert.acked_until.is_some() && alert.acked_until == alert.escalated_at;
         (alert.acked_by, alert.acked_at, alert.acked_until) = (None, None, None);
+        alert.snooze = None;
         pager.start_round(alert)?;
         if is_acked {
             // A timer's message has the name of the alert's sender.
@@ -446,6 +493,9 @@ fn open(
     if is_new {
         db::create(pager.sql, alert)?;
         timeline::add_change(pager.sql, alert, AlertEventKind::Opened, message.author)?;
+        if let Some(author) = &alert.acked_by {
+            timeline::add_change(pager.sql, alert, AlertEventKind::StillSnoozed, author)?;
+        }
     } else {
         db::update(pager.sql, alert)?;
     }
@@ -494,7 +544,9 @@ fn acknowledge(
         alert.acked_until = ack_timeout_ms(pager, alert).map(|ms| pager.now.add_ms(ms));
     }
     if let Some(time) = ack_duration(headers) {
+        let members = Group::decode(&alert.members).firing().unwrap_or_default();
         alert.acked_until = Some(pager.now + time);
+        alert.snooze = Some(Snooze { members });
     }
     db::update(pager.sql, alert)?;
     timeline::add_change(pager.sql, alert, AlertEventKind::Acked, message.author)?;
@@ -537,7 +589,9 @@ fn resolve(
     message: &AlertMessage<'_>,
 ) -> Result<(), Error> {
     (alert.resolved_by, alert.resolved_at) = (Some(message.author.to_owned()), Some(pager.now));
-    alert.acked_until = None;
+    if alert.snooze.is_none() || !is_recovery(alert, message) {
+        (alert.acked_until, alert.snooze) = (None, None);
+    }
     alert.has_deferred_news = false;
     let mut group = Group::decode(&alert.members);
     group.end();
@@ -561,6 +615,15 @@ fn resolve(
         }
     }
     db::trim_resolved(pager.sql, alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
+}
+
+/// Returns `true` if an alert resolves by itself: the `resolution` is from the hub, from the
+/// credential that has opened it, or about the members of its group.
+fn is_recovery(alert: &Alert, resolution: &AlertMessage<'_>) -> bool {
+    let headers = Headers::trusted(resolution.item.headers);
+    resolution.tenant.is_none()
+        || resolution.tenant == alert.tenant && resolution.token() == alert.token
+        || headers.get(header::MEMBERS).is_some()
 }
 
 /// Returns an alert as the notifications about its resolution show it. The titles of monitors and
