@@ -151,8 +151,8 @@ impl Client {
         self.command("alert", args).await
     }
 
-    /// Lists the alerts of the readable channels that match `pattern`, newest first. Without a
-    /// pattern, lists those of all readable channels.
+    /// Lists the alerts of the readable channels that match `pattern`: your own and then the
+    /// others, each newest first. Without a pattern, lists those of all readable channels.
     ///
     /// # Errors
     /// Returns [`Error::Rejected`] if the pattern is invalid.

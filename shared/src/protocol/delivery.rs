@@ -250,6 +250,10 @@ pub struct AlertInfo {
     /// Whether the alert is unresolved, and its policy has a step whose time has not come.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_escalate: bool,
+    /// Whether the alert is the caller's: its policy names them, or it has paged them. For the
+    /// operator, and on a hub without accounts, all alerts are.
+    #[serde(default = "always")]
+    pub mine: bool,
     /// The id of the open occurrence, if this one is resolved and the alert has fired again. Absent
     /// unless the command named a single alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -266,6 +270,10 @@ pub struct AlertInfo {
     /// alert.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<SkipInfo>,
+}
+
+fn always() -> bool {
+    true
 }
 
 /// A change of an alert, or a note about it.
@@ -448,7 +456,7 @@ pub struct AlertReply {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AlertsReply {
-    /// The alerts, newest first.
+    /// The caller's alerts and then the others, each newest first.
     pub alerts: Vec<AlertInfo>,
     /// Whether the list was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

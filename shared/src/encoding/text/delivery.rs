@@ -188,6 +188,7 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
     for alert in &list.alerts {
         let details = [
             field("count", Some(alert.count).filter(|count| *count > 1)),
+            field("mine", (!alert.mine).then_some("no")),
             field("acked_by", alert.acked_by.as_ref()),
             rows.time_field("acked_until", alert.acked_until.as_ref()),
             field("resolved_by", alert.resolved_by.as_ref()),

@@ -20,10 +20,12 @@ use hubbub_shared::Op;
 use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::alert_summary;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::Notification;
 use hubbub_shared::names::{Pattern, display_name, quote, validate_channel_name};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// List, show, acknowledge or resolve alerts
@@ -132,9 +134,13 @@ struct Selection {
     /// omit its key, and to acknowledge it, also its channel
     #[arg(value_name = "NAME")]
     names: Vec<String>,
-    /// Select all alerts, or all in the channels and patterns that you name
+    /// Select all your alerts, or those in the channels and patterns that you name. An alert is
+    /// yours if its escalation policy can page you
     #[arg(long, short = 'a')]
     all: bool,
+    /// With --all, also select the alerts of other people's policies
+    #[arg(long, requires = "all")]
+    include_others: bool,
     /// Also add this note to the timeline
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
@@ -233,6 +239,10 @@ async fn select(
             patterns.push(Pattern::parse(&translate_late(globals, name).await?)?);
         }
         candidates.retain(|it| names.is_empty() || patterns.iter().any(|p| p.matches(&it.channel)));
+        if !selection.include_others {
+            let others: Vec<_> = candidates.extract_if(.., |alert| !alert.mine).collect();
+            print_left(&others);
+        }
         if list.truncated {
             print_notice("the hub has more alerts than it can list, so some may remain");
         } else if candidates.is_empty() {
@@ -241,6 +251,11 @@ async fn select(
         return Ok(candidates.into_iter().map(occurrence).collect());
     }
     let Some((first, keys)) = names.split_first() else {
+        let others: Vec<_> = candidates.extract_if(.., |alert| !alert.mine).collect();
+        if candidates.is_empty() && !others.is_empty() {
+            let problem = "no alert of yours is open; to take another, use hubbub ack CHANNEL KEY";
+            return Err(rejection(problem, &others));
+        }
         return Ok(vec![only_one(&candidates, list.truncated)?]);
     };
 
@@ -281,16 +296,40 @@ fn occurrence(alert: &AlertInfo) -> Value {
 
 /// Selects the only one of the `open` alerts. If there are several, the error lists them.
 fn only_one(open: &[&AlertInfo], is_truncated: bool) -> Result<Value, Failure> {
-    let mut message = match open {
+    let problem = match open {
         [alert] if !is_truncated => return Ok(occurrence(alert)),
-        [] if !is_truncated => "no alert is waiting for an acknowledgment".to_owned(),
-        _ => "several alerts are open; use hubbub ack CHANNEL KEY, or hubbub ack --all".to_owned(),
+        [] if !is_truncated => "no alert is waiting for an acknowledgment",
+        _ => "several alerts are open; use hubbub ack CHANNEL KEY, or hubbub ack --all",
     };
-    for alert in open {
+    Err(rejection(problem, open))
+}
+
+/// Returns an error that lists the alerts among which the user may choose.
+fn rejection(problem: &str, alerts: &[&AlertInfo]) -> Failure {
+    let mut message = problem.to_owned();
+    for alert in alerts {
         let row = format!("{} {}: {}", alert.channel, alert.key, text_cell(alert));
         message += &format!("\n  {}", escape_text(&row));
     }
-    Err(Failure::rejected(message))
+    Failure::rejected(message)
+}
+
+/// Says which alerts `--all` leaves alone, because they are not the user's.
+fn print_left(others: &[&AlertInfo]) {
+    const MAX_CHANNELS: usize = 5;
+    if others.is_empty() {
+        return;
+    }
+    let channels = BTreeSet::from_iter(others.iter().map(|it| display_name(&it.channel)));
+    let mut channels = Vec::from_iter(channels);
+    if channels.len() > MAX_CHANNELS {
+        channels.splice(MAX_CHANNELS.., ["…"]);
+    }
+    print_notice(&format!(
+        "left {} of other people's policies alone, in {}; --include-others selects those too",
+        pluralize(others.len(), "alert"),
+        channels.join(", ")
+    ));
 }
 
 async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(), Failure> {
@@ -301,7 +340,11 @@ async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(),
     };
     let list = client.alerts(args.pattern.as_deref(), filter).await?;
 
-    let table = Table::new(&list.alerts)
+    let mut table = Table::new(&list.alerts);
+    if list.alerts.iter().any(|alert| !alert.mine) {
+        table = table.left("MINE", |alert| if alert.mine { "yes" } else { "no" });
+    }
+    let table = table
         .left("CHANNEL", |alert| &alert.channel)
         .left("KEY", |alert| &alert.key)
         .left("STATE", |alert| match alert.paging {
@@ -496,6 +539,9 @@ fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     }
     if let (AlertState::Acked, Some(until)) = (alert.state, &alert.acked_until) {
         line += &format!("; it reopens {}", format_timestamp(until));
+    }
+    if !alert.mine && alert.state == AlertState::Acked && !reply.duplicate {
+        line += "; it is not yours, so whoever it was paging is told";
     }
     if let Some(id) = alert.successor_id {
         line += &format!("; a new one is open, with the ID {id}");

@@ -6,6 +6,7 @@
 use super::clock::elapsed_ms;
 use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
+use super::ownership::Ownership;
 use super::responders::unseen_alert;
 use super::timeline;
 use super::timers::reopening;
@@ -69,12 +70,18 @@ impl AlertRef {
     }
 }
 
+fn ownership<'a>(call: &'a OwnedCall, table: &'a DeliveryTable) -> Ownership<'a> {
+    let principal = call.caller.principal();
+    Ownership::new(table, &call.server.access, principal, clock::timestamp())
+}
+
 /// Describes an alert with its timeline. If the caller may only publish to the channel, the content
 /// and the recipients are omitted.
 fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
     let table = call.server.delivery.table();
     let retries = db::next_retries(sql, &[alert.id])?;
     let mut info = describe(alert, &table, &retries, usize::MAX);
+    info.mine = ownership(call, &table).owns(sql, alert)?;
     info.successor_id = db::successor(sql, alert)?.map(|it| it.id as u64);
     if !call.may(Permission::Read, &alert.channel) {
         (info.title, info.text) = (None, String::new());
@@ -109,7 +116,7 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
     Ok(info)
 }
 
-/// Describes an alert without its timeline. The text is shortened to `max_text_bytes`.
+/// Describes an alert without its timeline, as the reader's own. The text is shortened to `max_text_bytes`.
 pub(crate) fn describe(
     alert: &Alert,
     table: &DeliveryTable,
@@ -173,6 +180,7 @@ pub(crate) fn describe(
         paging: paging.map(|(status, _)| status),
         next_page_at: next_page_at.map(format_time),
         can_escalate,
+        mine: true,
         policy: paging.and(policy).map(|policy| policy.name.clone()),
         successor_id: None,
         events: Vec::new(),
@@ -253,7 +261,8 @@ fn may_know(call: &OwnedCall, alert: &Alert) -> bool {
             && transition::has_reported(alert, call.tenant())
 }
 
-/// Lists the readable alerts. `states` holds, for each kind to list, whether it is resolved.
+/// Lists the readable alerts, the caller's own first. `states` holds, for each kind to list, whether
+/// it is resolved.
 fn list(
     sql: &mut dyn Sql,
     call: &OwnedCall,
@@ -264,19 +273,28 @@ fn list(
         pattern.is_none_or(|pattern| pattern.matches(channel))
             && call.may(Permission::Read, channel)
     };
+    let table = call.server.delivery.table();
+    let ownership = ownership(call, &table);
     let mut ids = Vec::new();
     for is_resolved in states {
-        let room = lists::READ_ROWS - ids.len();
-        ids.extend(db::newest(sql, *is_resolved, room, accept)?);
+        // Another team's storm must not push the caller's alerts off the list.
+        for is_covered in [true, false] {
+            let room = lists::READ_ROWS - ids.len();
+            ids.extend(db::newest(sql, *is_resolved, room, |channel| {
+                accept(channel) && ownership.covers(channel) == is_covered
+            })?);
+        }
     }
 
-    let table = call.server.delivery.table();
     let alerts = db::load(sql, &ids)?;
+    let own = ownership.select(sql, &alerts)?;
     let retries = db::next_retries(sql, &ids)?;
-    Ok(alerts
-        .iter()
-        .map(|alert| describe(alert, &table, &retries, LIST_TEXT_BYTES))
-        .collect())
+    let mut list = Vec::from_iter(alerts.iter().map(|alert| AlertInfo {
+        mine: own.contains(&alert.id),
+        ..describe(alert, &table, &retries, LIST_TEXT_BYTES)
+    }));
+    list.sort_by_key(|alert| !alert.mine);
+    Ok(list)
 }
 
 async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {

@@ -637,17 +637,17 @@ pub fn last_step(
     sql.query_one(select, &[&alert, &policy, &since])
 }
 
-/// Returns `true` if an escalation policy has paged the account with this case-folded name about an
-/// alert after `since`.
-pub fn has_paged(
+/// Returns those of `alerts` about which an escalation policy has paged the account with this
+/// case-folded name after `since`.
+pub fn paged_among(
     sql: &mut dyn Sql,
-    alert: AlertId,
+    alerts: &[AlertId],
     person: &str,
     since: Timestamp,
-) -> Result<bool, Error> {
-    let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery
-        WHERE alert = $1 AND person = $2 AND policy IS NOT NULL AND queued_ms > $3)";
-    sql.query_one(select, &[&alert, &person, &since])
+) -> Result<Vec<AlertId>, Error> {
+    let select = "SELECT DISTINCT alert FROM alert_delivery
+        WHERE alert = ANY($1) AND person = $2 AND policy IS NOT NULL AND queued_ms > $3";
+    sql.query(select, &[&alerts, &person, &since])
 }
 
 /// Records the outcome of an attempt to send a notification.

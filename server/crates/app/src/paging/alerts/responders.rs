@@ -1,6 +1,6 @@
 //! Who may respond to an alert, and the record of those whom its escalation has skipped.
 
-use super::db::{self, Alert};
+use super::db::{self, Alert, AlertId};
 use hubbub_auth::AccessControl;
 use hubbub_broker::Login;
 use hubbub_shared::Timestamp;
@@ -96,16 +96,31 @@ pub fn ack_denial(
     if denial.is_some()
         && authorize(Permission::Read).is_ok()
         && let Some(name) = login.and_then(Login::account)
+        && !paged_among(sql, access, name, &[alert])?.is_empty()
     {
-        // Earlier pages were for a deleted account of the same name.
-        let reused_at = access.cache().account(name).map(|it| it.name_reused_at);
-        let since = reused_at.flatten().unwrap_or(Timestamp::EPOCH);
-        let has_rung = |skip: &Skip| skip.recipient == *name && skip.rings() && skip.at > since;
-        if Skip::all(alert).iter().any(has_rung)
-            || db::has_paged(sql, alert.id, &fold_case(name), since)?
-        {
-            return Ok(None);
-        }
+        return Ok(None);
     }
     Ok(denial)
+}
+
+/// Returns the ids of the `alerts` that have paged the account `name`, if only in open clients.
+pub(super) fn paged_among(
+    sql: &mut dyn Sql,
+    access: &AccessControl,
+    name: &str,
+    alerts: &[&Alert],
+) -> Result<Vec<AlertId>, Error> {
+    // Earlier pages were for a deleted account of the same name.
+    let reused_at = access.cache().account(name).map(|it| it.name_reused_at);
+    let since = reused_at.flatten().unwrap_or(Timestamp::EPOCH);
+    let ids = Vec::from_iter(alerts.iter().map(|alert| alert.id));
+    let mut paged = db::paged_among(sql, &ids, &fold_case(name), since)?;
+
+    for alert in alerts {
+        let mut skips = Skip::all(alert).into_iter();
+        if skips.any(|skip| skip.recipient == *name && skip.rings() && skip.at > since) {
+            paged.push(alert.id);
+        }
+    }
+    Ok(paged)
 }

@@ -8,20 +8,20 @@ use super::db::destinations::{self, DestinationId, StoredDestination};
 use super::db::providers;
 use super::destination::{Destination, Purpose, is_hidden};
 use crate::paging::alerts::db::Alert;
-use crate::paging::oncall::policy::{Policies, Policy};
+use crate::paging::oncall::policy::{Policies, Policy, Recipient};
 use crate::paging::oncall::rotation::Rotation;
 use crate::paging::silences::db::Silence;
 use crate::paging::time::Zone;
 use crate::paging::{oncall, silences};
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, Role};
-use hubbub_broker::{PatternTree, PrivateChannels};
+use hubbub_broker::{AccountId, PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, Provider, Providers, VapidKey};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_store::{Error, Sql};
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 /// The names under which the signing keys are stored.
@@ -295,6 +295,25 @@ impl DeliveryTable {
     /// Returns the policy that `alert` follows at `at`; see [`Policies::select`].
     pub fn policy_of(&self, alert: &Alert, at: Timestamp) -> Option<&Policy> {
         self.policies.select(&alert.channel, alert.priority, at)
+    }
+
+    /// Returns the people whom a policy names, directly or in a rotation.
+    pub(crate) fn people_of<'a>(
+        &'a self,
+        policy: &'a Policy,
+        now: Timestamp,
+    ) -> HashSet<&'a AccountId> {
+        let mut people = HashSet::new();
+        for recipient in policy.recipients() {
+            if let Recipient::Person(account) = recipient {
+                people.insert(account);
+            } else if let Some(rotation) = recipient.rotation().and_then(|name| self.rotation(name))
+            {
+                people.extend(rotation.participants(now));
+                people.extend(rotation.overrides(now).map(|it| &it.person));
+            }
+        }
+        people
     }
 
     /// Returns the first time after `at` at which the alerts of `channel` may change their policy,

@@ -9,7 +9,7 @@ use crate::paging::monitors;
 use crate::paging::time::WEEK_MS;
 use hubbub_auth::records::EVERYONE;
 use hubbub_auth::{AccessControl, digest, random_secret};
-use hubbub_broker::{AccountId, Rfc3339};
+use hubbub_broker::Rfc3339;
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
@@ -288,7 +288,7 @@ fn sample_channels(
     now: Timestamp,
 ) -> Vec<String> {
     let mut patterns = Vec::from_iter(policy.patterns().into_iter().map(str::to_owned));
-    let people = people_of(coverage.table, policy, now);
+    let people = coverage.table.people_of(policy, now);
     if people.is_empty() {
         return patterns;
     }
@@ -331,22 +331,4 @@ fn sample_channels(
     let restricted = restricted.into_iter().filter(is_unreadable);
     patterns.extend(restricted.take(MAX_RESTRICTED_CHANNELS));
     patterns
-}
-
-/// Returns the people whom a policy names, directly or in a rotation.
-fn people_of<'a>(
-    table: &'a DeliveryTable,
-    policy: &'a Policy,
-    now: Timestamp,
-) -> HashSet<&'a AccountId> {
-    let mut people = HashSet::new();
-    for recipient in policy.recipients() {
-        if let Recipient::Person(account) = recipient {
-            people.insert(account);
-        } else if let Some(rotation) = recipient.rotation().and_then(|name| table.rotation(name)) {
-            people.extend(rotation.participants(now));
-            people.extend(rotation.overrides(now).map(|it| &it.person));
-        }
-    }
-    people
 }
