@@ -5,6 +5,7 @@
 //! and on any server.
 
 use super::db::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
+use super::outsiders::Interruption;
 use super::{clock, reminder, timeline, transition};
 use crate::paging::delivery::db::destinations::{self, MAX_PAGE_PAUSE};
 use crate::paging::delivery::job::{
@@ -422,6 +423,22 @@ impl<'a> Pager<'a> {
         let Some(silence) = self.table.silence(&alert.channel, now) else {
             return Ok(None);
         };
+        let is_interrupted = match alert.paging {
+            Some((PagingStatus::Silenced, until)) => {
+                until < silence.until && alert.paging_since.is_some()
+            }
+            status => status.is_some(),
+        };
+        if is_interrupted {
+            let length_ms = silence.until.ms_since(silence.since).unsigned_abs();
+            let interruption = Interruption {
+                verb: "silenced".to_owned(),
+                author: silence.author.clone(),
+                duration: Some(Duration::from_millis(length_ms)),
+            };
+            self.report_outsider(alert, &silence.principal, interruption)?;
+        }
+
         let is_new = !matches!(alert.paging, Some((PagingStatus::Silenced, _)));
         if is_new && let Some(elapsed_ms) = clock::elapsed_ms(alert, now) {
             self.start_round(alert)?;

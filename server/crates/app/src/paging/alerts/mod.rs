@@ -10,6 +10,7 @@ pub mod db;
 pub(crate) mod escalation;
 mod group;
 pub(crate) mod links;
+pub(crate) mod outsiders;
 mod ownership;
 pub(crate) mod quota;
 pub(crate) mod reminder;

@@ -2,7 +2,7 @@
 
 use super::db::{self, Alert};
 use super::escalation::{Pager, expiry_at};
-use super::{reminder, transition};
+use super::{outsiders, reminder, transition};
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
 use crate::paging::hub_message::HubMessage;
@@ -20,7 +20,7 @@ use std::time::Duration;
 const TIME_BUDGET: Duration = Duration::from_millis(20);
 
 impl Server {
-    /// Creates the pages and reminders that are due for the alerts of `timers`, deletes expired
+    /// Creates the pages and notices that are due for the alerts of `timers`, deletes expired
     /// alerts, and announces the hand-overs of their rotations.
     ///
     /// Returns the messages that reopen alerts; see [`transition::is_reopening_due`].
@@ -57,8 +57,13 @@ impl Server {
                     queue::release(sql, &[timer.lease])?;
                     continue;
                 }
-                let id = timer.key.as_ref().and_then(|key| key.parse().ok());
-                match db::get(sql, id.unwrap_or(0))? {
+                let key = timer.key.as_deref().unwrap_or_default();
+                if key.starts_with(outsiders::KEY_PREFIX) {
+                    Pager::new(sql, &delivery, &table, &mut wakeups)?
+                        .send_outsider_notices(timer)?;
+                    continue;
+                }
+                match db::get(sql, key.parse().unwrap_or(0))? {
                     None => drop(queue::ack(sql, &[timer.lease])?),
                     Some(alert) if transition::is_reopening_due(&alert, now) => {
                         messages.push(reopening(&alert));

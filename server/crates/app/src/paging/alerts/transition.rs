@@ -4,6 +4,7 @@ use super::clock;
 use super::db::{self, Alert, Snooze};
 use super::escalation::Pager;
 use super::group::{self, Content, Group};
+use super::outsiders::Interruption;
 use super::timeline;
 use crate::paging::delivery::job;
 use crate::paging::monitors;
@@ -132,6 +133,7 @@ pub(crate) fn apply<'a>(
             new.acked_at = Some(pager.now);
             new.acked_until = previous.acked_until;
             new.snooze = previous.snooze;
+            new.reporters = previous.reporters;
             new.announced_priority = previous.announced_priority;
         }
         alert = Some(new);
@@ -535,6 +537,15 @@ fn acknowledge(
     if !is_changed_by_ack(alert, headers) {
         return Ok(false);
     }
+    if let Some(principal) = message.principal {
+        let interruption = Interruption {
+            verb: "acknowledged".to_owned(),
+            author: message.author.to_owned(),
+            duration: ack_duration(headers),
+        };
+        pager.report_outsider(alert, principal, interruption)?;
+    }
+
     let was_open = alert.state() == AlertState::Open;
     alert.acked_by = Some(message.author.to_owned());
     alert.acked_principal = message.principal.cloned();

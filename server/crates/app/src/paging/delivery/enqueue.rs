@@ -247,35 +247,17 @@ impl<'a> Notice<'a> {
         recipients: &[AccountId],
         wakeups: &mut Wakeups,
     ) -> Result<(), Error> {
-        let Notice { key, text, .. } = self;
         let at = hubbub_store::now(sql)?;
-        let envelope = mailboxes::OfflineEnvelope {
-            from: HUB_SENDER.to_owned(),
-            at,
-            stored: None,
-        };
-        let item = Item {
-            headers: self.is_quiet.then_some(r#"{"priority":"2"}"#),
-            ..Item::new(Payload::Text(text))
-        };
-        let stored = (envelope, item.to_message());
         for account in recipients {
-            let name = fold_case(&account.name);
-            let Some(queue) = mailboxes::open(sql, &name, account.serial)? else {
+            if !self.store(sql, account, wakeups)? {
                 continue;
-            };
-            let sender = Tenant::default().id;
-            if mailboxes::usage(sql, queue, sender)?.conversation_messages < MAX_UNREAD_REPORTS {
-                mailboxes::push(sql, queue, sender, Some(key), &stored)?;
-                wakeups.hints.insert(Hint::Mailbox(name.to_string()));
             }
-
             let message = DirectMessage {
-                to: name,
+                to: fold_case(&account.name),
                 from: HUB_SENDER.to_owned(),
-                notification_id: format!("msg_{}", digest(&[key, &at.unix_ms().to_string()])),
+                notification_id: self.notification_id(at),
                 at,
-                content: item.to_message(),
+                content: self.item().to_message(),
                 is_confidential: false,
                 stored: None,
                 is_quiet: self.is_quiet,
@@ -283,6 +265,59 @@ impl<'a> Notice<'a> {
             enqueue_direct(sql, table, &message, self.except, wakeups)?;
         }
         Ok(())
+    }
+
+    /// Adds the notice to the mailbox of `account`. Returns `false` if that account no longer exists.
+    pub(crate) fn store(
+        &self,
+        sql: &mut dyn Transaction,
+        account: &AccountId,
+        wakeups: &mut Wakeups,
+    ) -> Result<bool, Error> {
+        let name = fold_case(&account.name);
+        let Some(queue) = mailboxes::open(sql, &name, account.serial)? else {
+            return Ok(false);
+        };
+        let sender = Tenant::default().id;
+        if mailboxes::usage(sql, queue, sender)?.conversation_messages < MAX_UNREAD_REPORTS {
+            let envelope = mailboxes::OfflineEnvelope {
+                from: HUB_SENDER.to_owned(),
+                at: hubbub_store::now(sql)?,
+                stored: None,
+            };
+            let stored = (envelope, self.item().to_message());
+            mailboxes::push(sql, queue, sender, Some(&self.key), &stored)?;
+            wakeups.hints.insert(Hint::Mailbox(name.to_string()));
+        }
+        Ok(true)
+    }
+
+    /// Enqueues the notice for one destination, where it waits for the end of quiet hours.
+    pub(crate) fn enqueue(
+        &self,
+        sql: &mut dyn Transaction,
+        destination: &Destination,
+        wakeups: &mut Wakeups,
+    ) -> Result<(), Error> {
+        let at = hubbub_store::now(sql)?;
+        let delivery = DeliveryJob::from_hub(self.notification_id(at), JobSubject::Direct, at);
+        write(
+            sql,
+            destination.id,
+            &[delivery.encode(None, self.item())],
+            wakeups,
+        )
+    }
+
+    fn item(&self) -> Item<'a> {
+        Item {
+            headers: self.is_quiet.then_some(r#"{"priority":"2"}"#),
+            ..Item::new(Payload::Text(self.text))
+        }
+    }
+
+    fn notification_id(&self, at: Timestamp) -> String {
+        format!("msg_{}", digest(&[&self.key, &at.unix_ms().to_string()]))
     }
 }
 

@@ -224,7 +224,7 @@ impl Pager<'_> {
     }
 
     /// Returns the name of `other`, unless it is hidden from `reader`.
-    fn name_for(&self, reader: &AccountId, other: &str) -> String {
+    pub(crate) fn name_for(&self, reader: &AccountId, other: &str) -> String {
         let principal = self.access.cache().password_principal(&reader.name);
         let mut name = other.to_owned();
         Visibility::remote(self.access, principal.unwrap_or_default()).redact_names([&mut name]);

@@ -89,10 +89,7 @@ impl Policy {
 
     /// Iterates over the ids of the outside targets in all steps.
     pub fn targets(&self) -> impl Iterator<Item = DestinationId> {
-        self.recipients().filter_map(|recipient| match recipient {
-            Recipient::Target(id) => Some(*id),
-            _ => None,
-        })
+        self.recipients().filter_map(Recipient::target)
     }
 
     /// Returns the policy's name and a hash of its steps, separated by a space.
@@ -125,6 +122,14 @@ impl Policy {
 }
 
 impl Recipient {
+    /// Returns the id of an outside target.
+    pub fn target(&self) -> Option<DestinationId> {
+        match self {
+            Recipient::Target(id) => Some(*id),
+            _ => None,
+        }
+    }
+
     /// Returns the name of the recipient's rotation, if it has one.
     pub fn rotation(&self) -> Option<&str> {
         match self {

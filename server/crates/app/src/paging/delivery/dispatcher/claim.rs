@@ -33,7 +33,7 @@ const MAX_CLAIM_BYTES: usize = 256 << 10;
 /// early.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A call or a text message that has waited this long is dropped. The next repeat makes a new one.
+/// A page by call or text message that has waited this long is dropped. The next repeat makes a new one.
 const MAX_PAID_AGE_MS: i64 = 3_600_000;
 
 /// How long a person who has a client open has to read a message before their devices are notified.
@@ -275,7 +275,7 @@ fn decide(
     let channel = delivery.source(job);
     let now = recorder.now;
     let age_ms = now.ms_since(job.created_at);
-    if destination.target.is_paid() && age_ms >= MAX_PAID_AGE_MS {
+    if destination.target.is_paid() && delivery.alert().is_some() && age_ms >= MAX_PAID_AGE_MS {
         // If its alert is still open, a page with the current text takes its place.
         return Ok(Decision::Cancel(Some("it is an hour old".to_owned())));
     }
