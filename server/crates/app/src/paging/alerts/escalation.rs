@@ -167,6 +167,9 @@ impl<'a> Pager<'a> {
         if std::mem::replace(&mut alert.paging, paging) != paging || alert.skipped != skipped {
             db::update_paging(self.sql, alert)?;
         }
+        if alert.is_unresolved() && !matches!(paging, Some((PagingStatus::Active, _))) {
+            self.plan_take_over(alert)?;
+        }
         let news_at = transition::deferred_news_at(alert);
         let next = next.into_iter().chain(news_at).min();
         if next.is_some() && alert.state() != AlertState::Resolved {

@@ -6,7 +6,7 @@ use super::{outsiders, reminder, transition};
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
 use crate::paging::hub_message::HubMessage;
-use crate::paging::oncall::hand_over;
+use crate::paging::oncall::{hand_over, take_over};
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -55,6 +55,11 @@ impl Server {
                 }
                 if clock::since(started) > TIME_BUDGET {
                     queue::release(sql, &[timer.lease])?;
+                    continue;
+                }
+                if let Some(change) = take_over::change_of(timer) {
+                    Pager::new(sql, &delivery, &table, &mut wakeups)?
+                        .announce_take_over(timer, change)?;
                     continue;
                 }
                 let key = timer.key.as_deref().unwrap_or_default();

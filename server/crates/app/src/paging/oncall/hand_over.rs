@@ -35,7 +35,7 @@ const HORIZON: Duration = Duration::from_secs(32 * 86_400);
 /// The number of unresolved alerts that a notice lists.
 const MAX_LISTED_ALERTS: usize = 10;
 /// The number of unresolved alerts among which those are chosen.
-const MAX_EXAMINED_ALERTS: usize = 500;
+pub(super) const MAX_EXAMINED_ALERTS: usize = 500;
 /// The start of a timer's key. The rest is the case-folded name of its rotation.
 const KEY_PREFIX: &str = "rotation:";
 
@@ -183,7 +183,15 @@ impl Pager<'_> {
         if unresolved.is_empty() {
             return Ok(String::new());
         }
+        self.list_alerts(unresolved, reader)
+    }
 
+    /// Returns a paragraph with the most urgent of the `unresolved` alerts.
+    pub(super) fn list_alerts(
+        &mut self,
+        mut unresolved: Vec<Alert>,
+        reader: &AccountId,
+    ) -> Result<String, Error> {
         unresolved.sort_by_key(|alert| Reverse(alert.priority));
         let mut text = "\n\nUnresolved alerts:".to_owned();
         for alert in unresolved.iter().take(MAX_LISTED_ALERTS) {
@@ -212,7 +220,7 @@ impl Pager<'_> {
         Ok(text)
     }
 
-    fn report(&mut self, person: &AccountId, text: &str) -> Result<(), Error> {
+    pub(super) fn report(&mut self, person: &AccountId, text: &str) -> Result<(), Error> {
         let recipients = std::slice::from_ref(person);
         Notice::new(text, None).send(self.sql, self.table, recipients, self.wakeups)
     }

@@ -12,6 +12,7 @@ pub(crate) mod forecast;
 pub(crate) mod hand_over;
 pub(crate) mod policy;
 pub(crate) mod rotation;
+pub(crate) mod take_over;
 
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::ProtocolError;
