@@ -418,10 +418,11 @@ commands! {
          timeline"
         [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag)]
         AnyPermission + Scripts -> Alerts, ReadOnly;
-    Silence "silence" [] "CHANNEL TIME|off [from=TIME] [tz=ZONE] [REASON…]"
+    Silence "silence" [] "CHANNEL TIME|off [from=TIME|hours=HOURS] [tz=ZONE] [REASON…]"
         "stop the pages and routes of a channel or pattern for a time such as 2h; subscribers are not \
-         affected; from= plans a silence or, with off, cancels that one"
-        [req("channel", Word), req("for", Word), opt("from", Flag), opt("tz", Flag),
+         affected; from= plans a silence or, with off, cancels that one; with hours=, it recurs for \
+         TIME, which may be forever"
+        [req("channel", Word), opt("for", Word), opt("from", Flag), opt("hours", Flag), opt("tz", Flag),
          opt("reason", RestOfLine)]
         Read(Channel) + Scripts + SharedDatabase + RateLimited -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []

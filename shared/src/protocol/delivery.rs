@@ -477,6 +477,16 @@ pub struct SilenceInfo {
     pub since: String,
     /// When the silence ends (RFC 3339).
     pub until: String,
+    /// The weekly hours of a silence that recurs, such as `Sun 02:00-04:00`. `since` and `until` then
+    /// refer to its current period, or else the next one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hours: Option<String>,
+    /// The IANA time zone of `hours`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tz: Option<String>,
+    /// When the silence stops recurring (RFC 3339), if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recurs_until: Option<String>,
 }
 
 /// The reply to `silence` and `silences`.

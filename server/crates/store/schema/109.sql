@@ -26,3 +26,6 @@ INSERT INTO alert_event (alert, kind, author, at_ms, until_ms)
 
 -- What an acknowledgment with a chosen duration covers: JSON, or NULL for any other state.
 ALTER TABLE alert ADD COLUMN snooze TEXT;
+
+-- The weekly hours and the time zone of a silence that recurs: JSON.
+ALTER TABLE silence ADD COLUMN recurrence TEXT;

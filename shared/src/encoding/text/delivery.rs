@@ -253,10 +253,13 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
     rows.warning(list.warning.as_deref());
     for silence in &list.silences {
         rows.row(&format!(
-            "{} since={} until={} by={}{}",
+            "{} since={} until={}{}{}{} by={}{}",
             quoted(&silence.channel),
             rows.time(&silence.since),
             rows.time(&silence.until),
+            field("hours", silence.hours.as_deref().map(quoted)),
+            field("tz", silence.tz.as_ref()),
+            rows.time_field("recurs_until", silence.recurs_until.as_ref()),
             silence.by,
             remark(&silence.reason)
         ));

@@ -6,14 +6,17 @@ use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse, joined};
 use crate::text_args::free_text;
 use clap::Args;
-use hubbub_client::delivery::SilencesReply;
+use hubbub_client::delivery::{SilenceInfo, SilencesReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_warning};
-use hubbub_console::table::Table;
+use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
 use hubbub_shared::datetime::localize;
 use serde_json::json;
+
+/// The length of a silence that recurs without an end.
+const FOREVER: &str = "forever";
 
 /// Stop the pages and routes of a channel or pattern for a time
 #[derive(Debug, Args)]
@@ -22,6 +25,8 @@ Examples:
   hubbub silence 'ops.db.>' 2h 'database upgrade'
   hubbub silence 'ops.db.>' off
   hubbub silence ops.web 4h --from 'Sat 22:00' --tz Europe/Berlin
+  hubbub silence backups --hours 'Sun 2-4' 'weekly backup'
+  hubbub silence backups off --hours 'Sun 2-4'
   hubbub silence list
 
 Subscribers still receive the messages. An alert that is still open when the silence ends is sent \
@@ -29,8 +34,8 @@ then.")]
 pub(crate) struct SilenceArgs {
     /// Channel or pattern; or list, to list the silences that are in effect or planned
     pattern: String,
-    /// Length of the silence, such as 2h, or off to end it
-    #[arg(value_parser = parse_time)]
+    /// Length of the silence, such as 2h, or off to end it. With --hours, how long it recurs
+    /// [default: forever]
     time: Option<String>,
     /// Reason, shown in lists and in the channel's clients
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
@@ -39,8 +44,11 @@ pub(crate) struct SilenceArgs {
     /// the one that is planned for then
     #[arg(long, value_name = "TIME", requires = "time")]
     from: Option<String>,
-    /// Time zone of --from, such as Europe/Berlin [default: the server's]
-    #[arg(long, value_name = "ZONE", requires = "from")]
+    /// Silence these hours every day or week, such as 1-3 or 'Sat,Sun 22:00-06:00'; only for admins
+    #[arg(long, conflicts_with = "from")]
+    hours: Option<String>,
+    /// Time zone of --from or --hours, such as Europe/Berlin [default: the server's]
+    #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
 }
 
@@ -50,11 +58,18 @@ pub(crate) struct SilenceArgs {
 pub(crate) struct SilencesArgs {}
 
 /// Runs `hubbub silence`.
-pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), Failure> {
+pub(crate) async fn silence(globals: &Globals, mut args: SilenceArgs) -> Result<(), Failure> {
+    let is_time = |text: &str| parse_time(text).is_ok() || text.starts_with(char::is_numeric);
     let time = match args.time {
-        Some(time) => time,
-        None if args.pattern == "list" => return silences(globals, SilencesArgs {}).await,
-        None => {
+        Some(time) if args.hours.is_none() || is_time(&time) => {
+            parse_time(&time).map_err(Failure::usage)?
+        }
+        reason if args.hours.is_some() => {
+            args.reason.splice(..0, reason);
+            FOREVER.to_owned()
+        }
+        _ if args.pattern == "list" => return silences(globals, SilencesArgs {}).await,
+        _ => {
             return Err(Failure::usage(
                 "expected a length such as 2h, or off, after the channel",
             ));
@@ -64,6 +79,7 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
         "channel": args.pattern,
         "for": time,
         "from": args.from,
+        "hours": args.hours,
         "tz": args.tz,
         "reason": joined(&args.reason, " "),
     });
@@ -82,11 +98,12 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
             let channel = &silence.channel;
             let since = format_timestamp(&silence.since);
             let until = format_timestamp(&silence.until);
-            out.line(&match args.from {
-                Some(_) => {
+            out.line(&match (recurrence(silence), &args.from) {
+                (Some(hours), _) => format!("silenced {channel} {hours}"),
+                (None, Some(_)) => {
                     format!("planned a silence of {channel}; it begins {since} and ends {until}")
                 }
-                None => format!("silenced {channel}; this silence ends {until}"),
+                (None, None) => format!("silenced {channel}; this silence ends {until}"),
             })?;
         }
         print_warning(out, reply.warning.as_deref().map(localize).as_deref())
@@ -101,18 +118,33 @@ pub(crate) async fn silences(globals: &Globals, _: SilencesArgs) -> Result<(), F
 }
 
 fn print_silences(list: &SilencesReply, out: &mut Output) -> Result<(), Failure> {
-    let table = Table::new(&list.silences)
+    let mut table = Table::new(&list.silences)
         .left("CHANNEL", |silence| &silence.channel)
         .left("BEGINS", |silence| format_timestamp(&silence.since))
-        .left("ENDS", |silence| format_timestamp(&silence.until))
+        .left("ENDS", |silence| format_timestamp(&silence.until));
+    if list.silences.iter().any(|silence| silence.hours.is_some()) {
+        table = table.left("RECURS", |silence| or_dash(recurrence(silence)));
+    }
+    let table = table
         .left("BY", |silence| &silence.by)
         .left("REASON", |silence| &silence.reason);
     print_list(out, &table, "no silences", list.truncated, &[])
 }
 
+/// Describes when a silence recurs, as in `every Sun 02:00-04:00 (UTC)`, if it does.
+fn recurrence(silence: &SilenceInfo) -> Option<String> {
+    let hours = silence.hours.as_deref()?;
+    let daily = if hours.contains(' ') { "" } else { "day " };
+    let mut text = format!("every {daily}{hours} ({})", silence.tz.as_deref()?);
+    if let Some(until) = &silence.recurs_until {
+        text += &format!(" until {}", localize(until));
+    }
+    Some(text)
+}
+
 fn parse_time(text: &str) -> Result<String, String> {
-    if text.eq_ignore_ascii_case("off") {
-        return Ok("off".to_owned());
+    if text.eq_ignore_ascii_case("off") || text.eq_ignore_ascii_case(FOREVER) {
+        return Ok(text.to_ascii_lowercase());
     }
     parse_duration_argument(text)
 }

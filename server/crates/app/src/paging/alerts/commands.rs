@@ -126,13 +126,15 @@ pub(crate) fn describe(
     let text = alert.payload().to_text();
     let end = text.floor_char_boundary(max_text_bytes);
     let ellipsis = if end < text.len() { "…" } else { "" };
+    let now = clock::timestamp();
     let silence = match alert.resolved_at {
         Some(_) => None,
-        None => table.silence(&alert.channel, clock::timestamp()),
+        None => table.silence(&alert.channel, now),
     };
+    let silenced_until = silence.map(|silence| silence.period(now).end);
     // A new silence applies before the alert's timer has noticed it.
-    let paging = alert.paging.map(|paging| match silence {
-        Some(silence) => (PagingStatus::Silenced, silence.until),
+    let paging = alert.paging.map(|paging| match silenced_until {
+        Some(until) => (PagingStatus::Silenced, until),
         None => paging,
     });
     let news_at = transition::deferred_news_at(alert);
@@ -148,7 +150,6 @@ pub(crate) fn describe(
         AlertState::Acked => alert.acked_until.into_iter().chain(news_at).min(),
         _ => None,
     };
-    let now = clock::timestamp();
     let policy = table.policy_of(alert, now);
     let last_step = policy.and_then(|it| it.steps.last());
     let last_step_ms = last_step.map(|it| it.after_s as i64 * 1000);
@@ -175,7 +176,7 @@ pub(crate) fn describe(
         acked_until: reopening_at.map(format_time),
         resolved_by: alert.resolved_by.clone(),
         resolved_at: alert.resolved_at.map(format_time),
-        silenced_until: silence.map(|silence| format_time(silence.until)),
+        silenced_until: silenced_until.map(format_time),
         silenced_by: silence.map(|silence| silence.author.clone()),
         paging: paging.map(|(status, _)| status),
         next_page_at: next_page_at.map(format_time),

@@ -426,14 +426,15 @@ impl<'a> Pager<'a> {
         let Some(silence) = self.table.silence(&alert.channel, now) else {
             return Ok(None);
         };
+        let period = silence.period(now);
         let is_interrupted = match alert.paging {
             Some((PagingStatus::Silenced, until)) => {
-                until < silence.until && alert.paging_since.is_some()
+                until < period.end && alert.paging_since.is_some()
             }
             status => status.is_some(),
         };
         if is_interrupted {
-            let length_ms = silence.until.ms_since(silence.since).unsigned_abs();
+            let length_ms = period.end.ms_since(period.start).unsigned_abs();
             let interruption = Interruption {
                 verb: "silenced".to_owned(),
                 author: silence.author.clone(),
@@ -455,7 +456,7 @@ impl<'a> Pager<'a> {
             at: now,
         };
         skip.record(alert);
-        Ok(Some(silence.until))
+        Ok(Some(period.end))
     }
 
     /// Returns the steps of an alert's policy. A destination counts as failing if it has failed since

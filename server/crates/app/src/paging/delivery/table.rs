@@ -387,14 +387,14 @@ impl DeliveryTable {
     pub fn silence(&self, channel: &str, now: Timestamp) -> Option<&Silence> {
         self.silences_of(channel, now)
             .filter(|silence| silence.has_begun(now))
-            .max_by_key(|silence| silence.until)
+            .max_by_key(|silence| silence.period(now).end)
     }
 
     /// Returns when the next planned silence of `channel` begins after `now`.
     pub(crate) fn next_silence(&self, channel: &str, now: Timestamp) -> Option<Timestamp> {
         let all = self.silences_of(channel, now);
         let planned = all.filter(|silence| !silence.has_begun(now));
-        planned.map(|silence| silence.since).min()
+        planned.map(|silence| silence.period(now).start).min()
     }
 
     /// Iterates over the current and planned silences that cover `channel`.
@@ -410,7 +410,7 @@ impl DeliveryTable {
 
     /// Returns when that [silence](Self::silence) ends.
     pub fn silenced_until(&self, channel: &str, now: Timestamp) -> Option<Timestamp> {
-        Some(self.silence(channel, now)?.until)
+        Some(self.silence(channel, now)?.period(now).end)
     }
 }
 

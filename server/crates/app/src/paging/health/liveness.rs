@@ -115,7 +115,8 @@ pub(crate) fn join(sql: &mut dyn Sql, peer_uptime: Duration) -> Result<(), Error
 /// the clock was set back. Otherwise it needs no stamps.
 pub(crate) fn is_needed(sql: &mut dyn Sql) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM monitor)
-        OR EXISTS (SELECT 1 FROM silence WHERE NOT is_planned OR since_ms <= now_ms())
+        OR EXISTS (SELECT 1 FROM silence
+            WHERE NOT is_planned OR since_ms <= now_ms() AND recurrence IS NULL)
         OR EXISTS (SELECT 1 FROM alert WHERE resolved_ms IS NULL)
         OR EXISTS (SELECT 1 FROM hub WHERE alive_ms > now_ms() + $1)";
     sql.query_one(select, &[&MAX_GAP_MS])

@@ -7,13 +7,13 @@ use crate::chat::db::conversations;
 use crate::context::{
     Call, Outcome, OwnedCall, Result, Server, SqlResult, format_time, validate_short_text,
 };
-use crate::paging::time::{Zone, parse_next_time};
+use crate::paging::time::{Hours, Zone, parse_next_time};
 use crate::paging::{alerts, arguments, lists};
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, changes_channel};
 use hubbub_broker::Login;
 use hubbub_broker::quota::exceeded;
-use hubbub_shared::Timestamp;
+use hubbub_shared::encoding::text::quoted;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
@@ -25,9 +25,20 @@ use hubbub_shared::protocol::limits::{
     MIN_SILENCE_GAP,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Sql, Transaction, Urgency, lock_hub};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The length of a silence that recurs without an end.
+const FOREVER: &str = "forever";
+
+/// When a silence applies, which also tells it from the others of its pattern.
+enum Start {
+    Now,
+    At(Timestamp),
+    Weekly(Hours, Zone),
+}
 
 /// The effect of a `silence` command.
 struct Change {
@@ -48,6 +59,10 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
         call.authorize(permission, pattern.as_str())?;
     }
 
+    if call.command().value("hours").is_some() && call.server.access.has_accounts() {
+        call.require_admin("a silence that recurs")?;
+    }
+
     let write = call.transact(move |sql, call| write(sql, call, &pattern));
     let change = write.await?;
     if !change.is_empty() {
@@ -61,10 +76,11 @@ pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
     let access = &call.server.access;
     let login = call.caller.login.as_deref();
     let table = call.server.delivery.table();
+    let now = call.turn.now.wall;
     let mut silences: Vec<_> = table
-        .silences(call.turn.now.wall)
+        .silences(now)
         .filter(|(pattern, _)| may_see(access, login, pattern.as_str()))
-        .map(|(_, silence)| describe(silence))
+        .map(|(_, silence)| describe(silence, now))
         .collect();
 
     let truncated = lists::truncate(&mut silences, lists::max_bytes(call.caller)?);
@@ -79,6 +95,7 @@ pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
 /// accounts that may see it and have a conversation that it covers are told.
 pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted: bool) {
     let read = call.query(move |sql, call| {
+        let period = silence.period(clock::timestamp());
         let mut events = Vec::new();
         for (name, login) in affected_accounts(sql, &call.server, &silence.pattern)? {
             let mut by = call.caller.actor().name;
@@ -87,8 +104,8 @@ pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted:
                 channel: silence.pattern.clone(),
                 by,
                 reason: silence.reason.clone(),
-                since: format_time(silence.since),
-                until: (!is_lifted).then(|| format_time(silence.until)),
+                since: format_time(period.start),
+                until: (!is_lifted).then(|| format_time(period.end)),
             };
             events.push((name, event));
         }
@@ -107,7 +124,9 @@ pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted:
 /// Returns the command that lifts a silence.
 pub(crate) fn lift_command(silence: &Silence) -> String {
     let mut command = format!("silence {} off", silence.pattern);
-    if silence.is_planned {
+    if let Some(hours) = silence.hours() {
+        command += &format!(" hours={}", quoted(&hours.to_string()));
+    } else if silence.is_planned {
         command += &format!(" from={}", format_time(silence.since));
     }
     command
@@ -124,19 +143,25 @@ fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlR
     check_not_revoked(call, access, pattern, now)?;
 
     let command = &call.command();
-    let from = parse_start(command, now)?;
-    let mut change = Change::find(sql, pattern, from, now)?;
-    if !command
-        .required("for")?
-        .eq_ignore_ascii_case(arguments::OFF)
-    {
-        let new = parse_silence(call, pattern, from, now)?;
+    let start = parse_start(command, now)?;
+    let mut change = Change::find(sql, pattern, &start, now)?;
+    let length = match (command.text("for")?, &start) {
+        (Some(length), _) => length,
+        (None, Start::Weekly(..)) => FOREVER.into(),
+        (None, _) => command.required("for")?,
+    };
+    if !length.eq_ignore_ascii_case(arguments::OFF) {
+        let mut new = parse_silence(call, pattern, start, &length, now)?;
+        // The start is part of a silence's identity.
+        while new.recurrence.is_some() && change.others.iter().any(|it| it.since == new.since) {
+            new.since = new.since.sub_ms(1);
+        }
         if access.has_accounts() && !access.is_admin(call.login()) {
             check_member_limits(access, &new, &change.others, now)?;
         }
         check_quota(call, &new, &change.others)?;
         change.new = Some(new);
-    } else if change.ended.is_empty() && from.is_none() {
+    } else if change.ended.is_empty() && matches!(start, Start::Now) {
         check_not_covered(pattern, &change.others, now)?;
     }
 
@@ -145,17 +170,20 @@ fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlR
 }
 
 impl Change {
-    /// Returns the change that ends the silence of `pattern` that starts at `from`, or else
-    /// those that have begun.
+    /// Returns the change that ends the silences of `pattern` with this `start`.
     fn find(
         sql: &mut dyn Sql,
         pattern: &Pattern,
-        from: Option<Timestamp>,
+        start: &Start,
         now: Timestamp,
     ) -> SqlResult<Change> {
         let (ended, others) = db::current(sql)?.into_iter().partition(|old| {
             old.pattern == pattern.as_str()
-                && from.map_or(old.has_begun(now), |from| from == old.since)
+                && match start {
+                    Start::Now => old.recurrence.is_none() && old.has_begun(now),
+                    Start::At(from) => old.recurrence.is_none() && old.since == *from,
+                    Start::Weekly(hours, _) => old.hours() == Some(*hours),
+                }
         });
         Ok(Change {
             pattern: pattern.clone(),
@@ -219,7 +247,7 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
     }
     if let Some(new) = &change.new {
         return Reply::Silences(SilencesReply {
-            silences: vec![describe(new)],
+            silences: vec![describe(new, clock::timestamp())],
             warning: lists::warning(&warnings),
             truncated: false,
         });
@@ -237,38 +265,60 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
     Reply::Done(done.with_warning(lists::warning(&warnings)))
 }
 
-/// Parses the arguments `from` and `tz`. This may read files.
-fn parse_start(command: &Command<'_>, now: Timestamp) -> Result<Option<Timestamp>> {
-    match (command.text("from")?, command.text("tz")?) {
-        (Some(from), tz) => parse_next_time(&from, &Zone::get(tz.as_deref())?, now).map(Some),
-        (None, None) => Ok(None),
-        (None, Some(_)) => {
-            let message = "tz needs a start, as in from=22:00 tz=Europe/Berlin";
-            Err(ProtocolError::bad_argument(message))
+/// Parses the arguments `from`, `hours` and `tz`. This may read files.
+fn parse_start(command: &Command<'_>, now: Timestamp) -> Result<Start> {
+    let tz = command.text("tz")?;
+    let message = match (command.text("from")?, command.text("hours")?) {
+        (None, None) if tz.is_none() => return Ok(Start::Now),
+        (Some(from), None) => {
+            return parse_next_time(&from, &Zone::get(tz.as_deref())?, now).map(Start::At);
         }
-    }
+        (None, Some(hours)) => {
+            return Ok(Start::Weekly(
+                Hours::parse(&hours)?,
+                Zone::get(tz.as_deref())?,
+            ));
+        }
+        (None, None) => "tz needs a start or hours, as in from=22:00 tz=Europe/Berlin",
+        (Some(_), Some(_)) => "a silence either has a start or recurs; leave out one of them",
+    };
+    Err(ProtocolError::bad_argument(message))
 }
 
-/// Returns the silence that the command sets. It begins at `from`, or else now.
+/// Returns the silence that the command sets.
 fn parse_silence(
     call: &OwnedCall,
     pattern: &Pattern,
-    from: Option<Timestamp>,
+    start: Start,
+    length: &str,
     now: Timestamp,
 ) -> Result<Silence> {
     let command = &call.command();
-    let seconds = arguments::seconds(command, "for", Duration::from_secs(1))?;
-    let since = from.unwrap_or(now);
-    let silence = Silence {
+    let mut silence = Silence {
         pattern: pattern.to_string(),
         tenant: call.tenant(),
         author: call.caller.actor().name,
         principal: call.caller.principal().clone(),
         reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
-        since,
-        until: since + Duration::from_secs(seconds.unwrap_or(0)),
-        is_planned: from.is_some(),
+        since: now,
+        until: Timestamp::MAX,
+        is_planned: !matches!(start, Start::Now),
+        recurrence: None,
     };
+    match start {
+        Start::Now => {}
+        Start::At(from) => silence.since = from,
+        Start::Weekly(hours, zone) => {
+            silence.recurrence = Some((hours, zone));
+            // Like a policy, it outlasts the login with which it was added.
+            silence.principal = silence.principal.without_credential();
+        }
+    }
+    if silence.recurrence.is_none() || !length.eq_ignore_ascii_case(FOREVER) {
+        let seconds = arguments::seconds(command, "for", Duration::from_secs(1))?;
+        silence.until = silence.since + Duration::from_secs(seconds.unwrap_or(0));
+    }
+
     if silence.until <= now {
         let message =
             "the silence would already be over; give a later time, as in from=\"Sat 22:00\"";
@@ -298,7 +348,10 @@ fn check_not_covered(pattern: &Pattern, others: &[Silence], now: Timestamp) -> R
     for other in others {
         if other.has_begun(now) && overlap(&other.pattern, pattern.as_str()) == Some(true) {
             let wider = &other.pattern;
-            let message = format!("{pattern} has no silence of its own; lift that of {wider}");
+            let message = match other.recurrence {
+                Some(_) => format!("this silence recurs; {} lifts it", lift_command(other)),
+                None => format!("{pattern} has no silence of its own; lift that of {wider}"),
+            };
             return Err(ProtocolError::bad_argument(message));
         }
     }
@@ -407,17 +460,26 @@ fn may_see(access: &AccessControl, login: Option<&Login>, pattern: &str) -> bool
         && (pattern.contains(['*', '>']) || access.can_see(login, SubjectKind::Channel, pattern))
 }
 
-fn describe(silence: &Silence) -> SilenceInfo {
+fn describe(silence: &Silence, now: Timestamp) -> SilenceInfo {
+    let period = silence.period(now);
+    let recurrence = silence.recurrence.as_ref();
+    let has_last_day = recurrence.is_some() && silence.until < Timestamp::MAX;
     SilenceInfo {
         channel: silence.pattern.clone(),
         by: silence.author.clone(),
         reason: silence.reason.clone(),
-        since: format_time(silence.since),
-        until: format_time(silence.until),
+        since: format_time(period.start),
+        until: format_time(period.end),
+        hours: recurrence.map(|(hours, _)| hours.to_string()),
+        tz: recurrence.map(|(_, zone)| zone.name().to_owned()),
+        recurs_until: has_last_day.then(|| format_time(silence.until)),
     }
 }
 
 fn describe_period(silence: &Silence) -> String {
+    if let Some((hours, zone)) = &silence.recurrence {
+        return format!("for the hours {hours} in {}", zone.name());
+    }
     let until = format_time(silence.until);
     if silence.is_planned {
         format!("from {} until {until}", format_time(silence.since))

@@ -5,13 +5,15 @@
 //! [`crate::paging::health::liveness::Liveness::stamp`] deletes those that have ended.
 
 use crate::paging::delivery::db::destinations;
+use crate::paging::time::{Hours, Zone};
 use hubbub_shared::Timestamp;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, ToParam};
+use std::ops::Range;
 
 /// A stored silence.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Silence {
     /// The channel or pattern. Together with `is_planned` and `since`, it identifies the silence.
     pub pattern: String,
@@ -26,19 +28,41 @@ pub struct Silence {
     pub until: Timestamp,
     /// Whether its author has chosen the start. It remains so after the silence has begun.
     pub is_planned: bool,
+    /// The weekly hours to which the silence is limited. It is then planned, and `until` may be
+    /// [`Timestamp::MAX`].
+    pub recurrence: Option<(Hours, Zone)>,
 }
 
 impl Silence {
-    /// Returns `false` until a planned silence begins. An unplanned silence has always begun, even
-    /// if the clock was set back.
+    /// Returns the period in which the silence is in effect at `now`, or else the next one.
+    pub fn period(&self, now: Timestamp) -> Range<Timestamp> {
+        let Some((hours, zone)) = &self.recurrence else {
+            return self.since..self.until;
+        };
+        let period = match hours.period_at(zone, now) {
+            (true, period) => period,
+            (false, pause) => hours.period_at(zone, pause.end).1,
+        };
+        period.start.max(self.since).min(self.until)..period.end.min(self.until)
+    }
+
+    /// Returns `false` until the [period](Silence::period) of a planned silence begins. An unplanned
+    /// silence has always begun, even if the clock was set back.
     pub fn has_begun(&self, now: Timestamp) -> bool {
-        !self.is_planned || self.since <= now
+        !self.is_planned || self.period(now).start <= now
+    }
+
+    /// Returns the weekly hours, if the silence recurs.
+    pub fn hours(&self) -> Option<Hours> {
+        self.recurrence.as_ref().map(|(hours, _)| *hours)
     }
 }
 
 /// Returns the silences that are in effect or planned, sorted by their end.
 pub(crate) fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
-    let select = "SELECT pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned
+    let select =
+        "SELECT pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned,
+            recurrence
         FROM silence WHERE until_ms > now_ms() ORDER BY until_ms, pattern, since_ms";
     sql.query(select, &[])
 }
@@ -50,8 +74,9 @@ pub(crate) fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
     let ended = "DELETE FROM silence WHERE pattern = $1 AND until_ms <= now_ms()";
     sql.execute(ended, &[&silence.pattern])?;
     let insert = "INSERT INTO silence
-            (pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned)
-        VALUES ($1, $2, $3, $4, $5, $6, $7, $8)";
+            (pattern, tenant, author, reason, since_ms, until_ms, principal, is_planned, recurrence)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)";
+    let recurrence = silence.recurrence.as_ref().map(serde_json::to_string);
     sql.execute(
         insert,
         &[
@@ -63,6 +88,7 @@ pub(crate) fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
             &silence.until,
             &silence.principal.to_json(),
             &silence.is_planned,
+            &recurrence.and_then(Result::ok),
         ],
     )?;
     destinations::bump_version(sql, &[])
@@ -80,6 +106,12 @@ pub(crate) fn delete(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> 
 
 impl FromRow for Silence {
     fn from_row(row: &mut Row) -> Result<Silence, Error> {
+        let json: Option<String> = row.take("recurrence")?;
+        let (until, recurrence) = match json.map(|json| serde_json::from_str(&json)).transpose() {
+            Ok(recurrence) => (row.take("until_ms")?, recurrence),
+            // Without its hours, the silence would hold all pages.
+            Err(_) => (Timestamp::EPOCH, None),
+        };
         Ok(Silence {
             pattern: row.take("pattern")?,
             tenant: row.take("tenant")?,
@@ -87,7 +119,8 @@ impl FromRow for Silence {
             principal: row.take("principal")?,
             reason: row.take("reason")?,
             since: row.take("since_ms")?,
-            until: row.take("until_ms")?,
+            until,
+            recurrence,
             is_planned: row.take("is_planned")?,
         })
     }
