@@ -418,6 +418,11 @@ commands! {
          timeline"
         [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag)]
         AnyPermission + Scripts -> Alerts, ReadOnly;
+    Report "report" [] "[POLICY] [month=MONTH] [from=DATE] [to=DATE] [tz=ZONE]"
+        "count the alerts and pages of a month such as 2027-01, or from one day to another, by \
+         escalation policy; the default is the last 30 days"
+        [opt("policy", Word), opt("month", Flag), opt("from", Flag), opt("to", Flag), opt("tz", Flag)]
+        AnyPermission + Scripts -> Report, ReadOnly;
     Silence "silence" [] "CHANNEL TIME|off [from=TIME|hours=HOURS] [tz=ZONE] [REASON…]"
         "stop the pages and routes of a channel or pattern for a time such as 2h; subscribers are not \
          affected; from= plans a silence or, with off, cancels that one; with hours=, it recurs for \

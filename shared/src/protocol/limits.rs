@@ -315,6 +315,11 @@ pub const MAX_ALERT_EVENTS: usize = 400;
 pub const MAX_NOTE_BYTES_PER_DAY: u64 = 1 << 20;
 /// How long a resolved alert is retained.
 pub const RESOLVED_ALERT_TTL: Duration = Duration::from_secs(30 * 86_400);
+/// The number of months before the current one that a report can cover (`bad-argument`).
+pub const REPORT_MONTHS: u32 = 13;
+/// The number of alerts and pages that are retained for reports, per account that has sent the
+/// alerts. Beyond it, the account's largest channel loses its oldest ones.
+pub const MAX_REPORT_ROWS_PER_SENDER: usize = 200_000;
 /// The maximum number of silences in a hub. Further silences are rejected with `too-many`.
 pub const MAX_SILENCES: usize = 1_000;
 /// The maximum number of silences that a non-admin account or an address has set.

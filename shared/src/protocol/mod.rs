@@ -11,3 +11,4 @@ pub mod limits;
 pub mod oncall;
 pub mod people;
 pub mod reply;
+pub mod report;

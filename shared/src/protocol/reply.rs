@@ -21,6 +21,7 @@ use crate::protocol::oncall::{
 use crate::protocol::people::{
     InviteInfo, InvitedReply, InvitesReply, MembersReply, PeopleReply, QrReply,
 };
+use crate::protocol::report::ReportReply;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -106,6 +107,7 @@ replies! {
     PushKey(PushKeyReply),
     Alert(Box<AlertReply>),
     Alerts(AlertsReply),
+    Report(Box<ReportReply>),
     Silences(SilencesReply),
     Monitor(Box<MonitorReply>),
     Monitors(MonitorsReply),

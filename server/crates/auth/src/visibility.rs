@@ -89,6 +89,10 @@ impl Visibility {
             }
             Reply::Alert(reply) => self.redact_names(people_of(&mut reply.alert)),
             Reply::Alerts(list) => self.redact_names(list.alerts.iter_mut().flat_map(people_of)),
+            Reply::Report(report) => {
+                let people = report.policies.iter_mut().flat_map(|it| &mut it.people);
+                self.redact_names(people.map(|row| &mut row.person))
+            }
             Reply::Contact(reply) => self.redact_names(&mut reply.contact.added_by),
             Reply::Contacts(list) => {
                 self.redact_names(list.contacts.iter_mut().flat_map(|row| &mut row.added_by))

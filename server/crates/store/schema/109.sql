@@ -29,3 +29,39 @@ ALTER TABLE alert ADD COLUMN snooze TEXT;
 
 -- The weekly hours and the time zone of a silence that recurs: JSON.
 ALTER TABLE silence ADD COLUMN recurrence TEXT;
+
+-- What reports count. The rows outlast their alerts. See report/db.rs.
+CREATE TABLE alert_fact (
+    id BIGSERIAL PRIMARY KEY,
+    kind TEXT NOT NULL, -- 'alert', 'page' or 'gap'
+    at_ms BIGINT NOT NULL,
+    sender TEXT NOT NULL, -- whose quota the row counts toward
+    channel TEXT NOT NULL,
+    alert BIGINT,
+    key TEXT NOT NULL DEFAULT '',
+    policy TEXT NOT NULL DEFAULT '',
+    headline TEXT NOT NULL DEFAULT '', -- of an alert
+    acked_ms BIGINT, -- when an alert was first acknowledged
+    resolved_ms BIGINT,
+    person TEXT NOT NULL DEFAULT '', -- the recipient of a page
+    round BIGINT NOT NULL DEFAULT 0, -- of a page
+    UNIQUE (alert, policy, person, round)
+);
+CREATE INDEX alert_fact_time ON alert_fact (at_ms, id);
+CREATE INDEX alert_fact_channel ON alert_fact (channel, sender, at_ms);
+CREATE INDEX alert_fact_gap ON alert_fact (at_ms) WHERE kind = 'gap';
+
+-- Reports begin with the alerts that are still retained, which is for 30 days.
+INSERT INTO alert_fact (kind, at_ms, sender, channel, alert, key, policy, headline, acked_ms, resolved_ms)
+    SELECT 'alert', opened_ms, tenant, channel, id, key, policy, substr(payload, 1, 150), acked_ms, resolved_ms
+    FROM alert JOIN (
+        SELECT alert AS followed_by, policy FROM alert_delivery WHERE policy IS NOT NULL
+        UNION SELECT id, substr(policy_digest, 1, length(policy_digest) - 13) FROM alert WHERE policy_digest IS NOT NULL
+    ) AS followed ON followed_by = id;
+INSERT INTO alert_fact (kind, at_ms, sender, channel, alert, key, policy, person, round)
+    SELECT 'page', min(queued_ms), tenant, channel, alert.id, key, policy, person, alert_delivery.round
+    FROM alert JOIN alert_delivery ON alert_delivery.alert = alert.id
+    WHERE policy IS NOT NULL AND person IS NOT NULL AND step >= 0 AND state IN ('accepted', 'waiting', 'bundled')
+    GROUP BY tenant, channel, alert.id, key, policy, person, alert_delivery.round;
+INSERT INTO alert_fact (kind, at_ms, sender, channel)
+    SELECT 'gap', now_ms() - 2592000000, 'hub', channel FROM alert GROUP BY channel;

@@ -97,6 +97,7 @@ pub(crate) const TABLES: &[&str] = &[
     "paid_test",
     "monitor_activity",
     "alert_event",
+    "alert_fact",
     // Append here.
 ];
 

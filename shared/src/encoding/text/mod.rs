@@ -8,6 +8,7 @@ mod conversation;
 pub mod delivery;
 pub mod oncall;
 mod people;
+pub mod report;
 mod rows;
 
 pub use self::rows::{approximate_duration, pluralize, quoted};
@@ -559,6 +560,7 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         Reply::PushKey(reply) => format!("pushkey {}", reply.key),
         Reply::Alert(reply) => delivery::alert(reply, &mut rows),
         Reply::Alerts(list) => delivery::alerts(list, &mut rows),
+        Reply::Report(reply) => report::report(reply, &mut rows),
         Reply::Silences(list) => delivery::silences(list, &mut rows),
         Reply::Monitor(reply) => delivery::monitor(reply, &mut rows),
         Reply::Monitors(list) => delivery::monitors(list, &mut rows),

@@ -1,6 +1,7 @@
 //! `hubbub alerts`: lists, shows, acknowledges and resolves alerts.
 
 use super::priority_name;
+use super::report::{self, ReportArgs};
 use crate::channel_args::translate_late;
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
@@ -35,7 +36,8 @@ Examples:
   hubbub alerts
   hubbub alerts 'ops.>' --all
   hubbub alerts show ops db1-disk
-  hubbub alerts resolve ops db1-disk")]
+  hubbub alerts resolve ops db1-disk
+  hubbub alerts report --month 2027-01")]
 pub(crate) struct AlertsArgs {
     #[command(flatten)]
     list: ListArgs,
@@ -91,6 +93,8 @@ Examples:
 
 A hand-over shows the last note of each unresolved alert.")]
     Note(NoteArgs),
+    /// Count the alerts and pages of a period, by escalation policy
+    Report(ReportArgs),
 }
 
 #[derive(Debug, Args)]
@@ -181,6 +185,7 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
         }
         Some(AlertsCommand::Escalate(alerts)) => change(&runner, "escalate", alerts, None).await?,
         Some(AlertsCommand::Resolve(alerts)) => change(&runner, "resolve", alerts, None).await?,
+        Some(AlertsCommand::Report(args)) => return report::run(runner, args).await,
         Some(AlertsCommand::Note(NoteArgs { names, text })) => {
             let alerts = Selection {
                 names: names.clone(),

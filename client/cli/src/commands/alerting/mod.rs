@@ -8,6 +8,7 @@ pub(crate) mod oncall;
 pub(crate) mod open;
 pub(crate) mod policies;
 pub(crate) mod providers;
+mod report;
 pub(crate) mod rotations;
 pub(crate) mod routes;
 pub(crate) mod silences;

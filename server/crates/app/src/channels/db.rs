@@ -2,7 +2,7 @@
 
 use crate::attachments;
 use crate::mqtt::db::{retained, session_queue};
-use crate::paging::{alerts, monitors};
+use crate::paging::{alerts, monitors, report};
 use hubbub_store::messages::channels;
 use hubbub_store::{Error, Transaction, queue};
 
@@ -16,6 +16,7 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     let resolutions = alerts::db::pending_resolutions(sql, name)?;
     queue::delete_by_channel(sql, name, &resolutions)?;
     alerts::db::delete_by_channel(sql, name)?;
+    report::db::delete_by_channel(sql, name)?;
     monitors::db::delete(sql, name)?;
     attachments::db::delete_by_channel(sql, name)
 }

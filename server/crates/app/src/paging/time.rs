@@ -135,7 +135,7 @@ impl From<Zone> for String {
 }
 
 impl LocalTime {
-    fn to_datetime(self) -> DateTime {
+    pub(crate) fn to_datetime(self) -> DateTime {
         Offset::UTC.to_datetime(jiff::Timestamp::from_millisecond(self.0).unwrap_or_default())
     }
 

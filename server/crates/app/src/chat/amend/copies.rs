@@ -9,6 +9,7 @@ use crate::paging::alerts::transition::{self, DELETED_TEXT, is_combined, is_repo
 use crate::paging::delivery::fit_payload;
 use crate::paging::delivery::job::{DeliveryJob, alert_job_key, message_job_key, truncate};
 use crate::paging::monitors;
+use crate::paging::report;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::Notification;
@@ -134,6 +135,7 @@ impl Original<'_> {
         let Some(id) = headers.get(alert::ID).and_then(|id| id.parse().ok()) else {
             return Ok(());
         };
+        report::db::erase_headline(sql, self.channel, id)?;
         let Some(mut alert) =
             alerts::db::get(sql, id)?.filter(|alert| alert.channel == self.channel)
         else {

@@ -729,14 +729,16 @@ pub fn cancel_delivery(
 }
 
 /// Records that the pending pages about `alerts` on a destination were counted in another page.
+/// Returns their ids.
 pub fn mark_bundled(
     sql: &mut dyn Sql,
     destination: QueueId,
     alerts: &[AlertId],
-) -> Result<(), Error> {
+) -> Result<Vec<i64>, Error> {
     let update = "UPDATE alert_delivery SET state = 'bundled', error = NULL, updated_ms = now_ms()
-        WHERE alert = ANY($2) AND destination = $1 AND step >= 0 AND state IN ('queued', 'retrying')";
-    sql.execute(update, &[&destination, &alerts]).map(drop)
+        WHERE alert = ANY($2) AND destination = $1 AND step >= 0 AND state IN ('queued', 'retrying')
+        RETURNING id";
+    sql.query(update, &[&destination, &alerts])
 }
 
 /// Records that the acknowledgment `link` for `alert` also stands for the `counted` alerts. Of the

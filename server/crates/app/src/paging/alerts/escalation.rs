@@ -13,9 +13,9 @@ use crate::paging::delivery::job::{
 };
 use crate::paging::delivery::{DeliveryService, DeliveryTable, Destination, Skip, Wakeups};
 use crate::paging::health::liveness::Liveness;
-use crate::paging::monitors;
 use crate::paging::oncall::coverage::{Coverage, Reach, StepCoverage, paged_destinations};
 use crate::paging::oncall::policy::Policy;
+use crate::paging::{monitors, report};
 use crate::queues::job::Envelope;
 use hubbub_auth::AccessControl;
 use hubbub_broker::Item;
@@ -224,6 +224,14 @@ impl<'a> Pager<'a> {
         Ok(true)
     }
 
+    /// Counts an alert in the reports about its policy, once.
+    pub(super) fn count(&mut self, alert: &Alert) -> Result<(), Error> {
+        let Some(policy) = self.table.policy_of(alert, self.now) else {
+            return Ok(());
+        };
+        report::db::add_alert(self.sql, alert, &policy.name, &transition::headline(alert))
+    }
+
     /// Makes the steps of an alert that have started page again. The caller must store the alert.
     pub(super) fn start_round(&mut self, alert: &mut Alert) -> Result<(), Error> {
         alert.round += 1;
@@ -357,6 +365,9 @@ impl<'a> Pager<'a> {
         } else {
             alert.paused_after_ms = elapsed_ms;
             round.plan.is_below_priority = true;
+        }
+        if is_new_policy {
+            self.count(alert)?;
         }
         if is_new_policy || stored_clock != (alert.paging_since, alert.paused_after_ms) {
             db::update(self.sql, alert)?;

@@ -7,8 +7,8 @@ use super::group::{self, Content, Group};
 use super::outsiders::Interruption;
 use super::timeline;
 use crate::paging::delivery::job;
-use crate::paging::monitors;
 use crate::paging::oncall::coverage::{Coverage, paged_destinations};
+use crate::paging::{monitors, report};
 use hubbub_auth::digest;
 use hubbub_broker::quota::{Tenant, Tier};
 use hubbub_broker::{Item, Principal};
@@ -505,6 +505,10 @@ fn open(
     if pages || alert.priority != previous_priority || has_new_member {
         pager.advance(alert)?;
     }
+    if is_new && alert.policy_digest.is_none() {
+        // It has not been counted yet, because it is silenced or snoozed.
+        pager.count(alert)?;
+    }
     Ok(pages)
 }
 
@@ -561,6 +565,7 @@ fn acknowledge(
     }
     db::update(pager.sql, alert)?;
     timeline::add_change(pager.sql, alert, AlertEventKind::Acked, message.author)?;
+    report::db::set_response(pager.sql, alert)?;
 
     if was_open {
         pager.follow_up(alert, DeliveryReason::Acked, message.id, message.author)?;
@@ -609,6 +614,7 @@ fn resolve(
     alert.members = group.encode();
     db::update(pager.sql, alert)?;
     timeline::add_change(pager.sql, alert, AlertEventKind::Resolved, message.author)?;
+    report::db::set_response(pager.sql, alert)?;
 
     let shown = with_recovery_title(alert, message);
     pager.follow_up(&shown, DeliveryReason::Resolved, message.id, message.author)?;

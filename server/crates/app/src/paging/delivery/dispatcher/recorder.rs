@@ -2,7 +2,6 @@
 //! destinations.
 
 use super::bundle;
-use crate::paging::alerts;
 use crate::paging::delivery::db::destinations::{
     self, Definition, DestinationId, MAX_PAGE_PAUSE, PURGE_QUEUE,
 };
@@ -14,6 +13,7 @@ use crate::paging::delivery::job::{
 };
 use crate::paging::delivery::{DeliveryService, DeliveryTable, Wakeups};
 use crate::paging::oncall::hand_over;
+use crate::paging::{alerts, report};
 use crate::queues;
 use crate::queues::db::DEAD_LETTER_QUEUE;
 use crate::queues::job::{Envelope, JobFailure};
@@ -163,7 +163,11 @@ impl<'a> Recorder<'a> {
                     working.insert(destination);
                     self.close(attempt, DeliveryState::Accepted, None)?;
                 }
-                self.close_bundle(attempt)?;
+                let mut pages = self.close_bundle(attempt)?;
+                if attempt.is_page() && attempt.destination.person().is_some() {
+                    pages.extend(attempt.alert.as_ref().map(|notice| notice.record));
+                    report::db::add_pages(self.sql, &pages)?;
+                }
                 if let Some(timer) = attempt.emergency.clone() {
                     timer.poll(self.sql, outcome.receipt.clone(), self.now)?;
                     self.wakeups.add_queue(emergency::TIMER_QUEUE);
@@ -435,10 +439,10 @@ impl<'a> Recorder<'a> {
         self.expedite_successor(attempt, notice)
     }
 
-    /// Deletes the pages that were bundled into an accepted page.
-    fn close_bundle(&mut self, attempt: &Attempt) -> Result<(), Error> {
+    /// Deletes the pages that were bundled into an accepted page. Returns the ids of their records.
+    fn close_bundle(&mut self, attempt: &Attempt) -> Result<Vec<i64>, Error> {
         if attempt.bundled.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let keys = queue::ack_keyed(self.sql, &attempt.bundled)?;
         let alerts = Vec::from_iter(keys.iter().filter_map(|key| job::paged_alert(key)));
