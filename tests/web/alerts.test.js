@@ -2,8 +2,14 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { alertCard, latestPerAlert, rememberAlert } from "../../server/web/core/alerts.js";
+import {
+  alertCard,
+  filterAlerts,
+  latestPerAlert,
+  rememberAlert,
+} from "../../server/web/core/alerts.js";
 import { Conversations } from "../../server/web/core/conversations.js";
+import { describeOutcome } from "../../server/web/core/responses.js";
 import { advanceMarker, recount } from "../../server/web/core/unread.js";
 
 const id = (n) => `Ve5p${String(n).padStart(8, "0")}`;
@@ -51,6 +57,42 @@ test("a late reply neither reopens an alert nor shortens its text", () => {
   rememberAlert(alerts, { id: 7, channel: "ops", state: "resolved" });
   rememberAlert(alerts, ALERT);
   assert.deepEqual(alerts.get(7), { ...ALERT, state: "resolved" });
+});
+
+test("the filter needs all its words, and puts the most urgent open alert first", () => {
+  const alerts = [
+    { ...ALERT, id: 1, priority: 5, state: "acked" },
+    { ...ALERT, id: 2, priority: 3, channel: "shop" },
+    { ...ALERT, id: 3, priority: 4, title: "Zürich" },
+  ];
+  const found = (filter) => filterAlerts(alerts, filter).map(({ id }) => id);
+  assert.deepEqual(["", " OPS  disk", "zurich", "shop zurich"].map(found), [
+    [3, 2, 1],
+    [3, 1],
+    [3],
+    [],
+  ]);
+});
+
+test("a response says whose pages it has stopped, and what it has left", () => {
+  const [own, foreign] = [true, false].map((mine) => ({ ...ALERT, mine }));
+  const outcome = (action, alerts, left) => {
+    const replies = alerts.map((alert) => ({ alert }));
+    const { text, isExpected } = describeOutcome({}, action, replies, [], left);
+    return [text, isExpected];
+  };
+  assert.deepEqual(outcome("ack", [own, own], [own, foreign, foreign]), [
+    "You acknowledged 2 alerts. Still open: 1 of yours and 2 of other people's.",
+    true,
+  ]);
+  assert.deepEqual(outcome("ack", [foreign]), [
+    "You acknowledged “disk full” in ops. It is not yours, so whoever it was paging is told.",
+    false,
+  ]);
+  assert.deepEqual(outcome("resolve", [own, foreign], [foreign]), [
+    "You resolved 2 alerts. Still unresolved: 1 of other people's.",
+    true,
+  ]);
 });
 
 test("search finds an alert once", () => {

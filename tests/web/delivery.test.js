@@ -26,6 +26,7 @@ import {
 import { formatInterval, formatRelative } from "../../server/web/lib/format.js";
 import { sanitize } from "../../server/web/lib/sanitize.js";
 import {
+  awaitedStep,
   configuredSteps,
   describeConditions,
   describeEdits,
@@ -152,10 +153,12 @@ test("timeline puts each change before its notifications", () => {
     attempts: 1,
   });
   const steps = timelineOf(state, {
-    opened_at: at(0),
-    opened_by: "cron",
-    acked_at: at(9),
-    acked_by: "bob",
+    events: [
+      { kind: "opened", by: "cron", at: at(0) },
+      { kind: "acked", by: "bob", at: at(9) },
+      { kind: "note", by: "dan", at: at(10), note: "It is the cache." },
+      { kind: "reopened", by: "cron", at: at(11) },
+    ],
     skipped: [
       { recipient: "dan", obstacle: "no-contact-method", at: at(0) },
       { recipient: "rotation:db", obstacle: "off-hours", at: at(0) },
@@ -164,7 +167,7 @@ test("timeline puts each change before its notifications", () => {
     deliveries: [delivery("escalated", "accepted", 5), delivery("acked", "queued", 9)],
   });
   assert.deepEqual(
-    steps.map(({ text, badge }) => [text, badge?.label]),
+    steps.map(({ text, badge, note }) => [text, badge?.label ?? note]),
     [
       ["Opened by cron", undefined],
       ["Dan Ito has no contact method", "Skipped"],
@@ -173,8 +176,19 @@ test("timeline puts each change before its notifications", () => {
       ["Escalation to bob by e-mail", "Accepted by the service"],
       ["Acknowledged by bob", undefined],
       ["Notice of the acknowledgment to bob by e-mail", "Queued"],
+      ["Note from Dan Ito", "It is the cache."],
+      ["Reopened by cron", undefined],
     ],
   );
+});
+
+test("an alert waits for quiet hours only if no earlier step reaches somebody", () => {
+  const reaches = { recipients: [{}] };
+  const skipped = { recipients: [{ obstacle: "no-contact-method" }] };
+  const waits = { waits_until: at(9), recipients: [{ obstacle: "quiet-hours" }] };
+  assert.equal(awaitedStep([skipped, waits, reaches]), waits);
+  assert.equal(awaitedStep([reaches, waits]), undefined);
+  assert.equal(awaitedStep([skipped]), undefined);
 });
 
 test("conditions and times are readable", () => {
@@ -242,7 +256,7 @@ test("edits of policy are told in words", () => {
   assert.deepEqual(describeEdits(state, before, before), []);
   assert.deepEqual(
     describeEdits(state, before, { ...before, steps: [step(0, "rotation:ops+1", "person:dan")] }),
-    ["Step 1 will page, at once: Next in ops and Dan Ito.", "It will have 1 step less."],
+    ["Step 1 will page, at once: Backup for ops and Dan Ito.", "It will have 1 step less."],
   );
 });
 
@@ -365,7 +379,8 @@ test("a new connection restores the pages of its account", async (t) => {
     { deliveries: [{ person: "dan" }, { policy: "ops", person: "bob" }] },
     { skipped: [{ recipient: "dan", obstacle: "silenced" }] },
     { skipped: [{ recipient: "dan", obstacle: "no-contact-method" }] },
-  ].map((alert, id) => ({ ...alert, id, state: "open", priority: 4 }));
+    ...Array(200).fill({ mine: false, priority: 5 }),
+  ].map((alert, id) => ({ id, state: "open", mine: true, priority: 4, ...alert }));
   const request = async (_, args) => ({ alerts: args ? [alerts[args.alert_id]] : alerts });
   const state = { connection: { isOnline: true }, user: { account: "dan" } };
 

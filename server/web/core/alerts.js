@@ -9,6 +9,7 @@
 /** @import { AlertInfo } from "./protocol.js" */
 
 import { sanitize } from "../lib/sanitize.js";
+import { searchForm } from "../lib/text.js";
 import { isDirectChannel } from "./names.js";
 
 /**
@@ -50,6 +51,24 @@ export function rememberAlert(alerts, news) {
   if (isShortened) merged.text = known?.text;
   alerts.set(news.id, merged);
 }
+
+/**
+ * Returns the alerts that contain every word of a filter. Open ones come first, the most urgent at
+ * the top.
+ * @param {DeepReadonly<AlertInfo[]>} alerts
+ * @param {string} filter
+ */
+export function filterAlerts(alerts, filter) {
+  const words = filter.split(/\s+/).map(searchForm);
+  const matching = alerts.filter(({ title, text, channel, key, policy }) => {
+    const content = searchForm([title, text, channel, key, policy].join(" "));
+    return words.every((word) => content.includes(word));
+  });
+  return matching.sort((a, b) => urgencyOf(b) - urgencyOf(a));
+}
+
+/** @param {DeepReadonly<AlertInfo>} alert */
+const urgencyOf = ({ state, priority }) => (state === "open" ? priority : 0);
 
 /**
  * Returns the alert that a message is about, with its state at that time.

@@ -30,7 +30,7 @@ const OPTIONS = [
 ];
 /** Replaces {@link OPTIONS} for commands whose options are positional arguments elsewhere. */
 const OPTIONS_BY_COMMAND = new Map([
-  ["alert", ["key", "for", "title", "priority"]],
+  ["alert", ["key", "for", "title", "priority", "note"]],
   ["alerts", ["state", "alert_id"]],
   ["monitor", ["every", "cron", "tz", "grace", "priority", "kind"]],
   ["invite", ["uses", "expires", "channels"]],
@@ -42,7 +42,8 @@ const OPTIONS_BY_COMMAND = new Map([
   ["rotations", ["from", "for"]],
   ["policy", ["channels", "repeat", "ack_timeout", "priority", "hours", "tz", "dry_run"]],
   ["oncall", ["priority", "at"]],
-  ["silence", ["from", "tz"]],
+  ["report", ["month", "from", "to", "tz"]],
+  ["silence", ["from", "hours", "tz"]],
 ]);
 const BOOLEAN_ARGUMENTS = ["ack", "dry_run", "immediately"];
 const NUMERIC_ARGUMENTS = ["alert_id", "limit", "in_flight", "attempts", "deadline_ms"];

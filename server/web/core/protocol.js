@@ -241,8 +241,13 @@
 /**
  * @typedef {Conditions & {
  *   name: string, channels: string[], repeat_s?: number, ack_timeout_s?: number, unused?: boolean,
- *   steps: { after_s: number, starts_s: number, recipients: RecipientInfo[] }[]
+ *   steps: StepInfo[]
  * }} PolicyInfo
+ */
+/**
+ * `waits_until` is the end of the quiet hours that the alert waits for, instead of skipping the step.
+ * @typedef {{ after_s: number, starts_s: number, waits_until?: string, recipients: RecipientInfo[] }
+ * } StepInfo
  */
 /**
  * @typedef {object} RecipientInfo
@@ -294,8 +299,7 @@
  * @property {number} count
  * @property {string} opened_by
  * @property {string} opened_at
- * @property {string} [escalated_by]
- * @property {string} [escalated_at]
+ * @property {boolean} mine Whether its policy names the user, or it has paged them.
  * @property {string} [acked_by]
  * @property {string} [acked_at]
  * @property {string} [acked_until]
@@ -308,9 +312,17 @@
  * @property {boolean} [can_escalate]
  * @property {string} [policy]
  * @property {number} [successor_id] The open alert that has followed this resolved one.
+ * @property {AlertEvent[]} [events]
  * @property {DeliveryInfo[]} [deliveries]
  * @property {{ recipient: string, obstacle: Obstacle | "silenced", at: string }[]} [skipped]
  *   The recipient of `silenced` is the account that set the silence.
+ */
+/**
+ * `until` is when an acknowledgment was to expire.
+ * @typedef {{
+ *   kind: "opened" | "acked" | "still-snoozed" | "reopened" | "escalated" | "resolved" | "note",
+ *   by: string, at: string, until?: string, note?: string
+ * }} AlertEvent
  */
 /**
  * @typedef {object} DeliveryInfo
@@ -324,9 +336,30 @@
  * @property {string} [error]
  */
 /**
- * @typedef {{ channel: string, by: string, reason: string, since: string, until: string }
- * } SilenceInfo
+ * With `hours`, the silence recurs, and `since` and `until` are its current or next period.
+ * @typedef {{
+ *   channel: string, by: string, reason: string, since: string, until: string, hours?: string,
+ *   tz?: string, recurs_until?: string
+ * }} SilenceInfo
  */
+/**
+ * `from` and `to` are the first and the last day, such as `2027-01-31`.
+ * @typedef {{
+ *   from: string, to: string, tz: string, policies: PolicyReport[], incomplete_before?: string,
+ *   truncated?: boolean
+ * }} ReportReply
+ */
+/**
+ * @typedef {object} PolicyReport
+ * @property {string} policy
+ * @property {number} alerts
+ * @property {Record<string, number>} alerts_per_day Has every day of the period, in order.
+ * @property {ResponseTimes} [time_to_ack]
+ * @property {ResponseTimes} [time_to_resolve]
+ * @property {{ person: string, pages: number, night_pages: number, tz: string }[]} people
+ * @property {{ channel: string, key: string, title: string, alerts: number, pages: number }[]} noisiest
+ */
+/** @typedef {{ count: number, median_s: number, mean_s: number }} ResponseTimes */
 /**
  * @typedef {object} MonitorInfo
  * @property {string} channel
@@ -376,7 +409,13 @@
  * @typedef {{ token: string, name?: string, password?: string, display_name?: string }} SignupArgs
  */
 /** @typedef {{ who?: string, permission?: string, subject?: string }} AccessArgs */
-/** @typedef {{ action: "ack" | "escalate" | "resolve", channel: string, alert_id: number }} AlertArgs */
+/**
+ * @typedef {{
+ *   action: "ack" | "escalate" | "resolve" | "note", channel: string, alert_id: number, for?: string,
+ *   note?: string
+ * }} AlertArgs
+ */
+/** @typedef {{ month?: string, from?: string, to?: string }} ReportPeriod */
 /**
  * @typedef {{
  *   channel?: string, kind?: string, every?: string, cron?: string, tz?: string, grace?: string,
@@ -385,7 +424,11 @@
  */
 /** @typedef {{ priority?: string, hours?: string, tz?: string }} ConditionArgs */
 /** @typedef {ConditionArgs & { source?: string, target?: string }} RouteArgs */
-/** @typedef {{ channel: string, for: string, from?: string, reason?: string }} SilenceArgs */
+/**
+ * @typedef {{
+ *   channel: string, for?: string, from?: string, hours?: string, tz?: string, reason?: string
+ * }} SilenceArgs
+ */
 /**
  * @typedef {ConditionArgs & {
  *   action: "add" | "verify" | "delete" | "test" | "retry", person?: string, target?: string,
@@ -425,7 +468,7 @@
  * @property {Command<AccountArgs & { action: "add" | "change" | "delete" }, { warning?: string }>
  * } account
  * @property {Command<
- *   | AlertArgs & { for?: string }
+ *   | AlertArgs
  *   | { action: "open", channel: string, key: string, text: string, priority: string },
  *   { alert: AlertInfo, duplicate?: boolean }
  * >} alert
@@ -484,6 +527,7 @@
  * @property {Command<{ text: string }, { rows: string[] }>} qr
  * @property {Command<{ channel: string, message_id: string }>} read
  * @property {Command<{ channel: string, message_id: string }>} redact
+ * @property {Command<ReportPeriod & { tz: string }, ReportReply>} report
  * @property {Command<{ match: string }, { retained: RetainedInfo[] }>} retained
  * @property {Command<RotationArgs, RotationReply>} rotation
  * @property {Command<

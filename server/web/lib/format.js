@@ -10,6 +10,7 @@ const TIME = new Intl.DateTimeFormat(LOCALE, { hour: "2-digit", minute: "2-digit
 const EXACT_TIME = new Intl.DateTimeFormat(LOCALE, { timeStyle: "medium" });
 const WEEKDAY = new Intl.DateTimeFormat(LOCALE, { weekday: "long" });
 const DAY = new Intl.DateTimeFormat(LOCALE, { day: "numeric", month: "long" });
+const MONTH = new Intl.DateTimeFormat(LOCALE, { month: "long", year: "numeric" });
 const SHORT_DATE = new Intl.DateTimeFormat(LOCALE, {
   ...DATE_PARTS,
   weekday: "short",
@@ -84,7 +85,7 @@ export const localizeTimes = (text) =>
  * @param {{ readonly start: Timestamp, readonly end: Timestamp }} period
  */
 export function formatPeriod({ start, end }) {
-  const [first, last] = [start, end].map((time) => SHORT_DATE.format(new Date(time)));
+  const [first, last] = [start, end].map(formatShortDate);
   return `${first} ${formatTime(start)} to ${last === first ? "" : `${last} `}${formatTime(end)}`;
 }
 
@@ -94,6 +95,18 @@ export function formatPeriod({ start, end }) {
  * @param {Date} last
  */
 export const formatDays = (first, last) => `${DAY.format(first)} to ${DAY.format(last)}`;
+
+/**
+ * Formats a day briefly: "Mon 4 Jan".
+ * @param {Timestamp} timestamp
+ */
+export const formatShortDate = (timestamp) => SHORT_DATE.format(new Date(timestamp));
+
+/**
+ * Formats a month: "January 2027".
+ * @param {Date} date
+ */
+export const formatMonth = (date) => MONTH.format(date);
 
 /**
  * Joins words: "push, SMS and call".

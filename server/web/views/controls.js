@@ -247,7 +247,14 @@ export function hoursLine(draft, { outside, hasZone = true }) {
     ["weekly", "Weekly hours"],
   ]);
   if (draft.mode === "always") return line("Hours", mode);
+  return line("Hours", mode, ...weeklyHours(draft, hasZone), hint(outside));
+}
 
+/**
+ * The days, times and time zone of weekly hours.
+ * @param {HoursDraft} draft
+ */
+export function weeklyHours(draft, hasZone = true) {
   const days = DAYS.map((day) => {
     const checked = draft.days.includes(day);
     const onchange = () => {
@@ -256,9 +263,7 @@ export function hoursLine(draft, { outside, hasZone = true }) {
     return h("label", {}, h("input", { type: "checkbox", checked, onchange }), day);
   });
   const time = { type: "time", required: true };
-  return line(
-    "Hours",
-    mode,
+  return [
     inline(h("span", { class: "segments", role: "group", "aria-label": "Days" }, ...days)),
     inline(
       input(draft, "start", "From", time),
@@ -266,8 +271,7 @@ export function hoursLine(draft, { outside, hasZone = true }) {
       input(draft, "end", "Until", time),
       hasZone && zoneSelect(draft),
     ),
-    hint(outside),
-  );
+  ];
 }
 
 /**

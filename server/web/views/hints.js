@@ -130,6 +130,14 @@ export const HINTS = {
     telegram: "Start a chat with the Telegram bot, and enter the chat's number, such as 123456789.",
     telegramBot: "Leave it empty to use the hub's own Telegram bot.",
   },
+  alert: {
+    notYours: "This alert is not yours. If you acknowledge it, whoever it is paging is told.",
+    others: "If you acknowledge one of these, whoever it is paging is told.",
+    note: "The buttons above also add the note that you have typed.",
+  },
+  report: {
+    period: (days) => `${days}, in the channels that you can read.`,
+  },
   monitor: {
     purpose: "Opens an alert when a job fails or something falls silent.",
     channel: "The monitor is named after this channel, and its alerts appear there.",

@@ -66,22 +66,27 @@ function renderCount(count, kind) {
   );
 }
 
-/** @param {ReadonlyState} state */
+/**
+ * Returns the user's own unacknowledged alerts.
+ * @param {ReadonlyState} state
+ */
 const openAlerts = ({ delivery }) =>
-  [...delivery.alerts.values()].filter(({ state }) => state === "open");
+  [...delivery.alerts.values()].filter(({ state, mine }) => state === "open" && mine);
 
 /**
- * Renders the number of unacknowledged alerts, if there are any.
+ * Renders the number of the user's unacknowledged alerts, if there are any.
  * @param {ReadonlyState} state
  */
 function renderOpenAlerts(state) {
-  const { isTruncated } = state.delivery.unresolved;
+  const { items, isTruncated } = state.delivery.unresolved;
+  // The user's alerts are listed first.
+  const hasMore = isTruncated && items.at(-1)?.mine;
   const count = openAlerts(state).length;
   if (!count) return null;
   return h(
     "span",
     { class: "count" },
-    `${formatNumber(count)}${isTruncated ? "+" : ""}`,
+    `${formatNumber(count)}${hasMore ? "+" : ""}`,
     h("span", { class: "visually-hidden" }, ` open alert${count === 1 ? "" : "s"}`),
   );
 }
@@ -259,7 +264,7 @@ export class Sidebar {
 
   /**
    * @param {ReadonlyState["current"]} conversation
-   * @param {Set<string | undefined>} alertedChannels The channels that have an open alert.
+   * @param {Set<string | undefined>} alertedChannels The channels in which an alert of the user is open.
    */
   #renderEntry(conversation, alertedChannels) {
     const { key, unreadCount, mentionCount, maxUnreadPriority } = conversation;

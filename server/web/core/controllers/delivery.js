@@ -7,7 +7,7 @@
 /** @import { Connection } from "../connection.js" */
 /** @import { AlertArgs, AlertInfo, ContactInfo, CoverageProblem, HubEvent } from "../protocol.js" */
 /** @import { MonitorArgs, MonitorInfo, PageEvent, PolicyInfo, Request } from "../protocol.js" */
-/** @import { Commands } from "../protocol.js" */
+/** @import { Commands, ReportPeriod } from "../protocol.js" */
 /** @import { RotationInfo, RouteArgs, RouteInfo, SilenceArgs, SilenceInfo } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 
@@ -18,6 +18,7 @@ import { DISCONNECTED, hasCode } from "../connection.js";
 import { adminTabOf, isDeliveryPage } from "../names.js";
 import { hasPaged } from "../notifications.js";
 import { describeOutcome } from "../responses.js";
+import { localZone } from "../schedules.js";
 
 /**
  * The last reply to a list command.
@@ -274,7 +275,7 @@ export class DeliveryController {
     const { alerts } = await this.fetchAlerts();
     const candidates = alerts
       .filter((alert) => alert.state === "open")
-      .sort((a, b) => b.priority - a.priority)
+      .sort((a, b) => Number(b.mine) - Number(a.mine) || b.priority - a.priority)
       .slice(0, MAX_PAGE_LOOKUPS);
     for (const { id } of candidates) {
       const alert = await this.fetchAlert(id);
@@ -312,9 +313,12 @@ export class DeliveryController {
    * several, one that fails does not stop the others.
    * @param {"ack" | "resolve"} action
    * @param {readonly Readonly<Pick<AlertInfo, "id" | "channel">>[]} alerts
-   * @param {string} [duration] The time after which an acknowledged alert reopens, such as `2h`.
+   * @param {object} options
+   * @param {string} [options.duration] The time after which an acknowledged alert reopens, such as `2h`.
+   * @param {string} [options.note]
+   * @param {boolean} [options.isBulk] Whether the outcome says which alerts are left.
    */
-  async respond(action, alerts, duration) {
+  async respond(action, alerts, { duration, note, isBulk = alerts.length > 1 } = {}) {
     const { state } = this.#store;
     const replies = [];
     const errors = [];
@@ -322,26 +326,41 @@ export class DeliveryController {
       try {
         const channel = known || (await this.fetchAlert(id))?.channel;
         if (!channel) throw new Error("There is no such alert.");
-        replies.push(await this.changeAlert({ action, channel, alert_id: id, for: duration }));
+        replies.push(
+          await this.changeAlert({ action, channel, alert_id: id, for: duration, note }),
+        );
       } catch (error) {
         if (alerts.length === 1) throw error;
         errors.push(errorMessage(error));
       }
     }
 
-    const outcome = describeOutcome(state, action, replies, errors);
-    const isObvious = outcome.isExpected && alerts.length === 1;
+    const chosen = new Set(alerts.map(({ id }) => id));
+    const left = (isBulk ? state.delivery.unresolved.items : []).filter(
+      (alert) => !chosen.has(alert.id) && (action === "resolve" || alert.state === "open"),
+    );
+    const outcome = describeOutcome(state, action, replies, errors, left);
+    const isObvious = outcome.isExpected && !isBulk;
     this.#showOutcome(isObvious ? null : outcome);
   }
 
   /**
    * Starts the next step of an alert's policy, and says so.
    * @param {Readonly<Pick<AlertInfo, "id" | "channel">>} alert
+   * @param {string} [note]
    */
-  async escalate({ id, channel }) {
-    await this.changeAlert({ action: "escalate", channel, alert_id: id });
+  async escalate({ id, channel }, note) {
+    await this.changeAlert({ action: "escalate", channel, alert_id: id, note });
     const text = "The next step is being paged. The alert is open until somebody acknowledges it.";
     this.#showOutcome({ text, isExpected: true, successors: [] });
+  }
+
+  /**
+   * @param {Readonly<Pick<AlertInfo, "id" | "channel">>} alert
+   * @param {string} note
+   */
+  async addNote({ id, channel }, note) {
+    await this.#execute("alert", { action: "note", channel, alert_id: id, note });
   }
 
   /** @param {Outcome | null} outcome */
@@ -355,7 +374,7 @@ export class DeliveryController {
     this.refresh();
   }
 
-  /** @param {AlertArgs & { for?: string }} args */
+  /** @param {AlertArgs} args */
   async changeAlert(args) {
     const { alerts } = this.#store.state.delivery;
     const reply = await this.#connection.request("alert", args);
@@ -384,17 +403,23 @@ export class DeliveryController {
     return reply;
   }
 
+  /**
+   * Returns the report of a period, whose days are those of the browser's time zone.
+   * @param {ReportPeriod} period
+   */
+  fetchReport(period) {
+    return this.#connection.request("report", { ...period, tz: localZone() });
+  }
+
   /** @param {SilenceArgs} silence */
   async addSilence(silence) {
     await this.#execute("silence", silence);
   }
 
-  /**
-   * @param {string} channel
-   * @param {string} [from] The start of the silence, if it is a planned one.
-   */
-  async liftSilence(channel, from) {
-    await this.#execute("silence", { channel, from, for: "off" });
+  /** @param {Readonly<SilenceInfo>} silence */
+  async liftSilence({ channel, since, hours, tz }) {
+    const from = !hours && Date.parse(since) > Date.now() ? since : undefined;
+    await this.#execute("silence", { channel, from, hours, tz, for: "off" });
   }
 
   /** @param {MonitorArgs} monitor */

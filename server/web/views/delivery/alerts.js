@@ -1,173 +1,123 @@
-// The list of alerts and silences, and the page of one alert with its timeline.
+// The list of alerts, which begins with the user's own, and the list of silences.
 
-/** @import { Actions, ReadonlyState, ViewContext } from "../../core/app.js" */
+/** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
 /** @import { AlertInfo, SilenceInfo } from "../../core/protocol.js" */
-/** @import { MessageHeaders } from "../../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
-/** @import { Step } from "./descriptions.js" */
+/** @import { Badge } from "./descriptions.js" */
 /** @import { Page } from "./pane.js" */
 /** @import { RecordAction, RecordData } from "./record-list.js" */
 
+import { filterAlerts } from "../../core/alerts.js";
 import { alertUrl } from "../../core/names.js";
-import { displayName, fullName } from "../../core/people.js";
+import { displayName } from "../../core/people.js";
 import { parseTags } from "../../lib/emoji.js";
-import {
-  formatDate,
-  formatDateTime,
-  formatExactTime,
-  formatNumber,
-  pluralize,
-} from "../../lib/format.js";
+import { formatDateTime, formatMoment, formatNumber } from "../../lib/format.js";
 import { plainText } from "../../lib/markdown.js";
-import { MAX_PAYLOAD_LENGTH, sanitize } from "../../lib/sanitize.js";
-import { joinLines, singleLine, truncate } from "../../lib/text.js";
-import { createElement, h, icon } from "../../lib/tree.js";
-import { button, textButton } from "../controls.js";
-import { renderActionButtons } from "../messages/action-buttons.js";
-import { renderAttachment, renderIcon } from "../messages/attachment.js";
-import { PRIORITY_ICONS, renderClickLink, renderTags, renderText } from "../messages/message.js";
+import { sanitize } from "../../lib/sanitize.js";
+import { joinLines, singleLine } from "../../lib/text.js";
+import { h, icon } from "../../lib/tree.js";
+import { button, hint, input, textButton } from "../controls.js";
+import { HINTS } from "../hints.js";
+import { PRIORITY_ICONS } from "../messages/message.js";
 import { Task } from "../requests.js";
-import { ALERT_BADGES, describePaging, timelineOf } from "./descriptions.js";
-import { channelLink, renderBadge, renderFacts, renderSection, timedFact } from "./parts.js";
+import { ALERT_BADGES, describeHours } from "./descriptions.js";
+import { channelLink, renderAlertTabs, renderFacts, renderSection, timedFact } from "./parts.js";
 import { RecordList } from "./record-list.js";
 import { SilenceForm } from "./silences.js";
 
 /** @typedef {DeepReadonly<AlertInfo>} Alert */
 
 const MAX_PREVIEW_LENGTH = 200;
-const ACK_DURATIONS = { "30m": "30 min", "2h": "2 h", "8h": "8 h", "1d": "1 day" };
 const ALL_CLEAR = [
   h("p", { class: "title" }, "All clear"),
   h("p", {}, "An alert is a message that stays open until somebody resolves it. To open one, run:"),
   h("p", {}, h("code", {}, "hubbub alert ops 'disk full' --key db1")),
 ];
 
-/**
- * @param {Alert} alert
- * @param {Actions["delivery"]} delivery
- * @returns {RecordAction[]}
- */
-function actionsFor(alert, delivery) {
-  const resolve = { label: "Resolve", run: () => delivery.respond("resolve", [alert]) };
-  const escalate = { label: "Escalate now", run: () => delivery.escalate(alert) };
-  const others = alert.can_escalate ? [escalate, resolve] : [resolve];
-  if (alert.state !== "open") return alert.state === "acked" ? others : [];
-
-  const answers = Object.entries(ACK_DURATIONS).map(([duration, label]) => ({
-    label,
-    run: () => delivery.respond("ack", [alert], duration),
-  }));
-  return [
-    { label: "Acknowledge", style: "primary", run: () => delivery.respond("ack", [alert]) },
-    { label: "Snooze…", prompt: { question: "Acknowledge, and reopen after", answers } },
-    ...others,
-  ];
-}
-
-/** @param {Alert} alert */
-const urgencyOf = ({ state, priority }) => (state === "open" ? priority : 0);
-
 /** @param {string} text */
 const preview = (text) => singleLine(joinLines(text), MAX_PREVIEW_LENGTH);
 
 /** @param {Alert} alert */
-const headingOf = ({ title, text, key, headers }) =>
-  preview(title || plainText(text, sanitize({ headers }).headers) || key);
+const textOf = ({ text, headers }) => preview(plainText(text, sanitize({ headers }).headers));
+
+/** @param {Alert} alert */
+export const headingOf = (alert) => preview(alert.title || textOf(alert) || alert.key);
+
+/** @param {Alert} alert */
+export const emojiOf = ({ headers }) => parseTags(headers?.tags).emoji;
 
 /**
+ * Returns the badge for an alert's state. Only the user's own alerts have a color.
+ * @param {Alert} alert
+ * @returns {Badge}
+ */
+export const badgeOf = ({ state, mine }) =>
+  mine ? ALERT_BADGES[state] : { ...ALERT_BADGES[state], tone: "neutral" };
+
+/** @param {Alert} alert */
+export function renderPriority({ priority, state, mine }) {
+  const sign = PRIORITY_ICONS.get(priority);
+  return sign && icon(sign.name, sign.label, mine && state === "open" ? sign.name : "soft");
+}
+
+/**
+ * Says who has handled an alert, or why it is not paging.
  * @param {ReadonlyState} state
  * @param {Alert} alert
  */
-function factsOf(state, alert) {
-  const { count, acked_by = "", acked_until, resolved_by = "", resolved_at } = alert;
-  const until = acked_until ? ` until ${formatDateTime(acked_until)}` : "";
-  const paging = describePaging(state, alert);
-  return [
-    channelLink(alert.channel),
-    timedFact("Opened", alert.opened_at),
-    count > 1 && `Reported ${pluralize(count, "time")}`,
-    alert.state === "acked" && `Acknowledged by ${displayName(state, acked_by)}${until}`,
-    resolved_at && timedFact("Resolved", resolved_at, ` by ${displayName(state, resolved_by)}`),
-    alert.successor_id ? h("a", { href: alertUrl(alert.successor_id) }, "A new one is open") : null,
-    alert.policy && `Policy ${alert.policy}`,
-    paging && (alert.paging === "nobody" ? h("strong", { class: "error" }, paging) : paging),
-  ];
-}
-
-/** The text, labels, picture and links of alerts. Their elements are kept, so that they load once. */
-class AlertDetails {
-  /** @type {Map<number, { element: HTMLElement, signature: string }>} */
-  #byId = new Map();
-
-  /** @param {{ isExpanded: boolean }} options A list has a preview of the text, and no picture. */
-  constructor({ isExpanded }) {
-    this.isExpanded = isExpanded;
+function renderRemark(state, alert) {
+  if (alert.state !== "open") {
+    return `by ${displayName(state, alert.resolved_by ?? alert.acked_by ?? "")}`;
   }
-
-  /**
-   * @param {ReadonlyState} state
-   * @param {Alert} alert
-   */
-  render(state, alert) {
-    const signature = JSON.stringify([alert.title, alert.text, alert.headers]);
-    const cached = this.#byId.get(alert.id);
-    if (cached?.signature === signature) return cached.element;
-
-    const { headers } = sanitize({ headers: alert.headers });
-    const { click, attachment, actions } = headers;
-    const element = createElement(
-      h(
-        "div",
-        { class: "content" },
-        this.isExpanded && headers.icon && renderIcon(headers.icon),
-        ...this.#renderText(alert, headers),
-        click && renderClickLink(click),
-        this.isExpanded && attachment && renderAttachment(attachment, (update) => update()),
-        renderTags(parseTags(headers.tags).tags),
-        renderActionButtons(actions, fullName(state, alert.opened_by)),
-      ),
-    );
-    this.#byId.set(alert.id, { element, signature });
-    return element;
-  }
-
-  /**
-   * @param {Alert} alert
-   * @param {MessageHeaders} headers
-   */
-  #renderText(alert, headers) {
-    const { title, text } = alert;
-    if (!text || text === headingOf(alert)) return [];
-    if (this.isExpanded) return renderText(truncate(text, MAX_PAYLOAD_LENGTH), headers);
-    return title ? [h("p", { class: "text" }, preview(plainText(text, headers)))] : [];
-  }
+  if (alert.silenced_until) return "Silenced";
+  if (alert.paging === "nobody") return h("strong", { class: "error" }, "Pages nobody");
+  return alert.paging === "quiet-hours" && "Quiet hours";
 }
 
 /**
+ * Describes an alert in one row, with only the action that comes next.
  * @param {ViewContext} context
  * @param {Alert} alert
- * @param {AlertDetails} details
  * @returns {RecordData}
  */
-function alertRecord(context, alert, details) {
-  const { id, state } = alert;
-  const priority = state === "open" && PRIORITY_ICONS.get(alert.priority);
-  const heading = parseTags(alert.headers?.tags).emoji + headingOf(alert);
-  const content = [
-    h(
-      "p",
-      { class: "title" },
-      details.isExpanded ? heading : h("a", { href: alertUrl(id) }, heading),
-      priority && icon(priority.name, priority.label, priority.name),
-    ),
-    details.render(context.state, alert),
-    renderFacts(...factsOf(context.state, alert)),
-  ];
+function alertRecord({ state, actions: { delivery } }, alert) {
+  const heading = headingOf(alert);
+  const text = textOf(alert);
+  /** @type {Record<Alert["state"], RecordAction[]>} */
+  const actions = {
+    open: [
+      {
+        label: "Acknowledge",
+        style: alert.mine ? "primary" : undefined,
+        run: () => delivery.respond("ack", [alert]),
+      },
+    ],
+    acked: [{ label: "Resolve", run: () => delivery.respond("resolve", [alert]) }],
+    resolved: [],
+  };
   return {
-    key: String(id),
-    badge: ALERT_BADGES[state],
-    content,
-    actions: actionsFor(alert, context.actions.delivery),
+    key: String(alert.id),
+    badge: badgeOf(alert),
+    content: [
+      h(
+        "p",
+        { class: "title" },
+        renderPriority(alert),
+        h(
+          "a",
+          { href: alertUrl(alert.id) },
+          emojiOf(alert) + heading,
+          text !== heading && " ",
+          text !== heading && h("span", { class: "text" }, text),
+        ),
+      ),
+      renderFacts(
+        renderRemark(state, alert),
+        channelLink(alert.channel),
+        timedFact("", alert.resolved_at ?? alert.opened_at),
+      ),
+    ],
+    actions: actions[alert.state],
   };
 }
 
@@ -176,18 +126,26 @@ function alertRecord(context, alert, details) {
  * @param {Readonly<SilenceInfo>} silence
  * @returns {RecordData}
  */
-function silenceRecord({ state, actions: { delivery } }, { channel, by, reason, since, until }) {
-  const from = Date.parse(since) > Date.now() ? since : undefined;
-  const period = `${formatDateTime(since)} to ${formatDateTime(until)}`;
+function silenceRecord({ state, actions: { delivery } }, silence) {
+  const { channel, by, reason, since, until, hours, tz, recurs_until } = silence;
+  const isPlanned = Date.parse(since) > Date.now();
+  const times = hours
+    ? [
+        `Every week: ${describeHours(hours, tz)}`,
+        isPlanned ? `Next ${formatMoment(since)}` : `Now until ${formatMoment(until)}`,
+        recurs_until && `Ends ${formatMoment(recurs_until)}`,
+      ]
+    : [`${formatDateTime(since)} to ${formatDateTime(until)}`];
+  const [badge, action] = isPlanned ? ["Planned", "Cancel"] : ["Silenced", "Lift"];
   return {
-    key: `${channel} ${since}`,
-    badge: { label: from ? "Planned" : "Silenced", tone: "neutral" },
+    key: `${channel} ${hours ? `${hours} ${tz}` : since}`,
+    badge: { label: hours && isPlanned ? "Recurring" : badge, tone: "neutral" },
     content: [
       h("p", { class: "title" }, channelLink(channel)),
       reason && h("p", { class: "text" }, singleLine(reason, MAX_PREVIEW_LENGTH)),
-      renderFacts(period, `Set by ${displayName(state, by)}`),
+      renderFacts(...times, `Set by ${displayName(state, by)}`),
     ],
-    actions: [{ label: from ? "Cancel" : "Lift", run: () => delivery.liftSilence(channel, from) }],
+    actions: [{ label: hours ? "Remove" : action, run: () => delivery.liftSilence(silence) }],
   };
 }
 
@@ -216,27 +174,44 @@ class AlertSelection {
     return { label, isSelected: this.#ids.has(id), toggle };
   }
 
-  /** @param {Alert[]} alerts Those in the list. */
-  render(alerts) {
+  /**
+   * Renders the checkbox that selects a group of alerts.
+   * @param {string} label
+   * @param {Alert[]} alerts
+   */
+  renderToggle(label, alerts) {
+    const checked = alerts.length > 0 && alerts.every(({ id }) => this.#ids.has(id));
+    const onchange = () => {
+      for (const { id } of alerts) {
+        if (checked) this.#ids.delete(id);
+        else this.#ids.add(id);
+      }
+    };
+    const props = { type: "checkbox", checked, disabled: !alerts.length, onchange };
+    return h("label", { class: "select-all" }, h("input", props), label);
+  }
+
+  /** @param {Alert[]} alerts Those that match the filter. The buttons change no others. */
+  renderBar(alerts) {
+    const own = alerts.filter(({ mine }) => mine);
     const selected = alerts.filter(({ id }) => this.#ids.has(id));
     const open = selected.filter(({ state }) => state === "open");
-    const checked = selected.length === alerts.length;
-    const onchange = () => {
-      this.#ids = new Set(checked ? [] : alerts.map(({ id }) => id));
-    };
+    const foreign = selected.filter(({ mine }) => !mine).length;
     /**
      * @param {"ack" | "resolve"} action
      * @param {Alert[]} chosen
      */
     const respond = (action, chosen) => () =>
       this.#task.run(async () => {
-        await this.#delivery.respond(action, chosen);
+        await this.#delivery.respond(action, chosen, { isBulk: true });
         this.#ids.clear();
       });
     return h(
       "div",
       { class: "selection-bar", "aria-busy": this.#task.isPending && "true" },
-      h("label", {}, h("input", { type: "checkbox", checked, onchange }), "Select all"),
+      this.renderToggle(own.length < alerts.length ? "Select all of yours" : "Select all", own),
+      foreign > 0 &&
+        h("span", { class: "warn" }, `Includes ${formatNumber(foreign)} of other people's`),
       open.length > 0 &&
         button(`Acknowledge ${formatNumber(open.length)}`, respond("ack", open), "primary"),
       selected.length > 0 &&
@@ -249,94 +224,64 @@ class AlertSelection {
 /** @type {Page} */
 export function alertListPage(context, redraw) {
   const { state } = context;
-  const alerts = new RecordList();
-  const details = new AlertDetails({ isExpanded: false });
+  const filter = { text: "" };
+  const ownList = new RecordList();
+  const othersList = new RecordList();
   const selection = new AlertSelection(context);
   const silences = new RecordList();
   const silenceForm = new SilenceForm(context, redraw);
 
+  /** @param {boolean} showsResolved */
+  function renderAlerts(showsResolved) {
+    const listing = showsResolved ? state.delivery.resolved : state.delivery.unresolved;
+    const matching = filterAlerts(listing.items, filter.text);
+    const own = matching.filter(({ mine }) => mine);
+    const others = matching.filter(({ mine }) => !mine);
+    const canSelect = !showsResolved && listing.items.length > 1;
+    /** @param {Alert} alert */
+    const describe = (alert) => ({
+      ...alertRecord(context, alert),
+      selection: canSelect ? selection.checkboxOf(alert) : undefined,
+    });
+
+    let emptyContent = showsResolved ? ["No alerts have been resolved recently."] : ALL_CLEAR;
+    if (others.length) emptyContent = ["None of these alerts are yours."];
+    else if (listing.items.length) emptyContent = ["No alerts match the filter."];
+    // The hub lists the user's alerts first, so a truncation affects the last group.
+    const isTruncated = listing.isTruncated && !others.length;
+    return h(
+      "div",
+      { class: "alert-list" },
+      canSelect && selection.renderBar(matching),
+      ownList.render({ ...listing, items: own, isTruncated }, describe, emptyContent),
+      others.length > 0 &&
+        h(
+          "section",
+          { class: "others", "aria-label": "Other people's alerts" },
+          h("h3", {}, `Other people's alerts (${formatNumber(others.length)})`),
+          !showsResolved && hint(HINTS.alert.others),
+          canSelect && selection.renderToggle("Select these", others),
+          othersList.render({ ...listing, items: others, error: undefined }, describe, []),
+        ),
+    );
+  }
+
   return () => {
     const { showsResolved } = state.alertsView;
-    const filter = h(
-      "nav",
-      { class: "tabs", "aria-label": "Filter" },
-      h("a", { href: "/?alerts", "aria-current": !showsResolved && "true" }, "Unresolved"),
-      h("a", { href: "/?alerts&resolved", "aria-current": showsResolved && "true" }, "Resolved"),
-    );
-
-    const listing = showsResolved ? state.delivery.resolved : state.delivery.unresolved;
-    const items = listing.items.toSorted((a, b) => urgencyOf(b) - urgencyOf(a));
-    const emptyContent = showsResolved ? ["No alerts have been resolved recently."] : ALL_CLEAR;
-    const canSelect = !showsResolved && items.length > 1;
-    const alertList = alerts.render(
-      { ...listing, items },
-      (alert) => ({
-        ...alertRecord(context, alert, details),
-        selection: canSelect ? selection.checkboxOf(alert) : undefined,
-      }),
-      emptyContent,
-    );
+    const tabs = renderAlertTabs(showsResolved ? "Resolved" : "Unresolved");
+    const props = { type: "search", placeholder: "Filter", class: "field alert-filter" };
     const silenceList = silences.render(
       state.delivery.silences,
       (silence) => silenceRecord(context, silence),
       ["None. A silence pauses the pages and routes of a channel, for example during maintenance."],
     );
     const add = textButton("New", () => silenceForm.open());
-    const content = [
-      renderSection("Alerts", null, filter, canSelect && selection.render(items), alertList),
-      renderSection("Silences", add, silenceForm.render(), silenceList),
-    ];
-    return { content };
-  };
-}
-
-/**
- * @param {Step} step
- * @param {Step | undefined} previous
- */
-function renderStep({ at, text, badge, detail, error }, previous) {
-  const date = formatDate(at);
-  const isNewDay = date !== formatDate(previous?.at ?? Date.now());
-  return h(
-    "li",
-    {},
-    h("time", { datetime: at, title: formatDateTime(at) }, formatExactTime(at)),
-    h(
-      "div",
-      {},
-      h("p", { class: !badge && "title" }, text),
-      renderFacts(badge && renderBadge(badge), isNewDay && date, detail),
-      error && h("p", { class: "error" }, singleLine(error)),
-    ),
-  );
-}
-
-/** @type {Page} */
-export function alertPage(context) {
-  const { state } = context;
-  const summary = new RecordList();
-  const details = new AlertDetails({ isExpanded: true });
-  const back = h("nav", { class: "tabs" }, h("a", { href: "/?alerts" }, "All alerts"));
-
-  return () => {
-    const { selected } = state.delivery;
-    const record = summary.render(selected, (alert) => alertRecord(context, alert, details), [
-      "There is no such alert. It may have been deleted, or you may not have access to it.",
-    ]);
-    const top = renderSection("Alert", null, back, record);
-
-    const [alert] = selected.items;
-    if (!alert) return { content: [top] };
-    const steps = timelineOf(state, alert).map((step, index, all) =>
-      renderStep(step, all[index - 1]),
-    );
-    const timeline = h("ol", { class: "timeline" }, ...steps);
-    const text = alert.deliveries?.length
-      ? "A service can accept a notification that nobody sees. Only an acknowledgment shows that " +
-        "somebody did."
-      : "No notification has been sent about this alert.";
     return {
-      content: [top, renderSection("Timeline", null, timeline, h("p", { class: "note" }, text))],
+      controls: [input(filter, "text", "Filter the alerts", props)],
+      content: [
+        renderSection("Alerts", null, tabs, renderAlerts(showsResolved)),
+        renderSection("Silences", add, silenceForm.render(), silenceList),
+      ],
     };
   };
 }

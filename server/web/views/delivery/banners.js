@@ -84,8 +84,10 @@ export class PagingBanners {
       current.isPrivate
         ? channel === name
         : matchesPattern(channel, name) || matchesPattern(name, channel);
+    // A silence that recurs is shown only while it is in effect, or its banner would never leave.
     return delivery.silences.items
       .filter(({ channel }) => covers(channel))
+      .filter(({ hours, since }) => !hours || Date.parse(since) <= Date.now())
       .slice(0, MAX_SILENCES)
       .map(({ channel, by, reason, since, until }) => {
         const from = Date.parse(since) > Date.now() ? ` from ${formatMoment(since)}` : "";

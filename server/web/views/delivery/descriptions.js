@@ -1,8 +1,9 @@
 // The wording for alerts, deliveries, monitors, policies and their coverage. Needs no DOM.
 
 /** @import { HasPeople } from "../../core/people.js" */
-/** @import { AlertInfo, Conditions, ContactInfo, CoverageProblem } from "../../core/protocol.js" */
+/** @import { AlertEvent, AlertInfo, Conditions, ContactInfo, CoverageProblem } from "../../core/protocol.js" */
 /** @import { DeliveryInfo, MonitorInfo, Obstacle, PolicyInfo } from "../../core/protocol.js" */
+/** @import { StepInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
 import { channelTitle, HEALTH_CHANNEL } from "../../core/names.js";
@@ -22,7 +23,12 @@ import {
 /** @typedef {Readonly<{ obstacle?: Obstacle, channel?: string }>} Cause */
 /** @typedef {"bad" | "warning" | "good" | "neutral"} Tone */
 /** @typedef {{ label: string, tone: Tone }} Badge */
-/** @typedef {{ at: string, text: string, badge?: Badge, detail?: string, error?: string }} Step */
+/**
+ * An entry of a timeline. `note` is what a person has written.
+ * @typedef {{
+ *   at: string, text: string, badge?: Badge, detail?: string, note?: string, error?: string
+ * }} Step
+ */
 
 /** @type {Record<AlertInfo["state"], Badge>} */
 export const ALERT_BADGES = {
@@ -52,6 +58,17 @@ const REASONS = {
   repeated: "Reminder",
   acked: "Notice of the acknowledgment",
   resolved: "Notice of the resolution",
+};
+
+/** @type {Record<AlertEvent["kind"], string>} Each is followed by the name of its author. */
+const EVENTS = {
+  opened: "Opened by",
+  acked: "Acknowledged by",
+  "still-snoozed": "Fired again, but is still snoozed by",
+  reopened: "Reopened by",
+  escalated: "Escalated by",
+  resolved: "Resolved by",
+  note: "Note from",
 };
 
 const KINDS = new Map([
@@ -142,21 +159,17 @@ export function describePaging(state, alert) {
  * @param {DeepReadonly<AlertInfo>} alert
  */
 export function timelineOf(state, alert) {
-  const { opened_at, acked_at, acked_until, resolved_at, deliveries = [], skipped = [] } = alert;
-  const by = (name = "") => `by ${displayName(state, name)}`;
+  const { events = [], deliveries = [], skipped = [] } = alert;
   /** @type {Step[]} */
-  const steps = [{ at: opened_at, text: `Opened ${by(alert.opened_by)}` }];
-  if (alert.escalated_at) {
-    steps.push({ at: alert.escalated_at, text: `Escalated ${by(alert.escalated_by)}` });
-  }
-  if (acked_at) {
-    const detail = acked_until && `Reopens at ${formatDateTime(acked_until)}`;
-    steps.push({ at: acked_at, text: `Acknowledged ${by(alert.acked_by)}`, detail });
-  }
-  if (resolved_at) steps.push({ at: resolved_at, text: `Resolved ${by(alert.resolved_by)}` });
+  const steps = events.map(({ kind, by, at, until, note }) => ({
+    at,
+    text: `${EVENTS[kind]} ${displayName(state, by)}`,
+    detail: until && `Until ${formatDateTime(until)}`,
+    note,
+  }));
   for (const { recipient, obstacle, at } of skipped) {
     if (obstacle === "silenced") {
-      steps.push({ at, text: `Silenced ${by(recipient)}` });
+      steps.push({ at, text: `Silenced by ${displayName(state, recipient)}` });
       continue;
     }
     const person = recipient.includes(":") || recipient === "admins" ? undefined : recipient;
@@ -272,7 +285,7 @@ export const rotationOf = (recipient) => /^rotation:(.+?)(\+1)?$/.exec(recipient
  */
 export function describeRecipient(state, { recipient, target = recipient }) {
   const rotation = rotationOf(recipient);
-  if (rotation) return `${recipient.endsWith("+1") ? "Next in" : "On call for"} ${rotation}`;
+  if (rotation) return `${recipient.endsWith("+1") ? "Backup for" : "On call for"} ${rotation}`;
   if (recipient === "admins") return "All admins";
   if (recipient.startsWith("person:")) return displayName(state, recipient.slice(7));
 
@@ -342,6 +355,18 @@ export const configuredSteps = ({ steps }) =>
   steps.filter(({ after_s }, index) => index === 0 || after_s > 0);
 
 /**
+ * Returns the step that waits for quiet hours to end, unless an earlier one reaches somebody.
+ * @template {DeepReadonly<StepInfo>} T
+ * @param {readonly T[]} steps
+ */
+export function awaitedStep(steps) {
+  const first = steps.find(
+    (it) => it.waits_until || it.recipients.some(({ obstacle }) => !obstacle),
+  );
+  return first?.waits_until ? first : undefined;
+}
+
+/**
  * Says how an edit changes a policy, in one sentence per change.
  * @param {HasPeople} state
  * @param {DeepReadonly<PolicyInfo>} before
@@ -373,6 +398,7 @@ export const rephrase = (text) =>
   localizeTimes(text)
     .replaceAll(HEALTH_CHANNEL, channelTitle)
     .replace(/^.+/gm, capitalize)
+    .replace(/rotation:(\S+)\+1/g, "the backup for $1")
     .replace(/ with contact verify \d+/, " with “Send it again”")
     .replace(/hubbub monitor regenerate [^)]+/g, "“Replace ping URL” under Monitors")
     .replace(/hubbub token create [^)]+/g, "“New token”, then “Delete” under Tokens")

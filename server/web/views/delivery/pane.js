@@ -12,11 +12,13 @@ import { adminPage } from "../admin/page.js";
 import { channelSettingsPage } from "../channels/settings.js";
 import { inboxPage } from "../messages/inbox.js";
 import { setupPage } from "../setup.js";
-import { alertListPage, alertPage } from "./alerts.js";
+import { alertPage } from "./alert.js";
+import { alertListPage } from "./alerts.js";
 import { contactsPage } from "./contacts.js";
 import { monitorsPage } from "./monitors.js";
 import { oncallPage } from "./oncall.js";
 import { policyPage } from "./policy.js";
+import { reportPage } from "./report.js";
 import { rotationPage } from "./rotation.js";
 
 /**
@@ -103,13 +105,15 @@ export class DeliveryPane {
 
   /** Creates the page for the current URL. The previous one is discarded with any secret in it. */
   #open() {
-    const { page, alertsView } = this.#context.state;
+    const { page, alertsView, query } = this.#context.state;
     const hadFocus = this.#container.contains(document.activeElement);
     this.#query = location.search;
     this.#pane.hidden = !isDeliveryPage(page);
     this.#view = null;
     if (isDeliveryPage(page)) {
-      const create = page === "alerts" && alertsView.id ? alertPage : PAGES[page];
+      let create = PAGES[page];
+      if (page === "alerts" && alertsView.id) create = alertPage;
+      else if (page === "alerts" && "report" in query) create = reportPage;
       this.#view = create(this.#context, this.#redraw);
     }
     this.#container.replaceChildren();

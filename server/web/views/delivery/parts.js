@@ -35,6 +35,22 @@ export const timedFact = (prefix, timestamp, suffix = "") =>
 export const renderFacts = (...facts) =>
   h("p", { class: "facts" }, ...facts.map((fact) => fact && h("span", {}, fact)));
 
+const ALERT_TABS = {
+  Unresolved: "/?alerts",
+  Resolved: "/?alerts&resolved",
+  Report: "/?alerts&report",
+};
+
+/** @param {keyof typeof ALERT_TABS} current */
+export const renderAlertTabs = (current) =>
+  h(
+    "nav",
+    { class: "tabs", "aria-label": "Views" },
+    ...Object.entries(ALERT_TABS).map(([label, href]) =>
+      h("a", { href, "aria-current": label === current && "true" }, label),
+    ),
+  );
+
 /**
  * @param {string} title
  * @param {Child} control Displayed with the title.

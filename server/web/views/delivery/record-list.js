@@ -71,7 +71,7 @@ class RecordRow {
   #renderButtons(actions) {
     const prompt = this.#prompt;
     const buttons = (prompt?.answers ?? actions).map((action, index) =>
-      button(action.label, () => this.#activate(action), action.style, {
+      button(action.label, (event) => this.#activate(action, event), action.style, {
         // The key ensures that a click that began on one button cannot run another action.
         key: `${prompt ? "answer" : "action"} ${action.label}`,
         autofocus: prompt?.takesFocus && index === 0,
@@ -103,9 +103,13 @@ class RecordRow {
     if (this.#isButtonFocused) $(`#${this.#id}`).focus();
   }
 
-  /** @param {RecordAction} action */
-  async #activate({ run, prompt }) {
-    if (this.#isRunning) return;
+  /**
+   * @param {RecordAction} action
+   * @param {Event} event
+   */
+  async #activate({ run, prompt }, event) {
+    // By the second click of a double click, another button may have taken the place of the first.
+    if (this.#isRunning || (event instanceof MouseEvent && event.detail > 1)) return;
     this.#output = null;
     if (prompt) {
       const answers = [...prompt.answers, { label: "Cancel" }];

@@ -1,8 +1,10 @@
-// The form that silences a channel, now or later.
+// The form that silences a channel, now, later or every week.
 
 /** @import { ViewContext } from "../../core/app.js" */
+/** @import { HoursDraft } from "../../core/schedules.js" */
+/** @import { Options } from "../controls.js" */
 
-import { toLocalInput } from "../../core/schedules.js";
+import { hoursArguments, localZone, parseHours, toLocalInput } from "../../core/schedules.js";
 import {
   button,
   durations,
@@ -13,6 +15,7 @@ import {
   segments,
   select,
   submitButton,
+  weeklyHours,
 } from "../controls.js";
 import { Task } from "../requests.js";
 import { channelLine, Picker } from "./pickers.js";
@@ -26,7 +29,10 @@ export class SilenceForm {
   #actions;
   #picker;
   #task = new Task();
-  /** @type {Record<"channel" | "start" | "from" | "seconds" | "reason", string> | null} */
+  /**
+   * @type {Record<"channel" | "start" | "from" | "seconds" | "reason", string> & { hours: HoursDraft }
+   *   | null}
+   */
   #draft = null;
 
   /**
@@ -41,7 +47,8 @@ export class SilenceForm {
 
   open(channel = "") {
     const from = toLocalInput(Date.now() + 3_600_000);
-    this.#draft = { channel, start: "now", from, seconds: "7200", reason: "" };
+    const hours = parseHours({ hours: "Sun 02:00-04:00", tz: localZone() });
+    this.#draft = { channel, start: "now", from, seconds: "7200", hours, reason: "" };
     this.#task.clear();
     this.#actions.channels.refresh();
   }
@@ -56,27 +63,34 @@ export class SilenceForm {
       this.#task.run(async () => {
         const { channel, start, seconds, reason } = draft;
         if (!channel) throw new Error("Choose a channel.");
-        const from = start === "now" ? undefined : new Date(draft.from).toISOString();
-        await this.#actions.delivery.addSilence({ channel, from, for: `${seconds}s`, reason });
+        const from = start === "later" ? new Date(draft.from).toISOString() : undefined;
+        const time =
+          start === "weekly" ? hoursArguments(draft.hours) : { from, for: `${seconds}s` };
+        await this.#actions.delivery.addSilence({ channel, ...time, reason });
         close();
       });
     const lengths = durations(this.#state.isAdmin ? ADMIN_MINUTES : MINUTES, draft.seconds);
+    /** @type {Options} */
+    const starts = [
+      ["now", "Now"],
+      ["later", "Later"],
+    ];
+    if (this.#state.isAdmin) starts.push(["weekly", "Every week"]);
+    const recurs = draft.start === "weekly";
     return form(
       { submit, className: "form nested" },
       channelLine(this.#picker, this.#state, draft),
       line(
         "Starts",
         inline(
-          segments(draft, "start", "Starts", [
-            ["now", "Now"],
-            ["later", "Later"],
-          ]),
+          segments(draft, "start", "Starts", starts),
           draft.start === "later" &&
             input(draft, "from", "Start", { type: "datetime-local", required: true }),
-          "for",
-          select(draft, "seconds", "Duration", lengths),
+          !recurs && "for",
+          !recurs && select(draft, "seconds", "Duration", lengths),
         ),
       ),
+      recurs && line("Hours", ...weeklyHours(draft.hours)),
       line("Reason", input(draft, "reason", "Reason", { size: 32, placeholder: "Optional" })),
       line(
         null,

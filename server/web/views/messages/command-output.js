@@ -29,7 +29,7 @@ const COLUMNS_BY_LIST = new Map([
 /** The keys under which a reply nests the record that the command changed. */
 const NESTED_RECORDS = ["alert", "contact", "monitor", "policy", "rotation", "route"];
 /** The lists within a record that get tables of their own. */
-const NESTED_LISTS = ["deliveries", "skipped", "runs", "steps", "shifts", "overrides"];
+const NESTED_LISTS = ["events", "deliveries", "skipped", "runs", "steps", "shifts", "overrides"];
 const INTERVAL_KEY = /^(every|grace|after|repeat)_s$/;
 const UUID = /^[\da-f]{8}-[\da-f-]{27}$/;
 const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;

@@ -1,0 +1,217 @@
+// The page of one alert, with its actions and its timeline.
+
+/** @import { Actions, ReadonlyState } from "../../core/app.js" */
+/** @import { Alert } from "./alerts.js" */
+/** @import { Step } from "./descriptions.js" */
+/** @import { Page } from "./pane.js" */
+/** @import { RecordAction } from "./record-list.js" */
+
+import { alertUrl } from "../../core/names.js";
+import { displayName, fullName } from "../../core/people.js";
+import { parseTags } from "../../lib/emoji.js";
+import { formatDate, formatDateTime, formatExactTime, pluralize } from "../../lib/format.js";
+import { MAX_PAYLOAD_LENGTH, sanitize } from "../../lib/sanitize.js";
+import { singleLine, truncate } from "../../lib/text.js";
+import { createElement, h } from "../../lib/tree.js";
+import { form, hint, inline, input, submitButton } from "../controls.js";
+import { HINTS } from "../hints.js";
+import { renderActionButtons } from "../messages/action-buttons.js";
+import { renderAttachment, renderIcon } from "../messages/attachment.js";
+import { renderClickLink, renderTags, renderText } from "../messages/message.js";
+import { Task } from "../requests.js";
+import { badgeOf, emojiOf, headingOf, renderPriority } from "./alerts.js";
+import { describePaging, PRIORITY_OPTIONS, timelineOf } from "./descriptions.js";
+import { channelLink, renderBadge, renderFacts, renderSection, timedFact } from "./parts.js";
+import { RecordList } from "./record-list.js";
+
+const ACK_DURATIONS = { "30m": "30 min", "2h": "2 h", "8h": "8 h", "1d": "1 day" };
+/** The hub's limit, which it counts in bytes. */
+const MAX_NOTE_LENGTH = 1024;
+
+/** The field for a note, which is added by itself or with a change of the alert. */
+class NoteForm {
+  #draft = { text: "" };
+  #task = new Task();
+
+  /**
+   * Runs a command with the note that has been typed, if any, and then empties the field.
+   * @param {(note: string | undefined) => Promise<void>} command
+   */
+  async sendWith(command) {
+    const { text } = this.#draft;
+    await command(text.trim() || undefined);
+    if (this.#draft.text === text) this.#draft.text = "";
+  }
+
+  /**
+   * @param {Alert} alert
+   * @param {Actions["delivery"]} delivery
+   */
+  render(alert, delivery) {
+    const submit = () =>
+      this.#task.run(() =>
+        this.sendWith(async (note) => {
+          if (note) await delivery.addNote(alert, note);
+        }),
+      );
+    const props = { placeholder: "What you found or did", maxlength: MAX_NOTE_LENGTH };
+    return form(
+      { submit, className: "note-form" },
+      inline(input(this.#draft, "text", "Note", props), submitButton("Add note", "")),
+      alert.state !== "resolved" && hint(HINTS.alert.note),
+      this.#task.render(),
+    );
+  }
+}
+
+/**
+ * @param {Alert} alert
+ * @param {Actions["delivery"]} delivery
+ * @param {NoteForm} notes
+ * @returns {RecordAction[]}
+ */
+function actionsFor(alert, delivery, notes) {
+  /**
+   * @param {"ack" | "resolve"} action
+   * @param {string} [duration]
+   */
+  const respond = (action, duration) => () =>
+    notes.sendWith((note) => delivery.respond(action, [alert], { duration, note }));
+  const resolve = { label: "Resolve", run: respond("resolve") };
+  const escalate = {
+    label: "Escalate now",
+    run: () => notes.sendWith((note) => delivery.escalate(alert, note)),
+  };
+  const others = alert.can_escalate ? [escalate, resolve] : [resolve];
+  if (alert.state !== "open") return alert.state === "acked" ? others : [];
+
+  const answers = Object.entries(ACK_DURATIONS).map(([duration, label]) => ({
+    label,
+    run: respond("ack", duration),
+  }));
+  return [
+    { label: "Acknowledge", style: alert.mine ? "primary" : undefined, run: respond("ack") },
+    { label: "Snooze…", prompt: { question: "Acknowledge, and reopen after", answers } },
+    ...others,
+  ];
+}
+
+/**
+ * @param {ReadonlyState} state
+ * @param {Alert} alert
+ */
+function factsOf(state, alert) {
+  const { count, acked_by = "", acked_until, resolved_by = "", resolved_at } = alert;
+  const until = acked_until ? ` until ${formatDateTime(acked_until)}` : "";
+  const paging = describePaging(state, alert);
+  return [
+    channelLink(alert.channel),
+    new Map(PRIORITY_OPTIONS).get(String(alert.priority)),
+    timedFact("Opened", alert.opened_at),
+    count > 1 && `Reported ${pluralize(count, "time")}`,
+    alert.state === "acked" && `Acknowledged by ${displayName(state, acked_by)}${until}`,
+    resolved_at && timedFact("Resolved", resolved_at, ` by ${displayName(state, resolved_by)}`),
+    alert.successor_id ? h("a", { href: alertUrl(alert.successor_id) }, "A new one is open") : null,
+    alert.policy && `Policy ${alert.policy}`,
+    paging && (alert.paging === "nobody" ? h("strong", { class: "error" }, paging) : paging),
+  ];
+}
+
+/** The text, labels, picture and links of an alert. Their element is kept, so that they load once. */
+class AlertDetails {
+  /** @type {{ element: HTMLElement, signature: string } | undefined} */
+  #cached;
+
+  /**
+   * @param {ReadonlyState} state
+   * @param {Alert} alert
+   */
+  render(state, alert) {
+    const { title, text } = alert;
+    const signature = JSON.stringify([title, text, alert.headers]);
+    if (this.#cached?.signature === signature) return this.#cached.element;
+
+    const { headers } = sanitize({ headers: alert.headers });
+    const { click, attachment, actions } = headers;
+    const hasText = text && text !== headingOf(alert);
+    const element = createElement(
+      h(
+        "div",
+        { class: "content" },
+        headers.icon && renderIcon(headers.icon),
+        ...(hasText ? renderText(truncate(text, MAX_PAYLOAD_LENGTH), headers) : []),
+        click && renderClickLink(click),
+        attachment && renderAttachment(attachment, (update) => update()),
+        renderTags(parseTags(headers.tags).tags),
+        renderActionButtons(actions, fullName(state, alert.opened_by)),
+      ),
+    );
+    this.#cached = { element, signature };
+    return element;
+  }
+}
+
+/**
+ * @param {Step} step
+ * @param {Step | undefined} previous
+ */
+function renderStep({ at, text, badge, detail, note, error }, previous) {
+  const date = formatDate(at);
+  const isNewDay = date !== formatDate(previous?.at ?? Date.now());
+  return h(
+    "li",
+    {},
+    h("time", { datetime: at, title: formatDateTime(at) }, formatExactTime(at)),
+    h(
+      "div",
+      {},
+      h("p", { class: !badge && "title" }, text),
+      note && h("p", { class: "lines" }, note),
+      renderFacts(badge && renderBadge(badge), isNewDay && date, detail),
+      error && h("p", { class: "error" }, singleLine(error)),
+    ),
+  );
+}
+
+/** @type {Page} */
+export function alertPage({ state, actions: { delivery } }) {
+  const summary = new RecordList();
+  const details = new AlertDetails();
+  const notes = new NoteForm();
+  const back = h("nav", { class: "tabs" }, h("a", { href: "/?alerts" }, "All alerts"));
+
+  /** @param {Alert} alert */
+  const describe = (alert) => ({
+    key: String(alert.id),
+    badge: badgeOf(alert),
+    content: [
+      h("p", { class: "title" }, emojiOf(alert) + headingOf(alert), renderPriority(alert)),
+      details.render(state, alert),
+      renderFacts(...factsOf(state, alert)),
+      !alert.mine && alert.state === "open" && hint(HINTS.alert.notYours),
+    ],
+    actions: actionsFor(alert, delivery, notes),
+  });
+
+  return () => {
+    const { selected } = state.delivery;
+    const [alert] = selected.items;
+    const record = summary.render(selected, describe, [
+      "There is no such alert. It may have been deleted, or you may not have access to it.",
+    ]);
+    const top = renderSection("Alert", null, back, record, alert && notes.render(alert, delivery));
+    if (!alert) return { content: [top] };
+
+    const steps = timelineOf(state, alert).map((step, index, all) =>
+      renderStep(step, all[index - 1]),
+    );
+    const timeline = h("ol", { class: "timeline" }, ...steps);
+    const text = alert.deliveries?.length
+      ? "A service can accept a notification that nobody sees. Only an acknowledgment shows that " +
+        "somebody did."
+      : "No notification has been sent about this alert.";
+    return {
+      content: [top, renderSection("Timeline", null, timeline, h("p", { class: "note" }, text))],
+    };
+  };
+}
