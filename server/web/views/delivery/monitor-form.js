@@ -25,7 +25,7 @@ import {
 } from "../controls.js";
 import { HINTS } from "../hints.js";
 import { FieldError, freshness, Query, Task } from "../requests.js";
-import { describeRecipient, PRIORITY_OPTIONS, WEEKDAYS } from "./descriptions.js";
+import { awaitedStep, describeRecipient, PRIORITY_OPTIONS, WEEKDAYS } from "./descriptions.js";
 
 const INTERVAL_MINUTES = [1, 5, 15, 30, 60, 360, 720, 1440, 7 * 1440];
 const GRACE_MINUTES = [1, 5, 15, 30, 60, 360, 1440];
@@ -68,6 +68,8 @@ export function renderCoverage(state, { value, error }) {
     h("a", { href: "/?oncall" }, policy.name),
     ", which would ",
   ];
+  const end = awaitedStep(policy.steps)?.waits_until;
+  if (end) return status("warn", ...follows, `wait for quiet hours to end, ${formatMoment(end)}.`);
   if (!reached) return status("warn", ...follows, "now page nobody.");
   const names = reached.map((it) =>
     it.person ? displayName(state, it.person) : describeRecipient(state, it),

@@ -120,12 +120,15 @@ function renderNow(state, { name, shifts, hours, tz }) {
  * @param {DeepReadonly<PolicyInfo["steps"][number]>} step
  * @param {number} index
  */
-function renderStep(state, { after_s, recipients }, index) {
+function renderStep(state, { after_s, waits_until, recipients }, index) {
   const names = new Set(recipients.map((entry) => describeRecipient(state, entry)));
   const outcomes = recipients.map((entry) => {
     const name = entry.person && displayName(state, entry.person);
     const cause = entry.last_error ? ` (${entry.last_error})` : "";
     if (entry.obstacle && isNewHub(state)) return null;
+    if (waits_until && entry.obstacle === "quiet-hours") {
+      return soft(`Waits for the quiet hours of ${name} to end, ${formatMoment(waits_until)}`);
+    }
     if (entry.obstacle) return status("warn", `${describeObstacle(state, entry)}${cause}: skipped`);
     return name && !entry.recipient.startsWith("person:") && soft(`Now ${name}`);
   });

@@ -1,7 +1,7 @@
 // The editor of an escalation policy, with a preview of whom it would page.
 
 /** @import { ReadonlyState } from "../../core/app.js" */
-/** @import { PolicyArgs, PolicyInfo, PolicyReply, RecipientInfo } from "../../core/protocol.js" */
+/** @import { PolicyArgs, PolicyInfo, PolicyReply, RecipientInfo, StepInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Options } from "../controls.js" */
 /** @import { Page } from "./pane.js" */
@@ -10,7 +10,14 @@
 import { contactsUrl, kindOf, matchesPattern, policyUrl } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { groupChannels, hoursArguments, parseHours, toLocalInput } from "../../core/schedules.js";
-import { capitalize, formatInterval, formatList, formatTime, pluralize } from "../../lib/format.js";
+import {
+  capitalize,
+  formatInterval,
+  formatList,
+  formatMoment,
+  formatTime,
+  pluralize,
+} from "../../lib/format.js";
 import { h, icon } from "../../lib/tree.js";
 import {
   button,
@@ -35,6 +42,7 @@ import {
 import { HINTS } from "../hints.js";
 import { FieldError, freshness, Query, Task } from "../requests.js";
 import {
+  awaitedStep,
   configuredSteps,
   describeEdits,
   describeImpact,
@@ -77,14 +85,23 @@ const MAX_SAMPLE_CHANNELS = 20;
 const OUTSIDE = "outside";
 
 /**
- * Renders what would happen to one recipient in a step that starts at `start`.
+ * Renders what would happen to one recipient of a step.
  * @param {ReadonlyState} state
- * @param {RecipientInfo} entry
- * @param {number} start
+ * @param {DeepReadonly<RecipientInfo>} entry
+ * @param {DeepReadonly<StepInfo>} step
+ * @param {number | null} start When the step starts, or `null` if it waits for an earlier one.
  */
-function renderReach(state, entry, start) {
+function renderReach(state, entry, { waits_until }, start) {
   const name = entry.person ? displayName(state, entry.person) : describeRecipient(state, entry);
-  if (entry.obstacle) {
+  const isAwaited = waits_until && entry.obstacle === "quiet-hours";
+  if (start === null && (isAwaited || !entry.obstacle)) {
+    return h("p", {}, h("b", {}, name), small("Also waits, because an earlier step does"));
+  }
+  if (isAwaited) {
+    const text = `Waits for quiet hours to end, ${formatMoment(waits_until)}`;
+    return h("p", {}, h("b", {}, name), small(text));
+  }
+  if (entry.obstacle || start === null) {
     return h(
       "p",
       {},
@@ -520,14 +537,16 @@ class PolicyEditor {
 
     const { policy, follows, problems, warning } = value;
     const opensAt = sample.at ? Date.parse(sample.at) : Date.now();
-    const steps = policy.steps.map(({ starts_s, recipients }, index) => {
-      const start = opensAt + starts_s * 1000;
+    const awaited = awaitedStep(policy.steps);
+    const steps = policy.steps.map((step, index) => {
+      const isHeld = awaited && index > policy.steps.indexOf(awaited);
+      const start = isHeld ? null : opensAt + step.starts_s * 1000;
       return h(
         "li",
         {},
-        h("time", {}, formatTime(start)),
+        h("time", {}, start === null ? "later" : formatTime(step.waits_until ?? start)),
         h("span", { class: "rung" }, String(index + 1)),
-        h("div", {}, ...recipients.map((entry) => renderReach(state, entry, start))),
+        h("div", {}, ...step.recipients.map((entry) => renderReach(state, entry, step, start))),
       );
     });
     const again = h("span", { class: "rung again" }, icon("repeat"));

@@ -208,7 +208,7 @@ export class ShiftForm {
             isOwnAccount(state, draft.person) ? "Take this shift" : "Hand over this shift",
           ),
           button("Cancel", close, "bare"),
-          h("span", { role: "status" }, this.#renderPreview(choice)),
+          h("span", { class: "lines", role: "status" }, this.#renderPreview(choice)),
         ),
         this.#task.render(),
       ),
@@ -222,11 +222,11 @@ export class ShiftForm {
     const { value, error } = this.#preview.follow(inputs, () => this.#override(choice, true));
     if (error) return status("warn", `Coverage is unknown. ${error}`);
     if (!value) return null;
-    if (value.warning) return status("warn", rephrase(value.warning));
     const added = value.changes.length ? value.rotation.overrides.at(-1) : undefined;
     if (!added) return soft("This changes nothing.");
     const name = displayName(this.#state, added.person);
     const text = `${name} will be on call from ${describePeriod(added)}`;
+    if (value.warning) return status("warn", `${text}.\n${rephrase(value.warning)}`);
     const methods = value.rotation.shifts.find((it) => it.person === added.person)?.methods;
     if (!methods) return soft(`${text}.`);
     return methods.length
@@ -243,7 +243,7 @@ export class ShiftForm {
     const end = Date.parse(extent === "part" ? until : shift.end);
     const seconds = Math.ceil((end - Date.parse(extent === "part" ? from : shift.start)) / 1000);
     if (!(seconds > 0)) throw new Error("Choose an end that is later than the start.");
-    return this.#oncall.rotation({
+    const reply = await this.#oncall.rotation({
       action: "override",
       name: rotation.name,
       people: [person],
@@ -252,6 +252,9 @@ export class ShiftForm {
       hours: hours || undefined,
       dry_run: isDryRun,
     });
+    // The first change is the override itself. The others are its side effects.
+    const warnings = [...reply.changes.slice(1), reply.warning];
+    return { ...reply, warning: warnings.filter(Boolean).join("\n") };
   }
 }
 
