@@ -62,7 +62,7 @@ test("a late reply neither reopens an alert nor shortens its text", () => {
 test("the filter needs all its words, and puts the most urgent open alert first", () => {
   const alerts = [
     { ...ALERT, id: 1, priority: 5, state: "acked" },
-    { ...ALERT, id: 2, priority: 3, channel: "shop" },
+    { ...ALERT, id: 2, priority: 3, channel: "shop", headers: { tags: "host=db1" } },
     { ...ALERT, id: 3, priority: 4, title: "Zürich" },
   ];
   const found = (filter) => filterAlerts(alerts, filter).map(({ id }) => id);
@@ -72,6 +72,7 @@ test("the filter needs all its words, and puts the most urgent open alert first"
     [3],
     [],
   ]);
+  assert.deepEqual(found("db1"), [2]);
 });
 
 test("a response says whose pages it has stopped, and what it has left", () => {

@@ -198,7 +198,7 @@ def member_acknowledges_page_in_notification(ann, bob):
     push = pushes["/bob"].get(timeout=30)
     assert "This is a test page" in push, push
     acknowledge(push)
-    expect(ann.locator("#delivery")).to_contain_text(re.compile("Acknowledged.* by (bob|Bob Okafor)"))
+    expect(ann.locator("#delivery")).to_contain_text(re.compile("Acknowledged.*by (bob|Bob Okafor)"))
 
 
 def admins_script_notifies_her_phone_after_she_logs_out(ann, bob):

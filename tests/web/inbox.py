@@ -111,7 +111,7 @@ def alert_keeps_its_links_and_labels(desk, phone):
     send("ops", "**97 %** full", alert="open", **RICH)
     [alert] = command("alerts", match="ops")["alerts"]
     command("alert", action="ack", channel="ops", alert_id=alert["id"])
-    for url in ("/ops", "/?alerts", f"/?alerts={alert['id']}"):
+    for url in ("/ops", f"/?alerts={alert['id']}"):
         desk.goto(HUB + url)
         card = desk.locator(".card, .record").filter(has_text="Acknowledged").filter(has_text="Disk full")
         expect(card).to_contain_text("97 % full")

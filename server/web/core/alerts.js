@@ -60,8 +60,8 @@ export function rememberAlert(alerts, news) {
  */
 export function filterAlerts(alerts, filter) {
   const words = filter.split(/\s+/).map(searchForm);
-  const matching = alerts.filter(({ title, text, channel, key, policy }) => {
-    const content = searchForm([title, text, channel, key, policy].join(" "));
+  const matching = alerts.filter(({ title, text, channel, key, policy, headers }) => {
+    const content = searchForm([title, text, channel, key, policy, headers?.tags].join(" "));
     return words.every((word) => content.includes(word));
   });
   return matching.sort((a, b) => urgencyOf(b) - urgencyOf(a));
