@@ -175,7 +175,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Calendar => call.spawn(paging::oncall::calendar::calendar),
         Op::Alert => call.spawn(paging::alerts::commands::alert),
         Op::Alerts => call.spawn_bulk_read(paging::alerts::commands::alerts),
-        Op::Report => call.spawn_bulk_read(paging::report::report),
+        Op::Report => call.spawn_bulk_read(paging::report::commands::report),
         Op::Silence => call.spawn(paging::silences::commands::silence),
         Op::Silences => paging::silences::commands::silences(call),
         Op::Monitor => call.spawn(paging::monitors::commands::monitor),

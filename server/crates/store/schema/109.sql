@@ -44,9 +44,10 @@ CREATE TABLE alert_fact (
     acked_ms BIGINT, -- when an alert was first acknowledged
     resolved_ms BIGINT,
     person TEXT NOT NULL DEFAULT '', -- the recipient of a page
-    round BIGINT NOT NULL DEFAULT 0, -- of a page
-    UNIQUE (alert, policy, person, round)
+    round BIGINT NOT NULL DEFAULT 0 -- of a page
 );
+CREATE UNIQUE INDEX alert_fact_alert ON alert_fact (alert, policy) WHERE kind = 'alert';
+CREATE UNIQUE INDEX alert_fact_page ON alert_fact (alert, person, round) WHERE kind = 'page';
 CREATE INDEX alert_fact_time ON alert_fact (at_ms, id);
 CREATE INDEX alert_fact_channel ON alert_fact (channel, sender, at_ms);
 CREATE INDEX alert_fact_gap ON alert_fact (at_ms) WHERE kind = 'gap';
@@ -59,9 +60,9 @@ INSERT INTO alert_fact (kind, at_ms, sender, channel, alert, key, policy, headli
         UNION SELECT id, substr(policy_digest, 1, length(policy_digest) - 13) FROM alert WHERE policy_digest IS NOT NULL
     ) AS followed ON followed_by = id;
 INSERT INTO alert_fact (kind, at_ms, sender, channel, alert, key, policy, person, round)
-    SELECT 'page', min(queued_ms), tenant, channel, alert.id, key, policy, person, alert_delivery.round
+    SELECT 'page', min(queued_ms), tenant, channel, alert.id, key, min(policy), person, alert_delivery.round
     FROM alert JOIN alert_delivery ON alert_delivery.alert = alert.id
     WHERE policy IS NOT NULL AND person IS NOT NULL AND step >= 0 AND state IN ('accepted', 'waiting', 'bundled')
-    GROUP BY tenant, channel, alert.id, key, policy, person, alert_delivery.round;
+    GROUP BY tenant, channel, alert.id, key, person, alert_delivery.round;
 INSERT INTO alert_fact (kind, at_ms, sender, channel)
     SELECT 'gap', now_ms() - 2592000000, 'hub', channel FROM alert GROUP BY channel;

@@ -72,7 +72,7 @@ pub(crate) fn add_pages(sql: &mut dyn Sql, deliveries: &[i64]) -> Result<(), Err
     let insert = "INSERT INTO alert_fact (kind, at_ms, sender, channel, alert, key, policy, person, round)
         SELECT 'page', now_ms(), sender, channel, page.alert, key, page.policy, page.person, page.round
         FROM alert_delivery AS page JOIN alert_fact AS fact
-            ON fact.alert = page.alert AND fact.policy = page.policy AND fact.person = ''
+            ON fact.alert = page.alert AND fact.policy = page.policy AND fact.kind = 'alert'
         WHERE page.id = ANY($1) AND page.person IS NOT NULL AND step >= 0
         ON CONFLICT DO NOTHING RETURNING sender";
     let senders = sql.query(insert, &[&deliveries])?;
@@ -95,7 +95,8 @@ pub(crate) fn erase_headline(
     channel: &str,
     alert: AlertId,
 ) -> Result<(), Error> {
-    let update = "UPDATE alert_fact SET headline = '' WHERE alert = $1 AND channel = $2";
+    let update = "UPDATE alert_fact SET headline = ''
+        WHERE alert = $1 AND kind = 'alert' AND channel = $2";
     sql.execute(update, &[&alert, &channel]).map(drop)
 }
 
