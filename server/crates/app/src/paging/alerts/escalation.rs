@@ -219,7 +219,7 @@ impl<'a> Pager<'a> {
             alert.acked_until = alert.escalated_at;
         }
         db::update(self.sql, &alert)?;
-        timeline::add_change(self.sql, &alert, AlertEventKind::Escalated, by)?;
+        timeline::add_change(self.sql, &alert, AlertEventKind::Escalated, by, self.now)?;
         self.advance(&mut alert)?;
         Ok(true)
     }

@@ -3,26 +3,30 @@
 //! Functions that write require [`hubbub_store::lock_hub`].
 
 use super::db::{Alert, AlertId};
-use crate::context::format_time;
+use hubbub_broker::Rfc3339;
 use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::delivery::{AlertEvent, AlertEventKind};
 use hubbub_shared::protocol::limits::MAX_ALERT_EVENTS;
 use hubbub_store::{Error, Sql, SqlExt};
 
-/// Records a change that `author` has just made to `alert`.
+/// Records a change that `author` has made to `alert` at a time.
 pub(crate) fn add_change(
     sql: &mut dyn Sql,
     alert: &Alert,
     kind: AlertEventKind,
     author: &str,
+    at: Timestamp,
 ) -> Result<(), Error> {
     let insert = "INSERT INTO alert_event (alert, kind, author, at_ms, until_ms)
-        VALUES ($1, $2, $3, now_ms(), $4)";
+        VALUES ($1, $2, $3, $4, $5)";
     let until = match kind {
         AlertEventKind::Acked | AlertEventKind::StillSnoozed => alert.acked_until,
         _ => None,
     };
-    sql.execute(insert, &[&alert.id, &kind.to_string(), &author, &until])?;
+    sql.execute(
+        insert,
+        &[&alert.id, &kind.to_string(), &author, &at, &until],
+    )?;
     if kind == AlertEventKind::Opened {
         return Ok(());
     }
@@ -52,8 +56,8 @@ pub(crate) fn events(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<AlertEvent
         .map(|((kind, by), at, until, note)| AlertEvent {
             kind,
             by,
-            at: format_time(at),
-            until: until.map(format_time),
+            at: Rfc3339::new(at).to_string(),
+            until: until.map(|until| Rfc3339::new(until).to_string()),
             note,
         });
     Ok(events.collect())

@@ -483,8 +483,18 @@ fn open(
         pager.start_round(alert)?;
         if is_acked {
             // A timer's message has the name of the alert's sender.
-            let author = if is_due { HUB_SENDER } else { message.author };
-            timeline::add_change(pager.sql, alert, AlertEventKind::Reopened, author)?;
+            let author = match &alert.escalated_by {
+                Some(author) if is_escalated => author,
+                _ if is_due => HUB_SENDER,
+                _ => message.author,
+            };
+            timeline::add_change(
+                pager.sql,
+                alert,
+                AlertEventKind::Reopened,
+                author,
+                pager.now,
+            )?;
         }
         // In the other cases the escalation clock keeps running: the steps that have started page
         // again, and the later ones keep their times.
@@ -494,9 +504,21 @@ fn open(
     }
     if is_new {
         db::create(pager.sql, alert)?;
-        timeline::add_change(pager.sql, alert, AlertEventKind::Opened, message.author)?;
+        timeline::add_change(
+            pager.sql,
+            alert,
+            AlertEventKind::Opened,
+            message.author,
+            pager.now,
+        )?;
         if let Some(author) = &alert.acked_by {
-            timeline::add_change(pager.sql, alert, AlertEventKind::StillSnoozed, author)?;
+            timeline::add_change(
+                pager.sql,
+                alert,
+                AlertEventKind::StillSnoozed,
+                author,
+                pager.now,
+            )?;
         }
     } else {
         db::update(pager.sql, alert)?;
@@ -564,7 +586,13 @@ fn acknowledge(
         alert.snooze = Some(Snooze { members });
     }
     db::update(pager.sql, alert)?;
-    timeline::add_change(pager.sql, alert, AlertEventKind::Acked, message.author)?;
+    timeline::add_change(
+        pager.sql,
+        alert,
+        AlertEventKind::Acked,
+        message.author,
+        pager.now,
+    )?;
     report::db::set_response(pager.sql, alert)?;
 
     if was_open {
@@ -613,7 +641,13 @@ fn resolve(
     group.end();
     alert.members = group.encode();
     db::update(pager.sql, alert)?;
-    timeline::add_change(pager.sql, alert, AlertEventKind::Resolved, message.author)?;
+    timeline::add_change(
+        pager.sql,
+        alert,
+        AlertEventKind::Resolved,
+        message.author,
+        pager.now,
+    )?;
     report::db::set_response(pager.sql, alert)?;
 
     let shown = with_recovery_title(alert, message);
