@@ -164,18 +164,19 @@ fn policy_that_leaves_alerts_to_an_unreachable_default_says_so(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     f.person("ann");
     f.run("policy set ops channels=db,web person:ann");
-    for (change, is_reduction) in [
+    for (change, leaves_alerts) in [
         ("set ops channels=db,web,mail", false),
         ("set ops channels=db,web", true),
         ("set ops priority=5", true),
-        ("set ops priority=4", false),
+        ("set ops priority=4", true),
+        ("set ops priority=1", false),
         ("set ops hours=8-22 tz=UTC", true),
         ("set ops hours=off", false),
         ("delete ops", true),
     ] {
         let warning = f.run(&format!("policy {change}"))["warning"].to_string();
         let is_warned = warning.contains("policy default pages nobody");
-        assert_eq!(is_warned, is_reduction, "{change}: {warning}");
+        assert_eq!(is_warned, leaves_alerts, "{change}: {warning}");
     }
 }
 
@@ -183,19 +184,23 @@ fn narrowed_policy_says_where_its_alerts_go(world: &World) {
     let mut f = team(world);
     f.run("policy set wide channels=web.> person:bob");
     f.run("policy set shop channels=db,web.* person:ann");
-    let to_default = "alerts in db that policy shop no longer covers now follow policy default, \
-                      which pages the admins";
-    let to_wide = "alerts in web.* that policy shop no longer covers now follow policy wide";
-    let to_both = &*format!("{to_default}; {to_wide}");
+    let to_default =
+        |which| format!("alerts in db {which} follow policy default, which pages the admins");
+    let to_wide = |which| format!("alerts in web.* {which} follow policy wide, which pages bob");
+    let to_both = |which| format!("{}; {}", to_default(which), to_wide(which));
+    let dropped = "that policy shop no longer covers now";
     for (change, expected) in [
-        ("set shop channels=web.*", to_default),
-        ("set shop channels=db,web.eu", to_wide),
-        ("set shop priority=5", to_both),
-        (r#"set shop hours="Mon-Sat 0-24" tz=UTC"#, to_both),
-        ("delete shop", to_both),
+        ("set shop channels=web.*", to_default(dropped)),
+        ("set shop channels=db,web.eu", to_wide(dropped)),
+        ("set shop priority=5", to_both("with a lower priority")),
+        (
+            r#"set shop hours="Mon-Sat 0-24" tz=UTC"#,
+            to_both("outside these hours"),
+        ),
+        ("delete shop", to_both(dropped)),
         (
             "set default priority=4",
-            "alerts in any channel that policy default no longer covers now page nobody",
+            "alerts in any channel with a lower priority page nobody".to_owned(),
         ),
     ] {
         let reply = f.run(&format!("policy {change} dry_run=on"));
@@ -236,9 +241,12 @@ fn policy_that_others_shadow_is_flagged(world: &World) {
     assert_eq!(f.run("oncall")["policies"][1]["unused"], true);
     assert!(f.run("policy delete twin")["warning"].is_null());
 
-    assert!(f.run("policy set day channels=ops hours=8-20 tz=UTC admins")["warning"].is_null());
+    let day = f.run("policy set day channels=ops hours=8-20 tz=UTC admins");
+    assert!(
+        text(&day["warning"]).starts_with("alerts in ops outside these hours follow policy ops")
+    );
     let night = f.run("policy set night channels=ops hours=20-8 tz=UTC admins");
-    assert_eq!(night["warning"], unused("ops"));
+    assert!(text(&night["warning"]).ends_with(&unused("ops")));
 }
 
 fn repeats_outlast_new_hours_and_notification_levels(world: &World) {

@@ -1,7 +1,7 @@
 //! Warns of a change that leaves alerts to another policy, or leaves a policy or a rotation unused.
 
 use crate::paging::delivery::DeliveryTable;
-use crate::paging::oncall::forecast::{Forecast, followed_policies, is_shadowed};
+use crate::paging::oncall::forecast::{Forecast, SampleAlert, followed_policies, is_shadowed};
 use crate::paging::oncall::policy::{Policy, Recipient};
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::oncall::{unused_policy, unused_rotation};
@@ -24,7 +24,11 @@ pub(crate) fn policy_warnings(
 
     for policy in before.iter().filter(|it| after.get(&it.name) != Some(it)) {
         let alerts = format!("that policy {} no longer covers now", policy.name);
-        for (successor, places) in successors([old, new], policy, true, now) {
+        let changed = after.get(&policy.name);
+        let is_dropped = |alert: &SampleAlert<'_, 2>| {
+            alert.policies[0] == Some(policy) && !changed.is_some_and(|it| excludes(it, alert))
+        };
+        for (successor, places) in successors([old, new], policy, is_dropped, now) {
             let effect = describe_successor(new, successor, forecast);
             warnings.push(format!("alerts in {places} {alerts} {effect}"));
         }
@@ -36,7 +40,8 @@ pub(crate) fn policy_warnings(
             (_, false) => "with a lower priority",
             (_, true) => "with a lower priority or outside these hours",
         };
-        for (successor, places) in successors([old, new], policy, false, now) {
+        let is_excluded = |alert: &SampleAlert<'_, 2>| excludes(policy, alert);
+        for (successor, places) in successors([old, new], policy, is_excluded, now) {
             let effect = describe_successor(new, successor, forecast);
             warnings.push(format!("alerts in {places} {alerts} {effect}"));
         }
@@ -54,13 +59,17 @@ pub(crate) fn policy_warnings(
     warnings
 }
 
-/// Finds the alerts in the channels of `policy` that do not follow it after a change, among those
-/// that `have_followed` it before or those that have not. Returns the name of each policy that they
-/// follow instead, with a list of the channels.
+/// Returns `true` if the priority or the hours of `policy` leave out an alert.
+fn excludes(policy: &Policy, alert: &SampleAlert<'_, 2>) -> bool {
+    alert.priority < policy.filter.min_priority() || !policy.filter.is_open(alert.at).0
+}
+
+/// Finds the alerts in the channels of `policy` that match `predicate`, and do not follow it after a
+/// change. Returns the name of each policy that they follow instead, with a list of the channels.
 fn successors<'a>(
     tables: [&'a DeliveryTable; 2],
     policy: &Policy,
-    have_followed: bool,
+    predicate: impl Fn(&SampleAlert<'_, 2>) -> bool,
     now: Timestamp,
 ) -> Vec<(Option<&'a str>, String)> {
     let mut places = BTreeMap::<_, BTreeSet<_>>::new();
@@ -69,15 +78,9 @@ fn successors<'a>(
             ">" => "any channel",
             _ => pattern,
         };
-        for followed in followed_policies(tables, pattern, now) {
-            let [before, after] = followed.policies.map(|it| it.map(|it| &*it.name));
-            let has_followed = before == Some(&policy.name);
-            let is_excluded = followed.priority < policy.filter.min_priority()
-                || !policy.filter.is_open(followed.at).0;
-            if after != Some(&policy.name)
-                && has_followed == have_followed
-                && (has_followed || is_excluded)
-            {
+        for alert in followed_policies(tables, pattern, now).filter(&predicate) {
+            let after = alert.policies[1].map(|it| &*it.name);
+            if after != Some(&policy.name) {
                 places.entry(after).or_default().insert(place);
             }
         }
