@@ -113,12 +113,13 @@ pub(crate) fn expand(op: Op, args: &str, channel: &str, joined: &[String]) -> Op
         _ => return None,
     };
     let key = key.map(|key| format!(" key={}", quoted(key)));
-    Some(format!(
+    let command = format!(
         "alert {action} {} {}{} {note}",
         quoted(channel),
         flags.join(" "),
         key.unwrap_or_default()
-    ))
+    );
+    Some(command.trim_end().to_owned())
 }
 
 #[cfg(test)]
