@@ -49,7 +49,7 @@ pub(crate) enum PolicyCommand {
 Recipients:
   person:NAME      an account, by its contact methods
   rotation:NAME    whoever is on call
-  rotation:NAME+1  whoever is on call next
+  rotation:NAME+1  the backup: the next on call who has not given the shift away
   admins           all admins
   TARGET           a target of hubbub route add; - reads it from standard input
   target:ID        a target that a policy already has
