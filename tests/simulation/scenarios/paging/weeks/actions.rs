@@ -1,13 +1,14 @@
 //! The random actions of a week. Each is applied to the hub and to the model.
 
-use super::model::{HOUR_S, HOURS, Method, MethodKey, POLICIES, ROTATION_START, Recipient};
+use super::figures::Occurrence;
+use super::model::{HOUR_S, HOURS, Method, MethodKey, POLICIES, ROTATION_START, Recipient, SHOP};
 use super::waking::Escalation;
-use super::{ADMIN, Alert, SERVERS, Week, now_s, path, pick, seconds};
+use super::{ADMIN, Alert, SERVERS, Week, now_s, path, pick, seconds, start_hub};
 use hubbub_broker::Rfc3339;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_simulation::{DatabaseFault, HOUR, MINUTE, Receiver, SECOND};
 use hubbub_tests::environment::receiver::Response;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const CHANNELS: [&str; 2] = ["ops.db", "ops.web"];
 const PEOPLE: [&str; 3] = ["ann", "bob", "cat"];
@@ -42,6 +43,7 @@ impl Week<'_> {
             }
         }
         self.set_rotation();
+        self.configure_shop();
         for policy in POLICIES {
             if !one_in(3) {
                 self.set_policy(policy);
@@ -54,7 +56,7 @@ impl Week<'_> {
         let name = pick(&PEOPLE);
         let method = (name, pick(&METHOD_DELAYS_S));
         let key = format!("{channel}-{}", fastrand::u8(..2));
-        match fastrand::u8(..30) {
+        match fastrand::u8(..38) {
             0..5 => self.report_any(),
             5 => self.change(&key, "resolve"),
             6 => self.change(&key, "ack"),
@@ -88,7 +90,8 @@ impl Week<'_> {
             }
             25 => self.toggle_provider_outage(),
             26 => self.report_any(),
-            _ => self.inject_fault(),
+            27..30 => self.inject_fault(),
+            _ => self.act_across_teams(),
         }
     }
 
@@ -99,10 +102,21 @@ impl Week<'_> {
     }
 
     /// Opens an alert, or reports it again with any priority.
-    fn report(&mut self, channel: &'static str, key: &str, priority: u8) {
-        self.run(&format!(
-            "alert open {channel} key={key} priority={priority} {key}"
-        ));
+    pub(super) fn report(&mut self, channel: &'static str, key: &str, priority: u8) {
+        let command = format!("alert open {channel} key={key} priority={priority} {key}");
+        log::info!("> {command}");
+        self.sender_of(key).call(&command).ok();
+        if !self.alerts.contains_key(key) {
+            let plan = self.model.plan(channel, priority, now_s(), |_| false);
+            self.figures.occurrences.push(Occurrence {
+                key: key.to_owned(),
+                opened_at: clock::timestamp(),
+                acked_at: None,
+                resolved_at: None,
+                policies: BTreeSet::from_iter(plan.policy),
+            });
+        }
+
         let mut escalation = Escalation::default();
         let mut earliest = None;
         if let Some(known) = self.alerts.get_mut(key) {
@@ -132,16 +146,26 @@ impl Week<'_> {
     }
 
     pub(super) fn change(&mut self, key: &str, action: &str) {
-        let Some(alert) = self.alerts.get_mut(key) else {
+        let Some(alert) = self.alerts.get(key) else {
             return;
         };
+        let command = format!("alert {action} {} {key}", alert.channel);
+        log::info!("> {command}");
+        self.sender_of(key).call(&command).ok();
+        self.record_change(key, action);
+    }
+
+    pub(super) fn record_change(&mut self, key: &str, action: &str) {
+        let alert = self.alerts.get_mut(key).unwrap();
         if !std::mem::replace(&mut alert.is_acked, true) {
             alert.announced_priority = alert.priority;
         }
-        let channel = alert.channel;
-        self.run(&format!("alert {action} {channel} {key}"));
+        let occurrence = self.figures.occurrence(key);
         if action == "resolve" {
+            occurrence.resolved_at = Some(clock::timestamp());
             self.alerts.remove(key);
+        } else {
+            occurrence.acked_at.get_or_insert(clock::timestamp());
         }
     }
 
@@ -229,11 +253,11 @@ impl Week<'_> {
         }
 
         let (name, after_s) = key;
-        let has_hours = name != ADMIN && one_in(4);
-        let min_priority = if name == ADMIN {
-            1
-        } else {
+        let has_hours = PEOPLE.contains(&name) && one_in(4);
+        let min_priority = if PEOPLE.contains(&name) {
             pick(&[1, 1, 1, 1, 4, 5])
+        } else {
+            1
         };
         let reply = self.run(&format!(
             "contact add person={name} {} after={after_s}s priority={min_priority} {}",
@@ -270,10 +294,10 @@ impl Week<'_> {
         Receiver.respond(&path(key), response);
     }
 
-    /// Makes the addresses of everybody but the admin fail together, or work again.
+    /// Makes the addresses of the first team fail together, or work again.
     fn toggle_provider_outage(&mut self) {
         let mut addresses = Vec::from_iter(self.addresses.iter_mut());
-        addresses.retain(|((name, _), _)| *name != ADMIN);
+        addresses.retain(|((name, _), _)| PEOPLE.contains(name));
         let is_down = !addresses.iter().all(|(_, address)| address.is_failing);
         log::info!("the provider is down: {is_down}");
         for (key, address) in addresses {
@@ -283,7 +307,7 @@ impl Week<'_> {
         }
     }
 
-    fn add_account(&mut self, name: &'static str) {
+    pub(super) fn add_account(&mut self, name: &'static str) {
         self.run(&format!("account add {name} role=member"));
         self.model.people.entry(name).or_default();
         self.toggle_method((name, 0));
@@ -339,16 +363,12 @@ impl Week<'_> {
             0 => {
                 let servers = std::mem::take(&mut self.hubs).len();
                 world.advance(pick(&[SECOND, MINUTE, 3 * HOUR]));
-                self.hubs.extend(
-                    SERVERS[..servers]
-                        .iter()
-                        .map(|name| world.hub_named(name).start()),
-                );
+                self.hubs
+                    .extend(SERVERS[..servers].iter().map(|name| start_hub(world, name)));
             }
             1 => {
                 self.hubs.pop().unwrap().stop();
-                self.hubs
-                    .push(world.hub_named(SERVERS[self.hubs.len()]).start());
+                self.hubs.push(start_hub(world, SERVERS[self.hubs.len()]));
             }
             2 => {
                 self.hubs[0].freeze(duration);
@@ -382,7 +402,7 @@ impl Week<'_> {
                 world.advance(3 * SECOND);
                 let jump_s = pick(&[-86_400, -3_600, -90, 90, 3_600, 86_400]);
                 // How a jump affects a silence in force is beyond the model.
-                for channel in CHANNELS {
+                for channel in CHANNELS.into_iter().chain([SHOP]) {
                     if self.silences.get(channel) >= Some(&now_s()) {
                         self.client().call(&format!("silence {channel} off"));
                     }

@@ -3,13 +3,17 @@
 //!
 //! A [`Model`] predicts who must be paged, and nobody else may be. At every calm moment, each
 //! unresolved alert must be acknowledged, be paging, be held, or have been reported to the admin
-//! with its own priority. The second invariant is in [`waking`].
+//! with its own priority. The second invariant is in [`waking`], and the third in [`teams`]. At the
+//! end, the hub's report must have the model's [`figures`].
 
 mod actions;
+mod figures;
 mod model;
+mod teams;
 mod waking;
 
 use crate::fixture::text;
+use figures::{Figures, Page};
 use hubbub_broker::Rfc3339;
 use hubbub_shared::names::HUB_ALERTS;
 use hubbub_shared::{Timestamp, clock};
@@ -55,6 +59,7 @@ fn no_alert_is_missed_and_nobody_is_woken_needlessly() {
                 week.incident();
             }
             week.pass(seconds(night_s + 3 * DAY_S - now_s()).clamp(2 * HOUR, 7 * DAY));
+            week.check_report();
         });
     }
 }
@@ -73,6 +78,8 @@ struct Address {
     allowed_until: BTreeMap<String, Instant>,
     /// The number of further alerts that its accepted pages have counted.
     counted: u64,
+    /// When the notices about outsiders were created (RFC 3339), by their ID.
+    notices: BTreeMap<String, String>,
 }
 
 impl Address {
@@ -123,6 +130,14 @@ struct Week<'a> {
     has_outage_notice: bool,
     /// The ids of the deliveries that were found to be bundled.
     bundled: BTreeSet<String>,
+    /// The tokens of the accounts that act for themselves.
+    tokens: BTreeMap<&'static str, String>,
+    figures: Figures,
+}
+
+fn start_hub(world: &World, name: &str) -> Hub {
+    let builder = world.hub_named(name);
+    builder.args(["--base-url=https://hub.example.org"]).start()
 }
 
 fn pick<T: Copy>(choices: &[T]) -> T {
@@ -147,7 +162,7 @@ impl<'a> Week<'a> {
         let names = SERVERS[..servers].iter();
         let mut week = Week {
             world,
-            hubs: names.map(|name| world.hub_named(name).start()).collect(),
+            hubs: names.map(|name| start_hub(world, name)).collect(),
             model: Model::default(),
             addresses: BTreeMap::new(),
             method_keys: BTreeMap::new(),
@@ -159,6 +174,8 @@ impl<'a> Week<'a> {
             observed_at: clock::now(),
             has_outage_notice: false,
             bundled: BTreeSet::new(),
+            tokens: BTreeMap::new(),
+            figures: Figures::default(),
         };
         week.configure();
         week.pass(REACTION);
@@ -179,8 +196,7 @@ impl<'a> Week<'a> {
     fn incident(&mut self) {
         self.report_any();
         for _ in 0..fastrand::usize(4..14) {
-            self.changed_at = clock::now();
-            self.pass(pick(&[
+            self.settle(pick(&[
                 SECOND / 100,
                 SECOND,
                 3 * MINUTE,
@@ -189,16 +205,14 @@ impl<'a> Week<'a> {
             ]));
             self.act();
         }
-        self.changed_at = clock::now();
-        self.pass(3 * MINUTE);
+        self.settle(3 * MINUTE);
 
         // Failing targets are retried every minute, which is expensive to simulate.
         for (key, address) in &mut self.addresses {
             address.is_failing = false;
             Receiver.respond(&path(*key), Response::OK);
         }
-        self.changed_at = clock::now();
-        self.pass(pick(&[
+        self.settle(pick(&[
             3 * MINUTE,
             3 * MINUTE,
             2 * HOUR,
@@ -211,8 +225,7 @@ impl<'a> Week<'a> {
                 self.change(&key, pick(&["ack", "resolve", "resolve"]));
             }
         }
-        self.changed_at = clock::now();
-        self.pass(REACTION);
+        self.settle(REACTION);
         self.acknowledge_reports();
     }
 
@@ -224,6 +237,12 @@ impl<'a> Week<'a> {
                 .call(&format!("alert ack $sys.alerts {}", text(&alert["key"])));
         }
         self.changed_at = clock::now();
+    }
+
+    /// Like [`Week::pass`], after a change.
+    fn settle(&mut self, duration: Duration) {
+        self.changed_at = clock::now();
+        self.pass(duration);
     }
 
     /// Lets time pass, and checks the invariant unless the hub may still be reacting to a change.
@@ -266,6 +285,7 @@ impl<'a> Week<'a> {
         // A page may belong to the time before the latest change, or after it.
         let step = clock::since(self.observed_at);
         self.observed_at = clock::now();
+        self.figures.latest_s = self.figures.latest_s.max(now_s());
         self.record_unreached();
         self.update_plans(step);
         self.record_unreached();
@@ -286,6 +306,14 @@ impl<'a> Week<'a> {
                 let is_accepted = request.response == Response::OK;
                 address.failed_at = (!is_accepted).then_some(now);
                 self.has_outage_notice |= event["headers"]["title"] == "The hub cannot page";
+                let sent_s = request.headers["webhook-timestamp"].parse().unwrap();
+                if teams::is_notice(&event) {
+                    let is_quiet = self.model.is_quiet(*method, sent_s);
+                    assert!(!is_quiet, "{method:?} was woken by {event}");
+                    address
+                        .notices
+                        .insert(text(&event["id"]), text(&event["at"]));
+                }
                 let Some(key) = event["alert"]["key"].as_str() else {
                     continue;
                 };
@@ -322,6 +350,7 @@ impl<'a> Week<'a> {
                     self.model
                 );
                 if is_accepted {
+                    self.figures.add_page(method.0, &event, sent_s);
                     address.paged_about.insert(key.to_owned());
                     if let Some(alert) = self.alerts.get_mut(key) {
                         alert.paged_at.insert(*method, now);
@@ -341,12 +370,14 @@ impl<'a> Week<'a> {
     /// Finds out which alerts the bundles have counted. The hub records that after each response.
     fn collect_bundled_pages(&mut self) {
         let now = clock::now();
-        let select = "SELECT alert_delivery.id || ' ' || destination || ' ' ||
-                CASE WHEN alert.round = alert_delivery.round AND resolved_ms IS NULL
+        let select = "SELECT alert_delivery.id || ' ' || destination || ' ' || alert.id || ' ' ||
+                alert_delivery.round || ' ' || channel || ' ' || CASE WHEN alert.round = alert_delivery.round AND resolved_ms IS NULL
                     THEN key ELSE 'obsolete' END
-            FROM alert JOIN alert_delivery ON alert = alert.id WHERE state = 'bundled'";
+            FROM alert JOIN alert_delivery ON alert = alert.id
+            WHERE state = 'bundled' AND person <> 'fay'";
         for row in self.world.sql(select) {
-            let [id, destination, key] = Vec::from_iter(row.split(' '))[..] else {
+            let columns = Vec::from_iter(row.split(' '));
+            let [id, destination, alert, round, channel, key] = columns[..] else {
                 panic!("{row}");
             };
             if !self.bundled.insert(id.to_owned()) {
@@ -355,6 +386,14 @@ impl<'a> Week<'a> {
             let method = self.method_keys[&destination.parse().unwrap()];
             let counted = &mut self.addresses.get_mut(&method).unwrap().counted;
             *counted = counted.checked_sub(1).expect("no page has counted it");
+            if channel != HUB_ALERTS {
+                let page = Page {
+                    person: method.0,
+                    alert: alert.parse().unwrap(),
+                    round: round.parse().unwrap(),
+                };
+                self.figures.pages.entry(page).or_insert(now_s());
+            }
             match self.alerts.get_mut(key) {
                 Some(alert) => alert.paged_at.insert(method, now),
                 None => self.reported_at.insert(key.to_owned(), now),
@@ -375,6 +414,8 @@ impl<'a> Week<'a> {
                 self.model
                     .plan(alert.channel, alert.priority, now_s(), is_failing)
             });
+            let policy = plan.as_ref().and_then(|plan| plan.policy);
+            self.figures.occurrence(key).policies.extend(policy);
             let is_running = |it: &Plan| !it.delays_s.is_empty();
             let continues = alert
                 .plan

@@ -28,6 +28,9 @@ pub(super) const POLICIES: [(&str, &str, u8, bool); 4] = [
     ("default", "", 4, false),
 ];
 
+/// The second team's channel, and its policy.
+pub(super) const SHOP: &str = "shop";
+
 /// A name, and how many accounts have had it before.
 pub(super) type Account = (&'static str, u32);
 
@@ -106,6 +109,7 @@ impl Model {
         });
         let built_in = [(0, vec![Recipient::Admins])];
         let (policy, steps) = match stored {
+            _ if channel == SHOP => (Some(SHOP), &self.policies[SHOP][..]),
             Some((name, ..)) => (Some(*name), &self.policies[name][..]),
             None if self.policies.contains_key("default") => (None, &[][..]),
             None => (Some("default"), &built_in[..]),
@@ -142,6 +146,12 @@ impl Model {
             }
         }
         plan
+    }
+
+    /// Returns `true` if a method is in its quiet hours at a time.
+    pub(super) fn is_quiet(&self, method: MethodKey, at_s: i64) -> bool {
+        let has_hours = self.methods.get(&method).is_some_and(|it| it.has_hours);
+        has_hours && !HOURS.contains(&(at_s / HOUR_S % 24))
     }
 
     /// Returns `true` if two overrides start at the same second in `period`. If both began "now", the
@@ -189,23 +199,37 @@ impl Model {
         let mut overrides = self.overrides.values();
         match overrides.rfind(|(_, period)| period.contains(&now_s)) {
             Some((account, _)) => *account,
-            None => self.order[self.shift_number(now_s) as usize % self.order.len()],
+            None => self.scheduled(now_s),
         }
+    }
+
+    fn scheduled(&self, now_s: i64) -> Account {
+        self.order[self.shift_number(now_s) as usize % self.order.len()]
+    }
+
+    /// Returns the next person on call who neither has the current shift, nor has given it away.
+    fn backup(&self, now_s: i64) -> Option<Account> {
+        let overrides = self.overrides.values();
+        let current = overrides.filter(|(_, period)| period.contains(&now_s));
+        let mut excluded = Vec::from_iter(current.map(|(account, _)| *account));
+        excluded.push(self.scheduled(now_s));
+
+        let changes = successors(Some(now_s), |at_s| Some(self.next_change_s(*at_s)));
+        let changes = changes.take_while(|at_s| *at_s < now_s + 7 * DAY_S);
+        let mut later = changes.map(|at_s| self.on_call(at_s));
+        later.find(|account| !excluded.contains(account))
     }
 
     /// Returns the people whom a recipient stands for, if they exist and may read.
     fn readers(&self, recipient: Recipient, now_s: i64) -> Vec<&'static str> {
-        let on_call = self.on_call(now_s);
-        let changes = successors(Some(now_s), |at_s| Some(self.next_change_s(*at_s)));
-        let mut later = changes.map(|at_s| self.on_call(at_s));
         let accounts = match recipient {
             Recipient::Admins => {
                 let admins = self.people.iter().filter(|(_, person)| person.is_admin);
                 admins.map(|(name, _)| self.account(name)).collect()
             }
             Recipient::Person(account) => vec![account],
-            Recipient::OnCall => vec![on_call],
-            Recipient::NextOnCall => vec![later.find(|account| *account != on_call).unwrap()],
+            Recipient::OnCall => vec![self.on_call(now_s)],
+            Recipient::NextOnCall => Vec::from_iter(self.backup(now_s)),
         };
         let may_read = |it: &Account| *it == self.account(it.0) && !self.people[it.0].is_denied;
         accounts
