@@ -5,7 +5,7 @@ use crate::cli::alerts::start_webhook;
 use crate::cli::{EXIT_REJECTED, EXIT_USAGE};
 use crate::http::alerts::{receive_mail, set_relay};
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{Finished, Hub, Program, Terminal, port};
+use hubbub_tests::{Finished, Hub, Program, Terminal, hubbub, port};
 use std::net::TcpListener;
 
 /// Creates the admin `root`, and members with these names.
@@ -242,4 +242,44 @@ fn unused_rotation_is_flagged_until_the_offered_command_has_run() {
     run(&hub, command, "").ok();
     let oncall = run(&hub, "oncall", "");
     assert!(!oncall.ok().contains(unused) && oncall.ok().contains("ann until"));
+}
+
+#[test]
+fn bulk_action_takes_my_alerts_and_the_report_counts_all() {
+    let hub = Hub::start();
+    add_people(&hub, &["ann", "bob"]);
+    for (channel, person) in [("db", "ann"), ("web", "bob")] {
+        let policy = format!("policy set {channel} channels={channel} person:{person}");
+        hub.operator().call(&policy).ok();
+        let alert = format!("alert open {channel} key=down =1+1");
+        hub.operator().call(&alert).ok();
+    }
+    let token = token_of(&hub, "ann");
+    let ann = |line: &str| hubbub(&hub, ["--token", &token].into_iter().chain(line.split(' ')));
+
+    let mine = ann("ack --all --note mine");
+    assert_eq!(mine.ok(), "alert down in db acknowledged by ann\n");
+    assert!(mine.stderr.contains("left 1 alert of other"), "{mine:?}");
+    assert!(ann("ack").failed(EXIT_REJECTED).contains("web down"));
+    let all = ann("ack --all --include-others");
+    assert!(
+        all.ok().contains("whoever it was paging is told"),
+        "{all:?}"
+    );
+
+    ann("alerts note db down fixed").ok();
+    let shown = ann("alerts show db down");
+    assert!(shown.ok().contains("mine") && shown.ok().contains("fixed"));
+
+    assert!(ann("alerts report").ok().contains("Policy web: 1 alert"));
+    assert_eq!(
+        ann("alerts report db --json").json()[0]["policies"][0]["alerts"],
+        1
+    );
+    let csv = ann("alerts report db --csv");
+    assert!(
+        csv.ok()
+            .contains("\ndb,noisiest_alerts,'=1+1 (db down),1\n"),
+        "{csv:?}"
+    );
 }

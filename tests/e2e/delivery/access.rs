@@ -117,6 +117,9 @@ fn only_a_paged_reader_may_acknowledge(storage: &Storage) {
 
     assert_eq!(sensor.call("silence ops 1h").code(), "not-allowed");
     assert_eq!(sensor.call("alerts").json()["alerts"], json!([]));
+    assert_eq!(sensor.call("alerts ops a").json()["alerts"], json!([]));
+    sensor.call("alert open ops key=a again").ok();
+    ann.call("alert ack ops a").ok();
     for command in ["alerts ops a", "alert resolve ops a"] {
         let reply = sensor.call(command).json().to_string();
         assert!(reply.contains("acked_by"), "{reply}");

@@ -118,7 +118,7 @@ fn quotas_bound_alerts_and_silences(storage: &Storage) {
         )
     };
     let columns = "channel, tenant, opened_by, opened_ms, message_id, payload, is_json, priority, \
-                   members, open_count, round";
+                   members, open_count, round, token";
     storage.sql(&format!(
         "{} INSERT INTO alert (key, {columns}) SELECT 'k' || n, {columns} FROM alert, number",
         numbers(MAX_ALERTS_PER_TENANT)

@@ -172,6 +172,18 @@ fn admin_manages_people_tokens_and_channels() {
 
 #[test]
 #[ignore = "system test"]
+fn teams_share_the_list_of_alerts_and_read_the_report() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = browser_script(&web_script("teams.py"));
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(program(AXE).get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 6);
+}
+
+#[test]
+#[ignore = "system test"]
 fn team_sets_up_on_call_and_is_paged() {
     wait::allow_long_operations();
     let mut chromium = browser_script(&web_script("oncall.py"));

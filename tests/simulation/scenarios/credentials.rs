@@ -127,6 +127,7 @@ const USES: &[(Level, &[&str])] = &[
             "oncall",
             "alert open ops x",
             "alerts",
+            "report",
             "silence ops off",
             "silences",
             "monitor delete ops",

@@ -334,11 +334,22 @@ fn on_call(world: &World, transcript: &mut Transcript) {
 
     f.run("policy delete shop");
     f.run("alert open ops key=disk The disk is full");
-    f.run("alert ack ops key=disk");
+    f.run(r#"alert ack ops key=disk note="A new one arrives tomorrow""#);
     world.advance(MINUTE);
     discard(world);
     f.run("rotation override ops bob");
     transcript.record(world, "A hand-over with an unresolved alert");
+
+    f.run("policy set web channels=web person:bob");
+    f.run("alert open web key=slow The shop is slow");
+    discard(world);
+    let mut ann = f.login("ann correct-horse");
+    ann.call("alert ack web slow").ok();
+    transcript.record(world, "An outsider has acknowledged an alert");
+    f.run("alert open web The shop is down");
+    discard(world);
+    ann.call("silence web 2h").ok();
+    transcript.record(world, "An outsider has silenced an alert");
 }
 
 fn accounts(world: &World, transcript: &mut Transcript) {

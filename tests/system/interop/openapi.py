@@ -194,7 +194,8 @@ def alerting():
     command("silence", channel="ops", reason="maintenance", **{"for": "1h"})
     assert query("silences")["silences"] and query("routes")["routes"] and query("pushkey")["key"]
     command("alert", action="ack", channel="ops", key="db1", **{"for": "1h"})
-    command("alert", action="resolve", channel="ops", key="db1")
+    command("alert", action="resolve", channel="ops", key="db1", note="freed some space")
+    assert query("report")["policies"][0]["time_to_resolve"]
     command("silence", channel="ops", **{"for": "off"})
     command("route", action="delete", route_id=route["id"])
     for id in NEEDS_NOTIFICATION:

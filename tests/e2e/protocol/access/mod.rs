@@ -66,7 +66,9 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "policy" => ("set team channels=team.x rotation:day", "admin"),
         "contacts" | "rotations" | "policies" => ("", "reader writer admin"),
         "oncall" => ("team.x", "reader admin"),
-        "routes" | "pushkey" | "alerts" | "silences" | "monitors" => ("", "reader writer admin"),
+        "routes" | "pushkey" | "alerts" | "report" | "silences" | "monitors" => {
+            ("", "reader writer admin")
+        }
         "alert" => ("open team.paged fire", "writer admin"),
         "silence" => ("team.paged 1h", "admin"),
         "monitor" => ("delete team.backup", "writer admin"),

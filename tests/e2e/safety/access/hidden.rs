@@ -434,6 +434,7 @@ fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
         "channels" | "conversations" | "schedules" | "retained" => &["", "ops.>", "$dm.>"],
         "topic" | "who" | "members" => &["ops.db", "ops.shared", "ops.secret", "denied"],
         "alerts" => &["", "state=all", "ops.db disk", "denied", "alert_id=2"],
+        "report" => &["", "default"],
         "oncall" => &["", "ops.db", "ops.>", "ops.secret", "denied"],
         "whois" | "reverse" | "qr" => &["mia"],
         "people" => &["", "bob"],

@@ -28,6 +28,7 @@ simulate!(
     paid_pages_are_limited_and_bundled,
     response_to_a_bundle_acknowledges_what_it_has_counted,
     bundle_acknowledges_only_what_its_recipient_may,
+    call_acknowledges_no_alert_of_another_sender,
     receipt_of_a_bundle_acknowledges_its_alerts,
     response_during_a_flap_says_that_a_new_alert_is_open,
     warnings_leave_a_call_for_a_critical_alert,
@@ -605,6 +606,33 @@ fn response_to_a_bundle_acknowledges_what_it_has_counted(world: &World) {
         press_key(&f, &single),
         "This alert had already been acknowledged."
     );
+}
+
+fn call_acknowledges_no_alert_of_another_sender(world: &World) {
+    let mut f = on_call(world, "1h", &[CALL]);
+    let mut docs = f.account("ci", "can=write=ops");
+    let token = f.token("ci");
+    let mut database = f.login(&token);
+    open(&mut f, "single", 5);
+    Receiver.next(CALLS);
+    docs.call("alert open ops key=docs priority=5 docs are stale")
+        .ok();
+    database
+        .call("alert open ops key=db priority=5 db is dead")
+        .ok();
+    docs.call("alert open ops key=links priority=5 links are stale")
+        .ok();
+
+    world.advance(MINUTE);
+    let call = form(&Receiver.next(CALLS))["Twiml"].clone();
+    assert!(
+        call.contains("docs are stale (ops) and 1 more alert"),
+        "{call}"
+    );
+    press_key(&f, &call);
+    assert_eq!(open_keys(&mut f), ["single", "db"]);
+    world.advance(MINUTE);
+    assert!(form(&Receiver.next(CALLS))["Twiml"].contains("db is dead"));
 }
 
 fn bundle_acknowledges_only_what_its_recipient_may(world: &World) {

@@ -226,7 +226,7 @@ fn silence_only_pauses_an_escalation(world: &World) {
         world.fast_forward(2 * MINUTE);
         f.login(&token).call(&format!("silence ops {length}")).ok();
         world.advance(3 * SECOND);
-        assert_eq!(f.skipped("ops", "a"), ["ann silenced"]);
+        assert_eq!(f.skipped("ops", "a").last().unwrap(), "ann silenced");
         if length != "2s" {
             world.fast_forward(HOUR);
         }

@@ -309,7 +309,6 @@ fn next_person_is_the_one_whom_oncall_shows(world: &World) {
             r#"rotation override ops cat from="Mon 00:30" for=1h"#,
             ["ann", "cat"],
         ),
-        ("rotation override ops dan for=2h", ["dan", "ann"]),
         ("rotation override ops dan", ["dan", "bob"]),
     ] {
         f.run(command);

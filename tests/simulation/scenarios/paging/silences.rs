@@ -10,6 +10,7 @@ simulate!(
     each_planned_silence_is_changed_by_its_start,
     clock_that_is_set_back_moves_no_planned_silence,
     members_silence_at_most_a_day,
+    recurring_silence_holds_pages_during_its_hours,
     silence_is_announced_to_those_whom_it_affects,
 );
 
@@ -206,4 +207,28 @@ fn silence_is_announced_to_those_whom_it_affects(world: &World) {
     assert_eq!(changes(&mut bob), [expected]);
     assert!(changes(&mut eve).is_empty());
     assert_eq!(f.operator.call("history ops.db").code(), "no-such-channel");
+}
+
+fn recurring_silence_holds_pages_during_its_hours(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let pager = f.pager("ops", "pager", "repeat=1d");
+    let silence = r#"silence ops forever hours="Mon,Wed 2-4" tz=Europe/Berlin"#;
+    let mut ann = f.account("ann", "role=member");
+    ann.call("create ops").ok();
+    assert_eq!(ann.call(silence).code(), "not-allowed");
+    f.run(silence);
+    assert_eq!(periods(&mut f), ["01T01:00 01T03:00"]);
+
+    world.fast_forward(2 * HOUR);
+    for (day, is_held) in [("mon", true), ("tue", false), ("wed", true)] {
+        f.run(&format!("alert open ops key={day} backup runs"));
+        assert_eq!(f.pages(&pager).len(), usize::from(!is_held), "{day}");
+        world.fast_forward(HOUR + MINUTE);
+        assert_eq!(f.pages(&pager).len(), usize::from(is_held), "{day}");
+        f.run(&format!("alert ack ops {day}"));
+        world.fast_forward(23 * HOUR - MINUTE);
+    }
+    assert_eq!(periods(&mut f), ["08T01:00 08T03:00"]);
+    f.run(r#"silence ops off hours="Mon,Wed 2-4""#);
+    assert!(periods(&mut f).is_empty());
 }

@@ -384,4 +384,8 @@ fn quota_has_room_for_higher_priorities_and_spares_other_messages(world: &World)
         pipeline(&mut sender, commands),
         [true, false, true, true, true, false, true]
     );
+
+    let token = f.token("monitoring");
+    let other_script = pipeline(&mut f.login(&token), vec![change("open", "another", 3)]);
+    assert_eq!(other_script, [true]);
 }

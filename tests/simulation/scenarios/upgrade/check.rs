@@ -127,6 +127,11 @@ fn sent(path: &str) -> Vec<String> {
 fn alerts(world: &World, f: &mut Fixture) {
     assert_eq!(f.alert("ops.web", "slow")["acked_by"], "ann");
     assert_eq!(f.alert("ops.web", "down")["state"], "resolved");
+    let events = &f.alert("ops.web", "slow")["events"];
+    assert_eq!([&events[1]["kind"], &events[1]["by"]], ["acked", "ann"]);
+    let report = f.run("report ops");
+    assert_eq!(report["policies"][0]["alerts"], 3, "{report}");
+    assert!(report["policies"][0]["people"][0]["pages"].as_u64() > Some(0));
     f.run("alert open ops.lab priority=high silenced");
 
     // The override has put Cat on call. Only the open alert repeats, and then escalates.
