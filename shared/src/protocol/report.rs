@@ -69,7 +69,8 @@ pub struct PersonReport {
     pub pages: u64,
     /// How many of the pages arrived between 22:00 and 08:00 in `tz`.
     pub night_pages: u64,
-    /// The IANA time zone of the person's quiet hours, or else of their rotation or of the report.
+    /// The IANA time zone of the person's quiet hours, or else of their rotation or of the server.
+    /// Empty if the person is hidden.
     pub tz: String,
 }
 

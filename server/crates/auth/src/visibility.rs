@@ -91,7 +91,12 @@ impl Visibility {
             Reply::Alerts(list) => self.redact_names(list.alerts.iter_mut().flat_map(people_of)),
             Reply::Report(report) => {
                 let people = report.policies.iter_mut().flat_map(|it| &mut it.people);
-                self.redact_names(people.map(|row| &mut row.person))
+                for row in people {
+                    self.redact_names([&mut row.person]);
+                    if row.person == HIDDEN_NAME {
+                        row.tz.clear();
+                    }
+                }
             }
             Reply::Contact(reply) => self.redact_names(&mut reply.contact.added_by),
             Reply::Contacts(list) => {

@@ -186,9 +186,10 @@ function renderPeople(state, { people }) {
   return renderTable(
     "Pages per person",
     ["Person", h("span", {}, "Pages"), h("span", { class: "night" }, "At night")],
-    people.map(({ person, pages, night_pages }) => {
+    people.map(({ person, pages, night_pages, tz }) => {
       const style = `--share: ${pages / most}; --night: ${night_pages / most}`;
-      return [h("p", { class: "bar", style }, displayName(state, person)), pages, night_pages];
+      const bar = h("p", { class: "bar", style }, displayName(state, person), " ", soft(tz));
+      return [bar, pages, night_pages];
     }),
   );
 }

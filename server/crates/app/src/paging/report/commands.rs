@@ -123,7 +123,7 @@ impl Tally {
             FactSubject::Page(name) => {
                 alert.pages += 1;
                 let (person, zone) = self.people.entry(name).or_insert_with_key(|name| {
-                    let zone = zone_of(table, name, &fact.policy).unwrap_or(&period.zone);
+                    let zone = zone_of(table, name).unwrap_or(&period.server_zone);
                     (PersonReport::default(), zone.clone())
                 });
                 let hour = zone.to_local(fact.at).0.rem_euclid(DAY_MS) / (DAY_MS / 24);
@@ -175,20 +175,15 @@ impl Tally {
     }
 }
 
-/// Returns the zone of a person's quiet hours, or else of their rotation in `policy`.
-fn zone_of<'a>(table: &'a DeliveryTable, person: &str, policy: &str) -> Option<&'a Zone> {
-    if let Some(zone) = table.zone_of(person) {
-        return Some(zone);
-    }
-    let recipients = table.policies.get(policy)?.recipients();
-    let mut schedules =
-        recipients.filter_map(|it| Some(table.rotation(it.rotation()?)?.schedule().0));
+/// Returns the zone of a person's quiet hours, or else of their first rotation.
+fn zone_of<'a>(table: &'a DeliveryTable, person: &str) -> Option<&'a Zone> {
+    let mut schedules = table.rotations.values().map(|it| it.schedule().0);
     let own = schedules.find(|it| {
         it.people
             .iter()
             .any(|id| id.name.eq_ignore_ascii_case(person))
     });
-    Some(&own?.zone)
+    table.zone_of(person).or(own.map(|it| &it.zone))
 }
 
 fn summarize(mut times_ms: Vec<u64>) -> Option<ResponseTimes> {

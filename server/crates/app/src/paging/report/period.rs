@@ -17,6 +17,8 @@ pub(super) struct Period {
     /// Not empty. Days are counted from 1970-01-01.
     pub days: Range<i64>,
     pub zone: Zone,
+    /// For the nights of people whose zone is unknown, which must not depend on the reader.
+    pub server_zone: Zone,
 }
 
 impl Period {
@@ -54,7 +56,11 @@ impl Period {
                 format_day(earliest)
             )));
         }
-        Ok(Period { days, zone })
+        Ok(Period {
+            days,
+            zone,
+            server_zone: Zone::get(None)?,
+        })
     }
 
     /// Returns the times from the start of the first day to the end of the last.
