@@ -50,6 +50,7 @@ CREATE UNIQUE INDEX alert_fact_alert ON alert_fact (alert, policy) WHERE kind = 
 CREATE UNIQUE INDEX alert_fact_page ON alert_fact (alert, person, round) WHERE kind = 'page';
 CREATE INDEX alert_fact_time ON alert_fact (at_ms, id);
 CREATE INDEX alert_fact_channel ON alert_fact (channel, sender, at_ms);
+CREATE INDEX alert_fact_sender ON alert_fact (sender, channel);
 CREATE INDEX alert_fact_gap ON alert_fact (at_ms) WHERE kind = 'gap';
 
 -- Reports begin with the alerts that are still retained, which is for 30 days.
