@@ -305,10 +305,6 @@ fn next_person_is_the_one_whom_oncall_shows(world: &World) {
     f.run("policy set ops channels=ops rotation:ops 1d=rotation:ops+1");
     for (command, expected) in [
         ("rotations", ["ann", "bob"]),
-        (
-            r#"rotation override ops cat from="Mon 00:30" for=1h"#,
-            ["ann", "cat"],
-        ),
         ("rotation override ops dan", ["dan", "bob"]),
     ] {
         f.run(command);

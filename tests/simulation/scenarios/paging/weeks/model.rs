@@ -207,7 +207,7 @@ impl Model {
         self.order[self.shift_number(now_s) as usize % self.order.len()]
     }
 
-    /// Returns the next person on call who neither has the current shift, nor has given it away.
+    /// Returns the next person of the rotation on call who neither has the current shift, nor has given it away.
     fn backup(&self, now_s: i64) -> Option<Account> {
         let overrides = self.overrides.values();
         let current = overrides.filter(|(_, period)| period.contains(&now_s));
@@ -217,7 +217,7 @@ impl Model {
         let changes = successors(Some(now_s), |at_s| Some(self.next_change_s(*at_s)));
         let changes = changes.take_while(|at_s| *at_s < now_s + 7 * DAY_S);
         let mut later = changes.map(|at_s| self.on_call(at_s));
-        later.find(|account| !excluded.contains(account))
+        later.find(|account| self.order.contains(account) && !excluded.contains(account))
     }
 
     /// Returns the people whom a recipient stands for, if they exist and may read.

@@ -38,6 +38,8 @@ impl Week<'_> {
         for name in SHOP_PEOPLE {
             self.add_account(name);
         }
+        // No policy uses it, but it gives them a time zone.
+        self.run("rotation set shop tz=UTC dan eli");
         for name in [ADMIN, NOISY, "dan"] {
             let token = text(&self.run(&format!("token create {name}"))["token"]);
             self.tokens.insert(name, token);

@@ -272,7 +272,10 @@ impl Inspection<'_> {
 
     fn describe_gap(&self, gap: &CoverageProblem) -> String {
         let recipient = match gap.recipient.split_once(':') {
-            Some(("rotation", name)) => format!("the rotation {}", name.trim_end_matches("+1")),
+            Some(("rotation", name)) => match name.strip_suffix("+1") {
+                Some(name) => format!("the backup shift of the rotation {name}"),
+                None => format!("the rotation {name}"),
+            },
             Some(("person", name)) => name.to_owned(),
             Some(_) => "an outside service".to_owned(),
             None => gap.recipient.clone(),

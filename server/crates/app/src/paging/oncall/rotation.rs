@@ -445,13 +445,15 @@ impl Rotation {
         self.next_shift_without(at, self.shift_at(at).person.as_slice())
     }
 
-    /// Returns who backs up the person on call at `at`: the next one on call, except for those whom
-    /// an override relieves at that time.
+    /// Returns who backs up the person on call at `at`: the next one on call among the rotation's own
+    /// people, except for those whom an override relieves at that time.
     pub fn backup_at(&self, at: Timestamp) -> Option<&AccountId> {
         self.shift_at(at).person?;
         let overrides = self.overrides.iter().filter(|it| it.period.contains(&at));
         let mut excluded = Vec::from_iter(overrides.map(|it| &it.person));
         excluded.extend(self.scheduled_at(at).person);
+        let substitutes = self.overrides(at).map(|it| &it.person);
+        excluded.extend(substitutes.filter(|it| !self.participants(at).any(|own| own == *it)));
         self.next_shift_without(at, &excluded)?.person
     }
 
