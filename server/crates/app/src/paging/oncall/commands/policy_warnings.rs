@@ -111,5 +111,9 @@ fn describe_successor(table: &DeliveryTable, name: Option<&str>, forecast: &Fore
         Recipient::Target(_) => "an outside target".to_owned(),
     });
     let recipients = Vec::from_iter(recipients).join(" and ");
-    format!("follow policy {name}, which pages {recipients}")
+    let condition = match policy.filter.min_priority() {
+        1 => String::new(),
+        lowest => format!(" from priority {lowest}"),
+    };
+    format!("follow policy {name}{condition}, which pages {recipients}")
 }
