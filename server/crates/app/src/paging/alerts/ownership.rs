@@ -13,13 +13,14 @@ use std::collections::HashSet;
 /// Tells the alerts of one principal from those of others.
 ///
 /// An alert is a person's if its policy names them, directly or in a rotation, or if it has paged
-/// them. `admins` names them only in the first step. Without accounts, and for the operator, all
-/// alerts are theirs.
+/// them. `admins` names them only in the first step. A policy that names nobody, because it pages a
+/// chat, belongs to those whom no other names. An alert without a policy is everybody's. Without
+/// accounts, and for the operator, all alerts are theirs.
 pub(super) struct Ownership<'a> {
     table: &'a DeliveryTable,
     access: &'a AccessControl,
     principal: &'a Principal,
-    /// The policies that name the principal.
+    /// The principal's policies.
     policies: Vec<&'a Policy>,
     now: Timestamp,
 }
@@ -31,13 +32,23 @@ impl<'a> Ownership<'a> {
         principal: &'a Principal,
         now: Timestamp,
     ) -> Ownership<'a> {
+        let is_admin = access.is_admin_principal(&principal.without_credential());
         let mut policies = Vec::new();
-        if let Some(account) = principal.account() {
-            let is_admin = access.is_admin_principal(&principal.without_credential());
-            policies.extend(table.policies.iter().filter(|policy| {
-                table.people_of(policy, now).contains(account)
-                    || is_admin && policy.steps[0].recipients.contains(&Recipient::Admins)
-            }));
+        let mut unstaffed = Vec::new();
+        let mut has_team = false;
+        for policy in table.policies.iter() {
+            let people = table.people_of(policy, now..=now);
+            let is_named = principal.account().is_some_and(|it| people.contains(it));
+            let names_admins = policy.steps[0].recipients.contains(&Recipient::Admins);
+            has_team |= is_named;
+            if is_named || names_admins && is_admin {
+                policies.push(policy);
+            } else if people.is_empty() && !names_admins {
+                unstaffed.push(policy);
+            }
+        }
+        if !has_team {
+            policies.extend(unstaffed);
         }
         Ownership {
             table,
@@ -48,9 +59,11 @@ impl<'a> Ownership<'a> {
         }
     }
 
-    /// Returns `true` if a policy that names the principal takes some of a channel's alerts.
+    /// Returns `true` if one of the principal's policies takes some of a channel's alerts.
     pub(super) fn covers(&self, channel: &str) -> bool {
-        self.owns_all() || (1..=5).any(|priority| self.is_named(channel, priority))
+        let mut followed =
+            (1..=5).filter_map(|it| self.table.policies.select(channel, it, self.now));
+        self.owns_all() || followed.any(|policy| self.is_own(policy))
     }
 
     /// Returns `true` if `alert` is the principal's.
@@ -67,7 +80,7 @@ impl<'a> Ownership<'a> {
         let owns_all = self.owns_all();
         let (named, others): (Vec<_>, Vec<_>) = alerts
             .iter()
-            .partition(|alert| owns_all || self.is_named(&alert.channel, alert.priority));
+            .partition(|alert| owns_all || self.follows_own(alert));
 
         let mut ids = HashSet::from_iter(named.iter().map(|alert| alert.id));
         if let Some(account) = self.principal.account()
@@ -82,8 +95,12 @@ impl<'a> Ownership<'a> {
         *self.principal == Principal::Operator || !self.access.has_accounts()
     }
 
-    fn is_named(&self, channel: &str, priority: u8) -> bool {
-        let followed = self.table.policies.select(channel, priority, self.now);
-        followed.is_some_and(|followed| self.policies.iter().any(|it| it.name == followed.name))
+    fn follows_own(&self, alert: &Alert) -> bool {
+        let followed = self.table.policy_of(alert, self.now);
+        followed.is_none_or(|policy| self.is_own(policy))
+    }
+
+    fn is_own(&self, policy: &Policy) -> bool {
+        self.policies.iter().any(|own| own.name == policy.name)
     }
 }

@@ -22,6 +22,7 @@ use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_store::{Error, Sql};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The names under which the signing keys are stored.
@@ -297,11 +298,12 @@ impl DeliveryTable {
         self.policies.select(&alert.channel, alert.priority, at)
     }
 
-    /// Returns the people whom a policy names, directly or in a rotation.
+    /// Returns the people whom a policy names, directly or in a rotation. A substitute counts if their
+    /// override overlaps `period`.
     pub(crate) fn people_of<'a>(
         &'a self,
         policy: &'a Policy,
-        now: Timestamp,
+        period: RangeInclusive<Timestamp>,
     ) -> HashSet<&'a AccountId> {
         let mut people = HashSet::new();
         for recipient in policy.recipients() {
@@ -309,8 +311,10 @@ impl DeliveryTable {
                 people.insert(account);
             } else if let Some(rotation) = recipient.rotation().and_then(|name| self.rotation(name))
             {
-                people.extend(rotation.participants(now));
-                people.extend(rotation.overrides(now).map(|it| &it.person));
+                people.extend(rotation.participants(*period.start()));
+                let overrides = rotation.overrides(*period.start());
+                let begun = overrides.filter(|it| it.period.start <= *period.end());
+                people.extend(begun.map(|it| &it.person));
             }
         }
         people

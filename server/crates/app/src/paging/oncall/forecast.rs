@@ -288,7 +288,7 @@ fn sample_channels(
     now: Timestamp,
 ) -> Vec<String> {
     let mut patterns = Vec::from_iter(policy.patterns().into_iter().map(str::to_owned));
-    let people = coverage.table.people_of(policy, now);
+    let people = coverage.table.people_of(policy, now..=Timestamp::MAX);
     if people.is_empty() {
         return patterns;
     }
