@@ -623,6 +623,10 @@ fn call_acknowledges_no_alert_of_another_sender(world: &World) {
     docs.call("alert open ops key=links priority=5 links are stale")
         .ok();
 
+    docs.call("alert open ops key=shared priority=5 placeholder")
+        .ok();
+    open(&mut f, "shared", 5);
+
     world.advance(MINUTE);
     let call = form(&Receiver.next(CALLS))["Twiml"].clone();
     assert!(
@@ -630,7 +634,7 @@ fn call_acknowledges_no_alert_of_another_sender(world: &World) {
         "{call}"
     );
     press_key(&f, &call);
-    assert_eq!(open_keys(&mut f), ["single", "db"]);
+    assert_eq!(open_keys(&mut f), ["single", "db", "shared"]);
     world.advance(MINUTE);
     assert!(form(&Receiver.next(CALLS))["Twiml"].contains("db is dead"));
 }

@@ -8,6 +8,10 @@ use serde_json::{Value, json};
 simulate!(
     later_step_makes_an_alert_mine_only_once_it_has_paged,
     outsider_is_reported_once_per_action,
+    earlier_silence_is_reported_once_and_without_a_sound,
+    resolution_is_reported_unless_it_is_the_only_senders,
+    substitute_joins_a_team_only_during_the_override,
+    policy_that_names_nobody_belongs_to_those_without_a_team,
     notice_about_an_outsider_waits_for_the_morning,
     notice_about_an_outsider_never_calls,
     credential_that_cannot_read_changes_only_its_accounts_alerts,
@@ -103,6 +107,69 @@ fn outsider_is_reported_once_per_action(world: &World) {
     assert_eq!(notices.len(), 1, "{notices:?}");
     assert!(notices[0].starts_with("root has silenced 1 alert of yours for "));
     assert_eq!(told(&mut f, &ann, "of yours"), NOTHING);
+}
+
+fn earlier_silence_is_reported_once_and_without_a_sound(world: &World) {
+    let (mut f, [ann, _]) = start(world);
+    f.sent(&ann);
+    login(&mut f, "bob").call("silence db 8h").ok();
+    for key in ["a", "b", "c"] {
+        f.run(&format!("alert open db key={key} disk {key}"));
+        world.advance(10 * SECOND);
+    }
+    let notices = Receiver.take("ann");
+    assert_eq!(notices.len(), 1);
+    let notice = notices[0].json();
+    assert!(text(&notice["data"]).starts_with("bob has silenced 1 alert of yours for 8 hours"));
+    assert_eq!(notice["headers"]["priority"], "2");
+
+    f.run("alert open db key=d priority=5 worse");
+    world.advance(10 * SECOND);
+    assert_eq!(told(&mut f, &ann, "- worse").len(), 1);
+}
+
+fn resolution_is_reported_unless_it_is_the_only_senders(world: &World) {
+    let (mut f, [ann, _]) = start(world);
+    let [mut script, mut guesser] = ["script", "guesser"].map(|it| f.account(it, "can=write=db"));
+    for key in ["own", "guessed", "foreign"] {
+        script.call(&format!("alert open db key={key} {key}")).ok();
+    }
+    script.call("alert resolve db own").ok();
+    guesser.call("alert open db key=guessed guessed").ok();
+    guesser.call("alert resolve db guessed").ok();
+    login(&mut f, "bob").call("alert resolve db foreign").ok();
+    world.advance(10 * SECOND);
+
+    let mut notices = told(&mut f, &ann, "of yours");
+    notices.sort();
+    assert_eq!(notices.len(), 2, "{notices:?}");
+    assert!(notices[0].starts_with("bob has resolved 1 alert of yours:\n- foreign"));
+    assert!(notices[1].contains("has resolved 1 alert of yours:\n- guessed"));
+}
+
+fn substitute_joins_a_team_only_during_the_override(world: &World) {
+    let (mut f, [_, bob]) = start(world);
+    let cat = f.person("cat");
+    f.run("rotation set db every=7d from=00:00 tz=UTC ann cat");
+    f.run("policy set db channels=db repeat=1d rotation:db 5m=rotation:db+1");
+    f.run("rotation override db bob from=2035-01-03T00:00 for=1d");
+    f.run("alert open db key=disk disk full");
+    world.fast_forward(10 * MINUTE);
+    assert_eq!(f.pages(&cat), ["alert.escalated disk full"]);
+    assert_eq!(f.pages(&bob), NOTHING);
+    assert_eq!(listed(&mut login(&mut f, "bob")), "(disk)");
+
+    f.run("alert ack db disk");
+    world.fast_forward(2 * DAY);
+    assert_eq!(listed(&mut login(&mut f, "bob")), "disk");
+}
+
+fn policy_that_names_nobody_belongs_to_those_without_a_team(world: &World) {
+    let (mut f, _) = start(world);
+    f.pager("noc", "chat", "");
+    f.run("alert open noc key=link link down");
+    assert_eq!(listed(&mut f.account("cat", "role=member")), "link");
+    assert_eq!(listed(&mut login(&mut f, "ann")), "(link)");
 }
 
 fn notice_about_an_outsider_waits_for_the_morning(world: &World) {

@@ -3,6 +3,7 @@
 use crate::fixture::{Fixture, NOTHING, text};
 use hubbub_shared::protocol::limits::MAX_ALERT_EVENTS;
 use hubbub_simulation::{DAY, HOUR, SECOND, World, simulate};
+use hubbub_tests::Encoding;
 use serde_json::Value;
 
 simulate!(
@@ -72,7 +73,7 @@ fn snooze_outlasts_a_flap_unless_it_gets_worse(world: &World) {
     let mut f = Fixture::start(world.hub());
     let pager = f.pager("ops", "pager", "repeat=1d");
     f.run("alert open ops key=disk priority=4 full");
-    f.run("alert ack ops key=disk for=4h");
+    f.run("alert ack ops key=disk for=4h note=ordered");
     f.run("alert resolve ops disk");
     f.sent(&pager);
 
@@ -80,7 +81,8 @@ fn snooze_outlasts_a_flap_unless_it_gets_worse(world: &World) {
     f.run("alert open ops key=disk priority=4 full");
     world.fast_forward(2 * HOUR);
     assert_eq!(f.sent(&pager), NOTHING);
-    assert!(events(&mut f)[1].starts_with("still-snoozed"));
+    let inherited = events(&mut f);
+    assert!(inherited[1].starts_with("still-snoozed") && inherited[2].ends_with("ordered"));
     world.fast_forward(HOUR + SECOND);
     assert_eq!(f.sent(&pager).len(), 1);
 
@@ -88,6 +90,15 @@ fn snooze_outlasts_a_flap_unless_it_gets_worse(world: &World) {
     f.run("alert resolve ops disk");
     f.run("alert open ops key=disk priority=5 full");
     assert_eq!(f.alert("ops", "disk")["state"], "open");
+
+    // Without accounts, a person is known only by her name.
+    let mut ann = f.hub.named(Encoding::Json, "ann");
+    let mut script = f.hub.named(Encoding::Json, "script");
+    script.call("alert open ops key=db down").ok();
+    ann.call("alert ack ops key=db for=4h").ok();
+    ann.call("alert resolve ops db").ok();
+    script.call("alert open ops key=db down").ok();
+    assert_eq!(f.alert("ops", "db")["state"], "open");
 }
 
 fn snooze_ends_with_a_persons_resolution_or_a_quiet_day(world: &World) {

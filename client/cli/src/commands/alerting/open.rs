@@ -153,8 +153,8 @@ fn confirmation(reply: &AlertReply) -> String {
     let alert = &reply.alert;
     let name = format!("alert {} in {}", alert.key, alert.channel);
     match (&alert.acked_by, alert.count) {
-        (Some(by), 1) if alert.state == AlertState::Acked => {
-            format!("{name} has fired again, and is still snoozed by {by}")
+        (Some(_), 1) if alert.state == AlertState::Acked => {
+            format!("{name} has fired again, and is still snoozed")
         }
         (Some(by), count) if alert.state == AlertState::Acked => {
             format!("{name} is already acknowledged by {by} (count {count})")

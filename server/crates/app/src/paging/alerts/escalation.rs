@@ -5,7 +5,6 @@
 //! and on any server.
 
 use super::db::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
-use super::outsiders::Interruption;
 use super::{clock, reminder, timeline, transition};
 use crate::paging::delivery::db::destinations::{self, MAX_PAGE_PAUSE};
 use crate::paging::delivery::job::{
@@ -219,9 +218,19 @@ impl<'a> Pager<'a> {
             alert.acked_until = alert.escalated_at;
         }
         db::update(self.sql, &alert)?;
-        timeline::add_change(self.sql, &alert, AlertEventKind::Escalated, by, self.now)?;
+        self.record(&alert, AlertEventKind::Escalated, by)?;
         self.advance(&mut alert)?;
         Ok(true)
+    }
+
+    /// Adds a change that `author` has just made to the timeline of an alert.
+    pub(super) fn record(
+        &mut self,
+        alert: &Alert,
+        kind: AlertEventKind,
+        author: &str,
+    ) -> Result<(), Error> {
+        timeline::add_change(self.sql, alert, kind, author, self.now)
     }
 
     /// Counts an alert in the reports about its policy, once.
@@ -437,23 +446,7 @@ impl<'a> Pager<'a> {
         let Some(silence) = self.table.silence(&alert.channel, now) else {
             return Ok(None);
         };
-        let period = silence.period(now);
-        let is_interrupted = match alert.paging {
-            Some((PagingStatus::Silenced, until)) => {
-                until < period.end && alert.paging_since.is_some()
-            }
-            status => status.is_some(),
-        };
-        if is_interrupted {
-            let length_ms = period.end.ms_since(period.start).unsigned_abs();
-            let interruption = Interruption {
-                verb: "silenced".to_owned(),
-                author: silence.author.clone(),
-                duration: Some(Duration::from_millis(length_ms)),
-            };
-            self.report_outsider(alert, &silence.principal, interruption)?;
-        }
-
+        self.report_silence(alert, silence)?;
         let is_new = !matches!(alert.paging, Some((PagingStatus::Silenced, _)));
         if is_new && let Some(elapsed_ms) = clock::elapsed_ms(alert, now) {
             self.start_round(alert)?;
@@ -467,7 +460,7 @@ impl<'a> Pager<'a> {
             at: now,
         };
         skip.record(alert);
-        Ok(Some(period.end))
+        Ok(Some(silence.period(now).end))
     }
 
     /// Returns the steps of an alert's policy. A destination counts as failing if it has failed since
@@ -722,12 +715,17 @@ impl<'a> Pager<'a> {
             .add_destination(destination, job.to_row().bytes(), true);
         // The job's owner identifies the alert's sender, because pages are bundled by sender. Its
         // prefix cannot occur in the name of an account.
-        let sender = match alert.key.as_str() {
-            HEARTBEAT_KEY => monitors::db::get(self.sql, &alert.channel)?
-                .map(|monitor| monitor.tenant.to_string()),
-            _ => Some(db::tenant_key(alert.tenant) + &alert.token),
+        let monitor = match alert.key.as_str() {
+            HEARTBEAT_KEY => monitors::db::get(self.sql, &alert.channel)?,
+            _ => None,
         };
-        let owner = format!("$alerts/{}", sender.unwrap_or_default());
+        let sender = match monitor {
+            Some(monitor) => monitor.tenant.to_string(),
+            None => db::tenant_key(alert.tenant) + &alert.token,
+        };
+        // Nobody may hide another's report among their own by opening its alert in advance.
+        let others = alert.reporters.get(1..).unwrap_or_default().join(",");
+        let owner = format!("$alerts/{sender}{others}");
         let row = NewJob {
             owner: Some(&owner),
             ..job.to_row()

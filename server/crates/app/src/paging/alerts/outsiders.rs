@@ -11,11 +11,13 @@ use crate::paging::delivery::db::destinations::DestinationId;
 use crate::paging::delivery::destination::authorize_person;
 use crate::paging::delivery::{Destination, Notice};
 use crate::paging::oncall::coverage::{Coverage, Reach};
+use crate::paging::silences::db::Silence;
 use hubbub_broker::{AccountId, Principal};
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::{approximate_duration, pluralize};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::{display_name, fold_case};
+use hubbub_shared::protocol::delivery::PagingStatus;
 use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::Error;
 use hubbub_store::queue::{self, Job, NewJob};
@@ -23,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-/// The start of a timer's key. The rest names the action and its author.
+/// The start of a timer's key. The rest is its [`Interruption`], in JSON.
 pub(super) const KEY_PREFIX: &str = "outsider:";
 /// How long after the last alert an action counts as finished.
 const DEBOUNCE: Duration = Duration::from_secs(3);
@@ -35,11 +37,17 @@ const MAX_LISTED: usize = 10;
 /// An action that stops the pages of alerts.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Interruption {
-    /// `acknowledged` or `silenced`.
-    pub verb: String,
-    pub author: String,
+    action: Action,
+    author: String,
     /// How long it lasts, if its author has chosen that.
-    pub duration: Option<Duration>,
+    duration: Option<Duration>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Action {
+    Acked,
+    Resolved,
+    Silenced,
 }
 
 /// The metadata of a timer.
@@ -47,6 +55,9 @@ pub(super) struct Interruption {
 struct Pending {
     interruption: Interruption,
     since: Timestamp,
+    /// Whether none of the alerts has begun to escalate. The notice then makes no sound, because a
+    /// silence for maintenance is there to let people sleep.
+    is_quiet: bool,
     /// By the name of the account, or else by the outside target's `target:ID`.
     recipients: BTreeMap<String, Addressee>,
 }
@@ -82,12 +93,13 @@ impl Pager<'_> {
             return Ok(());
         }
 
-        let key = format!("{KEY_PREFIX}{} {}", interruption.verb, interruption.author);
+        let key = KEY_PREFIX.to_owned() + &encode(&interruption);
         let timers = queue::open(self.sql, TIMER_QUEUE)?;
         let earlier = queue::get(self.sql, timers, &key)?.and_then(|timer| decode(&timer));
         let mut pending = Pending {
             interruption,
             since: earlier.as_ref().map_or(now, |it| it.since),
+            is_quiet: alert.paging_since.is_none() && earlier.as_ref().is_none_or(|it| it.is_quiet),
             recipients: earlier.map(|it| it.recipients).unwrap_or_default(),
         };
 
@@ -116,11 +128,46 @@ impl Pager<'_> {
         let timer = NewJob {
             key: Some(&key),
             due_at: Some((now + DEBOUNCE).min(pending.since + MAX_DELAY)),
-            metadata: &serde_json::to_string(&pending).expect("the state serializes to JSON"),
+            metadata: &encode(&pending),
             ..NewJob::default()
         };
         self.wakeups.add_queue(TIMER_QUEUE);
         queue::set_timer(self.sql, TIMER_QUEUE, timer)
+    }
+
+    /// Plans to tell of a `silence` that is about to hold `alert`, if it is an outsider's.
+    pub(super) fn report_silence(&mut self, alert: &Alert, silence: &Silence) -> Result<(), Error> {
+        let period = silence.period(self.now);
+        let is_news = match alert.paging {
+            Some((PagingStatus::Silenced, until)) if until >= period.end => false,
+            Some(_) if alert.paging_since.is_some() => true,
+            _ => silence.recurrence.is_none() && self.is_first_held(alert, silence)?,
+        };
+        if !is_news {
+            return Ok(());
+        }
+        let length = Duration::from_millis(period.end.ms_since(period.start).unsigned_abs());
+        let interruption = Interruption::new(Action::Silenced, &silence.author, Some(length));
+        self.report_outsider(alert, &silence.principal, interruption)
+    }
+
+    /// Returns `true` unless `silence` has held another alert of the same policy and priority. A timer
+    /// without any effect remembers that until the silence ends.
+    fn is_first_held(&mut self, alert: &Alert, silence: &Silence) -> Result<bool, Error> {
+        let policy = self.table.policy_of(alert, self.now).map(|it| &it.name);
+        let identity = (&silence.pattern, silence.until, policy, alert.priority);
+        let key = format!("held:{}", encode(&identity));
+        let timers = queue::open(self.sql, TIMER_QUEUE)?;
+        if queue::get(self.sql, timers, &key)?.is_some() {
+            return Ok(false);
+        }
+        let timer = NewJob {
+            key: Some(&key),
+            due_at: Some(silence.until),
+            ..NewJob::default()
+        };
+        queue::set_timer(self.sql, TIMER_QUEUE, timer)?;
+        Ok(true)
     }
 
     /// Sends the notices that a claimed `timer` has collected, unless it has been set anew.
@@ -133,7 +180,10 @@ impl Pager<'_> {
             let Some(text) = self.describe_interruption(&pending.interruption, addressee)? else {
                 continue;
             };
-            let notice = Notice::new(&text, None);
+            let notice = Notice {
+                is_quiet: pending.is_quiet,
+                ..Notice::new(&text, None)
+            };
             if let Some(person) = &addressee.person {
                 notice.store(self.sql, person, self.wakeups)?;
             }
@@ -210,7 +260,12 @@ impl Pager<'_> {
         }
 
         let count = pluralize(alerts.len() + addressee.more, "alert");
-        let mut text = format!("{author} has {} {count} of yours", interruption.verb);
+        let verb = match interruption.action {
+            Action::Acked => "acknowledged",
+            Action::Resolved => "resolved",
+            Action::Silenced => "silenced",
+        };
+        let mut text = format!("{author} has {verb} {count} of yours");
         if let Some(duration) = interruption.duration {
             text += &format!(" for {}", approximate_duration(duration));
         }
@@ -224,10 +279,20 @@ impl Pager<'_> {
             text += &format!("\n- and {} more", addressee.more);
         }
         text += &format!(
-            "\n\nThat has stopped the pages, although {author} is not in your escalation policy. \
-             Check that somebody is working on it."
+            "\n\nThat has stopped the pages, and {author} is not on your team. Check that somebody \
+             is working on it."
         );
         Ok(Some(text))
+    }
+}
+
+impl Interruption {
+    pub(super) fn new(action: Action, author: &str, duration: Option<Duration>) -> Interruption {
+        Interruption {
+            action,
+            author: author.to_owned(),
+            duration,
+        }
     }
 }
 
@@ -252,6 +317,10 @@ fn addressee_of(reach: &Reach<'_>) -> Option<String> {
             .target()
             .map(|_| reach.recipient.to_string()),
     }
+}
+
+fn encode(state: &impl Serialize) -> String {
+    serde_json::to_string(state).expect("the state serializes to JSON")
 }
 
 fn decode(timer: &Job) -> Option<Pending> {

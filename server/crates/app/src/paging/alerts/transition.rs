@@ -4,7 +4,7 @@ use super::clock;
 use super::db::{self, Alert, Snooze};
 use super::escalation::Pager;
 use super::group::{self, Content, Group};
-use super::outsiders::Interruption;
+use super::outsiders::{Action, Interruption};
 use super::timeline;
 use crate::paging::delivery::job;
 use crate::paging::oncall::coverage::{Coverage, paged_destinations};
@@ -122,12 +122,14 @@ pub(crate) fn apply<'a>(
         .as_ref()
         .map_or(String::new(), |it| it.members.clone());
     let (is_firing, has_new_member) = update_group(&mut members, message, &mut item, pager.now);
+    let mut inherited_note = None;
     if is_firing && !alert.as_ref().is_some_and(Alert::is_unresolved) {
         let mut new = new_alert(message, key.clone(), pager.now);
         if let Some(previous) = alert
             && is_still_snoozed(pager, &previous, message, &item.headers)
             && is_snoozed(&previous, &members)
         {
+            inherited_note = timeline::last_note(pager.sql, previous.id)?;
             new.acked_by = previous.acked_by;
             new.acked_principal = previous.acked_principal;
             new.acked_at = Some(pager.now);
@@ -145,6 +147,9 @@ pub(crate) fn apply<'a>(
         alert.members = members;
         if is_firing {
             has_changed = open(pager, alert, message, &mut item, has_new_member)?;
+            if let Some((author, note)) = inherited_note {
+                timeline::add_note(pager.sql, alert.id, &author, &note)?;
+            }
         } else if message.state == AlertState::Acked {
             has_changed = acknowledge(pager, alert, message, &item.headers)?;
         } else if message.state == AlertState::Resolved {
@@ -488,13 +493,7 @@ fn open(
                 _ if is_due => HUB_SENDER,
                 _ => message.author,
             };
-            timeline::add_change(
-                pager.sql,
-                alert,
-                AlertEventKind::Reopened,
-                author,
-                pager.now,
-            )?;
+            pager.record(alert, AlertEventKind::Reopened, author)?;
         }
         // In the other cases the escalation clock keeps running: the steps that have started page
         // again, and the later ones keep their times.
@@ -504,21 +503,9 @@ fn open(
     }
     if is_new {
         db::create(pager.sql, alert)?;
-        timeline::add_change(
-            pager.sql,
-            alert,
-            AlertEventKind::Opened,
-            message.author,
-            pager.now,
-        )?;
+        pager.record(alert, AlertEventKind::Opened, message.author)?;
         if let Some(author) = &alert.acked_by {
-            timeline::add_change(
-                pager.sql,
-                alert,
-                AlertEventKind::StillSnoozed,
-                author,
-                pager.now,
-            )?;
+            pager.record(alert, AlertEventKind::StillSnoozed, author)?;
         }
     } else {
         db::update(pager.sql, alert)?;
@@ -564,11 +551,7 @@ fn acknowledge(
         return Ok(false);
     }
     if let Some(principal) = message.principal {
-        let interruption = Interruption {
-            verb: "acknowledged".to_owned(),
-            author: message.author.to_owned(),
-            duration: ack_duration(headers),
-        };
+        let interruption = Interruption::new(Action::Acked, message.author, ack_duration(headers));
         pager.report_outsider(alert, principal, interruption)?;
     }
 
@@ -583,16 +566,15 @@ fn acknowledge(
     if let Some(time) = ack_duration(headers) {
         let members = Group::decode(&alert.members).firing().unwrap_or_default();
         alert.acked_until = Some(pager.now + time);
-        alert.snooze = Some(Snooze { members });
+        // It would hide the later reports of others, which its author cannot see.
+        let may_read = message.principal.is_none_or(|author| {
+            let access = pager.access;
+            access.still_allows(author, &[Permission::Read], &alert.channel, pager.now)
+        });
+        alert.snooze = may_read.then_some(Snooze { members });
     }
     db::update(pager.sql, alert)?;
-    timeline::add_change(
-        pager.sql,
-        alert,
-        AlertEventKind::Acked,
-        message.author,
-        pager.now,
-    )?;
+    pager.record(alert, AlertEventKind::Acked, message.author)?;
     report::db::set_response(pager.sql, alert)?;
 
     if was_open {
@@ -632,8 +614,17 @@ fn resolve(
     alert: &mut Alert,
     message: &AlertMessage<'_>,
 ) -> Result<(), Error> {
+    let is_recovery = is_recovery(alert, message);
+    if !is_recovery
+        && alert.state() == AlertState::Open
+        && let Some(principal) = message.principal
+    {
+        let interruption = Interruption::new(Action::Resolved, message.author, None);
+        pager.report_outsider(alert, principal, interruption)?;
+    }
+
     (alert.resolved_by, alert.resolved_at) = (Some(message.author.to_owned()), Some(pager.now));
-    if alert.snooze.is_none() || !is_recovery(alert, message) {
+    if alert.snooze.is_none() || !is_recovery {
         (alert.acked_until, alert.snooze) = (None, None);
     }
     alert.has_deferred_news = false;
@@ -641,13 +632,7 @@ fn resolve(
     group.end();
     alert.members = group.encode();
     db::update(pager.sql, alert)?;
-    timeline::add_change(
-        pager.sql,
-        alert,
-        AlertEventKind::Resolved,
-        message.author,
-        pager.now,
-    )?;
+    pager.record(alert, AlertEventKind::Resolved, message.author)?;
     report::db::set_response(pager.sql, alert)?;
 
     let shown = with_recovery_title(alert, message);
@@ -668,13 +653,22 @@ fn resolve(
     db::trim_resolved(pager.sql, alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
 }
 
-/// Returns `true` if an alert resolves by itself: the `resolution` is from the hub, from the
-/// credential that has opened it, or about the members of its group.
+/// Returns `true` if an alert resolves by itself: the `resolution` is from the hub or from its only
+/// sender, or its group has no firing member left.
 fn is_recovery(alert: &Alert, resolution: &AlertMessage<'_>) -> bool {
-    let headers = Headers::trusted(resolution.item.headers);
-    resolution.tenant.is_none()
-        || resolution.tenant == alert.tenant && resolution.token() == alert.token
-        || headers.get(header::MEMBERS).is_some()
+    let Some(tenant) = resolution.tenant else {
+        return true;
+    };
+    if Headers::trusted(resolution.item.headers)
+        .get(header::MEMBERS)
+        .is_some()
+    {
+        return has_reported(alert, tenant);
+    }
+    // A script may have the account of the person who has looked into its alert.
+    let is_opener = resolution.author == alert.opened_by && resolution.token() == alert.token;
+    let is_responder = !is_opener && alert.acked_by.as_deref() == Some(resolution.author);
+    alert.reporters.len() == 1 && has_reported(alert, tenant) && !is_responder
 }
 
 /// Returns an alert as the notifications about its resolution show it. The titles of monitors and
