@@ -9,7 +9,7 @@ simulate!(
     later_step_makes_an_alert_mine_only_once_it_has_paged,
     outsider_is_reported_once_per_action,
     earlier_silence_is_reported_once_and_without_a_sound,
-    resolution_is_reported_unless_it_is_the_only_senders,
+    resolution_is_reported_unless_it_is_the_openers,
     substitute_joins_a_team_only_during_the_override,
     policy_that_names_nobody_belongs_to_those_without_a_team,
     notice_about_an_outsider_waits_for_the_morning,
@@ -128,23 +128,25 @@ fn earlier_silence_is_reported_once_and_without_a_sound(world: &World) {
     assert_eq!(told(&mut f, &ann, "- worse").len(), 1);
 }
 
-fn resolution_is_reported_unless_it_is_the_only_senders(world: &World) {
+fn resolution_is_reported_unless_it_is_the_openers(world: &World) {
     let (mut f, [ann, _]) = start(world);
     let [mut script, mut guesser] = ["script", "guesser"].map(|it| f.account(it, "can=write=db"));
-    for key in ["own", "guessed", "foreign"] {
+    for key in ["own", "guessed"] {
         script.call(&format!("alert open db key={key} {key}")).ok();
     }
+    guesser.call("alert open db key=own own").ok();
     script.call("alert resolve db own").ok();
     guesser.call("alert open db key=guessed guessed").ok();
     guesser.call("alert resolve db guessed").ok();
-    login(&mut f, "bob").call("alert resolve db foreign").ok();
+    f.run("alert open db key=foreign foreign");
+    login(&mut f, "root").call("alert resolve db foreign").ok();
     world.advance(10 * SECOND);
 
     let mut notices = told(&mut f, &ann, "of yours");
     notices.sort();
     assert_eq!(notices.len(), 2, "{notices:?}");
-    assert!(notices[0].starts_with("bob has resolved 1 alert of yours:\n- foreign"));
-    assert!(notices[1].contains("has resolved 1 alert of yours:\n- guessed"));
+    assert!(notices[0].contains("has resolved 1 alert of yours:\n- guessed"));
+    assert!(notices[1].starts_with("root has resolved 1 alert of yours:\n- foreign"));
 }
 
 fn substitute_joins_a_team_only_during_the_override(world: &World) {

@@ -653,8 +653,8 @@ fn resolve(
     db::trim_resolved(pager.sql, alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
 }
 
-/// Returns `true` if an alert resolves by itself: the `resolution` is from the hub or from its only
-/// sender, or its group has no firing member left.
+/// Returns `true` if an alert resolves by itself: the `resolution` is from the hub or from the
+/// account that has opened it, or its group has no firing member left.
 fn is_recovery(alert: &Alert, resolution: &AlertMessage<'_>) -> bool {
     let Some(tenant) = resolution.tenant else {
         return true;
@@ -668,7 +668,11 @@ fn is_recovery(alert: &Alert, resolution: &AlertMessage<'_>) -> bool {
     // A script may have the account of the person who has looked into its alert.
     let is_opener = resolution.author == alert.opened_by && resolution.token() == alert.token;
     let is_responder = !is_opener && alert.acked_by.as_deref() == Some(resolution.author);
-    alert.reporters.len() == 1 && has_reported(alert, tenant) && !is_responder
+    let is_sender = match resolution.principal.and_then(Principal::account) {
+        Some(_) => alert.tenant.is_some_and(|opener| opener.id == tenant.id),
+        None => has_reported(alert, tenant),
+    };
+    is_sender && !is_responder
 }
 
 /// Returns an alert as the notifications about its resolution show it. The titles of monitors and
