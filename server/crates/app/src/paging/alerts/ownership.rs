@@ -14,14 +14,16 @@ use std::collections::HashSet;
 ///
 /// An alert is a person's if its policy names them, directly or in a rotation, or if it has paged
 /// them. `admins` names them only in the first step. A policy that names nobody, because it pages a
-/// chat, belongs to those whom no other names. An alert without a policy is everybody's. Without
-/// accounts, and for the operator, all alerts are theirs.
+/// chat, belongs to those whom no other names. So does an alert without a policy, and also to the
+/// team of its channel. Without accounts, and for the operator, all alerts are theirs.
 pub(super) struct Ownership<'a> {
     table: &'a DeliveryTable,
     access: &'a AccessControl,
     principal: &'a Principal,
     /// The principal's policies.
     policies: Vec<&'a Policy>,
+    /// Whether a policy names the principal as a person.
+    has_team: bool,
     now: Timestamp,
 }
 
@@ -55,6 +57,7 @@ impl<'a> Ownership<'a> {
             access,
             principal,
             policies,
+            has_team,
             now,
         }
     }
@@ -96,8 +99,10 @@ impl<'a> Ownership<'a> {
     }
 
     fn follows_own(&self, alert: &Alert) -> bool {
-        let followed = self.table.policy_of(alert, self.now);
-        followed.is_none_or(|policy| self.is_own(policy))
+        match self.table.policy_of(alert, self.now) {
+            Some(policy) => self.is_own(policy),
+            None => !self.has_team || self.covers(&alert.channel),
+        }
     }
 
     fn is_own(&self, policy: &Policy) -> bool {
