@@ -113,7 +113,8 @@ impl Week<'_> {
         for key in ["noisy-1", "noisy-2", "shop-1", "noisy-3"] {
             self.report(SHOP, key, priority);
         }
-        self.settle(MINUTE);
+        // The first call is about one alert. The second follows after a minute.
+        self.settle(3 * MINUTE / 2);
         let Some(call) = Receiver.take(CALLS).pop() else {
             return;
         };
