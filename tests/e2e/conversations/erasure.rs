@@ -21,6 +21,8 @@ const SECRET: &str = "swordfish";
 fn deletion_reaches_the_messages_of_an_alert(storage: &Storage) {
     let mut team = Team::start(storage, 1);
     let mut ann = team.add("ann");
+    // As an outsider, she would cause a notice, which cannot be recalled once it is sent.
+    team.run("policy set titled channels=titled person:ann");
     let receiver = Receiver::start();
     let dead_letters = add_failing_route(&mut team, &receiver, "paged");
     let mut send = |channel: &str, data: &str, headers: Value| {
@@ -217,9 +219,16 @@ fn assert_gone(storage: &Storage) {
     };
     wait::until("the secret to be gone", || {
         let is_stored = if storage.postgres_url().is_some() {
-            ["message", "job", "alert", "monitor", "attachment_chunk"]
-                .iter()
-                .any(is_in_table)
+            [
+                "message",
+                "job",
+                "alert",
+                "alert_fact",
+                "monitor",
+                "attachment_chunk",
+            ]
+            .iter()
+            .any(is_in_table)
         } else {
             ["hubbub.db-wal", "hubbub.db"].iter().any(is_in_file)
         };
