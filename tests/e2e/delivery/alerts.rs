@@ -125,7 +125,8 @@ fn quotas_bound_alerts_and_silences(storage: &Storage) {
     ));
     storage.sql(&format!(
         "{} INSERT INTO silence
-        SELECT pattern || n, tenant, author, reason, since_ms, until_ms, principal, is_planned
+        SELECT pattern || n, tenant, author, reason, since_ms, until_ms, principal, is_planned,
+            recurrence
         FROM silence, number",
         numbers(MAX_SILENCES_PER_TENANT)
     ));

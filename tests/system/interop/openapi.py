@@ -270,6 +270,7 @@ def on_call():
     assert command("policy", action="test", name="leads")["results"][0]["accepted"]
     assert query("policies")["policies"] and query("oncall", channel="leads")["problems"]
     assert command("alert", action="open", channel="leads", text="disk full")["alert"]["skipped"]
+    wait_until(lambda: query("report", policy="leads")["policies"][0]["people"])
     command("alert", action="resolve", channel="leads")
     assert command("contact", action="delete", target=str(contact["id"]))["warning"]
     command("policy", action="delete", name="leads")

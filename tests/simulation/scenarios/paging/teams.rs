@@ -42,9 +42,13 @@ fn login(f: &mut Fixture, name: &str) -> Client {
 /// Returns the keys of the alerts that a client lists. Those of others are in parentheses.
 fn listed(client: &mut Client) -> String {
     let reply = client.call("alerts");
-    let describe = |alert: &Value| match alert["mine"].as_bool().unwrap() {
-        true => text(&alert["key"]),
-        false => format!("({})", text(&alert["key"])),
+    let describe = |alert: &Value| {
+        let key = text(&alert["key"]);
+        if alert["mine"] == true {
+            key
+        } else {
+            format!("({key})")
+        }
     };
     let alerts = reply.json()["alerts"].as_array().unwrap().iter();
     let ordinary = alerts.filter(|it| it["channel"] != "$sys.alerts");

@@ -631,11 +631,11 @@ mod tests {
         assert_eq!(next(&rotation, day(1)), "c");
         assert_eq!(next(&rotation, day(2)), "b");
 
-        // Neither the person on the schedule nor an earlier substitute is the backup.
+        // The backup is neither relieved at that time, nor a later substitute from outside.
         let backup = |at| rotation.backup_at(at).map(|person| &*person.name);
         assert_eq!(
             [0, 1, 2, 3, 4].map(day).map(backup),
-            [Some("b"), Some("c"), None, None, Some("b")]
+            [Some("b"), None, None, None, Some("b")]
         );
 
         assert!(rotation.cancel_override(1));
