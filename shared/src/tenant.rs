@@ -135,6 +135,14 @@ pub fn network(addr: IpAddr) -> IpAddr {
     }
 }
 
+/// Returns the block of addresses that one organization may have: an IPv6 /48, or an IPv4 address.
+pub fn site(addr: IpAddr) -> IpAddr {
+    match addr.to_canonical() {
+        IpAddr::V6(addr) => Ipv6Addr::from(u128::from(addr) >> 80 << 80).into(),
+        addr => addr,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -2,7 +2,7 @@
 //! share of the memory, and makes room for new clients.
 
 use super::writer::SocketWriter;
-use hubbub_broker::quota::{memory, network};
+use hubbub_broker::quota::memory;
 use hubbub_broker::{Client, CloseReason};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -27,16 +27,12 @@ impl SocketWriter {
 
         let stream_bytes = client.stream().map_or(0, |stream| stream.memory_size());
         let bytes = CONNECTION_BYTES + stream_bytes + input_bytes + client.outbox.queued();
-        let network = network(client.ip());
+        let addr = client.ip();
         let mut admission = client.admission.lock();
         let bytes = bytes + admission.http_bytes;
         let may_stay = admission
             .provisional
-            .get_or_insert_with(|| {
-                self.broker
-                    .provisional
-                    .register(client, network, clock::now())
-            })
+            .get_or_insert_with(|| self.broker.provisional.register(client, addr, clock::now()))
             .resize(bytes, memory::provisional_share());
         drop(admission);
         // A connection without buffers is not evicted at once, so that it can log in.
@@ -50,7 +46,7 @@ impl SocketWriter {
     pub fn trim_provisional(self: &Arc<Self>) {
         let provisional = &self.broker.provisional;
         while provisional.bytes() > memory::provisional_share()
-            && let Some(victim) = provisional.pop_victim()
+            && let Some(victim) = provisional.pop_victim(clock::now())
         {
             self.evict(&victim);
         }

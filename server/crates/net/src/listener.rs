@@ -265,7 +265,7 @@ fn start(
 /// client limit or there are no more to evict.
 async fn evict_if_full(writer: &Arc<SocketWriter>) {
     while writer.sockets.count() >= writer.broker.limits.max_clients as u64 {
-        let Some(victim) = writer.broker.provisional.pop_victim() else {
+        let Some(victim) = writer.broker.provisional.pop_victim(clock::now()) else {
             return;
         };
         let closed = writer.sockets.closed.listen();

@@ -81,8 +81,7 @@ impl Server {
             client.has_request.store(true, Ordering::Relaxed);
         }
         if admission.socket.is_none() && !was_waiting {
-            admission.provisional =
-                Some(self.broker.provisional.register(client, network(addr), now));
+            admission.provisional = Some(self.broker.provisional.register(client, addr, now));
         }
         (admission.quota, admission.is_parked) = (Some(quota), false);
         permits.map(drop)
@@ -129,11 +128,11 @@ impl Server {
     /// Parks an idle connection from a reverse proxy, which releases the quota that it holds. Its
     /// next request may come from another tenant.
     pub fn park(&self, client: &Arc<Client>, now: Instant) {
-        let network = network(client.addr.ip());
+        let addr = client.addr.ip();
         let mut admission = client.admission.lock();
         *admission = Admission {
             quota: admission.quota.take(),
-            provisional: Some(self.broker.provisional.register(client, network, now)),
+            provisional: Some(self.broker.provisional.register(client, addr, now)),
             is_parked: true,
             ..Admission::default()
         };

@@ -13,7 +13,7 @@ mod provisional;
 mod rate;
 mod window;
 
-pub use hubbub_shared::tenant::{Tenant, Tier, network};
+pub use hubbub_shared::tenant::{Tenant, Tier, network, site};
 pub use provisional::{ProvisionalConnections, ProvisionalSlot};
 pub use rate::{RateLimiter, TenantLimits};
 pub use window::WindowQuota;
