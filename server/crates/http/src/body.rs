@@ -3,13 +3,15 @@
 use super::error::HttpError;
 use super::transport::SharedSocket;
 use bytes::Bytes;
+use futures::FutureExt;
 use http_body_util::BodyExt;
 use hubbub_broker::quota::QuotaPermit;
 use hubbub_net::connection_handler::reserve_buffer;
 use hubbub_net::rt;
 use hubbub_shared::clock;
-use hyper::body::{Body as _, Incoming};
+use hyper::body::{Body as _, Frame, Incoming};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The maximum size of a text message in bytes. Longer bodies are stored as files. ntfy's limit is
 /// 4 KiB, but some of its clients send more.
@@ -19,11 +21,15 @@ pub(crate) const MAX_TEXT: usize = 32 << 10;
 /// estimated to take well under a millisecond.
 const FRAMES_PER_YIELD: usize = 128;
 
+/// How much longer a body may take for each byte that arrives. This requires 500 bytes per second,
+/// like the default of Apache's `mod_reqtimeout`.
+const TIME_PER_BYTE: Duration = Duration::from_millis(2);
+
 /// A request body. If the client sent `Expect: 100-continue`, the first read makes hyper send
 /// `100 Continue`.
 ///
-/// Reads fail with 400 if the body is malformed or truncated, and with 429 if there is no memory to
-/// buffer it.
+/// Reads fail with 400 if the body is malformed or truncated, with 408 if it trickles in, and with 429
+/// if there is no memory to buffer it.
 pub(super) struct RequestBody {
     incoming: Incoming,
     socket: Arc<SharedSocket>,
@@ -34,6 +40,8 @@ pub(super) struct RequestBody {
     has_started_reading: bool,
     is_fully_received: bool,
     frames_read: usize,
+    /// How far the sender has fallen behind the rate of [`TIME_PER_BYTE`].
+    lag: Duration,
 }
 
 impl RequestBody {
@@ -46,6 +54,7 @@ impl RequestBody {
             buffer: Bytes::new(),
             permit: QuotaPermit::default(),
             frames_read: 0,
+            lag: Duration::ZERO,
         }
     }
 
@@ -134,14 +143,29 @@ impl RequestBody {
 
     /// Returns the data of the next frame, which is empty for trailers and at the end of the body.
     async fn next_frame(&mut self) -> Result<Bytes, HttpError> {
-        let frame = self.incoming.frame().await.transpose();
-        let frame = frame.map_err(|_| {
+        let frame = match self.incoming.frame().now_or_never() {
+            Some(frame) => frame,
+            None => self.wait_for_frame().await?,
+        };
+        let frame = frame.transpose().map_err(|_| {
             HttpError::bad_request("truncated request body or malformed chunked encoding")
         })?;
         self.is_fully_received = frame.is_none() || self.incoming.is_end_stream();
-        Ok(frame
-            .and_then(|frame| frame.into_data().ok())
-            .unwrap_or_default())
+        let data = frame.and_then(|frame| frame.into_data().ok());
+        let data = data.unwrap_or_default();
+        self.lag = self.lag.saturating_sub(TIME_PER_BYTE * data.len() as u32);
+        Ok(data)
+    }
+
+    /// Fails with 408 once the sender lags by `--idle-timeout`.
+    async fn wait_for_frame(&mut self) -> Result<Option<hyper::Result<Frame<Bytes>>>, HttpError> {
+        let max_lag = Duration::from_secs(self.socket.broker.limits.idle_timeout_s);
+        let started = clock::now();
+        let deadline = started + max_lag.saturating_sub(self.lag);
+        let frame = rt::timeout_at(deadline, self.incoming.frame()).await;
+        self.lag += clock::since(started);
+        let message = "the request body arrives too slowly; collect it first, and then send it";
+        frame.ok_or_else(|| HttpError::new(40801, message))
     }
 }
 

@@ -81,7 +81,7 @@ pub(super) struct Transport {
 /// hyper's own `pipeline_flush` option is unsuitable. It buffers streamed bodies without limit, and
 /// it delays responses while the next request is incomplete.
 pub(super) struct SharedSocket {
-    broker: Arc<Broker>,
+    pub broker: Arc<Broker>,
     pub client: Arc<Client>,
     /// The in-memory pipe through which the client's message stream reaches hyper.
     pub pipe: Arc<Pipe>,

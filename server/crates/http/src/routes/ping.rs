@@ -8,6 +8,7 @@ use crate::request::{HttpRequest, is_truthy};
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
 use hubbub_app::{MAX_PING_BYTES, PingSignal, text_reply};
+use hubbub_broker::Principal;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::{ItemBuf, alert};
@@ -100,10 +101,9 @@ impl HttpSession {
 
         let tenant = self.client.tenant().id;
         let mut status = StatusCode::OK;
-        let owner = match credential {
+        let mut owner = match credential {
             PingCredential::Key(key) => {
-                let owner = self.wait_for(server.ping_key_owner(channel, key, tenant));
-                let owner = owner.await?.ok_or_else(not_found)?;
+                let owner = self.check_ping_key(channel, key).await?;
                 let _ = self.admit_public();
                 owner
             }
@@ -132,9 +132,14 @@ impl HttpSession {
         };
 
         let max_bytes = MAX_PING_BYTES.min(server.broker.limits.max_unescaped_text());
+        let has_body = !body.is_fully_received();
         let (output, upload) = read_end(body, max_bytes).await;
         if !is_failure {
             upload.clone()?;
+        }
+        if has_body && let PingCredential::Key(key) = credential {
+            // The key may have been replaced meanwhile. A revoked token closes the connection.
+            owner = self.check_ping_key(channel, key).await?;
         }
         let has_key = matches!(credential, PingCredential::Key(_));
         let text = signal.text(&end_of_text(&request.to_utf8(output.into()), max_bytes));
@@ -151,6 +156,13 @@ impl HttpSession {
         Ok(response::ok(TEXT, "OK")
             .with_status(status)
             .with_header(header::CACHE_CONTROL, "no-store"))
+    }
+
+    /// Returns the owner of a channel's monitor. Fails with 404 unless `key` is its ping key.
+    async fn check_ping_key(&self, channel: &str, key: &str) -> Result<Principal, HttpError> {
+        let tenant = self.client.tenant().id;
+        let owner = self.wait_for(self.shared.server.ping_key_owner(channel, key, tenant));
+        owner.await?.ok_or_else(not_found)
     }
 
     async fn create_monitor(&mut self, channel: &str) -> Result<(), HttpError> {

@@ -30,7 +30,7 @@ impl HttpSession {
         if request.method == "GET" {
             return Ok(page::link(&link, &describe_successors(&link), is_drill));
         }
-        let (link, outcome) = self.acknowledge(token, link).await?;
+        let (link, outcome) = self.acknowledge(token).await?;
         // The button of a push notification has no page to show.
         if request.header("accept") == Some("text/plain") {
             return Ok(response::ok("text/plain; charset=utf-8", outcome));
@@ -45,13 +45,13 @@ impl HttpSession {
         token: &str,
         body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
-        let link = self.find_link(token).await?;
+        self.find_link(token).await?;
         let _ = self.admit_public();
         let form = body.peek_all(MAX_HEAD).await?;
 
         let mut fields = form_urlencoded::parse(&form);
         let text = if fields.any(|(name, value)| name == "Digits" && value == "1") {
-            self.acknowledge(token, link).await?.1
+            self.acknowledge(token).await?.1
         } else {
             "Not acknowledged.".to_owned()
         };
@@ -61,11 +61,10 @@ impl HttpSession {
 
     /// Acknowledges the alerts of a link. Returns their new state, and says what has happened, in
     /// words that need no escaping.
-    async fn acknowledge(
-        &self,
-        token: &str,
-        link: AckLink,
-    ) -> Result<(AckLink, String), HttpError> {
+    async fn acknowledge(&self, token: &str) -> Result<(AckLink, String), HttpError> {
+        // The link, or the sender's address, may have lost its access while the body arrived.
+        let link = self.find_link(token).await?;
+        self.require_open()?;
         let server = &self.shared.server;
         let acknowledged = server.acknowledge_link(&link, Some(self.client.ip()));
         let count = self.wait_for(acknowledged).await?;
