@@ -105,6 +105,7 @@ async fn log_in(
     let person = Person::new(server, identity)?;
     let actor = Actor {
         id: "$sso".to_owned(),
+        credential: "sso".into(),
         ..call.caller.actor()
     };
     if let Some(refusal) = person.refusal.clone() {

@@ -132,6 +132,7 @@ fn author(from: &ClientName) -> AlertAuthor {
         id: "$database".to_owned(),
         name: from.to_string(),
         principal: Principal::Operator,
+        credential: "-".into(),
         addr: None,
     };
     AlertAuthor::publisher(Tenant::default(), Some(actor))

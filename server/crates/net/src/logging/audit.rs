@@ -1,11 +1,12 @@
-//! Audit logging of failed logins, and of changes to access and paging. Secrets are never logged.
+//! Audit logging of logins, and of changes to access and paging. Secrets are never logged.
 
-use hubbub_broker::{Client, LogLimit, Principal};
+use hubbub_broker::{Client, Credential, LogLimit, Principal};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::LazyLock;
@@ -28,8 +29,19 @@ pub fn login_succeeded(method: &'static str) {
         .inc();
 }
 
+/// Logs that the password of `account` is used from the client's address for the first time since
+/// the server has started.
+pub fn first_password_use(client: &Client, account: &str) {
+    log::info!(
+        addr:% = client.ip(),
+        account,
+        protocol = client.format().name;
+        "password used from a new address"
+    );
+}
+
 /// Counts a failed login and logs it, subject to a rate limit. `method` is `password`, `token`,
-/// `certificate`, `invitation` or `url`.
+/// `code`, `certificate`, `invitation` or `url`.
 pub fn login_failed(
     client: &Client,
     method: &'static str,
@@ -72,6 +84,8 @@ pub struct Actor {
     pub name: String,
     /// The principal whose permissions allow the change.
     pub principal: Principal,
+    /// What has proved the identity, such as `password`, `token/ID` or `link`, or else `-`.
+    pub credential: Cow<'static, str>,
     /// The client's address. Deferred work, such as a scheduled message, has none.
     pub addr: Option<IpAddr>,
 }
@@ -84,8 +98,16 @@ impl Actor {
             Principal::Operator => ("$operator", principal.to_string()),
             Principal::Anonymous => ("$anonymous", client_name.to_owned()),
         };
+        let credential = match principal {
+            Principal::Account(_, Credential::Password(_)) => "password".into(),
+            Principal::Account(_, Credential::Token(id)) => format!("token/{id}").into(),
+            Principal::Account(_, Credential::External) => "certificate".into(),
+            Principal::Operator => "operator.token".into(),
+            Principal::Anonymous => "-".into(),
+        };
         Actor {
             id: id.to_owned(),
+            credential,
             name,
             principal: principal.clone(),
             addr,
@@ -102,7 +124,8 @@ impl Actor {
             by = self.id.as_str(),
             addr = addr.as_deref().unwrap_or("-"),
             object,
-            change;
+            change,
+            credential = &*self.credential;
             "access changed"
         );
     }

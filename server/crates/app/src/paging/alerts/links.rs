@@ -149,6 +149,7 @@ impl Server {
                 id: link.recipient.clone(),
                 name: link.recipient.clone(),
                 principal: link.login.principal.clone(),
+                credential: "link".into(),
                 addr,
             },
         };
