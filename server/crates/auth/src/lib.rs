@@ -14,6 +14,7 @@ mod read_filter;
 pub mod records;
 mod reserved_names;
 pub mod rules;
+pub mod second_factor;
 mod secrets;
 pub mod throttle;
 mod visibility;
