@@ -5,7 +5,7 @@ use crate::client::since::Since;
 use crate::connection::line::CommandLine;
 use crate::error::Error;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::quote;
+use hubbub_shared::names::{HUB_SENDER, quote};
 use hubbub_shared::protocol::conversation::ConversationsReply;
 use hubbub_shared::protocol::people::PeopleReply;
 use hubbub_shared::protocol::reply::HistoryReply;
@@ -133,6 +133,12 @@ impl Client {
             }));
         }
 
+        if name == HUB_SENDER {
+            let mut all = self.conversations(None).await?.conversations.into_iter();
+            let notices = all.find(|it| it.with.as_deref() == Some(HUB_SENDER));
+            let none = || ProtocolError::new(Code::NoSuchChannel, "you have no security notices");
+            return Ok(notices.ok_or_else(none)?.channel);
+        }
         let Some(person) = self.people(Some(name)).await?.people.pop() else {
             let message = format!("there is no account named {}", quote(name));
             return Err(ProtocolError::new(Code::NoSuchClient, message).into());

@@ -8,7 +8,7 @@
 //! A person's *private topic* for the ntfy app is stored in `$ntfy.ID`, after the id of its contact
 //! method. The name that the app knows is a secret, and is never the name of a channel.
 
-use super::{fold_case, token};
+use super::{HUB_SENDER, fold_case, token};
 use crate::protocol::access::{SECRET_ALPHABET, SECRET_BYTES, TOKEN_PREFIX};
 use std::borrow::Cow;
 
@@ -50,6 +50,17 @@ pub fn key_name(key: &str) -> Option<Cow<'_, str>> {
 /// Returns the channel of the direct conversation between the accounts with these keys.
 pub fn direct_channel(a: &str, b: &str) -> String {
     format!("{DIRECT_PREFIX}{}.{}", a.min(b), a.max(b))
+}
+
+/// Returns the channel of the direct conversation in which the hub keeps its security notices to
+/// the account with this key.
+pub fn notices_channel(key: &str) -> String {
+    direct_channel(&account_key(HUB_SENDER, 0), key)
+}
+
+/// Returns `true` if `channel` is the [`notices_channel`] of any account.
+pub fn is_notices_channel(channel: &str) -> bool {
+    participants(channel).is_some_and(|keys| keys.contains(&&*account_key(HUB_SENDER, 0)))
 }
 
 /// Returns `true` if `channel` is a direct conversation, or a pattern of them.

@@ -244,6 +244,14 @@ pub const MAX_SMS_PER_WINDOW: usize = 5;
 /// The maximum number of calls and text messages per day that a non-admin account causes with tests
 /// and verification codes, on each server (`rate-limited`).
 pub const MAX_PAID_TESTS_PER_DAY: u64 = 10;
+/// The maximum number of security notices per day by text message to one number, on each server.
+/// Further ones are only stored.
+pub const MAX_PAID_NOTICES_PER_DAY: u64 = 10;
+/// The longest that a security notice waits for the quiet hours of a contact method to end.
+pub const MAX_SECURITY_NOTICE_DELAY: Duration = Duration::from_secs(12 * 3600);
+/// The maximum number of contact methods that a non-admin account adds per day and password, on each
+/// server (`too-many`). This bounds the notices about them, which are never dropped.
+pub const MAX_NEW_CONTACTS_PER_DAY: u64 = 100;
 /// The maximum number of test and verification calls and text messages per day (UTC) on the whole
 /// hub, including those of admins (`rate-limited`). Pages do not count, and are never held back by
 /// it.

@@ -3,7 +3,7 @@
 use crate::conversations::fixture::{Team, text, texts};
 use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::{Client, Storage, on_every_store};
-use serde_json::json;
+use serde_json::{Value, json};
 
 on_every_store!(
     both_directions_reach_every_device,
@@ -48,23 +48,17 @@ fn both_directions_reach_every_device(storage: &Storage) {
     assert_eq!(received, expected);
     let history = format!("history {channel} 10 before=now");
     assert_eq!(texts(phone.call(&history).json()), expected);
-    let row = phone.call("conversations").json()["conversations"][0].clone();
+    let row = with_people(&mut phone)[0].clone();
     assert_eq!((&row["with"], &row["unread"]), (&json!("bob"), &json!(2)));
-    let row = bob.call("conversations").json()["conversations"][0].clone();
+    let row = with_people(&mut bob)[0].clone();
     assert_eq!((&row["with"], &row["mentions"]), (&json!("Ann"), &json!(1)));
 
     // A closed conversation returns with its next message, and its marker is where it was.
     phone.call(&format!("read {channel}")).ok();
     phone.call(&format!("conversation remove {channel}")).ok();
-    assert_eq!(
-        phone.call("conversations").json()["conversations"],
-        json!([])
-    );
+    assert_eq!(with_people(&mut phone), json!([]));
     bob.call("msg ann one more").ok();
-    assert_eq!(
-        phone.call("conversations").json()["conversations"][0]["unread"],
-        1
-    );
+    assert_eq!(with_people(&mut phone)[0]["unread"], 1);
 
     // The limit of the inbox does not apply to the history.
     team.run("account add carol can=read-write=>");
@@ -76,6 +70,13 @@ fn both_directions_reach_every_device(storage: &Storage) {
         carol.call("conversations").json()["conversations"][0]["unread"],
         101
     );
+}
+
+/// Returns a client's conversations, without the one in which the hub reports new tokens.
+fn with_people(client: &mut Client) -> Value {
+    let reply = client.call("conversations");
+    let rows = reply.json()["conversations"].as_array().unwrap().iter();
+    rows.filter(|row| row["with"] != "$hub").cloned().collect()
 }
 
 fn only_the_participants_can_read_them(storage: &Storage) {

@@ -245,7 +245,8 @@ fn page_rings_in_both_interfaces_without_joining_its_channel() {
     ann.call("policy set db channels=db person:bob").ok();
     let full = terminal_of(&hub, &token).start();
     let plain = terminal_of(&hub, &token).args(["--plain"]).start();
-    plain.wait_for_text("no unread messages");
+    // The notice of the new contact method may or may not be stored yet.
+    plain.wait_for_text("unread");
     // The other interface shows this conversation only once it follows the account's changes.
     plain.type_line("/conversation add ops");
     wait_for_sidebar_entry(&full, 2, "ops");

@@ -10,6 +10,7 @@ pub mod socket;
 
 use crate::client::codec::{Codec, FrameCodec, JsonCodec, Received, TextCodec, parse_error};
 use crate::client::socket::Socket;
+use hubbub_shared::names::direct::is_notices_channel;
 use hubbub_shared::{Code, Encoding};
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -221,16 +222,21 @@ impl Client {
             {
                 Some(Received::Event(line, _))
                     if line.strip_prefix("<$hub> ").is_some_and(is_security_notice) => {}
+                Some(Received::Event(_, event))
+                    if event["event"] == "message"
+                        && event["channel"].as_str().is_some_and(is_notices_channel) => {}
                 received => return received,
             }
         }
     }
 }
 
-/// Returns `true` if `text` tells a person of a new token, contact method or password. A [`Client`]
+/// Returns `true` if `text` tells a person of a change to their account, or of guessing. A [`Client`]
 /// skips these, because nearly every test's set-up causes some, and they arrive at any time.
 pub fn is_security_notice(text: &str) -> bool {
-    text.starts_with("Your password was changed") || text.contains("If you did not expect that")
+    text.starts_with("The hub's keys were replaced")
+        || text.contains("If you did not expect that")
+        || text.contains("If that was not you")
 }
 
 impl Event {

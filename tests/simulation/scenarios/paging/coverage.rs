@@ -305,6 +305,7 @@ fn contact_method_is_not_paged_about_the_gap_that_it_closes(world: &World) {
         assert_eq!(f.alert("$sys.alerts", "coverage-gaps")["state"], "resolved");
         assert_eq!(Receiver.take("root").len(), 0);
         f.run(&format!("contact delete person=root {url}"));
+        assert_eq!(Receiver.next("root").json()["type"], "direct");
     }
 }
 

@@ -306,7 +306,7 @@ fn lasting_acknowledgments_get_one_quiet_reminder_a_day(world: &World) {
             .run(&format!("alert open ops key={key} priority=5 {key}"));
         let mut ann = team.f.login(&token);
         ann.call(&format!("alert ack ops {options} {key}")).ok();
-        world.fast_forward(HOUR);
+        world.fast_forward(HOUR - MINUTE);
     }
 
     // It is due at midnight, and waits for the end of her quiet hours.

@@ -1,6 +1,6 @@
 //! The notices and the test around a hand-over.
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, is_notice};
 use hubbub_simulation::{DAY, HOUR, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::environment::receiver::{Request, Response};
 
@@ -43,7 +43,9 @@ fn describe(request: &Request) -> String {
 /// Asserts that the notifications of a contact method since the last call start with `expected`.
 #[track_caller]
 fn assert_sent(path: &str, expected: &[&str]) {
-    let sent: Vec<_> = Receiver.take(path).iter().map(describe).collect();
+    let mut requests = Receiver.take(path);
+    requests.retain(|request| !is_notice(&request.json()));
+    let sent: Vec<_> = requests.iter().map(describe).collect();
     let is_match = std::iter::zip(&sent, expected).all(|(sent, start)| sent.starts_with(start));
     assert!(is_match && sent.len() == expected.len(), "{path}: {sent:?}");
 }

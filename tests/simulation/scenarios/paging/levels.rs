@@ -55,7 +55,8 @@ fn script_can_write_to_its_owner(world: &World) {
 
     let reply = ann.call("conversations");
     for conversation in reply.json()["conversations"].as_array().unwrap() {
-        let expected = u64::from(conversation["with"] == "ann");
+        // The hub has told her of her token.
+        let expected = u64::from(conversation["with"] == "ann" || conversation["with"] == "$hub");
         assert_eq!(conversation["unread"], expected, "{conversation}");
     }
 }

@@ -4,7 +4,7 @@ use super::{
     CALENDAR_SECRET, INVITATION, JOIN_GROUP, MQTT_SESSION, PASSWORD, PING_KEY, RECORDING_TIME,
     RESTRICTED_TOKEN, TOKEN,
 };
-use crate::fixture::{Fixture, NOTHING, history_texts, summary, text};
+use crate::fixture::{Fixture, NOTHING, history_texts, is_notice, summary, text};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use hubbub_simulation::{HOUR, MINUTE, Receiver, World};
 use hubbub_tests::Encoding;
@@ -121,7 +121,9 @@ fn mqtt(f: &Fixture) {
 
 /// Returns the summaries of the notifications for `path` since the last call.
 fn sent(path: &str) -> Vec<String> {
-    Receiver.take(path).iter().map(summary).collect()
+    let mut requests = Receiver.take(path);
+    requests.retain(|request| !is_notice(&request.json()));
+    requests.iter().map(summary).collect()
 }
 
 fn alerts(world: &World, f: &mut Fixture) {

@@ -6,6 +6,7 @@ pub mod db;
 pub(crate) mod direct;
 pub(crate) mod list;
 pub(crate) mod mailbox;
+mod notices;
 mod offline;
 pub(crate) mod people;
 pub(crate) mod state;
@@ -19,7 +20,9 @@ use hubbub_auth::account_key;
 use hubbub_broker::AccountId;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::direct::{is_personal_channel, key_name, participants};
+use hubbub_shared::names::direct::{
+    is_notices_channel, is_personal_channel, key_name, participants,
+};
 use hubbub_shared::names::{Pattern, fold_case, is_inbox, quote};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
@@ -46,6 +49,7 @@ pub(super) async fn conversation(call: Arc<OwnedCall>) -> Result<Reply> {
         return add(call, account, pattern).await;
     }
 
+    check_not_notices(pattern.as_str())?;
     let key = account.clone();
     let channel = pattern.to_string();
     call.transact(move |sql, _| conversations::remove(sql, &key, pattern.as_str()))
@@ -142,6 +146,16 @@ fn require_account(call: &OwnedCall) -> Result<AccountId> {
              unrestricted token",
         )
     })
+}
+
+/// Fails with `not-allowed` if `channel` holds security notices, which a thief would want to remove.
+fn check_not_notices(channel: &str) -> Result<()> {
+    if is_notices_channel(channel) {
+        let message =
+            "security notices stay in the conversation with Hubbub; nobody can remove them";
+        return Err(ProtocolError::new(Code::NotAllowed, message));
+    }
+    Ok(())
 }
 
 /// Returns `true` if `channel` is the direct conversation of two existing accounts.

@@ -5,14 +5,16 @@
 //! say how it reduces coverage, and a dry run needs to write nothing.
 
 use super::delivery::db::destinations::{self, Definition, DestinationId, StoredDestination};
-use super::delivery::{DeliveryTable, Destination, SigningKeys, Wakeups};
+use super::delivery::{
+    DeliveryTable, Destination, RemovalNotice, SecurityNotice, SigningKeys, Wakeups,
+};
 use super::oncall::commands::policy_warnings::policy_warnings;
 use super::oncall::commands::reduction_warning;
 use super::oncall::forecast::{Forecast, Observations};
 use super::oncall::policy::{Policy, Recipient};
 use super::oncall::rotation::Rotation;
 use super::oncall::{self, hand_over};
-use super::{alerts, lists};
+use super::{alerts, arguments, lists};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_net::rt;
 use hubbub_notify::{Target, new_signing_secret};
@@ -38,7 +40,10 @@ pub(super) struct Draft<'a> {
     pub new_secrets: Vec<(String, String)>,
     /// The queues to wake after the commit.
     pub wakeups: Wakeups,
-    keys: &'a SigningKeys,
+    /// The contact methods to tell of their removal after the commit.
+    pub removed: Vec<RemovalNotice>,
+    /// Unused keys, for a hub that needs new ones.
+    pub keys: &'a SigningKeys,
     /// The objects and changes for the audit log.
     audit_entries: Vec<(String, String)>,
 }
@@ -84,6 +89,7 @@ pub(super) async fn change<T: Send + 'static>(
             is_dry_run,
             new_secrets: Vec::new(),
             wakeups: Wakeups::default(),
+            removed: Vec::new(),
             keys: &keys,
             audit_entries: Vec::new(),
         };
@@ -96,12 +102,13 @@ pub(super) async fn change<T: Send + 'static>(
         }
         let observations = Observations::load(draft.sql, &call.server.access)?;
         let tables = (table, draft.table);
-        let effects = (draft.audit_entries, draft.wakeups);
+        let effects = (draft.audit_entries, draft.wakeups, draft.removed);
         Ok((value, tables, observations, now, effects))
     });
 
     let (value, (old_table, table), observations, now, effects) = write.await?;
-    let (audit_entries, mut wakeups) = effects;
+    let (audit_entries, mut wakeups, removed) = effects;
+    call.server.send_removal_notices(removed);
     for (object, change) in &audit_entries {
         call.audit(object, change);
     }
@@ -220,6 +227,30 @@ impl Draft<'_> {
         self.audit_destination("deleted", destination);
         self.table.remove(destination.id);
         Ok(())
+    }
+
+    /// Deletes a contact method, and tells it. See [`RemovalNotice::new`] for `cause`. The person's
+    /// other contact methods are told only if this one cannot be.
+    pub(super) fn delete_contact(
+        &mut self,
+        contact: &Arc<Destination>,
+        cause: &str,
+    ) -> SqlResult<()> {
+        self.delete_destination(contact)?;
+        if self.is_dry_run || !contact.definition.is_verified {
+            return Ok(());
+        }
+        let removal = RemovalNotice::new(&self.table, contact, self.call.caller.principal(), cause);
+        let notice = SecurityNotice {
+            account: arguments::account(self.call, contact.person().unwrap_or_default())?,
+            text: removal.text.clone(),
+        };
+        self.removed.push(removal);
+        if contact.takes_security_notices() {
+            notice.store(self.sql, &mut self.wakeups)
+        } else {
+            notice.send(self.sql, &self.table, None, &mut self.wakeups)
+        }
     }
 
     /// Stores or deletes the policy with this name, and deletes the outside targets that no policy

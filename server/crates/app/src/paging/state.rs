@@ -5,8 +5,9 @@ use event_listener::Event;
 use hubbub_broker::quota::WindowQuota;
 use hubbub_shared::duration::{DAY, HOUR};
 use hubbub_shared::protocol::limits::{
-    MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_NOTE_BYTES_PER_DAY,
-    MAX_PAID_TESTS_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY, MAX_VERIFICATION_CODES_PER_HOUR,
+    MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_NEW_CONTACTS_PER_DAY,
+    MAX_NOTE_BYTES_PER_DAY, MAX_PAID_TESTS_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY,
+    MAX_VERIFICATION_CODES_PER_HOUR,
 };
 use hubbub_shared::tenant::Tenant;
 use parking_lot::Mutex;
@@ -27,6 +28,8 @@ pub(crate) struct PagingState {
     pub contact_test_quota: WindowQuota,
     /// Limits the calls and text messages that each non-admin account causes per day.
     pub paid_test_quota: WindowQuota,
+    /// Limits the contact methods that each account adds.
+    pub new_contact_quota: WindowQuota,
     /// Limits the number of verification codes per hour, by account and by address.
     pub verification_quota: WindowQuota,
     pub address_verification_quota: WindowQuota,
@@ -44,6 +47,7 @@ impl Default for PagingState {
             test_threads: Mutex::default(),
             contact_test_quota: WindowQuota::new(MAX_CONTACT_TESTS_PER_HOUR, HOUR),
             paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, DAY),
+            new_contact_quota: WindowQuota::new(MAX_NEW_CONTACTS_PER_DAY, DAY),
             verification_quota: WindowQuota::new(MAX_VERIFICATION_CODES_PER_HOUR, HOUR),
             address_verification_quota: WindowQuota::new(MAX_ADDRESS_CODES_PER_HOUR, HOUR),
             snooze_quota: WindowQuota::new(MAX_READER_SNOOZE_BYTES_PER_DAY, DAY),

@@ -61,6 +61,8 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
     let id = parse_id(command, "message_id")?;
     let id = id.ok_or_else(|| command.missing_argument("message_id"))?;
 
+    super::check_not_notices(&channel)?;
+
     let is_deletion = payload.is_none();
     let is_moderator = is_deletion && call.is_admin();
     if !is_moderator {

@@ -57,6 +57,7 @@ pub(crate) fn send(pager: &mut Pager<'_>, alert: &Alert) -> Result<(), Error> {
             text: &text,
             except: None,
             is_quiet: true,
+            stored: None,
         };
         notice.send(pager.sql, table, &[person], pager.wakeups)?;
     }

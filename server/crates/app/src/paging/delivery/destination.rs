@@ -149,6 +149,16 @@ impl Destination {
         self.definition.after_s == 0 && !self.target.is_paid() && !self.target.has_emergencies()
     }
 
+    /// Returns `true` for a contact method that its person has added.
+    pub(crate) fn is_own(&self) -> bool {
+        matches!(self.purpose, Purpose::ContactMethod { is_own: true, .. })
+    }
+
+    /// Returns `true` if the destination can be sent security notices, which never call.
+    pub(crate) fn takes_security_notices(&self) -> bool {
+        self.is_enabled() && self.target.kind() != "call" && !self.target.needs_channel()
+    }
+
     /// Returns `true` if a message passes the priority filter and is outside the quiet hours.
     pub(crate) fn accepts(&self, priority: u8, now: Timestamp) -> bool {
         priority >= self.filter.min_priority() && self.filter.quiet_until(priority, now).is_none()

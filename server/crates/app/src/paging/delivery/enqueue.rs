@@ -17,7 +17,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, TYPED, shorten};
 use hubbub_shared::message::{Headers, ItemBuf, alert, mentions};
-use hubbub_shared::names::direct::other_participant;
+use hubbub_shared::names::direct::{is_notices_channel, other_participant};
 use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_shared::protocol::limits::MAX_HOPS;
@@ -87,6 +87,8 @@ pub(crate) struct Notice<'a> {
     pub except: Option<DestinationId>,
     /// See [`DirectMessage::is_quiet`].
     pub is_quiet: bool,
+    /// Its place in the recipient's conversation with the hub, if it has one.
+    pub stored: Option<StoredDirect>,
 }
 
 /// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping, or it
@@ -235,6 +237,7 @@ impl<'a> Notice<'a> {
             key: about.map_or_else(|| digest(&[text]), |id| format!("route-{id}")),
             text,
             except: about,
+            stored: None,
             is_quiet: false,
         }
     }
@@ -283,7 +286,7 @@ impl<'a> Notice<'a> {
             let envelope = mailboxes::OfflineEnvelope {
                 from: HUB_SENDER.to_owned(),
                 at: hubbub_store::now(sql)?,
-                stored: None,
+                stored: self.stored.clone(),
             };
             let stored = (envelope, self.item().to_message());
             mailboxes::push(sql, queue, sender, Some(&self.key), &stored)?;
@@ -338,6 +341,10 @@ pub(crate) fn enqueue_stored_direct(
     messages: &[(Envelope, Item<'_>)],
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
+    // A security notice has been queued with the change that it reports.
+    if is_notices_channel(channel) {
+        return Ok(());
+    }
     for (envelope, item) in messages {
         let Some(recipient) = other_participant(channel, &envelope.from) else {
             continue;

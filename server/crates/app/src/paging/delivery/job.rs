@@ -39,6 +39,8 @@ pub(crate) enum JobSubject {
     Message,
     Mention,
     Direct,
+    /// A [`SecurityNotice`](super::SecurityNotice).
+    Security,
     /// A test of a contact method before a hand-over.
     Test,
     Alert(AlertNotice),

@@ -14,6 +14,7 @@ mod emergency_timers;
 pub(crate) mod enqueue;
 pub(crate) mod job;
 pub(crate) mod metrics;
+pub(crate) mod security;
 mod send;
 mod table;
 pub(crate) mod topics;
@@ -25,6 +26,7 @@ pub(crate) use enqueue::{
     DirectMessage, Notice, direct_content, enqueue_direct, enqueue_messages, enqueue_stored_direct,
     fit_payload,
 };
+pub(crate) use security::{RemovalNotice, SecurityNotice};
 pub use table::{DeliveryTable, SigningKeys};
 pub use wakeups::Wakeups;
 
@@ -32,16 +34,18 @@ use crate::paging::health::liveness::Liveness;
 use db::destinations;
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, changes_channel};
-use hubbub_broker::quota::Tenant;
+use hubbub_broker::quota::{Tenant, WindowQuota};
 use hubbub_broker::{Broker, Channel, Item};
 use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::Follower;
 use hubbub_net::supervisor;
 use hubbub_net::writer::SocketWriter;
-use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, SenderConfig};
+use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, SenderConfig, VapidKey};
+use hubbub_shared::duration::DAY;
 use hubbub_shared::message::mentions;
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::MAX_PAID_NOTICES_PER_DAY;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Store;
 use hubbub_store::{Error, Sql};
@@ -70,6 +74,9 @@ pub struct DeliveryService {
     pub available_since_ms: AtomicI64,
     pub(crate) liveness: Liveness,
     pub sender: Sender,
+    /// Limits the security notices to each phone number.
+    paid_notice_quota: WindowQuota,
+    removals: security::Removals,
     store: Arc<Store>,
     follower: Follower,
     /// Carries the destinations that have new jobs to the dispatcher.
@@ -125,6 +132,8 @@ impl DeliveryService {
             available_since_ms: AtomicI64::new(i64::MAX),
             liveness: Liveness::default(),
             sender: Sender::new(settings),
+            paid_notice_quota: WindowQuota::new(MAX_PAID_NOTICES_PER_DAY, DAY),
+            removals: security::Removals::new(),
             wakeups: async_channel::unbounded(),
             pages: async_channel::bounded(MAX_PENDING_PAGES),
         }
@@ -205,12 +214,17 @@ impl DeliveryService {
     }
 
     /// Makes one attempt to send a notification. Blocks for up to [`hubbub_notify::SEND_TIMEOUT`].
-    fn send(&self, destination: &Destination, notification: &OutboundMessage) -> SendOutcome {
+    fn send(
+        &self,
+        vapid: Option<&VapidKey>,
+        destination: &Destination,
+        notification: &OutboundMessage,
+    ) -> SendOutcome {
         let table = self.table();
         let context = Context {
             network: destination.network(),
             signing_secret: destination.definition.secret.as_deref(),
-            vapid: table.vapid_key.as_deref(),
+            vapid,
             providers: &table.providers,
         };
 

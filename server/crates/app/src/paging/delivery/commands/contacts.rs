@@ -5,7 +5,7 @@ use crate::accounts::by_other;
 use crate::context::{OwnedCall, Result, SqlResult, format_time, validate_short_text};
 use crate::paging::change::{Draft, change, to_json};
 use crate::paging::delivery::db::destinations::{self, Definition, DestinationId};
-use crate::paging::delivery::{DeliveryTable, Destination, Notice, Purpose, SigningKeys};
+use crate::paging::delivery::{DeliveryTable, Destination, Purpose, SecurityNotice, SigningKeys};
 use crate::paging::{arguments, lists};
 use hubbub_auth::{digest, random_secret};
 use hubbub_broker::Principal;
@@ -18,8 +18,8 @@ use hubbub_shared::protocol::delivery::{PushKeyReply, TargetState};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON,
-    MAX_FIRST_PAGE_DELAY, MAX_PHONES_PER_PERSON, MAX_VERIFICATION_ATTEMPTS,
-    MAX_VERIFICATION_CODES_PER_HOUR, VERIFICATION_CODE_TTL,
+    MAX_FIRST_PAGE_DELAY, MAX_NEW_CONTACTS_PER_DAY, MAX_PHONES_PER_PERSON,
+    MAX_VERIFICATION_ATTEMPTS, MAX_VERIFICATION_CODES_PER_HOUR, VERIFICATION_CODE_TTL,
 };
 use hubbub_shared::protocol::oncall::{ContactInfo, ContactReply, ContactsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
@@ -305,7 +305,7 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     })
 }
 
-/// Notifies `person` of a new contact method, through their mailbox and their other contact methods.
+/// Notifies `person` of a new contact method, through their conversation and their other contact methods.
 fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> SqlResult<()> {
     let account = arguments::account(draft.call, person)?;
     let contact = draft.table.get(id).ok_or_else(no_such_contact)?;
@@ -315,7 +315,12 @@ fn announce(draft: &mut Draft<'_>, id: DestinationId, person: &str) -> SqlResult
         contact.describe(),
         by_other(draft.call.caller.principal(), &account)
     );
-    Notice::new(&text, Some(id)).send(draft.sql, &draft.table, &[account], &mut draft.wakeups)
+    SecurityNotice { account, text }.send(
+        draft.sql,
+        &draft.table,
+        Some(contact),
+        &mut draft.wakeups,
+    )
 }
 
 /// Checks that the caller may add the command's target, and returns its definition.
@@ -358,12 +363,33 @@ fn define(draft: &mut Draft<'_>) -> SqlResult<Definition> {
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
     draft.reserve(1)?;
+    charge_new_contact(call, &person)?;
     Ok(Definition {
         person: Some(person.into()),
         is_device: target.is_device(),
         is_verified: target.provider().is_none(),
         ..draft.define(&text, &target)
     })
+}
+
+/// Fails with `too-many` once a non-admin has added [`MAX_NEW_CONTACTS_PER_DAY`]. A new password
+/// starts a new count, so that a thief cannot use it up for the owner.
+fn charge_new_contact(call: &OwnedCall, person: &str) -> Result<()> {
+    let principal = call.server.access.cache().password_principal(person);
+    let key = principal.unwrap_or_default().to_json();
+    if call.is_admin()
+        || call
+            .server
+            .paging
+            .new_contact_quota
+            .consume(&key, 1, clock::now())
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "an account may add at most {MAX_NEW_CONTACTS_PER_DAY} contact methods per day; ask an admin"
+    );
+    Err(ProtocolError::new(Code::TooMany, message))
 }
 
 /// Sends a new verification code to a contact method.
@@ -452,7 +478,8 @@ fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
     let Some(contact) = find(draft.call, &draft.table)? else {
         return Ok(lists::nothing_deleted(no_such_contact()));
     };
-    draft.delete_destination(&contact)?;
+    let account = arguments::account(draft.call, contact.person().unwrap_or_default())?;
+    draft.delete_contact(&contact, &by_other(draft.call.caller.principal(), &account))?;
     Ok(draft.deleted(&contact.to_string()))
 }
 

@@ -592,6 +592,11 @@ pub fn signing_key(sql: &mut dyn Sql, name: &str) -> Result<Option<String>, Erro
     sql.query_opt("SELECT secret FROM signing_key WHERE name = $1", &[&name])
 }
 
+/// Deletes all signing keys.
+pub fn delete_signing_keys(sql: &mut dyn Sql) -> Result<(), Error> {
+    sql.execute("DELETE FROM signing_key", &[]).map(drop)
+}
+
 /// Stores `secret` as the signing key with this name, unless there already is one.
 pub fn ensure_signing_key(sql: &mut dyn Sql, name: &str, secret: &str) -> Result<(), Error> {
     if signing_key(sql, name)?.is_some() {

@@ -22,6 +22,8 @@ use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_SENDER, overlap};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
+use hubbub_shared::protocol::limits::MAX_SECURITY_NOTICE_DELAY;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::queue::{self, ClaimOrder, Job, envelope};
 use hubbub_store::{Error, Sql};
 use std::sync::Arc;
@@ -290,6 +292,9 @@ fn decide(
         return Ok(Decision::Cancel(Some(reason)));
     }
     let priority = job::priority(&message.headers);
+    if matches!(delivery.subject, JobSubject::Security) {
+        return Ok(decide_security_notice(recorder, destination, job, priority));
+    }
     let silenced_until = channel.and_then(|channel| table.silenced_until(channel, now));
     // Neither silences nor quiet hours hold a follow-up.
     let held_until = match follow_up {
@@ -334,10 +339,35 @@ fn decide(
         }
     }
 
-    Ok(held_until.map_or(Decision::Send, |until| {
-        let remaining = Duration::from_millis(until.ms_since(now).max(1) as u64);
-        Decision::Postpone(remaining.min(RECHECK_INTERVAL))
-    }))
+    Ok(held_until.map_or(Decision::Send, |until| hold(until, now)))
+}
+
+fn hold(until: Timestamp, now: Timestamp) -> Decision {
+    let remaining = Duration::from_millis(until.ms_since(now).max(1) as u64);
+    Decision::Postpone(remaining.min(RECHECK_INTERVAL))
+}
+
+/// Holds a security notice during quiet hours, but not for as long as a thief could make them.
+fn decide_security_notice(
+    recorder: &Recorder<'_>,
+    destination: &Destination,
+    job: &Job,
+    priority: u8,
+) -> Decision {
+    let now = recorder.now;
+    let deadline = job.created_at + MAX_SECURITY_NOTICE_DELAY;
+    if let Some(until) = destination.filter.quiet_until(priority, now)
+        && now < deadline
+    {
+        return hold(until.min(deadline), now);
+    }
+    let number = &destination.definition.fingerprint;
+    let quota = &recorder.service.paid_notice_quota;
+    if destination.target.is_paid() && job.attempts == 1 && !quota.consume(number, 1, clock::now())
+    {
+        return Decision::Cancel(None);
+    }
+    Decision::Send
 }
 
 /// Decides on the resolution of an alert that was deleted with its channel. No record of its pages
@@ -493,7 +523,7 @@ fn to_notification(
     let kind = match delivery.subject {
         JobSubject::Message => OutboundKind::Message,
         JobSubject::Mention => OutboundKind::Mention,
-        JobSubject::Direct => OutboundKind::Direct,
+        JobSubject::Direct | JobSubject::Security => OutboundKind::Direct,
         JobSubject::Test => OutboundKind::Test,
         JobSubject::Alert(notice) => OutboundKind::Alert(hubbub_notify::AlertDetails {
             id: notice.alert as u64,

@@ -1,7 +1,8 @@
 //! Collapses a flood of ordinary messages to a person into one notification: "and 40 more".
 //!
-//! Each destination from a person has three token buckets: for ordinary channel traffic, for urgent
-//! messages, and for direct messages and mentions. A flood of one kind cannot swallow another.
+//! Each destination from a person has four token buckets: for ordinary channel traffic, for urgent
+//! messages, for direct messages and mentions, and for security notices. A flood of one kind cannot
+//! swallow another.
 
 use crate::paging::delivery::db::destinations::DestinationId;
 use crate::paging::delivery::job::{DeliveryJob, JobSubject, priority};
@@ -22,7 +23,7 @@ const MAX_JOBS: usize = 256;
 
 /// The token buckets of one destination.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Buckets([TokenBucket<Timestamp>; 3]);
+pub(super) struct Buckets([TokenBucket<Timestamp>; 4]);
 
 impl Buckets {
     /// Takes a token for the first attempt of a delivery.
@@ -48,7 +49,7 @@ impl Buckets {
         now: Timestamp,
     ) -> Result<bool, Error> {
         let jobs = queue::list_unattempted(sql, destination, MAX_JOBS)?;
-        let mut fresh: [Vec<(&Job, DeliveryJob)>; 3] = Default::default();
+        let mut fresh: [Vec<(&Job, DeliveryJob)>; 4] = Default::default();
         for job in &jobs {
             if let Ok((delivery, message)) = envelope::decode::<DeliveryJob>(job)
                 && let Some(index) = bucket_index(&delivery.subject, priority(&message.headers))
@@ -79,6 +80,7 @@ fn bucket_index(subject: &JobSubject, priority: u8) -> Option<usize> {
         JobSubject::Message if priority >= URGENT_PRIORITY => Some(2),
         JobSubject::Message => Some(0),
         JobSubject::Mention | JobSubject::Direct => Some(1),
+        JobSubject::Security => Some(3),
         JobSubject::Test | JobSubject::Alert(_) => None,
     }
 }
