@@ -221,7 +221,7 @@ commands! {
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly),
          opt("client", JsonOnly), opt("echo", JsonOnly), opt("heartbeat", JsonOnly),
          opt("follow", JsonOnly), opt("ids", JsonOnly), opt("direct", JsonOnly),
-         opt("ordered", JsonOnly)] Public + Scripts JsonOnly -> Hello, ConnectionScoped;
+         opt("ordered", JsonOnly), opt("code", JsonOnly)] Public + Scripts JsonOnly -> Hello, ConnectionScoped;
     Name "name" ["nick", "set name", "get name"] "[NEW]" "show or change your name"
         [opt("name", Word)] Public + Scripts + RateLimitedIfSet -> Name, ConnectionScoped;
     Whoami "whoami" [] "" "show the details of your connection" [] Public + Scripts
@@ -498,11 +498,16 @@ commands! {
         [req("text", RestOfLine)] AnyPermission + RateLimited -> Qr;
     Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public
         -> Done;
-    Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
+    Totp "totp" [] "setup|on|off [account=NAME] [secret=SECRET] [CODE]"
+        "turn two-factor authentication on, with the secret from setup and its current code, or \
+         off; admins can turn off that of another account"
+        [req("action", Choice(&["setup", "on", "off"])), opt("account", Flag), opt("secret", Flag),
+         opt("code", RestOfLine)] Public -> TotpSetup | RecoveryCodes | Done;
+    Token "token" [] "create|delete|logout ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
         "create or delete an access token; can=write=builds.> restricts the token to that \
-         permission"
-        [req("action", Choice(&["create", "delete"])), req("of", Word), opt("expires", Flag),
-         opt("can", Flag), opt("label", RestOfLine)] Public -> Token | Done;
+         permission; logout ends the account's other sessions"
+        [req("action", Choice(&["create", "delete", "logout"])), req("of", Word),
+         opt("expires", Flag), opt("can", Flag), opt("label", RestOfLine)] Public -> Token | Done;
     Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
         "set the access of an account, or of everyone, to a channel, service:NAME or person:NAME; \
          default removes the rule"

@@ -93,6 +93,8 @@ pub enum DenialReason {
     InvalidToken,
     /// The access rules or the token's restrictions deny the operation.
     AccessDenied,
+    /// The password is right, but the code of the account's second factor is missing or wrong.
+    CodeRequired,
     /// A reason that was added in a later version.
     #[serde(other)]
     Unknown,

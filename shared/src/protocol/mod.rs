@@ -12,3 +12,4 @@ pub mod oncall;
 pub mod people;
 pub mod reply;
 pub mod report;
+pub mod security;

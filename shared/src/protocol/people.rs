@@ -17,6 +17,9 @@ pub struct PersonInfo {
     /// Whether the account appears to be that of a program or a device.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bot: bool,
+    /// Whether a login with the account's password also needs a code. Hidden from non-admins.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub second_factor: bool,
     /// Whether a client with the account's name is connected to any server.
     pub online: bool,
     /// The channel that holds the caller's direct conversation with this account. Absent if the

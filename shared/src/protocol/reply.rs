@@ -22,6 +22,7 @@ use crate::protocol::people::{
     InviteInfo, InvitedReply, InvitesReply, MembersReply, PeopleReply, QrReply,
 };
 use crate::protocol::report::ReportReply;
+use crate::protocol::security::{RecoveryCodesReply, RekeyReply, TotpSetupReply};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -116,6 +117,9 @@ replies! {
     Access(Box<AccessReply>),
     Decision(DecisionReply),
     Token(TokenReply),
+    TotpSetup(TotpSetupReply),
+    RecoveryCodes(RecoveryCodesReply),
+    Rekey(RekeyReply),
     Text(TextReply),
     Pong(PongReply),
     Stats(Box<StatsReply>),
@@ -818,6 +822,31 @@ pub struct AccountInfo {
     /// Whether the account logs in with single sign-on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sso: bool,
+    /// Whether a login with the password also needs a code.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub second_factor: bool,
+}
+
+/// How a token was obtained.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum TokenKind {
+    /// By a login, with a password or by single sign-on.
+    Session,
+    /// For a script or a device.
+    #[default]
+    Token,
+}
+
+impl TokenKind {
+    /// Returns the name that the protocol uses.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            TokenKind::Session => "session",
+            TokenKind::Token => "token",
+        }
+    }
 }
 
 /// An access token, without its secret.
@@ -830,6 +859,15 @@ pub struct TokenInfo {
     pub account: String,
     /// The token's description.
     pub label: String,
+    /// Whether it is a person's session.
+    #[serde(default)]
+    pub kind: TokenKind,
+    /// Whether the caller has logged in with this token.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub current: bool,
+    /// When the token was created (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_at: Option<String>,
     /// The rules that restrict the token to a subset of its account's permissions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restrictions: Option<Vec<Rule>>,
@@ -839,6 +877,9 @@ pub struct TokenInfo {
     /// When the token was last used (RFC 3339), accurate to about a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_at: Option<String>,
+    /// The IP address from which the token was last used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_from: Option<String>,
     /// The account that created the token. Absent for the operator, and hidden from non-admins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,

@@ -189,18 +189,15 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     beta.operator().call("create orders keep=1d").ok();
     // Undoing the latest migration turns the running servers into those of an older release.
     let (select, update) = match storage.postgres_url() {
-        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 108"),
-        None => ("PRAGMA user_version", "PRAGMA user_version = 108"),
+        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 109"),
+        None => ("PRAGMA user_version", "PRAGMA user_version = 109"),
     };
-    assert_eq!(storage.sql(select), ["109"], "undo the new migration here");
+    assert_eq!(storage.sql(select), ["110"], "undo the new migration here");
     for undo in [
-        "DROP TABLE alert_fact",
-        "DROP TABLE alert_event",
-        "DROP INDEX alert_unresolved_token",
-        "CREATE INDEX alert_unresolved_tenant ON alert (tenant)",
-        "ALTER TABLE alert DROP COLUMN token",
-        "ALTER TABLE alert DROP COLUMN snooze",
-        "ALTER TABLE silence DROP COLUMN recurrence",
+        "DROP TABLE second_factor",
+        "DROP TABLE password_use",
+        "ALTER TABLE token DROP COLUMN used_addr",
+        "ALTER TABLE account DROP COLUMN guessing_reported_ms",
     ] {
         storage.sql(undo);
     }

@@ -114,6 +114,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Access => call.spawn(accounts::access),
         Op::Account => call.spawn(accounts::account),
         Op::Password => call.spawn(accounts::password),
+        Op::Totp => call.spawn(accounts::second_factor::totp),
         Op::Token => call.spawn(accounts::token),
         Op::Allow => call.spawn(accounts::allow),
         Op::Deny => call.spawn(accounts::deny),

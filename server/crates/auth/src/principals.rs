@@ -5,7 +5,7 @@
 
 use super::records::{AclChanges, Invitation, Role};
 use super::{AccessControl, AclCache, not_allowed, secrets};
-use hubbub_broker::{Credential, Login, Principal};
+use hubbub_broker::{Credential, FactorProof, Login, Principal};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::Permission;
@@ -93,6 +93,7 @@ impl AccessControl {
         Login {
             number: self.last_login_id.fetch_add(1, Ordering::Relaxed) + 1,
             principal,
+            proof: None,
         }
     }
 
@@ -129,6 +130,22 @@ impl AccessControl {
         let cache = self.cache();
         let account = cache.account(name)?;
         Some((account.password.clone()?, account.password_principal()))
+    }
+
+    /// Returns `true` if the account with this name has a second factor.
+    pub fn has_second_factor(&self, name: &str) -> bool {
+        let cache = self.cache();
+        cache.account(name).is_some_and(|it| it.has_second_factor)
+    }
+
+    fn is_proven(&self, login: &Login, now: Timestamp) -> bool {
+        match &login.proof {
+            Some(FactorProof::Code) => true,
+            Some(FactorProof::Session(id)) => {
+                self.cache().token(id).is_some_and(|it| it.is_active(now))
+            }
+            None => false,
+        }
     }
 
     /// Checks that a principal has not been revoked, so that its deferred work may continue.
@@ -168,8 +185,8 @@ impl AccessControl {
     /// Checks that a connection from `addr` may use a login.
     ///
     /// # Errors
-    /// `not-allowed` if the principal was revoked, its token has expired or logged out, or the
-    /// address is banned.
+    /// `not-allowed` if the principal was revoked, its token has expired or logged out, its
+    /// password needs a second factor, or the address is banned.
     pub fn validate_login(
         &self,
         login: &Login,
@@ -180,6 +197,17 @@ impl AccessControl {
             self.check_address(addr, now)?;
         }
         self.check_not_revoked(&login.principal, now)?;
+        if let Principal::Account(id, Credential::Password(_)) = &login.principal
+            && self.has_second_factor(&id.name)
+            && !self.is_proven(login, now)
+        {
+            let message = format!(
+                "{} uses two-factor authentication, so the password alone does not work; use a \
+                 token in its place, or log in with a code in the web client or with hubbub login",
+                id.name
+            );
+            return Err(ProtocolError::denied(DenialReason::CodeRequired, message));
+        }
 
         match self.cache().token_of(&login.principal) {
             Some(token) if token.logged_out => not_allowed("your token was revoked"),

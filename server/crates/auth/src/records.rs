@@ -2,6 +2,7 @@
 //! transaction makes to them and to the rules.
 
 use super::AclCache;
+use super::second_factor::SecondFactor;
 use hubbub_broker::{AccountId, Credential, Principal};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{fold_case, quote};
@@ -63,6 +64,8 @@ pub struct Account {
     pub display_name: Option<String>,
     /// For an account of single sign-on, the person's identity at the provider: `ISSUER#SUBJECT`.
     pub oidc_id: Option<String>,
+    /// Whether a login with the password also needs a code. The [`SecondFactor`] is not cached.
+    pub has_second_factor: bool,
 }
 
 impl Account {
@@ -224,6 +227,8 @@ pub struct AclChanges {
     pub followed: BTreeSet<(String, String)>,
     /// The conversations to remove, as pairs of account and channel. They are not cached.
     pub unfollowed: BTreeSet<(String, String)>,
+    /// The new second factors, by account. They are not cached.
+    pub second_factors: BTreeMap<String, SecondFactor>,
     /// The new welcome message of the hub.
     pub welcome: Option<String>,
 }

@@ -17,9 +17,11 @@
 //! throttled, so a misconfigured device affects no other client.
 
 use super::secrets::{constant_time_eq, hash_token};
-use hubbub_broker::quota::network;
+use hubbub_broker::quota::{network, site};
+use hubbub_shared::duration::DAY;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::token_bucket::{Rate, TokenBucket};
+use std::collections::HashSet;
 use std::collections::hash_map::{HashMap, RandomState};
 use std::hash::BuildHasher;
 use std::net::IpAddr;
@@ -33,11 +35,14 @@ const MAX_DOUBLINGS: u32 = 6;
 const CACHE_TTL: Duration = Duration::from_secs(600);
 /// Maximum number of entries per table (a few megabytes).
 const MAX_ENTRIES: usize = 50_000;
+/// The number of different wrong passwords for one account, within a day, that count as guessing.
+pub const SUSTAINED_GUESSES: usize = 10;
 
 /// One attempt to log in with a password.
 pub struct LoginAttempt {
     network: IpAddr,
     name: String,
+    is_account: bool,
     /// A digest of the account's stored password hash. It changes when the password does.
     stored_hash_digest: String,
     /// A digest of the attempted password, salted with the stored hash.
@@ -47,8 +52,10 @@ pub struct LoginAttempt {
 impl LoginAttempt {
     /// Describes an attempt. `hash` is the account's password hash, if it has one.
     pub fn new(addr: IpAddr, name: &str, password: &str, hash: Option<&str>) -> Self {
+        let is_account = hash.is_some();
         let hash = hash.unwrap_or_default();
         Self {
+            is_account,
             network: network(addr),
             name: name.to_ascii_lowercase(),
             stored_hash_digest: hash_token(hash),
@@ -105,12 +112,22 @@ struct Verified {
     at: Instant,
 }
 
+/// The different wrong passwords that were tried for one account.
+struct Guesses {
+    /// The start of the day in which they count.
+    since: Instant,
+    /// The hashes of up to [`SUSTAINED_GUESSES`] of them.
+    passwords: HashSet<u64>,
+}
+
 /// The failure counters and the cache of verified passwords of one server.
 #[derive(Default)]
 pub struct Throttle {
     hasher: RandomState,
     failures: HashMap<u64, Bucket>,
     verified: HashMap<u64, Verified>,
+    guesses: HashMap<u64, Guesses>,
+    guessed: Vec<String>,
 }
 
 impl Throttle {
@@ -175,6 +192,39 @@ impl Throttle {
             && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.threshold()
     }
 
+    /// Returns `true` if the account's current password has not been used from this address yet.
+    pub fn is_first_use(&self, attempt: &LoginAttempt) -> bool {
+        let verified = self.verified.get(&self.key(Scope::AddressAndName, attempt));
+        verified.is_none_or(|it| it.stored_hash_digest != attempt.stored_hash_digest)
+    }
+
+    /// Returns the names of the accounts that have reached [`SUSTAINED_GUESSES`] since the last call.
+    /// An account reaches it at most once a day.
+    pub fn take_guessed(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.guessed)
+    }
+
+    fn count_guess(&mut self, attempt: &LoginAttempt, now: Instant) {
+        prune(&mut self.guesses, |guesses| guesses.since);
+        let key = self.key(Scope::Name, attempt);
+        let guesses = self.guesses.entry(key).or_insert_with(|| Guesses {
+            since: now,
+            passwords: HashSet::new(),
+        });
+        if now - guesses.since >= DAY {
+            guesses.since = now;
+            guesses.passwords.clear();
+        }
+        if guesses.passwords.len() < SUSTAINED_GUESSES {
+            let password = self.hasher.hash_one(&attempt.password_digest);
+            guesses.passwords.insert(password);
+            if guesses.passwords.len() == SUSTAINED_GUESSES {
+                guesses.since = now;
+                self.guessed.push(attempt.name.clone());
+            }
+        }
+    }
+
     fn is_known_address(&self, attempt: &LoginAttempt) -> bool {
         self.verified
             .contains_key(&self.key(Scope::AddressAndName, attempt))
@@ -203,6 +253,9 @@ impl Throttle {
 
     fn record_failure(&mut self, attempt: &LoginAttempt, now: Instant) {
         prune(&mut self.failures, |bucket| bucket.tokens.full_at);
+        if attempt.is_account {
+            self.count_guess(attempt, now);
+        }
         let is_repeated = self.failure_count(Scope::Password, attempt, now) > 0;
         self.add_to_bucket(Scope::Password, attempt, now);
         if is_repeated {
@@ -243,14 +296,12 @@ impl Throttle {
     fn key(&self, scope: Scope, attempt: &LoginAttempt) -> u64 {
         let LoginAttempt { network, name, .. } = attempt;
         let password = &attempt.password_digest;
-        match (scope, network) {
-            (Scope::Password, _) => self.hasher.hash_one((scope, network, name, password)),
-            (Scope::AddressAndName, _) => self.hasher.hash_one((scope, network, name)),
-            (Scope::Site, IpAddr::V6(network)) => {
-                self.hasher.hash_one((scope, network.to_bits() >> 80))
-            }
-            (Scope::Address | Scope::Site, _) => self.hasher.hash_one((scope, network)),
-            (Scope::Name, _) => self.hasher.hash_one((scope, name)),
+        match scope {
+            Scope::Password => self.hasher.hash_one((scope, network, name, password)),
+            Scope::AddressAndName => self.hasher.hash_one((scope, network, name)),
+            Scope::Address => self.hasher.hash_one((scope, network)),
+            Scope::Site => self.hasher.hash_one((scope, site(*network))),
+            Scope::Name => self.hasher.hash_one((scope, name)),
         }
     }
 }

@@ -35,7 +35,8 @@ pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
 pub use client::pending::{Concurrency, PendingCommand};
 pub use client::reply::{CommandResult, HttpReply};
 pub use client::{
-    ChannelFilter, Client, ClientSubscription, Handler, HandlerAction, Login, MemberConfig, Owner,
+    ChannelFilter, Client, ClientSubscription, FactorProof, Handler, HandlerAction, Login,
+    MemberConfig, Owner,
 };
 pub use commit::{CommitCallback, CommitStatus};
 pub use counters::{Counters, Traffic};

@@ -303,14 +303,18 @@ impl NativeSession {
         if let Some(direct) = direct {
             self.client.set_accepts_direct(direct);
         }
-        let pending_login = match secret {
-            Some((name, secret)) => self.server.log_in(&self.client, name, &secret, turn)?,
-            None => None,
-        };
-
         if let Some(agent) = agent {
             self.client.set_agent(agent);
         }
+        let code = command.text("code")?;
+        let pending_login = match secret {
+            Some((name, secret)) => {
+                let server = &self.server;
+                server.log_in_with_code(&self.client, name, &secret, code.as_deref(), turn)?
+            }
+            None => None,
+        };
+
         if let Some(ids) = ids {
             self.client.set_wants_ids(ids);
         }

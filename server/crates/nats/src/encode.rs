@@ -4,7 +4,7 @@ use super::decode::STATUS_HEADER;
 use hubbub_app::interop::translate::{SUBJECTS, original_header_name};
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::{ONLY_BASE64, unpack};
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 
 /// Appends a `MSG` or `HMSG`. Headers are omitted unless the client supports them.
 #[inline]
@@ -175,7 +175,11 @@ pub(super) fn permissions_violation(
 /// an `-ERR`.
 pub(super) fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
     let text = match error.code {
-        Code::BadCommand => &error.message,
+        Code::BadCommand => &*error.message,
+        // Client libraries look for this prefix.
+        Code::NotAllowed if error.reason == Some(DenialReason::CodeRequired) => {
+            &format!("Authorization Violation: {}", error.message)
+        }
         Code::NotAllowed | Code::RateLimited => "Authorization Violation",
         Code::Timeout => "Stale Connection",
         Code::TooMany => "maximum connections exceeded",

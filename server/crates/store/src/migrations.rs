@@ -44,6 +44,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         sqlite: "",
         postgres: "",
     },
+    Migration {
+        common: include_str!("../schema/110.sql"),
+        sqlite: "",
+        postgres: "",
+    },
 ];
 
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the
@@ -98,6 +103,8 @@ pub(crate) const TABLES: &[&str] = &[
     "monitor_activity",
     "alert_event",
     "alert_fact",
+    "second_factor",
+    "password_use",
     // Append here.
 ];
 

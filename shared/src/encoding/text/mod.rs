@@ -657,6 +657,14 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
                 token.id, token.account, token.token
             )
         }
+        Reply::TotpSetup(setup) => people::totp_setup(setup, &mut rows),
+        Reply::RecoveryCodes(reply) => {
+            format!(
+                "keep these recovery codes: {}",
+                reply.recovery_codes.join(" ")
+            )
+        }
+        Reply::Rekey(reply) => people::rekey(reply, &mut rows),
         Reply::Lookup(reply) => reply.channel.clone(),
         Reply::Text(reply) => reply.text.clone(),
         Reply::Pong(_) => "pong".into(),
@@ -719,8 +727,9 @@ impl RowWriter<'_> {
     fn access(&mut self, list: &AccessReply) {
         for account in &list.accounts {
             let password = text_if(!account.password, " (no password)");
+            let second_factor = text_if(account.second_factor, " (2FA)");
             self.row(&format!(
-                "account {} {}{password}",
+                "account {} {}{password}{second_factor}",
                 account.name, account.role
             ));
         }
@@ -732,7 +741,10 @@ impl RowWriter<'_> {
                 .map(|rule| format!(" can={rule}"))
                 .collect::<String>();
             let fields = self.time_field("expires", token.expires_at.as_ref())
+                + &field("kind", Some(token.kind.as_str()))
+                + &self.time_field("created", token.created_at.as_ref())
                 + &self.time_field("used", token.used_at.as_ref())
+                + &field("from", token.used_from.as_ref())
                 + &field("by", token.by.as_ref());
             self.row(&format!(
                 "token {} {}{restrictions}{fields} {}",

@@ -1,7 +1,8 @@
-//! The text form of the replies about people, invitations and private channels.
+//! The text form of the replies about people, their logins, invitations and private channels.
 
 use super::rows::{RowWriter, list_summary, pluralize};
 use crate::protocol::people::{InviteInfo, InvitesReply, MembersReply, PeopleReply, QrReply};
+use crate::protocol::security::{RekeyReply, TotpSetupReply};
 
 pub(super) fn people(list: &PeopleReply, rows: &mut RowWriter<'_>) -> String {
     for person in &list.people {
@@ -12,6 +13,9 @@ pub(super) fn people(list: &PeopleReply, rows: &mut RowWriter<'_>) -> String {
         row += if person.online { " online" } else { " offline" };
         if person.admin {
             row += ", admin";
+        }
+        if person.second_factor {
+            row += ", 2FA";
         }
         rows.row(&row);
     }
@@ -55,6 +59,34 @@ pub(super) fn qr(code: &QrReply, rows: &mut RowWriter<'_>) -> String {
         rows.row(row);
     }
     pluralize(code.rows.len(), "row")
+}
+
+pub(super) fn totp_setup(setup: &TotpSetupReply, rows: &mut RowWriter<'_>) -> String {
+    for it in &setup.password_uses {
+        let used_at = rows.time(&it.used_at);
+        rows.row(&format!(
+            "will need a token: {} from {}, last used {used_at}",
+            it.protocol, it.address
+        ));
+    }
+    rows.row(&setup.uri);
+    format!("to confirm: totp on secret={} CODE", setup.secret)
+}
+
+pub(super) fn rekey(reply: &RekeyReply, rows: &mut RowWriter<'_>) -> String {
+    for effect in &reply.effects {
+        rows.row(effect);
+    }
+    for secret in &reply.replace_by_hand {
+        rows.row(&format!("replace by hand: {secret}"));
+    }
+    rows.warning(reply.warning.as_deref());
+    let left = list_summary(&reply.replace_by_hand, "item", reply.truncated, &[]);
+    if reply.replaced {
+        format!("replaced the hub's keys; by hand: {left}")
+    } else {
+        format!("preview, not saved; by hand: {left}")
+    }
 }
 
 pub(super) fn members(list: &MembersReply, rows: &mut RowWriter<'_>) -> String {

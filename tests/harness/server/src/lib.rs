@@ -216,6 +216,7 @@ impl Hub {
             created_at: Timestamp::EPOCH,
             display_name: None,
             oidc_id: None,
+            has_second_factor: false,
         };
         let secret = new_token().unwrap();
         let (id, hash) = token_id_and_hash(&secret);

@@ -52,6 +52,7 @@ pub(super) fn everything(world: &World) -> String {
     f.run(&format!("account add ann role=admin {PASSWORD}"));
     let mut ann = f.login(&format!("ann {PASSWORD}"));
     accounts(&mut ann);
+    second_factor(&mut f);
     let token = f.token("bob");
     let mut secrets = vec![
         (f.token("bob can=read=ops"), RESTRICTED_TOKEN.to_owned()),
@@ -149,6 +150,17 @@ fn accounts(ann: &mut Client) {
             "welcome scope=server Welcome to the example hub",
         ],
     );
+}
+
+fn second_factor(f: &mut Fixture) {
+    /// The key of the test vectors in RFC 6238.
+    const KEY: &[u8; 20] = b"12345678901234567890";
+
+    f.run(&format!("account add fay role=member {PASSWORD}"));
+    let totp = totp_rs::Builder::new().with_secret(*KEY).build().unwrap();
+    let code = totp.generate(clock::timestamp().unix_ms() as u64 / 1000);
+    let command = format!("totp on secret={} {code}", totp.secret().to_base32());
+    f.login(&format!("fay {PASSWORD}")).call(&command).ok();
 }
 
 fn messages(f: &Fixture, ann: &mut Client, bobs_token: &str) {

@@ -5,7 +5,7 @@ use crate::context::{OwnedCall, Result, format_time};
 use crate::paging::silences;
 use hubbub_auth::records::{Account, AclChanges};
 use hubbub_auth::{AccessControl, AclCache};
-use hubbub_broker::{Client, Credential, Principal};
+use hubbub_broker::{Client, Credential, FactorProof, Login, Principal};
 use hubbub_net::logging::audit::Actor;
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{fold_case, quote};
@@ -62,6 +62,7 @@ impl OwnedCall {
 
         let commit = server.accounts.acl.commit(validate, write, on_commit);
         let consequences = self.commit(commit).await?;
+        server.send_removal_notices(consequences.removed);
         if consequences.adds_followers || !consequences.audit_entries.is_empty() {
             server.delivery.propagate().await;
         }
@@ -116,8 +117,8 @@ fn adds_rows(cache: &AclCache, changes: &AclChanges) -> bool {
         || bans.any(|(target, new)| new.is_some() && cache.ban(target).is_none())
 }
 
-/// Updates the login of a connection that has changed its own password. Otherwise the change would
-/// disconnect it, like every other connection that used the old password.
+/// Updates the login of a connection that has changed its own password, or turned on its second
+/// factor. Otherwise the change would disconnect it, like every other connection with the password.
 fn renew_login(client: &Client, access: &AccessControl, changes: &AclChanges) {
     let Principal::Account(id, _) = client.principal() else {
         return;
@@ -125,13 +126,17 @@ fn renew_login(client: &Client, access: &AccessControl, changes: &AclChanges) {
     let Some(Some(account)) = changes.accounts.get(&*fold_case(&id.name)) else {
         return;
     };
-    if access
-        .cache()
+    let cache = access.cache();
+    let has_new_password = cache
         .account(&id.name)
-        .is_some_and(|old| old.password != account.password)
-    {
+        .is_some_and(|old| old.password != account.password);
+    let has_proof = client.login().is_some_and(|login| login.proof.is_some());
+    if has_new_password || !has_proof && !changes.second_factors.is_empty() {
         let principal = Principal::Account(id, Credential::Password(account.password_version));
-        client.set_login(Arc::new(access.login(principal)));
+        client.set_login(Arc::new(Login {
+            proof: account.has_second_factor.then_some(FactorProof::Code),
+            ..access.login(principal)
+        }));
     }
 }
 
@@ -145,6 +150,14 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
             }
             (Some(old), Some(new)) if old.password != new.password => {
                 format!("changed, role {}, new password", new.role.as_str())
+            }
+            (Some(old), Some(new)) if old.has_second_factor != new.has_second_factor => {
+                let verb = if new.has_second_factor {
+                    "added"
+                } else {
+                    "removed"
+                };
+                format!("second factor {verb}")
             }
             (Some(_), Some(new)) => format!("changed, role {}", new.role.as_str()),
             (None, Some(Account { role, oidc_id, .. })) => match oidc_id {

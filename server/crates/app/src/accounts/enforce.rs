@@ -4,7 +4,7 @@
 use crate::context::{Caller, Server, default_name};
 use hubbub_auth::AUTHORIZATION_COST;
 use hubbub_broker::groups::GroupKey;
-use hubbub_broker::{ANONYMOUS_PREFIX, Client, CloseReason, TurnContext};
+use hubbub_broker::{ANONYMOUS_PREFIX, Client, CloseReason, FactorProof, TurnContext};
 use hubbub_shared::encoding::{Outgoing, Revocation};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -36,6 +36,13 @@ impl Server {
         };
         if let Err(error) = validity {
             return broker.close(client, CloseReason::Error(error), turn);
+        }
+        // A code for a second factor that has been removed proves nothing about the next one.
+        if let Some(login) = login
+            && matches!(login.proof, Some(FactorProof::Code))
+            && !access.has_second_factor(login.account().unwrap_or_default())
+        {
+            client.set_login(Arc::new(access.login(login.principal.clone())));
         }
 
         self.reassign_tenant(client, turn.now.instant);

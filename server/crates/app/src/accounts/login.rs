@@ -2,21 +2,29 @@
 
 use super::db::acl::SecretName;
 use super::passwords::Verification;
+use super::second_factor;
 use crate::context::{Call, Caller, Outcome, Result, Server, default_name, text_reply};
 use hubbub_broker::{
-    ANONYMOUS_PREFIX, Client, Credential, Login, Now, Principal, Stream, TurnContext, random_name,
+    ANONYMOUS_PREFIX, Client, Credential, FactorProof, Login, Now, Principal, Stream, TurnContext,
+    random_name,
 };
 use hubbub_net::logging::audit;
 use hubbub_shared::Timestamp;
-use hubbub_shared::names::ClientName;
+use hubbub_shared::names::{ClientName, fold_case};
 use hubbub_shared::protocol::access::is_token;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::{HelloReply, Reply};
 use std::sync::Arc;
 
+/// The user agents that exchange a password for a session at once, and can ask for a code.
+const SESSION_AGENTS: [&str; 2] = ["hubbub web", "hubbub login"];
+
 /// A login whose password is still being verified.
 pub struct PendingLogin {
-    verification: Verification,
+    /// `None` if the password is known to be correct, and only `code` remains.
+    verification: Option<Verification>,
+    /// The code of the account's second factor, which only [`PendingLogin::finish`] checks.
+    code: Option<String>,
     /// The login that a correct password grants, or `None` if the account does not exist. It is
     /// created when the password hash is read, so that a later password change invalidates it.
     login: Option<Login>,
@@ -30,14 +38,22 @@ impl PendingLogin {
         client: &Arc<Client>,
         turn: &mut TurnContext,
     ) -> Option<Result<()>> {
-        let verified = self.verification.take()?;
+        let verified = self.verification.as_mut()?.take()?;
         Some(verified.and_then(|()| accept_password(self.login.take(), server, client, turn)))
     }
 
     /// Waits for the verification. On success, the client is logged in.
-    pub async fn finish(self, server: &Server, client: &Arc<Client>) -> Result<()> {
+    pub async fn finish(mut self, server: &Server, client: &Arc<Client>) -> Result<()> {
         let canceled = || ProtocolError::new(Code::Internal, "the login was canceled");
-        self.verification.join().await.ok_or_else(canceled)??;
+        if let Some(verification) = self.verification {
+            verification.join().await.ok_or_else(canceled)??;
+        }
+        if let (Some(login), Some(code)) = (&mut self.login, self.code) {
+            second_factor::verify(server, &login.principal, code, client.ip())
+                .await
+                .inspect_err(|error| audit::login_failed(client, "code", login.account(), error))?;
+            login.proof = Some(FactorProof::Code);
+        }
         server.writer.input_gate.wait().await;
         accept_password(self.login, server, client, &mut server.writer.turn())
     }
@@ -49,8 +65,27 @@ fn accept_password(
     client: &Arc<Client>,
     turn: &mut TurnContext,
 ) -> Result<()> {
-    let login = login.expect("a correct password implies an account");
-    server.accept_and_audit(client, login, "password", turn)
+    let mut login = login.expect("a correct password implies an account");
+    let name = fold_case(login.account().unwrap_or_default());
+    let earlier_proof = server.earlier_proof(client, &login.principal);
+    // Whether this is a program, for which a second factor means that it needs a token.
+    let needs_token = earlier_proof.is_none() && !client.has_agent(&SESSION_AGENTS);
+    login.proof = login.proof.or(earlier_proof);
+    let result = server.accept_and_audit(client, login, "password", turn);
+
+    let (addr, protocol) = (client.ip().to_canonical(), client.format().name);
+    match &result {
+        Ok(()) if needs_token => {
+            let acl = &server.accounts.acl;
+            acl.record_password_use(&name, protocol, turn.now.wall, addr);
+        }
+        Err(error) if needs_token && error.reason == Some(DenialReason::CodeRequired) => {
+            let verifier = &server.accounts.passwords;
+            verifier.record_missing_code(&name, protocol, addr, turn.now.instant);
+        }
+        _ => {}
+    }
+    result
 }
 
 impl Server {
@@ -65,9 +100,21 @@ impl Server {
         secret: &str,
         turn: &mut TurnContext,
     ) -> Result<Option<PendingLogin>> {
+        self.log_in_with_code(client, name, secret, None, turn)
+    }
+
+    /// Like [`Server::log_in`], with a `code` that is checked if the account has a second factor.
+    pub fn log_in_with_code(
+        &self,
+        client: &Arc<Client>,
+        name: Option<&str>,
+        secret: &str,
+        code: Option<&str>,
+        turn: &mut TurnContext,
+    ) -> Result<Option<PendingLogin>> {
         // Tokens cannot be guessed, so failed attempts are not throttled.
         let may_be_token = name.is_none() || is_token(secret);
-        if may_be_token && let Some(login) = self.authenticate_token(secret, turn.now) {
+        if may_be_token && let Some(login) = self.authenticate_token(client, secret, turn.now) {
             if let (Some(name), Some(account)) = (name, login.account())
                 && !name.eq_ignore_ascii_case(account)
             {
@@ -83,11 +130,16 @@ impl Server {
         if let Some(name) = name {
             let (hash, principal) = self.access.password_hash(name).unzip();
             let login = principal.map(|principal| self.access.login(principal));
-            if let Some(verification) =
-                self.accounts.passwords.verify(client, name, secret, hash)?
-            {
+            let verification = self.accounts.passwords.verify(client, name, secret, hash)?;
+            let code = if self.access.has_second_factor(name) {
+                code.map(str::to_owned)
+            } else {
+                None
+            };
+            if verification.is_some() || code.is_some() {
                 return Ok(Some(PendingLogin {
                     verification,
+                    code,
                     login,
                 }));
             }
@@ -104,7 +156,7 @@ impl Server {
     /// Returns a caller with the permissions and the rate limit of a token, without logging its
     /// connection in. Returns `None` if the token is unknown, revoked or expired.
     pub fn token_caller(&self, client: &Arc<Client>, token: &str, now: Now) -> Option<Caller> {
-        let login = self.authenticate_token(token, now)?;
+        let login = self.authenticate_token(client, token, now)?;
         self.access.validate_login(&login, None, now.wall).ok()?;
         audit::login_succeeded("token");
 
@@ -119,16 +171,32 @@ impl Server {
         Some(caller)
     }
 
+    /// Returns the session or the code with which a client has already logged in to the account of
+    /// `principal`. Its password then only confirms that login, and needs no code.
+    fn earlier_proof(&self, client: &Client, principal: &Principal) -> Option<FactorProof> {
+        let current = client.login()?;
+        if current.principal.account() != principal.account() {
+            return None;
+        }
+        match current.principal.token() {
+            Some(id) if self.access.cache().token(id)?.is_session() => {
+                Some(FactorProof::Session(id.into()))
+            }
+            _ => current.proof.clone(),
+        }
+    }
+
     /// Looks up the login of a token, which may have expired or be banned, and records the token's use
     /// or its rejection.
-    fn authenticate_token(&self, secret: &str, now: Now) -> Option<Login> {
+    fn authenticate_token(&self, client: &Client, secret: &str, now: Now) -> Option<Login> {
         let login = self.access.authenticate_token(secret);
         match &login {
             Some(login) if self.access.validate_login(login, None, now.wall).is_ok() => {
                 if let Some(id) = login.principal.token() {
+                    let addr = Some(client.ip().to_canonical());
                     self.accounts
                         .acl
-                        .record_use(id, now.wall, || self.secret_name(id));
+                        .record_use(id, now.wall, addr, || self.secret_name(id));
                 }
             }
             _ => self.accounts.acl.record_rejection(secret),
@@ -165,6 +233,10 @@ impl Server {
             Ok(()) => audit::login_succeeded(method),
             // An exceeded quota does not indicate an attack.
             Err(error) if error.code == Code::TooMany => {}
+            // These try without a code first, and then ask for one.
+            Err(error)
+                if error.reason == Some(DenialReason::CodeRequired)
+                    && client.has_agent(&SESSION_AGENTS) => {}
             Err(error) => audit::login_failed(client, method, account.as_deref(), error),
         }
         result
@@ -249,6 +321,7 @@ impl Server {
         client.set_login(Arc::new(Login {
             number: 0,
             principal: Principal::Anonymous,
+            proof: None,
         }));
         self.reassign_tenant(client, turn.now.instant);
         self.clear_identity(client, random_name(), turn);

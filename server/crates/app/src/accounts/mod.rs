@@ -15,6 +15,7 @@ pub(crate) mod passwords;
 mod report;
 pub(crate) mod revocation;
 mod rule_warning;
+pub(crate) mod second_factor;
 mod setup;
 pub(crate) mod setup_key;
 pub(crate) mod sso;
@@ -25,6 +26,7 @@ pub(crate) mod tasks;
 pub(crate) use report::by_other;
 
 use self::commit::done;
+use self::db::acl::LastUse;
 use crate::context::task::BlockingTask;
 use crate::context::{OwnedCall, Result, Server, format_time, parse_time, short_text};
 use futures::future::OptionFuture;
@@ -49,7 +51,8 @@ use hubbub_shared::protocol::limits::{
     MAX_TOKEN_RULES, MAX_TOKENS, MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
 };
 use hubbub_shared::protocol::reply::{
-    AccessReply, AccountInfo, BanInfo, DecisionReply, Reply, RuleInfo, TokenInfo, TokenReply,
+    AccessReply, AccountInfo, BanInfo, DecisionReply, Reply, RuleInfo, TokenInfo, TokenKind,
+    TokenReply,
 };
 use hubbub_shared::{Timestamp, clock};
 use std::collections::{BTreeMap, HashMap};
@@ -278,6 +281,7 @@ pub(super) fn new_account(cache: &AclCache, name: &str, now: Timestamp) -> Resul
         created_at: now,
         display_name: None,
         oidc_id: None,
+        has_second_factor: false,
     })
 }
 
@@ -295,21 +299,28 @@ pub(super) async fn hash_new_password(call: &OwnedCall, password: &str) -> Resul
     hashing.join().await.ok_or_else(canceled)?
 }
 
+/// Counts a change to the password or the second factor of the caller. Fails with `too-many`.
+fn charge_password_change(call: &OwnedCall) -> Result<()> {
+    // Each change makes all servers authorize their clients again. It has a quota key of its own,
+    // because a stolen token could use up the quota for profile changes.
+    let key = format!("password/{}", call.caller.principal().namespace());
+    if !call.server.chat.people_quota.consume(&key, 1, clock::now()) {
+        let message = format!(
+            "an account may change its password or its second factor at most \
+             {MAX_PEOPLE_CHANGES_PER_DAY} times per day"
+        );
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
+    Ok(())
+}
+
 pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
     let Principal::Account(id, Credential::Password(_)) = call.caller.principal() else {
         let message = "log in with your password to change it";
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
     };
     let name = fold_case(&id.name);
-    // Each change makes all servers authorize their clients again. It has a quota key of its own,
-    // because a stolen token could use up the quota for profile changes.
-    let key = format!("password/{}", call.caller.principal().namespace());
-    if !call.server.chat.people_quota.consume(&key, 1, clock::now()) {
-        let message = format!(
-            "an account may change its password at most {MAX_PEOPLE_CHANGES_PER_DAY} times per day"
-        );
-        return Err(ProtocolError::new(Code::TooMany, message));
-    }
+    charge_password_change(&call)?;
     let hash = hash_new_password(&call, &call.command().required("password")?).await?;
 
     let commit = call.change_acl(move |_, cache, changes| {
@@ -324,10 +335,14 @@ pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
 }
 
 pub(super) async fn token(call: Arc<OwnedCall>) -> Result<Reply> {
-    // The argument `of` is the account for `create`, and the token for `delete`.
+    // The argument `of` is the token for `delete`, and otherwise the account.
     let target = call.command().required("of")?.into_owned();
-    match call.command().choice("action", &["create", "delete"])? {
+    match call
+        .command()
+        .choice("action", &["create", "delete", "logout"])?
+    {
         Some("create") => create_token(call, target).await,
+        Some("logout") => end_other_sessions(call, target).await,
         // A token can be identified by its secret instead of its id.
         _ if target.starts_with(TOKEN_PREFIX) => {
             delete_token(call, token_id_and_hash(&target).0).await
@@ -481,6 +496,25 @@ async fn delete_token(call: Arc<OwnedCall>, id: String) -> Result<Reply> {
     done(summary, commit.await?)
 }
 
+/// Revokes all sessions of an account but the caller's. That includes the expired ones, whose
+/// devices still get notifications.
+async fn end_other_sessions(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
+    authorize_token_management(&call, &name)?;
+    let summary = format!("ended the other sessions of {name}");
+    let commit = call.change_acl(move |call, cache, changes| {
+        authorize_token_management(call, &name)?;
+        find_account(cache, &name)?;
+        let own = call.caller.principal().token();
+        for (id, token) in cache.tokens_of(&name) {
+            if token.is_session() && !token.logged_out && Some(id) != own {
+                changes.tokens.insert(id.to_owned(), None);
+            }
+        }
+        Ok(())
+    });
+    done(summary, commit.await?)
+}
+
 pub(super) async fn allow(call: Arc<OwnedCall>) -> Result<Reply> {
     let access = call.command().required("access")?;
     let access = if access.eq_ignore_ascii_case("default") {
@@ -603,9 +637,11 @@ async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply>
     let access = call.server.access.clone();
     let list = move || build_list(&access, account.as_deref(), &last_used, authors.as_ref());
     let mut reply = call.wait(rt::unblock(list)).await?;
+    for token in &mut reply.tokens {
+        token.current = call.caller.principal().token() == Some(&token.id);
+    }
     if call.server.is_script(call.login()) {
-        let own = call.caller.principal().token();
-        reply.tokens.retain(|token| Some(&*token.id) == own);
+        reply.tokens.retain(|token| token.current);
     }
     Ok(Reply::Access(Box::new(reply)))
 }
@@ -614,7 +650,7 @@ async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply>
 fn build_list(
     access: &hubbub_auth::AccessControl,
     account: Option<&str>,
-    last_used: &HashMap<String, Timestamp>,
+    last_used: &HashMap<String, LastUse>,
     authors: Option<&BTreeMap<String, String>>,
 ) -> AccessReply {
     let is_included =
@@ -629,6 +665,7 @@ fn build_list(
             role: account.role.as_str().to_owned(),
             password: account.password.is_some(),
             sso: account.oidc_id.is_some(),
+            second_factor: account.has_second_factor,
         });
     }
     for (id, token) in cache
@@ -641,7 +678,15 @@ fn build_list(
             label: token.label.clone(),
             restrictions: token.restrictions.clone(),
             expires_at: token.expires_at.map(format_time),
-            used_at: last_used.get(id).copied().map(format_time),
+            kind: if token.is_session() {
+                TokenKind::Session
+            } else {
+                TokenKind::Token
+            },
+            current: false,
+            created_at: Some(format_time(token.created_at)),
+            used_at: last_used.get(id).map(|used| format_time(used.at)),
+            used_from: last_used.get(id).and_then(|used| used.addr.clone()),
             by: authors
                 .and(token.issued_by.account())
                 .map(|issuer| issuer.name.to_string()),

@@ -4,13 +4,16 @@ use crate::context::task::BlockingTask;
 use hubbub_auth::throttle::{LoginAttempt, Throttle};
 use hubbub_auth::verify_password;
 use hubbub_broker::Client;
+use hubbub_broker::quota::WindowQuota;
 use hubbub_net::logging::audit;
 use hubbub_services::pool::{Priority, WorkerPool};
 use hubbub_shared::clock;
+use hubbub_shared::duration::DAY;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Maximum number of passwords that are hashed concurrently. Each hash needs 19 MiB of memory.
 const MAX_THREADS: usize = 4;
@@ -24,6 +27,18 @@ const MAX_INPUT_BYTES: usize = 2048;
 /// A verification in progress.
 pub(crate) type Verification = BlockingTask<Result<(), ProtocolError>>;
 
+/// Failed logins that an account's owner should hear of.
+#[derive(Clone, Copy)]
+pub(crate) enum Suspicion {
+    /// Many wrong passwords.
+    Guessing,
+    /// The right password without its second factor, from a thief or from a device that needs a token.
+    MissingCode {
+        protocol: &'static str,
+        addr: IpAddr,
+    },
+}
+
 /// Verifies passwords off the executor thread.
 pub struct PasswordVerifier {
     throttle: Arc<Mutex<Throttle>>,
@@ -35,6 +50,8 @@ pub struct PasswordVerifier {
     /// A single, deliberately slow thread for attempts on accounts that are under a distributed
     /// attack.
     tarpit: WorkerPool,
+    missing_codes: Mutex<Vec<(String, Suspicion)>>,
+    missing_code_quota: WindowQuota,
 }
 
 impl PasswordVerifier {
@@ -49,6 +66,8 @@ impl PasswordVerifier {
             sso_throttle: Mutex::default(),
             pool,
             tarpit: WorkerPool::new(Priority::Low, 1),
+            missing_codes: Mutex::default(),
+            missing_code_quota: WindowQuota::new(1, DAY),
         }
     }
 
@@ -107,6 +126,31 @@ impl PasswordVerifier {
         result
     }
 
+    /// Records that a client has entered the password of the account with this case-folded name, but
+    /// no code. Only the first time in a day counts.
+    pub(crate) fn record_missing_code(
+        &self,
+        account: &str,
+        protocol: &'static str,
+        addr: IpAddr,
+        now: Instant,
+    ) {
+        if self.missing_code_quota.consume(account, 1, now) {
+            let suspicion = Suspicion::MissingCode { protocol, addr };
+            self.missing_codes
+                .lock()
+                .push((account.to_owned(), suspicion));
+        }
+    }
+
+    /// Returns what has happened since the last call, each with its account's case-folded name.
+    pub(crate) fn take_suspicions(&self) -> Vec<(String, Suspicion)> {
+        let mut all = std::mem::take(&mut *self.missing_codes.lock());
+        let guessed = self.throttle.lock().take_guessed();
+        all.extend(guessed.into_iter().map(|name| (name, Suspicion::Guessing)));
+        all
+    }
+
     /// Starts verifying `password` against `hash`, and logs any failure. Returns `None` if the same
     /// password was verified recently, so that no hashing is needed.
     ///
@@ -125,7 +169,7 @@ impl PasswordVerifier {
         let log_client = client.clone();
         // Log only the names of real accounts. Any other name could be a password or token entered
         // in the wrong field.
-        let account = hash.is_some().then_some(name);
+        let account = hash.is_some().then(|| name.clone());
         let log_failure = move |error: &ProtocolError| {
             audit::login_failed(&log_client, "password", account.as_deref(), error)
         };
@@ -147,6 +191,7 @@ impl PasswordVerifier {
         }
 
         let is_suspect = throttle.lock().is_suspect(&attempt, clock::now());
+        let user = client.clone();
         let verify = move || {
             // Attempts ahead in the queue may have filled the cache or started a backoff.
             if let Some(is_correct) = throttle.lock().begin(&attempt, clock::now())? {
@@ -162,7 +207,11 @@ impl PasswordVerifier {
                     .retry_after(Duration::from_secs(1)));
             }
             let is_correct = verify_password(&password, hash.as_deref());
+            let is_first_use = is_correct && throttle.lock().is_first_use(&attempt);
             throttle.lock().finish(&attempt, is_correct, clock::now())?;
+            if is_first_use {
+                audit::first_password_use(&user, &name);
+            }
             is_correct.then_some(()).ok_or_else(wrong_password)
         };
         let pool = if is_suspect { &self.tarpit } else { &self.pool };

@@ -6,7 +6,7 @@
 
 use super::db::acl;
 use super::revocation::Comparison;
-use crate::paging::delivery::{DeliveryTable, Destination};
+use crate::paging::delivery::{DeliveryTable, Destination, RemovalNotice, SecurityNotice};
 use crate::paging::monitors;
 use crate::paging::oncall::policy::Recipient;
 use hubbub_auth::records::{Account, Role, Token};
@@ -30,7 +30,7 @@ pub(super) struct Report {
     /// The clauses of a message to every admin.
     pub for_admins: Vec<String>,
     /// The messages to the affected accounts.
-    pub notices: Vec<(AccountId, String)>,
+    pub notices: Vec<SecurityNotice>,
 }
 
 impl Report {
@@ -53,6 +53,14 @@ impl Report {
                 }
                 _ => {}
             }
+        }
+
+        if changes.accounts.is_empty() {
+            let devices = change
+                .ended_contacts()
+                .map(|it| format!("the {}", it.describe()));
+            let introduction = "these are not paged until somebody logs in there again";
+            add_clause(&mut report.warnings, introduction, devices.collect());
         }
 
         if changes.affects_acl() && report.for_admins.is_empty() {
@@ -89,10 +97,16 @@ impl Report {
         if has_new_password {
             let clauses = describe_new_password(change, key);
             let by = by_other(change.author, &account.id());
-            let text = to_message(Some(format!("Your password was changed{by}.")), &clauses);
-            self.notices.push((account.id(), text));
+            let headline = format!(
+                "Your password was changed{by}. If you did not expect that, ask an admin to set a \
+                 new one."
+            );
+            let text = to_message(Some(headline), &clauses);
+            let account = account.id();
+            self.notices.push(SecurityNotice { account, text });
             self.warnings.extend(clauses);
         }
+        self.notices.extend(announce_second_factor(change, account));
 
         let event = match (changes.accounts.get(key), changes.bans.get(key)) {
             (Some(None), _) => Some("deleted"),
@@ -177,7 +191,7 @@ pub(super) fn to_message(headline: Option<String>, clauses: &[String]) -> String
 
 /// Returns the notification about a new token. Returns `None` for a session, and if nobody could
 /// read it without that token.
-fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(AccountId, String)> {
+fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<SecurityNotice> {
     let cache = change.before.cache();
     let account = cache.account(&token.account)?;
     let text = format!(
@@ -190,7 +204,48 @@ fn announce_token(change: &Comparison<'_>, id: &str, token: &Token) -> Option<(A
     let is_reachable = account.can_log_in()
         || !change.table.contacts_of(key).is_empty()
         || account.role != Role::User && cache.tokens_of(key).next().is_some();
-    (is_reachable && !token.is_session()).then(|| (account.id(), text))
+    let account = account.id();
+    (is_reachable && !token.is_session()).then_some(SecurityNotice { account, text })
+}
+
+/// Returns the notification that the second factor of `account` is turned on or off, if it is.
+fn announce_second_factor(change: &Comparison<'_>, account: &Account) -> Option<SecurityNotice> {
+    let new = change.changes.accounts.get(&*fold_case(&account.name))?;
+    let state = match (account.has_second_factor, new.as_ref()?.has_second_factor) {
+        (false, true) => "on",
+        (true, false) => "off",
+        _ => return None,
+    };
+    let account = account.id();
+    let text = format!(
+        "Two-factor authentication was turned {state} for your account{}. If you did not expect \
+         that, change your password and tell an admin.",
+        by_other(change.author, &account)
+    );
+    Some(SecurityNotice { account, text })
+}
+
+/// Returns the notifications for the contact methods that end with an account, a password or a login.
+pub(super) fn announce_removals(change: &Comparison<'_>) -> Vec<RemovalNotice> {
+    let Comparison {
+        changes,
+        table,
+        author,
+        ..
+    } = change;
+    let mut notices = Vec::new();
+    for contact in change.ended_contacts() {
+        let key = contact.person().unwrap_or_default();
+        let cause = if changes.has_new_password(&change.before.cache(), key) {
+            " when its password was changed"
+        } else if matches!(changes.accounts.get(key), Some(None)) {
+            " when that was deleted"
+        } else {
+            " when the login there ended"
+        };
+        notices.push(RemovalNotice::new(table, contact, author, cause));
+    }
+    notices
 }
 
 /// Lists the account's devices, tokens and contact methods that a new password revokes, and those
@@ -213,6 +268,16 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
         } else {
             kept.push(format!("the {name} (hubbub contact delete {})", contact.id));
         }
+    }
+    // An admin who takes an account back from a thief must know that the thief may have added it.
+    let is_own = change
+        .author
+        .account()
+        .is_some_and(|id| id.name.eq_ignore_ascii_case(key));
+    if !is_own && change.before.has_second_factor(key) {
+        kept.push(format!(
+            "two-factor authentication (hubbub account 2fa off {key})"
+        ));
     }
     let mut sessions = 0;
     let tokens = cache.tokens_of(key);

@@ -4,12 +4,12 @@
 //! credential or permission that they require is revoked. Shared resources, such as routes and
 //! monitors, keep working, and are only [reported](super::report).
 
-use super::db::acl;
-use super::report::{Report, abbreviate, to_message};
+use super::db::{acl, logins};
+use super::report::{Report, abbreviate, announce_removals, to_message};
 use crate::paging::change::to_json;
 use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::{
-    DeliveryService, DeliveryTable, Destination, Notice, Wakeups, respond_permission,
+    DeliveryService, DeliveryTable, Destination, Notice, RemovalNotice, Wakeups, respond_permission,
 };
 use crate::paging::oncall::commands::reduction_warning;
 use crate::paging::oncall::forecast::{Forecast, Observations};
@@ -42,6 +42,8 @@ pub(super) struct Consequences {
     pub adds_followers: bool,
     /// The silences to announce as lifted.
     pub lifted: Vec<Silence>,
+    /// The contact methods to tell of their removal.
+    pub removed: Vec<RemovalNotice>,
     pub wakeups: Wakeups,
 }
 
@@ -67,10 +69,14 @@ pub(super) fn write(
         if changes.has_new_password(&cache, key) || matches!(changes.bans.get(key), Some(Some(_))) {
             calendar::db::delete(sql, key)?;
         }
+        if changes.has_new_password(&cache, key) {
+            logins::forget_password(sql, key)?;
+        }
     }
     let ended = Vec::from_iter(comparison.ended_contacts().map(|contact| contact.id));
     if !ended.is_empty() {
         destinations::delete(sql, &ended)?;
+        consequences.removed = announce_removals(&comparison);
     }
     for (key, rotation) in &table.rotations {
         if comparison.table.rotation(key) != Some(rotation) {
@@ -84,8 +90,8 @@ pub(super) fn write(
     consequences.adds_followers = !changes.followed.is_empty();
 
     let wakeups = &mut consequences.wakeups;
-    for (person, text) in report.notices {
-        Notice::new(&text, None).send(sql, &table, &[person], wakeups)?;
+    for notice in report.notices {
+        notice.send(sql, &table, None, wakeups)?;
     }
     if !report.for_admins.is_empty() {
         let admins = comparison.after().cache().admin_ids();

@@ -1,10 +1,11 @@
 //! Commits access control changes and keeps this server's ACL cache in sync with the database.
 
-use super::db::acl::{self, SecretName, SecretUse};
+use super::db::acl::{self, LastUse, SecretName, SecretUse};
+use super::db::logins::{self, PasswordLogin};
 use futures::channel::oneshot;
 use hubbub_auth::records::AclChanges;
 use hubbub_auth::{AccessControl, token_id_and_hash};
-use hubbub_broker::quota::Tenant;
+use hubbub_broker::quota::{Tenant, network};
 use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::{Follower, RefreshTrigger, SYNC_TIMEOUT};
 use hubbub_net::rt;
@@ -15,7 +16,9 @@ use hubbub_store::Store;
 use hubbub_store::hints::POLL_INTERVAL;
 use hubbub_store::{Error, Transaction};
 use parking_lot::Mutex;
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +28,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the input gate stays open after each renewal. This is less than [`SYNC_TIMEOUT`], so a
 /// server that was suspended while a commit waited for it finds its gate closed.
 const GATE_TIMEOUT: Duration = Duration::from_millis(1_750);
-/// Minimum time between two writes of the same secret's last-used time, in milliseconds.
+/// Minimum time between two writes of the same secret's use from one network, in milliseconds.
 const USE_INTERVAL_MS: i64 = 60_000;
 /// The number of different rejected secrets that a server remembers until it looks them up.
 const MAX_REJECTED: usize = 10_000;
@@ -47,13 +50,26 @@ pub struct AclSync {
 }
 
 /// The tokens and ping keys that clients have presented to this server, by the ID that
-/// [`token_id_and_hash`] derives from them.
+/// [`token_id_and_hash`] derives from them, and the passwords.
 #[derive(Default)]
 struct SecretUses {
-    /// The last-used times.
-    recent: HashMap<String, Timestamp>,
+    /// The uses within [`USE_INTERVAL_MS`], by ID and network.
+    recent: HashMap<(String, Option<IpAddr>), LastUse>,
     unsaved: Vec<SecretUse>,
+    unsaved_passwords: Vec<PasswordLogin>,
     rejected: HashSet<String>,
+}
+
+impl SecretUses {
+    /// Remembers a use. Returns `false` if there has been a recent one from the same network.
+    fn insert(&mut self, id: String, at: Timestamp, addr: Option<IpAddr>) -> bool {
+        let Entry::Vacant(entry) = self.recent.entry((id, addr.map(network))) else {
+            return false;
+        };
+        let addr = addr.map(|addr| addr.to_string());
+        entry.insert(LastUse { at, addr });
+        true
+    }
 }
 
 impl AclSync {
@@ -155,12 +171,30 @@ impl AclSync {
 
     /// Records a use of the token or ping key with this ID, unless one was recorded recently. `name`
     /// returns [`SecretUse::name`].
-    pub fn record_use(&self, id: &str, at: Timestamp, name: impl FnOnce() -> Option<SecretName>) {
+    pub fn record_use(
+        &self,
+        id: &str,
+        at: Timestamp,
+        addr: Option<IpAddr>,
+        name: impl FnOnce() -> Option<SecretName>,
+    ) {
         let mut uses = self.uses.lock();
-        if !uses.recent.contains_key(id) {
+        if uses.insert(id.to_owned(), at, addr) {
             let (id, name) = (id.to_owned(), name());
-            uses.recent.insert(id.clone(), at);
-            uses.unsaved.push(SecretUse { id, at, name });
+            uses.unsaved.push(SecretUse { id, at, addr, name });
+        }
+    }
+
+    /// Like [`AclSync::record_use`], for the password of the account with this case-folded name.
+    pub fn record_password_use(&self, account: &str, protocol: &str, at: Timestamp, addr: IpAddr) {
+        let mut uses = self.uses.lock();
+        if uses.insert(format!("{account} {protocol}"), at, Some(addr)) {
+            uses.unsaved_passwords.push(PasswordLogin {
+                account: account.to_owned(),
+                protocol: protocol.to_owned(),
+                addr: addr.to_string(),
+                at,
+            });
         }
     }
 
@@ -191,31 +225,34 @@ impl AclSync {
         let mut uses = self.uses.lock();
         let now = clock::timestamp();
         uses.recent
-            .retain(|_, at| now.ms_since(*at).abs() < USE_INTERVAL_MS);
+            .retain(|_, used| now.ms_since(used.at).abs() < USE_INTERVAL_MS);
         let unsaved = std::mem::take(&mut uses.unsaved);
-        if !unsaved.is_empty() {
-            drop(
-                self.store
-                    .transact_without_fsync(move |sql| acl::save_uses(sql, &unsaved)),
-            );
+        let passwords = std::mem::take(&mut uses.unsaved_passwords);
+        if !unsaved.is_empty() || !passwords.is_empty() {
+            drop(self.store.transact_without_fsync(move |sql| {
+                acl::save_uses(sql, &unsaved)?;
+                logins::save_password_logins(sql, &passwords)
+            }));
         }
     }
 
-    /// Returns the last-used time of each token by ID, optionally for one account only. While the
+    /// Returns the last use of each token by ID, optionally for one account only. While the
     /// database is unavailable, returns only this server's recent uses.
     pub async fn token_last_used(
         &self,
         tenant_id: u64,
         account: Option<String>,
-    ) -> HashMap<String, Timestamp> {
+    ) -> HashMap<String, LastUse> {
         let stored = self.store.query(tenant_id, move |sql| {
             acl::token_uses(sql, account.as_deref())
         });
         let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
         let mut uses = stored.and_then(Result::ok).unwrap_or_default();
-        for (id, at) in &self.uses.lock().recent {
+        for ((id, _), recent) in &self.uses.lock().recent {
             let latest = uses.entry(id.clone()).or_default();
-            *latest = (*latest).max(*at);
+            if recent.at > latest.at {
+                latest.clone_from(recent);
+            }
         }
         uses
     }

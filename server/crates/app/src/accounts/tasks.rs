@@ -1,9 +1,17 @@
-//! The tasks that end the connections and permissions that are no longer valid.
+//! The tasks that end the connections and permissions that are no longer valid, and that tell people
+//! of suspicious logins.
 
-use crate::context::Server;
+use super::db::logins;
+use super::passwords::Suspicion;
+use crate::context::{Result, Server};
+use crate::paging::delivery::{SecurityNotice, Wakeups};
 use crate::schedules::scheduler;
+use hubbub_auth::records::Account;
+use hubbub_auth::throttle::SUSTAINED_GUESSES;
 use hubbub_net::rt;
 use hubbub_shared::clock;
+use hubbub_store::hints::POLL_INTERVAL;
+use hubbub_store::lock_hub;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +23,54 @@ const MAX_SLEEP: Duration = Duration::from_secs(60);
 pub(crate) fn start(server: &Arc<Server>) {
     rt::spawn(expire_provisional(server.clone()));
     rt::spawn(enforce_acls(server.clone()));
+    rt::spawn(report_suspicions(server.clone()));
     server.accounts.acl.start(&server.writer);
+}
+
+async fn report_suspicions(server: Arc<Server>) {
+    loop {
+        rt::tick(POLL_INTERVAL).await;
+        for (name, suspicion) in server.accounts.passwords.take_suspicions() {
+            // If this fails, the log still has the attempts.
+            let _ = tell_owner(&server, name, suspicion).await;
+        }
+    }
+}
+
+/// Tells the owner of the account with this case-folded name, unless any server has within a day.
+async fn tell_owner(server: &Server, name: String, suspicion: Suspicion) -> Result<()> {
+    let Some(account) = server.access.cache().account(&name).map(Account::id) else {
+        return Ok(());
+    };
+    let text = match suspicion {
+        Suspicion::Guessing => format!(
+            "Somebody may be guessing your password: {SUSTAINED_GUESSES} different wrong ones were \
+             tried within a day. If that was not you, make sure that your password is long and \
+             used nowhere else, and that two-factor authentication is on."
+        ),
+        Suspicion::MissingCode { protocol, addr } => format!(
+            "A login from {addr} ({protocol}) had your correct password but no code, and was \
+             refused. If that is your script or device, give it a token. If that was not you, \
+             change your password now."
+        ),
+    };
+    let notice = SecurityNotice { account, text };
+    let delivery = server.delivery.clone();
+    let commit = server.store.transact(move |sql| {
+        lock_hub(sql)?;
+        let mut wakeups = Wakeups::default();
+        let is_news = match suspicion {
+            Suspicion::Guessing => logins::mark_guessing_reported(sql, &name)?,
+            Suspicion::MissingCode { .. } => logins::mark_missing_code_reported(sql, &name)?,
+        };
+        if is_news {
+            let table = delivery.current_table(sql)?;
+            notice.send(sql, &table, None, &mut wakeups)?;
+        }
+        Ok(wakeups)
+    });
+    server.delivery.wake(commit.await?);
+    Ok(())
 }
 
 /// Closes provisional connections, which have not logged in yet, when their login timeout expires.

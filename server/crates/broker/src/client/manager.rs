@@ -278,6 +278,7 @@ mod tests {
             )
         });
         client.set_login(Arc::new(Login {
+            proof: None,
             number: 1,
             principal,
         }));

@@ -157,6 +157,18 @@ pub struct Login {
     /// it.
     pub number: u32,
     pub principal: Principal,
+    /// How a login with a password has also proved the account's second factor.
+    pub proof: Option<FactorProof>,
+}
+
+/// The proof of an account's second factor.
+#[derive(Debug, Clone)]
+pub enum FactorProof {
+    /// A one-time code.
+    Code,
+    /// The session with this token ID, with which the connection had logged in. The proof ends with
+    /// that session.
+    Session(Box<str>),
 }
 
 /// The owner of a connection. Connections with the same owner may share a name.

@@ -5,7 +5,7 @@
 //! up by rereading those rows. A corrupt row fails the whole read, because skipping it could lose a
 //! deny rule or a ban.
 
-use super::people;
+use super::{logins, people};
 use crate::chat::db::conversations;
 use crate::chat::db::mailboxes;
 use crate::paging::delivery::db::destinations;
@@ -19,6 +19,7 @@ use hubbub_store::{Error, FromRow, Reader, Row, Sql, SqlExt, feed, lock_hub, que
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
 
 const FEED: &str = "acl";
 /// The maximum number of rows in an incremental cache update. An update of this size holds the
@@ -36,9 +37,18 @@ pub struct SecretUse {
     /// The start of the secret's hash, which for a token is its ID.
     pub id: String,
     pub at: Timestamp,
+    /// The client's address. `None` for a ping key.
+    pub addr: Option<IpAddr>,
     /// The description that is reported to admins if the secret is rejected later. `None` for a
     /// session, on which no script relies.
     pub name: Option<SecretName>,
+}
+
+/// When and from which address a token was last used.
+#[derive(Clone, Default)]
+pub struct LastUse {
+    pub at: Timestamp,
+    pub addr: Option<String>,
 }
 
 /// Describes a token or a ping key without revealing it.
@@ -265,12 +275,13 @@ fn write_state(sql: &mut dyn Sql, changes: &AclChanges) -> Result<(), Error> {
 /// Stores the last-used times of tokens and ping keys. These times are not cached.
 pub fn save_uses(sql: &mut dyn Sql, uses: &[SecretUse]) -> Result<(), Error> {
     lock_hub(sql)?;
-    let update = "UPDATE token SET used_ms = $2 WHERE id = $1 AND coalesce(used_ms, 0) < $2";
+    let update = "UPDATE token SET used_ms = $2, used_addr = $3
+        WHERE id = $1 AND coalesce(used_ms, 0) <= $2";
     // One write a day is precise enough.
     let upsert = "INSERT INTO secret_use (id, used_ms, owner, name) VALUES ($1, $2, $3, $4)
         ON CONFLICT (id) DO UPDATE SET used_ms = $2 WHERE secret_use.used_ms + 86400000 < $2";
-    for SecretUse { id, at, name } in uses {
-        sql.execute(update, &[id, at])?;
+    for SecretUse { id, at, addr, name } in uses {
+        sql.execute(update, &[id, at, &addr.map(|addr| addr.to_string())])?;
         if let Some(name) = name {
             sql.execute(upsert, &[id, at, &name.owner, &name.text])?;
         }
@@ -312,19 +323,25 @@ pub fn is_being_rejected(sql: &mut dyn Sql, id: &str) -> Result<bool, Error> {
     sql.query_one(select, &[&id, &REJECTED_MS])
 }
 
-/// Returns the last-used time of each token by ID, optionally for one account only.
+/// Returns the last use of each token by ID, optionally for one account only.
 pub fn token_uses(
     sql: &mut dyn Sql,
     account: Option<&str>,
-) -> Result<HashMap<String, Timestamp>, Error> {
+) -> Result<HashMap<String, LastUse>, Error> {
     let rows = match account {
         Some(name) => sql.query(
-            "SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0",
+            "SELECT id, used_ms, used_addr FROM token WHERE account = $1 AND used_ms > 0",
             &[&&*fold_case(name)],
         )?,
-        None => sql.query("SELECT id, used_ms FROM token WHERE used_ms > 0", &[])?,
+        None => sql.query(
+            "SELECT id, used_ms, used_addr FROM token WHERE used_ms > 0",
+            &[],
+        )?,
     };
-    Ok(rows.into_iter().collect())
+    let uses = rows.into_iter();
+    Ok(uses
+        .map(|(id, at, addr)| (id, LastUse { at, addr }))
+        .collect())
 }
 
 /// Returns the error for a row that cannot be decoded.
@@ -419,7 +436,9 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<AclChanges, Erro
     changes.accounts.extend(rows!(
         "account",
         "SELECT key, name, serial, role, password, password_version, name_reused_ms, created_ms, \
-         display_name, oidc_id FROM account",
+         display_name, oidc_id, \
+         EXISTS (SELECT 1 FROM second_factor WHERE second_factor.account = account.key) \
+         AS has_second_factor FROM account",
         "key",
         |keys| list(&keys.accounts),
         |row| decode_account(row).map(Some)
@@ -501,6 +520,7 @@ fn decode_account(row: &mut Row) -> Result<Account, Error> {
         created_at: row.take("created_ms")?,
         display_name: row.take("display_name")?,
         oidc_id: row.take("oidc_id")?,
+        has_second_factor: row.take("has_second_factor")?,
     })
 }
 
@@ -564,6 +584,11 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> 
                 &account.oidc_id,
             ],
         )?;
+        if let Some(factor) = changes.second_factors.get(key) {
+            logins::put_second_factor(sql, key, factor)?;
+        } else if !account.has_second_factor {
+            logins::delete_second_factor(sql, key)?;
+        }
     }
     Ok(())
 }

@@ -157,6 +157,7 @@ fn describe(call: &OwnedCall, account: &Account) -> Option<PersonInfo> {
         display_name: account.display_name.clone(),
         admin: account.role == Role::Admin,
         bot: server.is_program(name),
+        second_factor: account.has_second_factor && call.is_admin(),
         online,
         channel,
     })

@@ -278,6 +278,7 @@ pub(crate) fn authorize_person(
     let login = Login {
         number: 0,
         principal,
+        proof: None,
     };
     if let Some(name) = channel
         && !access.allows(Some(&login), Permission::Read, SubjectKind::Channel, name)

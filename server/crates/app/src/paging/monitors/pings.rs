@@ -117,13 +117,15 @@ impl Server {
         };
         let owner = require_owner(&monitor)?;
         let (id, _) = token_id_and_hash(&secret);
-        self.accounts.acl.record_use(&id, clock::timestamp(), || {
-            let channel = self.public_name(channel);
-            Some(SecretName {
-                owner: owner.to_string(),
-                text: format!("ping URL that {owner} created for {channel}"),
-            })
-        });
+        self.accounts
+            .acl
+            .record_use(&id, clock::timestamp(), None, || {
+                let channel = self.public_name(channel);
+                Some(SecretName {
+                    owner: owner.to_string(),
+                    text: format!("ping URL that {owner} created for {channel}"),
+                })
+            });
         Ok(Some(owner))
     }
 
