@@ -508,6 +508,10 @@ commands! {
          permission; logout ends the account's other sessions"
         [req("action", Choice(&["create", "delete", "logout"])), req("of", Word),
          opt("expires", Flag), opt("can", Flag), opt("label", RestOfLine)] Public -> Token | Done;
+    Rekey "rekey" [] "[dry_run=on]"
+        "replace the hub's own keys after a backup has leaked, and list the secrets to replace by \
+         hand; dry_run=on only previews"
+        [opt("dry_run", Flag)] Admin + SharedDatabase -> Rekey;
     Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
         "set the access of an account, or of everyone, to a channel, service:NAME or person:NAME; \
          default removes the rule"

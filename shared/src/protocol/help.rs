@@ -18,7 +18,7 @@ const TOPICS: [(&str, &[Op]); 8] = [
     ("alerting", &[Alert, Alerts, Report, Silence, Silences, Monitor, Monitors, Route, Routes]),
     ("paging", &[Oncall, Contact, Contacts, Rotation, Rotations, Policy, Policies, Calendar, Provider, Providers,
         PushKey]),
-    ("accounts", &[Login, Password, Totp, Token, Access, Account, Allow, Deny, Invite, Invites, Signup, Qr]),
+    ("accounts", &[Login, Password, Totp, Token, Access, Account, Allow, Deny, Invite, Invites, Signup, Qr, Rekey]),
     ("admin", &[Servers, Stats, Kick, Ban, Unban, Retained, Unretain, Sessions, Discard, Import, Drain, Shutdown]),
 ];
 

@@ -7,6 +7,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use hubbub_store::queue::{self, ClaimLimits, Lease, NewJob};
 use hubbub_store::{Error, Sql, SqlExt, lock_hub, now};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::time::Duration;
 
 const TIMER_KEY: &str = "renewal";
@@ -52,6 +53,24 @@ pub fn register(sql: &mut dyn Sql, name: &str, account_key: &str) -> Result<(), 
         queue::expedite(sql, queue, TIMER_KEY, 0)?;
     }
     Ok(())
+}
+
+/// Generates the private key of an ACME account, as PEM.
+pub(crate) fn new_account_key() -> String {
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256);
+    key.expect("P-256 keys can be generated").serialize_pem()
+}
+
+/// Returns the names of the certificates that an authority has issued.
+pub fn issued(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
+    sql.query("SELECT name FROM certificate WHERE pem IS NOT NULL", &[])
+}
+
+/// Gives a certificate a new ACME account, and makes its renewal due, which also replaces its key.
+pub fn replace_keys(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
+    let update = "UPDATE certificate SET account_key = $2 WHERE name = $1";
+    sql.execute(update, &[&name, &new_account_key()])?;
+    set_timer(sql, name, Duration::ZERO)
 }
 
 /// Returns the state of a certificate, which is empty before its first order.

@@ -13,7 +13,6 @@ use hubbub_net::tls::certificates::pem_validity;
 use hubbub_shared::clock;
 use hubbub_store::Store;
 use hubbub_store::{Error, Sql, Urgency};
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
@@ -27,9 +26,7 @@ const BACKOFF_S: [u64; 6] = [10, 120, 600, 900, 1800, 3600];
 /// Makes an order due if there is no certificate yet, or if the latest order has failed.
 pub(crate) async fn register(config: &AcmeConfig, store: &Store) {
     let name = config.name();
-    let account_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
-        .expect("P-256 keys can be generated")
-        .serialize_pem();
+    let account_key = db::new_account_key();
     commit(store, move |sql| db::register(sql, &name, &account_key)).await;
 }
 

@@ -115,6 +115,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Account => call.spawn(accounts::account),
         Op::Password => call.spawn(accounts::password),
         Op::Totp => call.spawn(accounts::second_factor::totp),
+        Op::Rekey => call.spawn(paging::rekey::rekey),
         Op::Token => call.spawn(accounts::token),
         Op::Allow => call.spawn(accounts::allow),
         Op::Deny => call.spawn(accounts::deny),

@@ -7,6 +7,7 @@ pub(crate) mod health;
 mod hub_message;
 pub mod monitors;
 pub(crate) mod oncall;
+pub(crate) mod rekey;
 pub(crate) mod report;
 pub(crate) mod silences;
 pub(crate) mod state;

@@ -22,6 +22,11 @@ pub(crate) fn account(sql: &mut dyn Sql, digest: &str) -> Result<Option<String>,
     sql.query_opt("SELECT account FROM calendar WHERE digest = $1", &[&digest])
 }
 
+/// Returns the accounts that have a secret, sorted by name.
+pub(crate) fn accounts(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
+    sql.query("SELECT account FROM calendar ORDER BY account", &[])
+}
+
 /// Deletes an account's secret. Returns `false` if it has none.
 pub(crate) fn delete(sql: &mut dyn Sql, account: &str) -> Result<bool, Error> {
     Ok(sql.execute("DELETE FROM calendar WHERE account = $1", &[&account])? > 0)
