@@ -178,6 +178,24 @@ impl Options {
         self.login = Some(LoginSecret::Password {
             name: name.into(),
             password: password.into(),
+            code: None,
+        });
+        self
+    }
+
+    /// Like [`Self::login`], with the code of the account's second factor.
+    ///
+    /// A code works only once, so a reconnect fails. Use the connection to create a token.
+    pub fn login_with_code(
+        mut self,
+        name: impl Into<String>,
+        password: impl Into<String>,
+        code: impl Into<String>,
+    ) -> Self {
+        self.login = Some(LoginSecret::Password {
+            name: name.into(),
+            password: password.into(),
+            code: Some(code.into()),
         });
         self
     }

@@ -1,6 +1,6 @@
 //! Command-line definition, parsing and dispatch.
 
-use crate::commands::admin::{access, accounts, drain, mqtt};
+use crate::commands::admin::{access, accounts, drain, mqtt, security};
 use crate::commands::alerting::{
     alerts, calendar, contacts, monitors, oncall, open, policies, providers, rotations, routes,
     silences,
@@ -264,6 +264,8 @@ Examples:
   hubbub token delete 3f9c01d2ab45"
     )]
     Token(accounts::TokenCommand),
+    /// Replace the hub's own keys after a backup has leaked
+    Rekey(security::RekeyArgs),
     /// Disconnect a client
     Kick(accounts::KickArgs),
     /// Ban an account or IP address
@@ -404,7 +406,10 @@ const COMBINED_ROWS: &[(&str, &str)] = &[
         "Manage private channels and their members",
     ),
     ("access, allow, deny", "Show, grant or deny permissions"),
-    ("account, token", "Manage accounts and access tokens"),
+    (
+        "account, token, rekey",
+        "Manage accounts and tokens, or replace the hub's keys",
+    ),
     ("provider", "Set up mail, SMS, calls, Pushover or Telegram"),
     ("kick, ban, unban", "Disconnect, ban or unban a client"),
     ("ping, bench", "Measure round-trip time or throughput"),
@@ -590,6 +595,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         CliCommand::Kick(args) => accounts::kick(globals, args).await,
         CliCommand::Ban(args) => accounts::ban(globals, args).await,
         CliCommand::Unban(args) => accounts::unban(globals, args).await,
+        CliCommand::Rekey(args) => security::rekey(globals, args).await,
         CliCommand::Ping(args) => ping::run(globals, &args).await,
         CliCommand::Bench(args) => bench::run(globals, args).await,
         CliCommand::Import(args) => transfer::import(globals, args).await,

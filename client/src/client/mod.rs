@@ -165,6 +165,7 @@ impl Client {
         self.authenticate(LoginSecret::Password {
             name: name.to_owned(),
             password: password.to_owned(),
+            code: None,
         })
         .await
     }

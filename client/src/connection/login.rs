@@ -18,7 +18,11 @@ pub(crate) struct LoginIdentity<'a> {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum LoginSecret {
     Token(String),
-    Password { name: String, password: String },
+    Password {
+        name: String,
+        password: String,
+        code: Option<String>,
+    },
 }
 
 impl fmt::Debug for LoginSecret {
@@ -44,9 +48,14 @@ impl LoginIdentity<'_> {
     /// requested name.
     pub(crate) fn add_to(self, line: CommandLine) -> CommandLine {
         match self.login {
-            Some(LoginSecret::Password { name, password }) => {
-                line.text("name", name).text("password", password)
-            }
+            Some(LoginSecret::Password {
+                name,
+                password,
+                code,
+            }) => line
+                .text("name", name)
+                .text("password", password)
+                .optional_text("code", code.as_deref()),
             Some(LoginSecret::Token(token)) => {
                 line.optional_text("name", self.name).text("token", token)
             }
@@ -64,6 +73,7 @@ mod tests {
         let password = LoginSecret::Password {
             name: "ann".into(),
             password: "horse".into(),
+            code: None,
         };
         let token = LoginSecret::Token("tk_horse".into());
         for (login, expected) in [

@@ -64,7 +64,7 @@ pub(crate) async fn upload(
         let credentials = match &login {
             None => String::new(),
             Some(LoginSecret::Token(token)) => basic_auth("", token),
-            Some(LoginSecret::Password { name, password }) => basic_auth(name, password),
+            Some(LoginSecret::Password { name, password, .. }) => basic_auth(name, password),
         };
         // HTTP/1.0 rules out a chunked response.
         let head = format!(

@@ -80,7 +80,7 @@ pub(crate) fn contains_secret(line: &str) -> bool {
         .trim_start_matches('/')
         .split_ascii_whitespace();
     match words.next().and_then(CommandSpec::find).map(|spec| spec.op) {
-        Some(Op::Login | Op::Account | Op::Password | Op::Signup | Op::Provider) => true,
+        Some(Op::Login | Op::Account | Op::Password | Op::Signup | Op::Provider | Op::Totp) => true,
         Some(Op::Route | Op::Contact | Op::Policy) => {
             let mut parts = words.flat_map(|word| word.split([',', '=']));
             parts.any(is_target_or_code)

@@ -13,6 +13,10 @@ use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::access::is_token;
 use serde::de::IgnoredAny;
 use serde_json::json;
+use std::io::IsTerminal;
+
+/// Tells the hub that this use of a password will not be broken by a second factor.
+const LOGIN_AGENT: &str = concat!("hubbub login ", env!("CARGO_PKG_VERSION"));
 
 /// Log in to a hub and save the credentials
 #[derive(Debug, Args)]
@@ -23,7 +27,7 @@ Examples:
   hubbub login tls://hub.example.org      (never unencrypted)
   hubbub login --with-token < token
 
-Prompts for your name and password, or reads them from standard input, one per line. The password is not stored: a \
+Prompts for your name and password, and for a code if you use two-factor authentication, or reads them from standard input, one per line. The password is not stored: a \
 new token is saved to logins.json in the configuration directory. Scripts can set HUBBUB_TOKEN instead.")]
 pub(crate) struct LoginArgs {
     /// Hub address, which becomes the default until you log out [default: the --server value]
@@ -53,11 +57,62 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
         let name = name.map_or_else(|| prompt::read_text("Name"), Ok)?;
         let password = prompt::read_secret(&format!("Password for {}", escape_text(&name)))?;
         given_token = is_token(&password).then(|| password.clone());
-        globals
-            .connect_with(OnDisconnect::Exit, |options| options.login(name, password))
-            .await?
+        connect_with_password(&globals, &name, &password).await?
     };
     save_login(&globals, client, given_token, has_server_arg).await
+}
+
+/// Connects with a password, and prompts for a code if the account has a second factor. On a
+/// terminal, it prompts again after a wrong one.
+pub(crate) async fn connect_with_password(
+    globals: &Globals,
+    name: &str,
+    password: &str,
+) -> Result<Client, Failure> {
+    let mut code = None;
+    loop {
+        let configure = |options: Options| match &code {
+            Some(code) => options
+                .agent(LOGIN_AGENT)
+                .login_with_code(name, password, code),
+            None => options.agent(LOGIN_AGENT).login(name, password),
+        };
+        match globals.connect_with(OnDisconnect::Exit, configure).await {
+            Err(failure) if failure.denial != Some(DenialReason::CodeRequired) => {
+                return Err(failure);
+            }
+            Err(_) if code.is_none() => {}
+            Err(failure) if std::io::stdin().is_terminal() => print_notice(&failure.message),
+            result => return result,
+        }
+        code = Some(prompt::read_text("Two-factor code (or a recovery code)")?);
+    }
+}
+
+/// Prompts for the user's name, unless it is known, and password. Returns a client that is logged in
+/// with them. A saved session of that account takes the place of a second factor.
+pub(crate) async fn confirm_password(globals: &Globals) -> Result<Client, Failure> {
+    let saved = credentials::find(&globals.addresses(None).join(","))?;
+    let name = match (&globals.name, &saved) {
+        (Some(name), _) => name.clone(),
+        (None, Some(saved)) => saved.account.clone(),
+        (None, None) if std::io::stdin().is_terminal() => prompt::read_text("Name")?,
+        (None, None) => {
+            return Err(Failure::usage(
+                "not logged in; specify your account with --name",
+            ));
+        }
+    };
+    let password = prompt::read_secret(&format!("Current password for {}", escape_text(&name)))?;
+    if let Some(saved) = saved
+        && saved.from_password
+        && saved.account.eq_ignore_ascii_case(&name)
+        && let Ok(client) = connect_as(globals, &saved).await
+    {
+        client.login(&name, &password).await?;
+        return Ok(client);
+    }
+    connect_with_password(globals, &name, &password).await
 }
 
 /// Like [`with_server`], but a host name alone uses TLS if its hub has that, and warns if not.

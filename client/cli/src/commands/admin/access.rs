@@ -139,13 +139,22 @@ fn token_table(tokens: &[TokenInfo]) -> Table<'_, TokenInfo> {
     Table::new(tokens)
         .left("TOKEN", |token| &token.id)
         .left("ACCOUNT", |token| &token.account)
+        .left("KIND", |token| {
+            if token.current {
+                format!("this {}", token.kind.as_str())
+            } else {
+                token.kind.as_str().to_owned()
+            }
+        })
         .left("LABEL", |token| &token.label)
         .left("SCOPE", |token| {
             let rules = token.restrictions.iter().flatten().map(ToString::to_string);
             quoted_list(&rules.collect::<Vec<_>>())
         })
         .left("BY", |token| token.by.as_deref().unwrap_or(""))
+        .left("CREATED", |token| time_or(&token.created_at, ""))
         .left("LAST USED", |token| time_or(&token.used_at, "never"))
+        .left("FROM", |token| token.used_from.as_deref().unwrap_or(""))
         .left("EXPIRES", |token| time_or(&token.expires_at, "never"))
 }
 
@@ -160,7 +169,11 @@ pub(crate) async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
     let table = Table::new(&accounts)
         .left("ACCOUNT", |account| &account.name)
         .left("ROLE", |account| &account.role)
-        .left("PASSWORD", |account| yes_or_no(account.password));
+        .left("PASSWORD", |account| yes_or_no(account.password))
+        .left(
+            "2FA",
+            |account| if account.second_factor { "yes" } else { "" },
+        );
     print_result(globals.json, &json!({ "accounts": accounts }), |out| {
         out.text(&table.render(out.style))
     })
@@ -230,8 +243,8 @@ bob       same as everyone
 deploy    write             builds.>      tokens only
 everyone  read              status
 
-TOKEN  ACCOUNT  LABEL  SCOPE           BY  LAST USED  EXPIRES
-3f9c   deploy   ci     write=builds.>      never      never
+TOKEN  ACCOUNT  KIND   LABEL  SCOPE           BY  CREATED  LAST USED  FROM  EXPIRES
+3f9c   deploy   token  ci     write=builds.>               never            never
 
 BANNED    UNTIL      BY   REASON
 10.0.0.7  permanent  Ann  too loud

@@ -1,12 +1,12 @@
 //! The access control commands: `account`, `token`, `allow`, `deny`, `kick`, `ban` and `unban`.
 
-use crate::commands::admin::access;
-use crate::commands::login::{create_machine_token, is_login_valid};
+use crate::commands::admin::{access, security};
+use crate::commands::login::{confirm_password, create_machine_token, is_login_valid};
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse, joined};
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, Done, TokenReply};
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{print_notice, print_result, print_warning};
 use hubbub_console::{credentials, prompt};
@@ -14,7 +14,6 @@ use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::access::{Access, TOKEN_PREFIX, describe_change};
 use serde_json::json;
-use std::io::IsTerminal;
 
 /// Manage accounts
 #[derive(Debug, Subcommand)]
@@ -62,6 +61,13 @@ The account's connections are closed immediately.")]
 Examples:
   hubbub account password")]
     Password,
+    /// Turn two-factor authentication on or off
+    #[command(name = "2fa", subcommand)]
+    #[command(after_help = "\
+Examples:
+  hubbub account 2fa on
+  hubbub account 2fa off bob")]
+    TwoFactor(security::TwoFactorCommand),
 }
 
 #[derive(Debug, Args)]
@@ -132,6 +138,7 @@ pub(crate) async fn account(globals: &Globals, command: AccountCommand) -> Resul
             change_or_preview(globals, Op::Account, params, message, dry_run).await
         }
         AccountCommand::Password => change_password(globals).await,
+        AccountCommand::TwoFactor(command) => security::two_factor(globals, command).await,
     }
 }
 
@@ -226,23 +233,8 @@ fn read_password_if(is_wanted: bool, account: &str) -> Result<Option<String>, Fa
 /// the current password.
 async fn change_password(globals: &Globals) -> Result<(), Failure> {
     let saved = credentials::find(&globals.addresses(None).join(","))?;
-    let name = match (&globals.name, &saved) {
-        (Some(name), _) => name.clone(),
-        (None, Some(saved)) => saved.account.clone(),
-        (None, None) if std::io::stdin().is_terminal() => prompt::read_text("Name")?,
-        (None, None) => {
-            return Err(Failure::usage(
-                "not logged in; specify your account with --name",
-            ));
-        }
-    };
-    let old_password =
-        prompt::read_secret(&format!("Current password for {}", escape_text(&name)))?;
-    let client = globals
-        .connect_with(OnDisconnect::Exit, |options| {
-            options.login(&name, old_password)
-        })
-        .await?;
+    let client = confirm_password(globals).await?;
+    let name = client.account().unwrap_or_default();
     let new_password = prompt::read_new_password("")?;
     let reply: Done = client
         .command("password", json!({ "password": new_password }))
@@ -298,6 +290,16 @@ Use hubbub token list to find the ID.")]
         /// Token ID
         id: String,
     },
+    /// End all sessions of an account, except the one on this machine
+    #[command(after_help = "\
+Examples:
+  hubbub token logout ann
+
+Tokens for scripts keep working. Browsers that are logged out get no more notifications.")]
+    Logout {
+        /// Account name
+        account: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -329,6 +331,20 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
             };
             let message = format!("deleted {label}");
             let hub = Runner::connect(globals, TokenUse::Admin).await?;
+            return hub.confirm(Op::Token, params, &message).await;
+        }
+        TokenCommand::Logout { account } => {
+            let params = json!({ "action": "logout", "of": account });
+            let message = format!("ended the other sessions of {account}");
+            let hub = Runner::connect(globals, TokenUse::Admin).await?;
+            // The operator has no session, and would end the one on this machine too.
+            let saved = credentials::find(&globals.addresses(None).join(","))?;
+            if let Some(saved) = saved
+                && saved.account.eq_ignore_ascii_case(&account)
+                && globals.token.is_none()
+            {
+                hub.client.login_with_token(&saved.token).await?;
+            }
             return hub.confirm(Op::Token, params, &message).await;
         }
         TokenCommand::List { account } => {

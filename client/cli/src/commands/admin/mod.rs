@@ -4,3 +4,4 @@ pub(crate) mod access;
 pub(crate) mod accounts;
 pub(crate) mod drain;
 pub(crate) mod mqtt;
+pub(crate) mod security;

@@ -69,6 +69,10 @@ fn print_people(list: &PeopleReply, out: &mut Output) -> Result<(), Failure> {
             (false, true) => "bot",
             (false, false) => "person",
         })
+        .left(
+            "2FA",
+            |person| if person.second_factor { "yes" } else { "" },
+        )
         .left("DISPLAY NAME", |person| {
             person.display_name.as_deref().unwrap_or("")
         });

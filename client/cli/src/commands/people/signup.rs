@@ -1,6 +1,6 @@
 //! `hubbub signup`: creates an account with an invitation, and logs in to it.
 
-use crate::commands::login::save_login;
+use crate::commands::login::{connect_with_password, save_login};
 use clap::Args;
 use hubbub_client::Options;
 use hubbub_console::connect::{Globals, OnDisconnect};
@@ -58,9 +58,7 @@ pub(crate) async fn run(globals: &Globals, args: SignupArgs) -> Result<(), Failu
     send_signup(&globals, params).await?;
 
     let log_in = async {
-        let client = globals
-            .connect_with(OnDisconnect::Exit, |options| options.login(&name, password))
-            .await?;
+        let client = connect_with_password(&globals, &name, &password).await?;
         save_login(&globals, client, /* given_token */ None, hub.is_some()).await
     };
     log_in.await.map_err(|mut failure| {
