@@ -83,7 +83,8 @@ def mark_all_read_empties_every_device_and_spares_later_chat(desk, phone):
     click(phone, "Mark all read")
     for page in (phone, desk):
         expect(page.get_by_text("Nothing unread")).to_be_visible()
-    unread = {it["channel"]: it["unread"] for it in command("conversations", tokens["ann"])["conversations"] if it["unread"]}
+    channels = [it for it in command("conversations", tokens["ann"])["conversations"] if "with" not in it]
+    unread = {it["channel"]: it["unread"] for it in channels if it["unread"]}
     assert unread == {"ops": 1, "busy": 110}, unread
 
 

@@ -233,6 +233,8 @@ def news_waits_for_a_person(page, _):
     # Unlike another token, a session causes no unread message from the hub.
     login = {"Authorization": f"Basic {base64.b64encode('ann:battery-stäple'.encode()).decode()}"}
     ann = page.request.post(f"{HUB}/v1/token?action=create&of=ann", headers=login).json()["token"]
+    [notices] = (it for it in command("conversations", ann)["conversations"] if it.get("with") == "$hub")
+    command("read", ann, channel=notices["channel"], message_id=notices["last"])
     command("conversation", ann, action="add", channel="db")
     context = page.context.browser.new_context(viewport=PHONE)
     context.clock.install()
@@ -281,7 +283,7 @@ def every_end_of_a_login_clears_all_tabs(page, _):
         second.evaluate("goOffline()")
         revoke(tab)
         for each in (tab, second):
-            expect(each.locator(".login .error")).to_contain_text("revoked")
+            expect(each.locator(".login .error")).to_contain_text("This login was ended")
 
     def expire_while_offline(_):
         for tab in (first, second):

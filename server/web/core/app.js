@@ -34,7 +34,8 @@ import { Store } from "./store.js";
  * @typedef {object} Actions
  * @property {Pick<SessionController,
  *   "logIn" | "logOut" | "promptLogin" | "rename" | "changePassword" | "setPreferences"
- *   | "createOwnToken">} session
+ *   | "createOwnToken" | "fetchOwnAccess" | "prepareSecondFactor" | "turnOnSecondFactor"
+ *   | "turnOffSecondFactor">} session
  * @property {Pick<SsoController, "findProvider" | "start">} sso
  * @property {Pick<NavigationController,
  *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "openMessage" | "leave"
@@ -126,7 +127,7 @@ export function createApp(isScrolledToEnd) {
   });
   /** @type {SessionController} */
   const session = new SessionController(store, connection, sync, navigation, {
-    beforeLogOut: () => device.disable(),
+    beforeLogOut: (revokesToken) => device.disable({ endsWithToken: revokesToken }),
     afterPasswordChange: () => device.renew({ mayRecreate: true }),
   });
   const sso = new SsoController(store, session);

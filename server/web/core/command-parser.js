@@ -83,7 +83,7 @@ export const escapeCommand = (text) => text.replace(/^\/(?!me \s*\S)/, "//");
  * @param {string} text
  */
 export const containsSecret = (text) =>
-  /^[ \t]*\/(account|auth|calendar|contact|invite|login|operator|password|policy|provider|qr|route|signup|token)\b/im.test(
+  /^[ \t]*\/(account|auth|calendar|contact|invite|login|operator|password|policy|provider|qr|route|signup|token|totp)\b/im.test(
     text,
   );
 

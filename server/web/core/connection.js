@@ -66,9 +66,10 @@ const CONNECTION_LOST = { code: DISCONNECTED, message: "connection lost before t
 /** An error reply from the hub, or a {@link DISCONNECTED} error. */
 export class ProtocolError extends Error {
   /** @param {ErrorBody} body */
-  constructor({ code, message }) {
+  constructor({ code, reason, message }) {
     super(message);
     this.code = code;
+    this.reason = reason;
   }
 }
 

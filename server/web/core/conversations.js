@@ -327,7 +327,9 @@ export class Conversations {
    * @param {number} now
    */
   #receiveIn(conversation, event, size, now) {
-    const id = event.id ?? this.#localId(conversation, now, idAt(event.at));
+    // A notice from the mailbox may be older than a stored one that is already known.
+    const newestId = conversation.key === NOTICES_KEY ? "" : conversation.newestId;
+    const id = event.id ?? this.#localId({ ...conversation, newestId }, now, idAt(event.at));
     const message = this.toMessage({ ...event, id }, size);
     if (!event.id && isRedelivered(conversation, message)) return null;
     // Transient messages have no sequence number.

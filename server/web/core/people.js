@@ -1,6 +1,6 @@
 // Looks up accounts and their display names in `state.people`. Performs no I/O.
 
-/** @import { PersonInfo } from "./protocol.js" */
+/** @import { PersonInfo, TokenInfo } from "./protocol.js" */
 
 import { singleLine } from "../lib/text.js";
 import { channelTitle, HUB_NAME, isHub, kindOf, nameOf } from "./names.js";
@@ -113,3 +113,11 @@ export const conversationName = (state, key) =>
  * @param {{ readonly loginExpiresAt: number | null }} state
  */
 export const hasSessionToken = ({ loginExpiresAt }) => loginExpiresAt !== null;
+
+/**
+ * Returns the user's sessions, except the one of this browser.
+ * @param {{ readonly user: { readonly account?: string } }} state
+ * @param {readonly Pick<TokenInfo, "account" | "kind" | "current">[]} tokens
+ */
+export const otherSessions = (state, tokens) =>
+  tokens.filter((it) => it.kind === "session" && !it.current && isOwnAccount(state, it.account));

@@ -2,7 +2,7 @@
 //
 // See docs/reference/protocol.md. Timestamps are ISO 8601 strings.
 
-/** @typedef {{ code: string, message: string }} ErrorBody */
+/** @typedef {{ code: string, reason?: string, message: string }} ErrorBody */
 /** @typedef {{ re: number, ok?: unknown, error?: ErrorBody }} Reply `re` is the command's ID. */
 
 /**
@@ -159,7 +159,12 @@
  * @property {number} uptime_s
  * @property {boolean} [self] Whether the client is connected to this server.
  */
-/** @typedef {{ name: string, role: string, password: boolean, sso?: boolean }} AccountInfo */
+/**
+ * @typedef {{ name: string, role: string, password: boolean, sso?: boolean, second_factor?: boolean }
+ * } AccountInfo
+ */
+/** @typedef {{ address: string, protocol: string, used_at: string }} PasswordUse */
+/** @typedef {{ secret: string, uri: string, password_uses: PasswordUse[] }} TotpSetup */
 /**
  * @typedef {object} TokenInfo
  * @property {string} id
@@ -167,7 +172,11 @@
  * @property {string | null} [label]
  * @property {string[] | null} [restrictions] The scopes. Absent if the token has all account permissions.
  * @property {string} [by] The account that created the token.
+ * @property {"session" | "token"} kind
+ * @property {boolean} [current] Whether this connection has logged in with it.
+ * @property {string} created_at
  * @property {string | null} [used_at]
+ * @property {string} [used_from] An IP address.
  * @property {string | null} [expires_at]
  */
 /** @typedef {{ who: string, subject: string, access: string, by?: string }} Rule */
@@ -389,7 +398,7 @@
 
 // Commands
 
-/** @typedef {{ name?: string, password?: string, token?: string }} Credentials */
+/** @typedef {{ name?: string, password?: string, code?: string, token?: string }} Credentials */
 /**
  * @typedef {{
  *   group?: string, ack?: boolean, in_flight?: number, wait?: string, attempts?: number
@@ -552,8 +561,12 @@
  * @property {Command<NoArgs, { silences: SilenceInfo[], truncated?: boolean }>} silences
  * @property {Command<NoArgs, { messages_out: number, paging: string, redacted?: boolean }>} stats
  * @property {Command<SubscribeArgs, { id: string, position?: string }>} subscribe
- * @property {Command<TokenArgs & { action: "create" | "delete" }, NewToken>} token
+ * @property {Command<TokenArgs & { action: "create" | "delete" | "logout" }, NewToken>} token
  * @property {Command<{ channel: string, topic?: string }, { topic: string }>} topic
+ * @property {Command<
+ *   { action: "setup" | "on" | "off", secret?: string, code?: string, account?: string },
+ *   TotpSetup & { recovery_codes: string[] }
+ * >} totp The result has `recovery_codes` after `on`, and the other fields after `setup`.
  * @property {Command<{ target: string }>} unban
  * @property {Command<{ channels: string[] }>} unsubscribe
  * @property {Command<{ kinds: string[] }>} watch

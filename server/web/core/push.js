@@ -82,19 +82,29 @@ export async function unsubscribe() {
   await (await currentSubscription())?.unsubscribe();
 }
 
+/** @param {string} key In URL-safe Base64. */
+function decodeKey(key) {
+  const binary = atob(key.replaceAll("-", "+").replaceAll("_", "/"));
+  return Uint8Array.from(binary, (char) => char.charCodeAt(0));
+}
+
+/**
+ * @param {PushSubscription} subscription
+ * @param {string} key The VAPID public key, in URL-safe Base64.
+ */
+export const isForKey = ({ options }, key) =>
+  new Uint8Array(options.applicationServerKey ?? []).join() === decodeKey(key).join();
+
 /**
  * Returns a subscription for the hub's key. A subscription for another key is replaced.
  * @param {string} key The VAPID public key, in URL-safe Base64.
  * @returns {Promise<PushSubscription>}
  */
 export async function subscribe(key) {
-  const binary = atob(key.replaceAll("-", "+").replaceAll("_", "/"));
-  const applicationServerKey = Uint8Array.from(binary, (char) => char.charCodeAt(0));
   const { pushManager } = await registerWorker();
 
   const existing = await pushManager.getSubscription();
-  const existingKey = new Uint8Array(existing?.options.applicationServerKey ?? []);
-  if (existing && existingKey.join() === applicationServerKey.join()) return existing;
+  if (existing && isForKey(existing, key)) return existing;
   await existing?.unsubscribe();
 
   return new Promise((resolve, reject) => {
@@ -102,7 +112,7 @@ export async function subscribe(key) {
     const fail = (reason) => reject(new Error(`the browser's push service failed (${reason})`));
     setTimeout(() => fail("no response"), SUBSCRIBE_TIMEOUT_MS);
     pushManager
-      .subscribe({ userVisibleOnly: true, applicationServerKey })
+      .subscribe({ userVisibleOnly: true, applicationServerKey: decodeKey(key) })
       .then(resolve, (error) => fail(error.message));
   });
 }

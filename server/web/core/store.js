@@ -62,7 +62,7 @@ import { clearStorage, loadLogin, saveSnapshot } from "./storage.js";
  * @property {DeliveryData} delivery
  * @property {DeviceState} device
  */
-/** @typedef {"general" | "shortcuts" | "password" | "token"} SettingsPanel */
+/** @typedef {"general" | "shortcuts" | "password" | "secondFactor" | "token"} SettingsPanel */
 /**
  * The store's events and their arguments. Listeners run synchronously.
  * @typedef {object} Events
@@ -87,7 +87,7 @@ import { clearStorage, loadLogin, saveSnapshot } from "./storage.js";
  *   notification, at its conversation's notification level.
  * @property {[text: string]} warning A command from a form or button succeeded with a warning.
  * @property {[text: string]} announce Text for screen readers.
- * @property {[error: string]} showLogin
+ * @property {[error: string, needsCode: boolean]} showLogin
  * @property {[]} hideLogin
  * @property {[channel: string]} showScriptDialog
  * @property {[query: string]} showSearch

@@ -3,7 +3,8 @@
 /** @param {HTMLDialogElement} dialog */
 export function closeOnBackdropClick(dialog) {
   dialog.addEventListener("click", ({ target }) => {
-    if (target === dialog) dialog.close();
+    // A stray click must not discard a secret that is shown only once.
+    if (target === dialog && !dialog.querySelector("[data-keep-open]")) dialog.close();
   });
 }
 

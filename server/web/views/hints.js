@@ -3,6 +3,7 @@
 /** @satisfies {Record<string, Record<string, string | ((value: string | number) => string)>>} */
 export const HINTS = {
   login: {
+    code: "Enter the code from your authenticator app, or a recovery code.",
     askAdmin: "Ask an admin to set a new one for you.",
     ownHub: "If you run this hub, enter this on its machine:",
   },
@@ -21,6 +22,16 @@ export const HINTS = {
     offlineLogout: "If you log out while offline, the hub cannot end this login.",
     commandLine:
       "Run this command, and paste a token. The token is shown only once, and keeps working after you log out here.",
+  },
+  secondFactor: {
+    off: "Logging in then takes your password and a code from an authenticator app. Scripts and devices need a token instead of your password.",
+    on: "It is on. If you turn it off, your password alone is enough to log in.",
+    passwordUses: "They use your password. Give each of them a token instead.",
+    scan: "Scan this with an authenticator app, or enter the key there. Then enter the code that the app shows.",
+    recoveryCodes:
+      "Save these recovery codes now. They are shown only once. If you lose your phone, each lets you log in once.",
+    otherSessions: (sessions) =>
+      `You have ${sessions}, from before codes were needed. If somebody else may know your password, end all but this one, and change it.`,
   },
   device: {
     off: "Get pages, urgent messages, mentions and direct messages, even while Hubbub is closed. You stay logged in on this device.",
@@ -182,7 +193,7 @@ export const HINTS = {
   },
   access: {
     programs: "A script or device gets an account without a password, and logs in with a token.",
-    tokens: "Each browser that is logged in has one too.",
+    tokens: "Each login with a password or single sign-on is a session.",
     rules: "A rule can give a user access, or take it away from a member.",
   },
   route: {

@@ -1,4 +1,5 @@
 // The login form, which accepts an account name and password or a token, and offers single sign-on.
+// It asks for the code of a second factor once the hub has demanded one.
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Composer } from "./composer/composer.js" */
@@ -16,8 +17,10 @@ export class LoginForm {
   #form = query(".login form", HTMLFormElement);
   #name = query("#name", HTMLInputElement);
   #password = query("#password", HTMLInputElement);
+  #code = query("#code", HTMLInputElement);
   #token = query("#token", HTMLInputElement);
   #usesToken = false;
+  #asksForCode = false;
 
   /**
    * @param {ViewContext} context
@@ -34,9 +37,18 @@ export class LoginForm {
       h("p", {}, HINTS.login.askAdmin),
       h("p", {}, `${HINTS.login.ownHub} `, command),
     ]);
+    $("#code-hint").textContent = HINTS.login.code;
+    // Another account may have no second factor.
+    this.#name.oninput = () => {
+      this.#asksForCode = false;
+      this.#showFields();
+    };
     $("#login-method").onclick = () => this.#setMethod(!this.#usesToken);
     $("#login-cancel").onclick = () => this.#close();
-    on("showLogin", (error) => this.#open(error));
+    on("showLogin", (error, needsCode) => {
+      this.#asksForCode ||= needsCode;
+      this.#open(error);
+    });
     // The reload that follows can be slow, if the hub is unreachable.
     on("sessionEnded", () => document.body.style.setProperty("display", "none"));
     on("hideLogin", () => this.#close());
@@ -54,10 +66,13 @@ export class LoginForm {
     };
     onSubmit(this.#form, () => {
       savePreferences();
+      const code = this.#code.value.trim() || undefined;
+      this.#code.value = "";
+      $(".login .error").textContent = "";
       actions.session.logIn(
         this.#usesToken
           ? { token: this.#token.value.trim() }
-          : { name: this.#name.value.trim(), password: this.#password.value },
+          : { name: this.#name.value.trim(), password: this.#password.value, code },
       );
     });
   }
@@ -92,23 +107,32 @@ export class LoginForm {
     this.#page.hidden = true;
     $(".app").hidden = false;
     this.#form.reset();
+    this.#asksForCode = false;
     if (wasOpen) this.#composer.focus();
   }
 
   /** @param {boolean} usesToken */
   #setMethod(usesToken) {
     this.#usesToken = usesToken;
-    for (const field of [this.#name, this.#password, this.#token]) {
-      const isActive = (field === this.#token) === usesToken;
-      field.hidden = !isActive;
-      field.required = isActive;
-      $(`label[for="${field.id}"]`).hidden = !isActive;
-    }
+    this.#showFields();
     $("#forgotten-password").hidden = usesToken;
     $("#login-method").textContent = usesToken ? "Use a password" : "Use a token";
 
     if (usesToken) this.#token.focus();
-    else if (this.#name.value) this.#password.focus();
-    else this.#name.focus();
+    else if (!this.#name.value) this.#name.focus();
+    else if (this.#asksForCode && this.#password.value) this.#code.focus();
+    else this.#password.focus();
+  }
+
+  #showFields() {
+    const active = this.#usesToken ? [this.#token] : [this.#name, this.#password];
+    if (this.#asksForCode && !this.#usesToken) active.push(this.#code);
+    for (const field of [this.#name, this.#password, this.#code, this.#token]) {
+      const isActive = active.includes(field);
+      field.hidden = !isActive;
+      field.required = isActive;
+      $(`label[for="${field.id}"]`).hidden = !isActive;
+    }
+    $("#code-hint").hidden = this.#code.hidden;
   }
 }

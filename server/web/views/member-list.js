@@ -3,7 +3,15 @@
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { ChannelDialog } from "./channels/dialog.js" */
 
-import { channelSettingsUrl, channelTitle, isBot, kindOf, nameOf, urlOf } from "../core/names.js";
+import {
+  channelSettingsUrl,
+  channelTitle,
+  isBot,
+  kindOf,
+  NOTICES_KEY,
+  nameOf,
+  urlOf,
+} from "../core/names.js";
 import { displayName, findPerson, foldName, fullName } from "../core/people.js";
 import { $ } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
@@ -63,6 +71,8 @@ export class MemberList {
     this.#pane.classList.toggle("with-members", preferences.showMembers);
     $("#toggle-members").setAttribute("aria-pressed", String($(".members").checkVisibility()));
     $("#member-actions").hidden = !key || Boolean(current.isPreview);
+    // The hub refuses to close the conversation that holds its security notices.
+    $("#leave").hidden = key === NOTICES_KEY && Boolean(current.channel);
     $("#leave").textContent =
       kindOf(key) === "direct" ? "Close conversation" : `Leave ${channelTitle(nameOf(key))}`;
 

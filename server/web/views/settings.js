@@ -1,4 +1,5 @@
-// The settings dialog, with panels for general settings, the password, a token and keyboard shortcuts.
+// The settings dialog, with panels for general settings, the password, the second factor, a token
+// and keyboard shortcuts.
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { SettingsPanel } from "../core/store.js" */
@@ -16,8 +17,10 @@ import { DeviceControl } from "./device-control.js";
 import { Dialog } from "./dialog.js";
 import { HINTS } from "./hints.js";
 import { Task } from "./requests.js";
+import { secondFactorPanel } from "./second-factor.js";
 import { renderShortcutHelp } from "./shortcuts.js";
 
+const SECOND_FACTOR = "Two-factor authentication";
 /** @type {Options} */
 const THEMES = [
   ["", "System"],
@@ -30,6 +33,7 @@ export const canNotifyFromPage = () =>
   "Notification" in window && !matchMedia("(pointer: coarse)").matches;
 
 export class SettingsDialog {
+  #context;
   #state;
   #session;
   #people;
@@ -43,6 +47,7 @@ export class SettingsDialog {
    */
   constructor(context, composer) {
     const { state, actions, on } = context;
+    this.#context = context;
     this.#state = state;
     this.#session = actions.session;
     this.#people = actions.people;
@@ -57,6 +62,8 @@ export class SettingsDialog {
   open(panel = "general") {
     if (panel === "shortcuts") this.#show("Keyboard shortcuts", renderShortcutHelp);
     else if (panel === "password") this.#show("Password", this.#passwordPanel());
+    else if (panel === "secondFactor")
+      this.#show(SECOND_FACTOR, secondFactorPanel(this.#context, this.#dialog));
     else if (panel === "token") this.#show("Command line", this.#tokenPanel());
     else this.#show("Settings", this.#generalPanel());
   }
@@ -82,6 +89,7 @@ export class SettingsDialog {
   /** Creates the state of the general panel, and returns the function that renders it. */
   #generalPanel() {
     const { name, account } = this.#state.user;
+    const { hasPassword } = this.#state;
     // Without a database, even an account has no display name.
     const person = account ? findPerson(this.#state, account) : undefined;
     const chosenName = isAnonymous(name) ? "" : name;
@@ -135,6 +143,7 @@ export class SettingsDialog {
         h(
           "div",
           { class: "row" },
+          account && hasPassword && textButton(SECOND_FACTOR, () => this.open("secondFactor")),
           h("a", { href: "/?admin=tokens", onclick: this.#dialog.close }, "Tokens"),
           textButton("Keyboard shortcuts", () => this.open("shortcuts")),
           account && textButton("Use the command line", () => this.open("token")),

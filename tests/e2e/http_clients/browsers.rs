@@ -147,6 +147,18 @@ fn web_client_handles_login_and_revocation() {
 
 #[test]
 #[ignore = "system test"]
+fn second_factor_is_turned_on_used_and_removed() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = browser_script(&web_script("second_factor.py"));
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(program(AXE).get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 6);
+}
+
+#[test]
+#[ignore = "system test"]
 fn web_client_manages_alerts_monitors_routes_and_devices() {
     wait::allow_long_operations();
     let hub = Hub::start();

@@ -242,6 +242,17 @@ export class AdminController {
     return (await this.#execute("token", { of: id, action: "delete" })).warning;
   }
 
+  /** Ends the user's other sessions, and returns the hub's warning about their devices, if any. */
+  async endOtherSessions() {
+    const of = this.#store.state.user.account;
+    return (await this.#execute("token", { of, action: "logout" })).warning;
+  }
+
+  /** @param {string} account Another person's. */
+  async removeSecondFactor(account) {
+    await this.#execute("totp", { account, action: "off" });
+  }
+
   /** @param {Partial<Rule>} rule */
   async setRule(rule) {
     await this.#execute("allow", rule);

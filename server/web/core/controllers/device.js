@@ -81,12 +81,15 @@ export class DeviceController {
     });
   }
 
-  /** Deletes the contact method and ends the subscription. Either stops the notifications. */
-  disable() {
-    return this.#runAction("Not turned off", async () => {
-      await this.#deleteContact(this.#saved?.contactId);
-      await this.#forget();
-    });
+  /**
+   * Ends the subscription and deletes the contact method. Either stops the notifications.
+   * @param {{ endsWithToken?: boolean }} options Set `endsWithToken` if the session's token is about
+   *   to be revoked. That deletes the contact method too, without causing a security notice.
+   */
+  disable({ endsWithToken = false } = {}) {
+    return this.#runAction("Not turned off", () =>
+      endsWithToken ? this.#forget() : this.#remove(),
+    );
   }
 
   sendTest() {
@@ -110,15 +113,18 @@ export class DeviceController {
       const saved = this.#saved;
       if (!saved) return;
       if (push.findObstacle() || Notification.permission !== "granted") {
-        await this.#deleteContact(saved.contactId);
-        await this.#forget();
+        await this.#remove();
         return;
       }
 
       const { contacts } = await this.#connection.request("contacts", { person: saved.account });
       const contact = contacts.find(({ id }) => id === saved.contactId);
-      // If the browser has replaced the subscription, the hub may have dropped the old one.
-      const isSameSubscription = (await push.currentSubscription())?.endpoint === saved.endpoint;
+      const { key } = await this.#connection.request("pushkey");
+      const subscription = await push.currentSubscription();
+      // If the browser has replaced the subscription, or the hub its key, the hub may have dropped
+      // the device although nobody has deleted it.
+      const isSameSubscription =
+        subscription?.endpoint === saved.endpoint && push.isForKey(subscription, key);
       if (!contact && isSameSubscription && !mayRecreate) {
         await this.#forget();
         this.#store.state.device.status = { text: REMOVED, isError: false };
@@ -164,6 +170,12 @@ export class DeviceController {
     await this.#controllers.oncall
       .contact({ action: "delete", target: String(id) })
       .catch(() => {});
+  }
+
+  /** Unsubscribes first, because the hub sends a last push to a device that is deleted. */
+  async #remove() {
+    const id = this.#saved?.contactId;
+    await this.#forget().finally(() => this.#deleteContact(id));
   }
 
   async #forget() {

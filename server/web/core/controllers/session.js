@@ -6,28 +6,41 @@
 // However a login ends, each tab deletes the saved data and reloads, which clears its memory.
 
 /** @import { Connection } from "../connection.js" */
-/** @import { Credentials, HubEvent, Request } from "../protocol.js" */
+/** @import { Commands, Credentials, HubEvent, Request } from "../protocol.js" */
 /** @import { Preferences } from "../storage.js" */
 /** @import { Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */
 /** @import { SyncController } from "./sync.js" */
 
 import { errorMessage } from "../../lib/format.js";
-import { DISCONNECTED, hasCode } from "../connection.js";
+import { DISCONNECTED, hasCode, ProtocolError } from "../connection.js";
 import { CLIENT_NAME } from "../names.js";
-import { hasSessionToken } from "../people.js";
+import { hasSessionToken, otherSessions } from "../people.js";
 import { pushedNotifications } from "../push.js";
 import { loadLogin, onLoginSaved, saveEndReason, saveLogin, takeEndReason } from "../storage.js";
 
 /**
  * @typedef {object} SessionHooks
- * @property {() => Promise<void>} beforeLogOut Runs while the token is still valid.
+ * @property {(revokesToken: boolean) => Promise<void>} beforeLogOut Runs while the token is still valid.
  * @property {() => void} afterPasswordChange Runs once the revoked token has been replaced.
  */
 
 const DAY_MS = 86_400_000;
 const EXPIRY_CHECK_INTERVAL_MS = 5000;
 const TOKEN = /^tk_\w{29}$/;
+const LOGGED_OUT = "This login was ended, perhaps from another device or by a new password.";
+const WRONG_CODE = "That code is wrong or has been used. Try the next one.";
+const WRONG_FIRST_CODE = "That code is wrong. Try the next one, and check your phone's clock.";
+const NEEDS_SESSION = "You are logged in with a token. Log in with your password and a code first.";
+
+/**
+ * Whether a login has failed only for want of a valid code of the second factor.
+ * @param {unknown} error
+ */
+const needsCode = (error) => error instanceof ProtocolError && error.reason === "code-required";
+
+/** @param {unknown} error */
+const isRevoked = (error) => error instanceof ProtocolError && error.reason === "invalid-token";
 
 export class SessionController {
   #store;
@@ -151,8 +164,8 @@ export class SessionController {
     }
   }
 
-  promptLogin(error = "") {
-    this.#store.emit("showLogin", error);
+  promptLogin(error = "", { asksForCode = false } = {}) {
+    this.#store.emit("showLogin", error, asksForCode);
   }
 
   /**
@@ -198,7 +211,7 @@ export class SessionController {
     const isSessionToken = hasSessionToken(this.#store.state);
     this.#tabs.postMessage({ isLogout: true });
     this.#clear();
-    await this.#hooks.beforeLogOut();
+    await this.#hooks.beforeLogOut(isSessionToken);
     if (token && isSessionToken)
       await this.#connection.request("token", { action: "delete", of: token }).catch(() => {});
     this.#connection.disconnect();
@@ -230,12 +243,7 @@ export class SessionController {
    */
   async changePassword(currentPassword, newPassword) {
     const { request } = this.#connection;
-    // A session that is authenticated with a token cannot change the password, so log in with the
-    // current password first.
-    const name = this.#store.state.user.account;
-    await request("login", { name, password: currentPassword }).catch((error) => {
-      throw hasCode(error, "not-allowed") ? new Error("The current password is incorrect.") : error;
-    });
+    await this.#provePassword(currentPassword);
     // The change revokes the token, which other tabs may report before the reply arrives.
     this.#isReplacingToken = true;
     try {
@@ -250,6 +258,42 @@ export class SessionController {
     } finally {
       this.#isReplacingToken = false;
     }
+  }
+
+  /** Fetches whether the user has a second factor, and how many sessions besides this one. */
+  async fetchOwnAccess() {
+    const who = this.#store.state.user.account;
+    const { accounts = [], tokens = [] } = await this.#connection.request("access", { who });
+    return {
+      hasSecondFactor: accounts[0]?.second_factor ?? false,
+      otherSessionCount: otherSessions(this.#store.state, tokens).length,
+    };
+  }
+
+  /**
+   * Checks the password, and returns a new secret. Nothing changes until it is turned on.
+   * @param {string} password
+   */
+  prepareSecondFactor(password) {
+    return this.#totp(password, { action: "setup" });
+  }
+
+  /**
+   * Returns the recovery codes.
+   * @param {string} password
+   * @param {string} secret
+   * @param {string} code
+   */
+  async turnOnSecondFactor(password, secret, code) {
+    const reply = await this.#totp(password, { action: "on", secret, code }).catch((error) => {
+      throw hasCode(error, "bad-argument") ? new Error(WRONG_FIRST_CODE) : error;
+    });
+    return reply.recovery_codes;
+  }
+
+  /** @param {string} password */
+  async turnOffSecondFactor(password) {
+    await this.#totp(password, { action: "off" });
   }
 
   /** @param {Partial<Preferences>} changes */
@@ -275,6 +319,34 @@ export class SessionController {
     this.#store.savedSession.name = undefined;
     this.#store.state.loginExpiresAt = expiresAt;
     this.#connection.connect();
+  }
+
+  /**
+   * Authenticates the connection with the password instead of its token, which is not enough to
+   * change the password or the second factor.
+   * @param {string} password
+   */
+  async #provePassword(password) {
+    const name = this.#store.state.user.account;
+    await this.#connection.request("login", { name, password }).catch((error) => {
+      if (needsCode(error)) throw new Error(NEEDS_SESSION);
+      throw hasCode(error, "not-allowed") ? new Error("The current password is incorrect.") : error;
+    });
+  }
+
+  /**
+   * Runs `totp` under the password, and then returns to the token.
+   * @param {string} password
+   * @param {Commands["totp"]["args"]} args
+   */
+  async #totp(password, args) {
+    const { request } = this.#connection;
+    await this.#provePassword(password);
+    try {
+      return await request("totp", args);
+    } finally {
+      await request("login", this.#store.credentials).catch(() => this.#connection.connect());
+    }
   }
 
   /** Switches to the login that another tab has saved. Returns whether there is a new one. */
@@ -339,21 +411,25 @@ export class SessionController {
    */
   async #hello(request) {
     const store = this.#store;
-    /** @param {string} [name] */
-    const hello = (name) =>
-      request("hello", { client: CLIENT_NAME, ids: true, name, ...store.credentials });
+    // A code works once, so a reconnect must not send it again.
+    const { code, ...credentials } = store.credentials;
+    store.credentials = credentials;
+    /** @param {string} [name] @param {string} [code] */
+    const hello = (name, code) =>
+      request("hello", { client: CLIENT_NAME, ids: true, name, code, ...credentials });
     try {
-      return await hello(store.savedSession.name).catch((error) => {
+      return await hello(store.savedSession.name, code).catch((error) => {
         if (!hasCode(error, "name-taken")) throw error;
         store.setError(errorMessage(error));
         return hello();
       });
     } catch (error) {
       if (hasCode(error, "not-allowed") && store.state.hasToken && !this.#isLoggingIn) {
-        if (this.#hasLogin) this.#end(errorMessage(error));
+        if (this.#hasLogin) this.#end(isRevoked(error) ? LOGGED_OUT : errorMessage(error));
         else if (!this.#adoptLogin()) saveLogin({});
       }
-      if (!hasCode(error, DISCONNECTED)) this.promptLogin(errorMessage(error));
+      if (needsCode(error)) this.promptLogin(code ? WRONG_CODE : "", { asksForCode: true });
+      else if (!hasCode(error, DISCONNECTED)) this.promptLogin(errorMessage(error));
       throw error;
     }
   }

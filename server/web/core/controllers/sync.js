@@ -20,6 +20,7 @@ import {
   isDeletedPeer,
   isDirectChannel,
   kindOf,
+  NOTICES_KEY,
   nameOf,
 } from "../names.js";
 import { discardStored, latestMessage } from "../timeline.js";
@@ -480,6 +481,9 @@ export class SyncController {
       const conversation = conversations.getOrCreate(this.#keyOf(info));
       this.#update(conversation, info);
       if (!this.#joins.has(conversation)) await this.join(conversation, request);
+      // The hub's notices have a history only from the first one that it stores.
+      else if (conversation.key === NOTICES_KEY && !conversation.hasHistory)
+        this.#store.emit("joined", conversation);
     } else if (known && known.countedId === undefined) {
       recount(known);
     }

@@ -298,6 +298,19 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     );
   }
 
+  /** @param {string} name */
+  function askToRemoveSecondFactor(name) {
+    const prompt = {
+      question: `Remove the two-factor authentication of ${displayName(state, name)}?`,
+      consequence: "Their password alone is then enough to log in. They are told.",
+      answer: "Remove",
+    };
+    table.open(name).ask(prompt, async () => {
+      await admin.removeSecondFactor(name);
+      return status("good", "Two-factor authentication was removed.");
+    });
+  }
+
   /** @param {Readonly<AccountInfo>} account */
   function renderMenu(account) {
     const { name } = account;
@@ -312,6 +325,9 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
     return inline(
       buttonLink("Contact methods", contactsUrl(isOwn ? "" : name)),
       !isOwn && button("Reset password", () => openPasswordForm(account)),
+      !isOwn &&
+        account.second_factor &&
+        button("Remove two-factor", () => askToRemoveSecondFactor(name)),
       !isOwn && !isBanned(state, name) && button("Ban", () => openBanForm(name)),
       button("Delete", remove),
     );
@@ -375,7 +391,10 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
         key: name,
         name: h("bdi", {}, shown),
         cells: [
-          soft(isOwnAccount(state, name) ? `${name} (you)` : name),
+          inline(
+            soft(isOwnAccount(state, name) ? `${name} (you)` : name),
+            account.second_factor && h("span", { class: "badge good" }, "Two-factor"),
+          ),
           renderRole(account),
           renderReach(name, contacts),
           renderDuty(state, name),

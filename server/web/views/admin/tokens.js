@@ -1,11 +1,12 @@
 // The accounts of programs and devices, and the tokens of all accounts.
 
+/** @import { Actions } from "../../core/app.js" */
 /** @import { AccountInfo, TokenInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
 
-import { displayName, foldName } from "../../core/people.js";
+import { displayName, foldName, otherSessions } from "../../core/people.js";
 import { capitalize, formatRelative } from "../../lib/format.js";
 import { searchForm } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
@@ -55,10 +56,19 @@ function describeExpiry(timestamp) {
   return Date.parse(timestamp) > Date.now() ? capitalize(formatRelative(timestamp)) : "Expired";
 }
 
+/**
+ * Ends the user's other sessions, and returns the outcome to display.
+ * @param {Actions["admin"]} admin
+ */
+export async function endOtherSessions(admin) {
+  const warning = rephrase((await admin.endOtherSessions()) ?? "");
+  return status(warning ? "warn" : "good", `Your other sessions have ended. ${warning}`);
+}
+
 /** @type {Section} */
 export function tokensSection({ state, actions: { admin } }, redraw) {
   const programs = new Table("programs", ["May", "Last seen"]);
-  const tokens = new Table("tokens", ["Label", "May", "Last used", "Expires"]);
+  const tokens = new Table("tokens", ["Label", "Kind", "May", "Created", "Last used", "Expires"]);
   const filter = { text: "" };
   const programTask = new Task();
   const tokenTask = new Task();
@@ -168,14 +178,16 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
   }
 
   /** @param {DeepReadonly<TokenInfo>} info */
-  function describeToken({ id, label, restrictions, account, by, used_at, expires_at }) {
+  function describeToken(info) {
+    const { id, label, restrictions, account, by, kind, current } = info;
+    const { created_at, used_at, used_from, expires_at } = info;
     const permissions = restrictions?.map((rule) => {
       const [access = "", ...subject] = rule.split("=");
       return describePermission(access, subject.join("="));
     });
     const prompt = {
-      question: `Delete ${label || "this token"}?`,
-      consequence: "Whatever uses it is disconnected.",
+      question: `Delete ${label || `this ${kind}`}?`,
+      consequence: current ? "You are logged out here." : "Whatever uses it is disconnected.",
       answer: "Delete",
     };
     // The row disappears, so the outcome is shown above the table.
@@ -194,12 +206,28 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
           label || soft("No label"),
           by && by !== account && soft(`, from ${displayName(state, by)}`),
         ),
+        current ? h("b", {}, `This ${kind}`) : capitalize(kind),
         permissions ? renderLines(permissions) : soft("Same as the account"),
-        soft(used_at ? capitalize(formatRelative(used_at)) : "Never"),
+        soft(capitalize(formatRelative(created_at))),
+        soft(
+          used_at ? capitalize(formatRelative(used_at)) : "Never",
+          used_from && h("span", { class: "address" }, ` from ${used_from}`),
+        ),
         soft(describeExpiry(expires_at)),
       ],
       actions: [tokens.askingButton(id, prompt, revoke)],
     };
+  }
+
+  function askToEndOtherSessions() {
+    const prompt = {
+      question: "End all your other sessions?",
+      consequence:
+        "Your other browsers and command lines are logged out, and those browsers are no longer notified. Tokens keep working.",
+      answer: "End sessions",
+      refusal: "Keep them",
+    };
+    tokenTask.ask(prompt, () => endOtherSessions(admin));
   }
 
   function renderPrograms() {
@@ -232,6 +260,9 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
     const own =
       access.accounts.find(({ name }) => name === state.user.account) ?? access.accounts[0];
     const create = own && !token && button("New token", () => showTokenForm(own.name));
+    const endSessions =
+      otherSessions(state, access.tokens).length > 0 &&
+      button("End all other sessions", askToEndOtherSessions);
     return h(
       "div",
       { class: "sections" },
@@ -241,7 +272,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
         {
           title: "Tokens",
           note: HINTS.access.tokens,
-          controls: [findField(filter, "Find a token"), create],
+          controls: [findField(filter, "Find a token"), endSessions, create],
         },
         token && renderTokenForm(token),
         line(null, tokenTask.render()),
