@@ -3,6 +3,7 @@
 use crate::cli::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub, isolated_command, wait};
+use std::io::Write;
 use std::path::Path;
 
 pub(crate) const PASSWORD: &str = "horse battery staple";
@@ -414,7 +415,7 @@ fn account_and_token_lists_respect_permissions() {
 
     assert_eq!(
         admin(&["account", "list"]).ok(),
-        "ACCOUNT  ROLE   PASSWORD\nann      admin  yes\nbob      user   yes\n"
+        "ACCOUNT  ROLE   PASSWORD  2FA\nann      admin  yes\nbob      user   yes\n"
     );
     assert_eq!(
         admin(&["token", "list", "--json"]).json()[0]["tokens"]
@@ -718,4 +719,86 @@ fn text_stats_omit_withheld_counters() {
         stats.contains("only admins") && !stats.contains("bytes_in"),
         "{stats}"
     );
+}
+
+#[test]
+fn login_asks_for_the_code_of_a_second_factor() {
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
+    let bob = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
+    let credentials = format!("bob\n{PASSWORD}\n");
+    bob(&["login"], &credentials).ok();
+    hub.wait_for_log("password used from a new address");
+    let mut script = hub.client(Encoding::Text);
+    script.call(&format!("login bob {PASSWORD}")).ok();
+
+    let mut command = hubbub_command();
+    command
+        .env("XDG_CONFIG_HOME", home.path().join("config"))
+        .args(["--server", &hub.addr().to_string(), "account", "2fa", "on"]);
+    let mut program = Program::start(command);
+    let mut stdin = program.stdin();
+    writeln!(stdin, "{PASSWORD}").unwrap();
+    let shown = program.wait_for_stderr("enter this key");
+    let key = shown.trim_end().rsplit(' ').next().unwrap();
+    let key = totp_rs::Secret::try_from_base32(key).unwrap();
+    let totp = totp_rs::Builder::new().with_secret(key).build().unwrap();
+    let now_s = hubbub_shared::clock::timestamp().unix_ms() as u64 / 1000;
+    writeln!(stdin, "{}", totp.generate(now_s)).unwrap();
+    let finished = program.finish();
+    let recovery_codes = Vec::from_iter(finished.ok().lines());
+    assert_eq!(
+        finished.stderr.matches("will stop working").count(),
+        1,
+        "{finished:?}"
+    );
+    assert!(
+        finished.stderr.contains("text from 127.0.0.1"),
+        "{finished:?}"
+    );
+
+    let refused = bob(&["login"], &format!("{credentials}wrong\n"));
+    assert!(refused.failed(EXIT_REJECTED).contains("wrong code"));
+    for code in [&totp.generate(now_s + 30).to_string(), recovery_codes[0]] {
+        bob(&["logout"], "").ok();
+        bob(&["login"], &format!("{credentials}{code}\n")).ok();
+    }
+    bob(&["token", "logout", "bob"], "").ok();
+    let tokens = bob(&["token", "list"], "");
+    assert!(tokens.ok().contains("this session"), "{tokens:?}");
+    wait::until("the notices", || {
+        let history = bob(&["history", "@$hub"], "");
+        history
+            .stdout
+            .contains("A recovery code was used")
+            .then_some(())
+    });
+
+    // The saved session takes the place of a code.
+    bob(&["account", "2fa", "off"], PASSWORD).ok();
+    let log = hub.wait_for_log("second factor removed");
+    assert_eq!(log.matches("password used from a new address").count(), 1);
+    for (change, credential) in [
+        ("second factor removed", "password"),
+        ("bob logged out", "token/"),
+    ] {
+        let line = log.lines().find(|line| line.contains(change)).unwrap();
+        assert!(
+            line.contains(&format!(r#""credential":"{credential}"#)),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn rekey_changes_nothing_without_a_confirmation() {
+    let hub = team_hub();
+    let push_key = || hub.operator().call("pushkey").json()["key"].clone();
+    let old = push_key();
+    let unconfirmed = run_as_operator(&hub, &["rekey"], "");
+    assert!(unconfirmed.failed(EXIT_USAGE).contains("--yes"));
+    assert!(unconfirmed.stdout.contains("stop working"));
+    assert_eq!(push_key(), old);
+    run_as_operator(&hub, &["rekey", "--yes"], "").ok();
+    assert_ne!(push_key(), old);
 }

@@ -71,6 +71,7 @@ const SUBCOMMANDS: &[&str] = &[
     "kick",
     "ban",
     "unban",
+    "rekey",
     "edit",
     "redact",
     "search",

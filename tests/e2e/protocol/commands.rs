@@ -93,7 +93,8 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                     admin.call("account delete root").ok();
                 }
                 // These need accounts, which the `conversations` suite has.
-                "profile" | "invites" => assert_eq!(bob.call(word).code(), "not-allowed"),
+                "totp" => assert_eq!(bob.call("totp setup").code(), "not-allowed"),
+                "profile" | "invites" | "rekey" => assert_eq!(bob.call(word).code(), "not-allowed"),
                 "private" | "invite" | "signup" => {
                     let line = format!("{word} create leads");
                     assert_eq!(bob.call(&line).code(), "not-allowed")

@@ -97,6 +97,34 @@ fn domain_gets_a_trusted_certificate_and_redirects_http() {
     assert!(status(&hub).contains(&installed(&hub)[0]));
 }
 
+#[test]
+#[ignore = "system test"]
+fn rekey_orders_a_certificate_with_new_keys() {
+    let storage = Backend::Sqlite.storage();
+    let pebble = Pebble::start();
+    let mut hub = pebble.hub(storage.hub()).start();
+    let leaked = installed(&hub).swap_remove(0);
+    let account_key = storage.sql("SELECT account_key FROM certificate");
+    let reply = hub.operator().call("rekey");
+    assert!(
+        reply.json()["replace_by_hand"]
+            .to_string()
+            .contains("TLS certificate")
+    );
+    assert_ne!(
+        storage.sql("SELECT account_key FROM certificate"),
+        account_key
+    );
+
+    // A running server would take up to a minute to notice.
+    hub.terminate();
+    hub.wait_exit();
+    let hub = pebble.hub(storage.hub()).start();
+    wait::until("a new certificate", || {
+        (served(&hub) != leaked).then_some(())
+    });
+}
+
 fn two_servers_share_the_certificate_and_its_renewal(storage: &Storage) {
     let pebble = Pebble::with_lifetime(SHORT_LIFETIME);
     let server = |name| {

@@ -22,19 +22,19 @@ simulate!(
     program_cannot_be_on_call,
 );
 
-const PASSWORD: &str = "correct-horse";
+pub(crate) const PASSWORD: &str = "correct-horse";
 
 /// Returns a client that is logged in to `name` as a browser is, and its session token.
-fn session(f: &Fixture, name: &str) -> (Client, String) {
+pub(crate) fn session(f: &Fixture, name: &str) -> (Client, String) {
     let token = create_token(&mut f.login(&format!("{name} {PASSWORD}")), name);
     (f.login(&token), token)
 }
 
-fn create_token(client: &mut Client, arguments: &str) -> String {
+pub(crate) fn create_token(client: &mut Client, arguments: &str) -> String {
     text(&client.call(&format!("token create {arguments}")).json()["token"])
 }
 
-fn works(f: &Fixture, token: &str) -> bool {
+pub(crate) fn works(f: &Fixture, token: &str) -> bool {
     let reply = f.hub.client(Encoding::Json).call(&format!("login {token}"));
     reply.raw_json().get("ok").is_some()
 }
@@ -56,7 +56,7 @@ fn hub_alerts(f: &mut Fixture, world: &World) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_contains(text: &str, parts: &[&str]) {
+pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in {text:?}");
     }
@@ -155,6 +155,7 @@ const USES: &[(Level, &[&str])] = &[
             "pushkey",
             "qr x",
             "token delete none",
+            "totp setup",
         ],
     ),
     (
@@ -167,6 +168,7 @@ const USES: &[(Level, &[&str])] = &[
             "account delete none",
             "invite delete none",
             "invites",
+            "rekey dry_run=on",
             "allow none ops read",
             "deny none ops",
             "kick none",
@@ -260,6 +262,8 @@ fn each_kind_of_credential_may_use_exactly_its_commands(world: &World) {
             ("token create root".to_owned(), level == Level::Admin),
             ("conversation add ops".to_owned(), has_conversations),
             ("read ops".to_owned(), has_conversations),
+            ("totp off".to_owned(), secret.contains(' ')),
+            ("totp off account=root".to_owned(), level == Level::Admin),
             ("password short".to_owned(), secret.contains(' ')),
             (format!("login bob {PASSWORD}"), true),
             ("signup unknown".to_owned(), false),
@@ -390,6 +394,7 @@ fn notices_of_one_member_do_not_fill_the_inboxes(world: &World) {
     for _ in 0..150 {
         f.token("bob");
     }
+    world.advance(SECOND);
     assert_eq!(
         world.sql("SELECT count(*) FROM job JOIN inbox USING (queue)"),
         ["100"]

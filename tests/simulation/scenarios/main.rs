@@ -9,6 +9,7 @@ mod direct;
 mod disk_shares;
 mod fixture;
 mod history;
+mod logins;
 mod mail;
 mod mqtt;
 mod paging;

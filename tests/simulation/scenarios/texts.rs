@@ -4,6 +4,7 @@
 //! notifications and the other chats have the same three. `UPDATE_DOCS=1` rewrites the file.
 
 use crate::fixture::{Fixture, certificate, device, text};
+use crate::logins::{log_in, turn_on};
 use hubbub_simulation::{DAY, DatabaseFault, HOUR, MINUTE, Receiver, SECOND, World};
 use hubbub_tests::Backend;
 use hubbub_tests::environment::receiver::Response;
@@ -363,6 +364,21 @@ fn accounts(world: &World, transcript: &mut Transcript) {
     let mut ann = f.login("ann correct-horse");
     ann.call("account change bob battery-staple").ok();
     transcript.record(world, "A new password");
+
+    let mut bob = f.login("bob battery-staple");
+    let factor = turn_on(&mut bob);
+    log_in(&f.hub, "battery-staple", &factor.recovery_codes[0]);
+    for attempt in 0..10 {
+        log_in(&f.hub, "battery-staple", "wrong");
+        log_in(&f.hub, &format!("guess {attempt}"), "");
+        world.advance(MINUTE);
+    }
+    f.run("totp off account=bob");
+    transcript.record(world, "A second factor, and guessing");
+
+    f.run("contact delete person=bob telegram:2");
+    transcript.record(world, "A contact method was removed");
+    f.run("contact add person=bob telegram:2");
 
     f.run("account add carol role=admin correct-horse");
     let mut carol = f.login("carol correct-horse");

@@ -6,6 +6,7 @@ An undocumented key is an error.
 
 import json
 import socket
+import subprocess
 import sys
 import time
 
@@ -233,11 +234,18 @@ def accounts():
     restricted = command("token", action="create", of="ann", expires="1d", can="write=ops")
     call("account_token", ann, json={"label": "phone"})
     command("password", ann, password="battery-staple")
+    ann = client(ADDRESS, "battery-staple", user="ann")
+    setup = command("totp", ann, action="setup")
+    assert setup["password_uses"]
+    code = subprocess.check_output(["oathtool", "--totp", "--base32", setup["secret"]], text=True)
+    assert command("totp", ann, action="on", secret=setup["secret"], code=code.strip())["recovery_codes"]
+    assert command("rekey", dry_run=True)["replace_by_hand"]
     command("ban", target="192.0.2.1", reason="spam", **{"for": "1h"})
     assert all(query("access").values())
     assert query("access", who="ann", permission="read", subject="ops")["allowed"]
     command("unban", target="192.0.2.1")
     command("token", action="delete", of=restricted["id"])
+    command("totp", action="off", account="ann")
 
 
 def people():

@@ -77,6 +77,8 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "serve" => ("mine", "reader admin"),
         "access" => ("everyone", "admin"),
         "account" => ("add eve role=admin", "admin"),
+        "totp" => ("off account=target", "admin"),
+        "rekey" => ("dry_run=on", "admin"),
         "token" => ("create target", "admin"),
         "allow" => ("target ops read", "admin"),
         "deny" => ("target ops", "admin"),

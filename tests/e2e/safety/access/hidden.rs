@@ -410,7 +410,7 @@ fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
         | "group" | "msg" | "edit" | "redact" | "conversation" | "read" | "private"
         | "schedule" | "cancel" | "contact" | "rotation" | "alert" | "silence" | "monitor"
         | "request" | "serve" | "unserve" | "respond" | "quiet" | "close" | "login" | "signup"
-        | "password" | "token" | "release" => &[],
+        | "password" | "totp" | "token" | "release" => &[],
         "lookup" => &["leads", "ops/secret"],
         "search" => &[
             "budget",
@@ -455,6 +455,10 @@ fn observe(client: &mut Client, line: &str) -> Value {
         .collect();
     if line.starts_with("pushkey") {
         reply["ok"]["key"].take();
+    }
+    // The notice of the client's own token is stored shortly after its login.
+    if let Some(Value::Array(rows)) = reply.pointer_mut("/ok/conversations") {
+        rows.retain(|row| row["with"] != "$hub");
     }
     mask(&mut reply, &mut Vec::new());
     reply
