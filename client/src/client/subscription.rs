@@ -91,7 +91,7 @@ impl Drop for Subscription {
             if let Delivery::Message(message) = item
                 && let Some(delivery) = &message.delivery
             {
-                let line = CommandLine::new("release").text("delivery", delivery);
+                let line = CommandLine::release_job(delivery);
                 self.client.send_and_forget(line);
             }
         }

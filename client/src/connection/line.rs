@@ -134,6 +134,11 @@ impl CommandLine {
         Self::new("release").text("request_id", request_id)
     }
 
+    /// Starts a command that hands a job back to the hub, without using up an attempt.
+    pub(crate) fn release_job(delivery: &str) -> Self {
+        Self::new("release").text("delivery", delivery)
+    }
+
     /// Adds a string argument, unless `value` is `None`.
     pub(crate) fn optional_text(self, key: &str, value: Option<impl ToString>) -> Self {
         match value {

@@ -271,6 +271,14 @@ impl ClientSession {
     pub(crate) fn handle(&mut self, incoming: Incoming, effects: &mut SessionEffects) {
         match incoming {
             Incoming::Event(event::ServerEvent::Message(message)) => {
+                // The job was in flight when its subscription ended.
+                if let Some(delivery) = &message.delivery
+                    && !self.router.has_consumer(&message)
+                {
+                    let line = CommandLine::release_job(delivery);
+                    effects.lines.extend(line.finish(Some(self.next_id())));
+                    return;
+                }
                 // Jobs are delivered even if this client published them.
                 if !self.echo && message.delivery.is_none() && self.is_own_replayed(&message) {
                     return;

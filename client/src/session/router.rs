@@ -419,12 +419,20 @@ impl Router {
         std::mem::take(&mut self.full_queues)
     }
 
-    /// Delivers a job. If no subscription accepts it, the hub redelivers it.
+    /// Returns `true` if a subscription is there to receive `job`.
+    pub(crate) fn has_consumer(&self, job: &Message) -> bool {
+        self.consumer(job).is_some()
+    }
+
+    fn consumer(&self, job: &Message) -> Option<&SubscriptionState> {
+        self.subscriptions
+            .values()
+            .find(|sub| sub.is_job_consumer() && sub.has_pattern(matched_pattern(job)))
+    }
+
+    /// Delivers a job. If its subscription's queue is full, the hub redelivers it.
     fn deliver_job(&self, message: Message) {
-        let accepts = |sub: &&SubscriptionState| {
-            sub.is_job_consumer() && sub.has_pattern(matched_pattern(&message))
-        };
-        if let Some(sub) = self.subscriptions.values().find(accepts) {
+        if let Some(sub) = self.consumer(&message) {
             let _ = sub.queue.push(Delivery::Message(message));
         }
     }

@@ -174,6 +174,14 @@ fn replay_canceled_by_a_drain_is_restored() {
 }
 
 #[test]
+fn job_that_arrives_after_its_subscription_has_ended_is_released() {
+    let (mut session, _events) = session();
+    let job = r#"{"event":"message","channel":"jobs","from":"al","data":1,"seq":1,"origin":"alpha-1","at":"T","delivery":"d1","attempt":1}"#;
+    let effects = feed(&mut session, &[job]);
+    assert!(text(&effects.lines).starts_with(r#"{"op":"release","delivery":"d1","#));
+}
+
+#[test]
 fn request_beyond_queue_capacity_fails_immediately() {
     let (mut session, _events) = session();
     let request = r#"{"event":"request","request_id":"r1","service":"add","from":"al","data":1}"#;
