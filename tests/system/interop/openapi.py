@@ -233,8 +233,6 @@ def accounts():
     ann = client(ADDRESS, "correct-horse", user="ann")
     restricted = command("token", action="create", of="ann", expires="1d", can="write=ops")
     call("account_token", ann, json={"label": "phone"})
-    command("password", ann, password="battery-staple")
-    ann = client(ADDRESS, "battery-staple", user="ann")
     setup = command("totp", ann, action="setup")
     assert setup["password_uses"]
     code = subprocess.check_output(["oathtool", "--totp", "--base32", setup["secret"]], text=True)
@@ -246,6 +244,7 @@ def accounts():
     command("unban", target="192.0.2.1")
     command("token", action="delete", of=restricted["id"])
     command("totp", action="off", account="ann")
+    command("password", ann, password="battery-staple")
 
 
 def people():
