@@ -270,17 +270,15 @@ impl ClientSession {
     /// Handles an event or a reply from the hub.
     pub(crate) fn handle(&mut self, incoming: Incoming, effects: &mut SessionEffects) {
         match incoming {
-            Incoming::Event(event::ServerEvent::Message(message)) => {
-                // The job was in flight when its subscription ended.
-                if let Some(delivery) = &message.delivery
-                    && !self.router.has_consumer(&message)
-                {
-                    let line = CommandLine::release_job(delivery);
+            // Jobs are delivered even if this client published them.
+            Incoming::Event(event::ServerEvent::Message(job)) if job.delivery.is_some() => {
+                if let Some(delivery) = self.router.deliver_job(job) {
+                    let line = CommandLine::release_job(&delivery);
                     effects.lines.extend(line.finish(Some(self.next_id())));
-                    return;
                 }
-                // Jobs are delivered even if this client published them.
-                if !self.echo && message.delivery.is_none() && self.is_own_replayed(&message) {
+            }
+            Incoming::Event(event::ServerEvent::Message(message)) => {
+                if !self.echo && self.is_own_replayed(&message) {
                     return;
                 }
                 if let Some(gap) = self.router.route_message(message) {

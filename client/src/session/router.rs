@@ -288,13 +288,9 @@ impl Router {
         args
     }
 
-    /// Delivers a message to the matching subscriptions. Returns the preceding gap, if any.
+    /// Delivers a message other than a job to the matching subscriptions. Returns the preceding gap,
+    /// if any.
     pub(crate) fn route_message(&mut self, message: Message) -> Option<Gap> {
-        if message.delivery.is_some() {
-            self.deliver_job(message);
-            return None;
-        }
-
         if self.counter_estimate >= self.max_counters {
             self.prune_counters();
         }
@@ -419,22 +415,17 @@ impl Router {
         std::mem::take(&mut self.full_queues)
     }
 
-    /// Returns `true` if a subscription is there to receive `job`.
-    pub(crate) fn has_consumer(&self, job: &Message) -> bool {
-        self.consumer(job).is_some()
-    }
-
-    fn consumer(&self, job: &Message) -> Option<&SubscriptionState> {
-        self.subscriptions
-            .values()
-            .find(|sub| sub.is_job_consumer() && sub.has_pattern(matched_pattern(job)))
-    }
-
-    /// Delivers a job. If its subscription's queue is full, the hub redelivers it.
-    fn deliver_job(&self, message: Message) {
-        if let Some(sub) = self.consumer(&message) {
-            let _ = sub.queue.push(Delivery::Message(message));
-        }
+    /// Delivers a job. If its subscription's queue is full, the hub redelivers it. If its
+    /// subscription has ended, returns the delivery ID with which to release it.
+    pub(crate) fn deliver_job(&self, message: Message) -> Option<String> {
+        let accepts = |sub: &&SubscriptionState| {
+            sub.is_job_consumer() && sub.has_pattern(matched_pattern(&message))
+        };
+        let Some(sub) = self.subscriptions.values().find(accepts) else {
+            return message.delivery;
+        };
+        let _ = sub.queue.push(Delivery::Message(message));
+        None
     }
 
     /// Recounts the sequence counters. If they exceed half of the limit, retains only the latest
@@ -864,7 +855,7 @@ mod tests {
         ] {
             let via = via.map(str::to_owned);
             let delivery = Some(format!("{seq:08x}"));
-            router.route_message(Message {
+            router.deliver_job(Message {
                 via,
                 delivery,
                 ..message("jobs.a", "a", seq)
