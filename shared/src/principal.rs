@@ -59,6 +59,12 @@ impl Principal {
         }
     }
 
+    /// Returns `true` if the principal is an account with this name, ignoring ASCII case.
+    pub fn has_account_name(&self, name: &str) -> bool {
+        self.account()
+            .is_some_and(|id| id.name.eq_ignore_ascii_case(name))
+    }
+
     /// Returns the token id, if the principal is an account that authenticated with a token.
     pub fn token(&self) -> Option<&str> {
         match self {

@@ -270,11 +270,7 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
         }
     }
     // An admin who takes an account back from a thief must know that the thief may have added it.
-    let is_own = change
-        .author
-        .account()
-        .is_some_and(|id| id.name.eq_ignore_ascii_case(key));
-    if !is_own && change.before.has_second_factor(key) {
+    if !change.author.has_account_name(key) && change.before.has_second_factor(key) {
         kept.push(format!(
             "two-factor authentication (hubbub account 2fa off {key})"
         ));

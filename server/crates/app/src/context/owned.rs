@@ -322,8 +322,7 @@ impl OwnedCall {
 
     /// Returns `true` if `account` names the caller's account.
     pub(crate) fn is_own_account(&self, account: &str) -> bool {
-        let own = self.caller.principal().account();
-        own.is_some_and(|id| id.name.eq_ignore_ascii_case(account))
+        self.caller.principal().has_account_name(account)
     }
 
     /// Returns `true` if the caller's login has `permission` on a channel or pattern.

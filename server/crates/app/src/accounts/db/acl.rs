@@ -204,9 +204,7 @@ pub fn write_authors(
         _ => author,
     };
     for (key, new) in &changes.accounts {
-        let is_own = author
-            .account()
-            .is_some_and(|id| id.name.eq_ignore_ascii_case(key));
+        let is_own = author.has_account_name(key);
         let (account, change) = (format!("account/{key}"), format!("change/{key}"));
         match (cache.account(key), new) {
             (None, Some(_)) => objects.push((account, true)),

@@ -50,7 +50,6 @@ impl Destination {
     pub fn parse(stored: StoredDestination) -> Result<Destination, ProtocolError> {
         let definition = stored.definition;
         let corrupt = |error: serde_json::Error| ProtocolError::bad_argument(error.to_string());
-        let author = definition.author.account();
         let followed_fully = stored
             .followed
             .iter()
@@ -59,7 +58,7 @@ impl Destination {
             (Some(source), _) => Purpose::Route(Pattern::parse(source)?),
             (None, Some(person)) => Purpose::ContactMethod {
                 person: person.as_str().into(),
-                is_own: author.is_some_and(|id| id.name.eq_ignore_ascii_case(person)),
+                is_own: definition.author.has_account_name(person),
                 followed: parse_patterns(stored.followed.iter()),
                 followed_fully: parse_patterns(followed_fully),
             },

@@ -131,9 +131,7 @@ impl RemovalNotice {
         RemovalNotice {
             contact: contact.clone(),
             text,
-            is_own: author
-                .account()
-                .is_some_and(|id| id.name.eq_ignore_ascii_case(person)),
+            is_own: author.has_account_name(person),
             vapid_key: table.vapid_key.clone(),
         }
     }
