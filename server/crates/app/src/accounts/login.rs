@@ -73,7 +73,8 @@ fn accept_password(
     login.proof = login.proof.or(earlier_proof);
     let result = server.accept_and_audit(client, login, "password", turn);
 
-    let (addr, protocol) = (client.ip().to_canonical(), client.format().name);
+    let addr = client.ip().to_canonical();
+    let protocol = client.format().name;
     match &result {
         Ok(()) if needs_token => {
             let acl = &server.accounts.acl;

@@ -90,7 +90,8 @@ async fn set_up(call: &Arc<OwnedCall>, name: &str) -> Result<Reply> {
 
 async fn turn_on(call: &Arc<OwnedCall>, name: String) -> Result<Reply> {
     let command = &call.command();
-    let (secret, code) = (command.required("secret")?, command.required("code")?);
+    let secret = command.required("secret")?;
+    let code = command.required("code")?;
     let (factor, recovery_codes) = SecondFactor::enroll(&secret, &code, clock::timestamp())?;
     charge_password_change(call)?;
 

@@ -159,7 +159,8 @@ fn describe_secret_target(destination: &Destination) -> Option<String> {
     if destination.definition.is_device || destination.target.provider().is_some() {
         return None;
     }
-    let (id, name) = (destination.id, destination.describe());
+    let id = destination.id;
+    let name = destination.describe();
     Some(match &destination.purpose {
         Purpose::Route(_) => {
             format!("the {name} (hubbub route delete {id}, then add it with new secrets)")

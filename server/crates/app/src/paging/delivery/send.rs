@@ -69,7 +69,8 @@ impl Server {
         for delay_s in REMOVAL_DELAYS_S {
             rt::sleep(Duration::from_secs(delay_s)).await;
             let _permit = self.delivery.removals.threads.acquire().await;
-            let (key, scope) = (notice.vapid_key.clone(), DeliveryScope::Cluster);
+            let key = notice.vapid_key.clone();
+            let scope = DeliveryScope::Cluster;
             let sent = self.send_with(key, contact.clone(), notification.clone(), scope);
             if !matches!(sent.await.verdict, Verdict::Retry(_)) {
                 return;
