@@ -58,8 +58,8 @@ fn two_browsers_and_a_terminal_show_the_same_conversations() {
     let channel = wait::until("the terminal's message", || {
         let reply = carol.call("conversations").json().clone();
         let list = reply["conversations"].as_array()?;
-        let direct = list.iter().find(|entry| entry["unread"] == 1)?;
-        Some(text(&direct["channel"]))
+        let direct = list.iter().find(|entry| entry["with"] == "ann")?;
+        (direct["unread"] == 1).then(|| text(&direct["channel"]))
     });
     drop(carol);
     browsers = browsers.run("write_to_offline_colleague");
