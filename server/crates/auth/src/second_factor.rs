@@ -32,8 +32,6 @@ pub struct SecondFactor {
     pub failures: u32,
     /// When the latest wrong code was entered.
     pub failed_at: Timestamp,
-    /// When the owner was last told of a wrong or missing code.
-    pub reported_at: Timestamp,
 }
 
 /// The result of [`SecondFactor::check`].

@@ -8,13 +8,12 @@ use crate::paging::delivery::{SecurityNotice, Wakeups};
 use hubbub_auth::records::Account;
 use hubbub_auth::second_factor::{CodeCheck, FREE_ATTEMPTS, SecondFactor};
 use hubbub_broker::{AccountId, Credential, Principal};
-use hubbub_shared::duration::DAY;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::text::{approximate_duration, pluralize};
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::security::{PasswordUse, RecoveryCodesReply, TotpSetupReply};
-use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Transaction, lock_hub};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -198,13 +197,16 @@ fn check_code(
     let Some(mut factor) = logins::second_factor(sql, &key)? else {
         return Ok((CodeCheck::Wrong, None));
     };
-    let now = hubbub_store::now(sql)?;
-    let check = factor.check(code, now);
+    let check = factor.check(code, hubbub_store::now(sql)?);
     let notice = match check {
         CodeCheck::Throttled(_) | CodeCheck::Replayed => return Ok((check, None)),
         CodeCheck::Accepted => None,
         CodeCheck::Recovered => Some(describe_recovery(&factor, addr)),
-        CodeCheck::Wrong => report_failures(&mut factor, addr, now),
+        CodeCheck::Wrong if factor.failures < FREE_ATTEMPTS => None,
+        CodeCheck::Wrong => {
+            let is_news = logins::mark_missing_code_reported(sql, &key)?;
+            is_news.then(|| describe_failures(&factor, addr))
+        }
     };
     logins::put_second_factor(sql, &key, &factor)?;
     Ok((check, notice))
@@ -219,15 +221,10 @@ fn describe_recovery(factor: &SecondFactor, addr: IpAddr) -> String {
     )
 }
 
-/// Returns the notice of repeated wrong codes, at most once a day.
-fn report_failures(factor: &mut SecondFactor, addr: IpAddr, now: Timestamp) -> Option<String> {
-    if factor.failures < FREE_ATTEMPTS || now.since(factor.reported_at) < DAY {
-        return None;
-    }
-    factor.reported_at = now;
-    Some(format!(
+fn describe_failures(factor: &SecondFactor, addr: IpAddr) -> String {
+    format!(
         "Somebody has entered your correct password with {} wrong codes, the last from {addr}. If \
          that was not you, they know your password: change it now.",
         factor.failures
-    ))
+    )
 }

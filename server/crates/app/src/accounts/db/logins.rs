@@ -23,7 +23,7 @@ pub(crate) fn second_factor(
     sql: &mut dyn Sql,
     account: &str,
 ) -> Result<Option<SecondFactor>, Error> {
-    let select = "SELECT secret, recovery_hashes, last_step, failures, failed_ms, reported_ms
+    let select = "SELECT secret, recovery_hashes, last_step, failures, failed_ms
         FROM second_factor WHERE account = $1";
     let Some(mut row) = sql.query_rows(select, &[&account])?.pop() else {
         return Ok(None);
@@ -35,7 +35,6 @@ pub(crate) fn second_factor(
         last_step: row.take("last_step")?,
         failures: row.take("failures")?,
         failed_at: row.take("failed_ms")?,
-        reported_at: row.take("reported_ms")?,
     }))
 }
 
@@ -44,12 +43,13 @@ pub(crate) fn put_second_factor(
     account: &str,
     factor: &SecondFactor,
 ) -> Result<(), Error> {
-    delete_second_factor(sql, account)?;
-    let insert = "INSERT INTO second_factor
+    let upsert = "INSERT INTO second_factor
         (account, secret, recovery_hashes, last_step, failures, failed_ms, reported_ms)
-        VALUES ($1, $2, $3, $4, $5, $6, $7)";
+        VALUES ($1, $2, $3, $4, $5, $6, 0)
+        ON CONFLICT (account) DO UPDATE
+        SET secret = $2, recovery_hashes = $3, last_step = $4, failures = $5, failed_ms = $6";
     sql.execute(
-        insert,
+        upsert,
         &[
             &account,
             &factor.secret,
@@ -57,7 +57,6 @@ pub(crate) fn put_second_factor(
             &factor.last_step,
             &factor.failures,
             &factor.failed_at,
-            &factor.reported_at,
         ],
     )
     .map(drop)
