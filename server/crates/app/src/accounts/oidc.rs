@@ -10,7 +10,7 @@ use hubbub_notify::{SenderConfig, http_agent};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{escape::escape_text, tree};
 use hubbub_shared::names::quote;
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
 use parking_lot::Mutex;
@@ -38,8 +38,8 @@ const METADATA_FAILURE_TTL: Duration = Duration::from_secs(5);
 const CLOCK_SKEW_S: f64 = 60.0;
 /// Maximum length of a subject (OpenID Connect Core 1.0, section 2).
 const MAX_SUBJECT_BYTES: usize = 255;
-/// Starts the error for a code that the provider does not accept.
-const CODE_REFUSED: &str = "the provider refuses the code of this login";
+/// The name in errors of the endpoint that redeems codes.
+const TOKEN_ENDPOINT: &str = "token endpoint";
 
 type Result<T> = std::result::Result<T, ProtocolError>;
 /// A value, or why a token is invalid.
@@ -369,8 +369,10 @@ impl RelyingParty {
     /// other. The metadata does not say which one applies to this client. The method that works is
     /// tried first in the next login, because a rejected request may invalidate the code.
     fn try_both_methods<T>(&self, redeem: impl Fn(bool) -> Result<T>) -> Result<T> {
-        let is_bad_code =
-            |result: &Result<T>| matches!(result, Err(it) if it.message.starts_with(CODE_REFUSED));
+        let is_bad_code = |result: &Result<T>| match result {
+            Ok(_) => false,
+            Err(error) => error.reason == Some(DenialReason::InvalidToken),
+        };
         let is_switched = self.is_switched.load(Ordering::Relaxed);
         let first = redeem(is_switched);
         if first.is_ok() {
@@ -412,7 +414,7 @@ impl RelyingParty {
         } else {
             form.extend([("client_id", id), ("client_secret", secret)]);
         }
-        read_json("token endpoint", request.send_form(form))
+        read_json(TOKEN_ENDPOINT, request.send_form(form))
     }
 
     /// Validates an ID token (OpenID Connect Core 1.0, section 3.1.3.7). Returns its claims, which
@@ -541,16 +543,17 @@ fn read_body(endpoint: &str, response: Fetched) -> Result<Vec<u8>> {
     }
 
     let body = tree::parse(&body).unwrap_or_default();
-    let is_redemption = endpoint == "token endpoint";
+    let is_redemption = endpoint == TOKEN_ENDPOINT;
     let description = match body["error_description"].as_str() {
         Some(text) if is_redemption => format!("; it says: {:.400}", escape_text(text)),
         _ if body["error"] == "invalid_grant" => ", which may have expired; log in again".into(),
         _ => String::new(),
     };
+    let bad_code = "the provider refuses the code of this login";
     let bad_client = "it rejects --oidc-client-id or --oidc-client-secret, or the method of \
                       sending them; log in once more, and then check both options";
     let mut error = match body["error"].as_str() {
-        Some("invalid_grant") => refused(CODE_REFUSED),
+        Some("invalid_grant") => ProtocolError::denied(DenialReason::InvalidToken, bad_code),
         Some("invalid_client" | "unauthorized_client") => unusable(endpoint, bad_client),
         None if is_redemption && status == 401 => unusable(endpoint, bad_client),
         // Providers name a bad code in many ways, and each must count as a failed login.
