@@ -108,10 +108,12 @@ impl Report {
         }
         self.notices.extend(announce_second_factor(change, account));
 
-        let event = match (changes.accounts.get(key), changes.bans.get(key)) {
-            (Some(None), _) => Some("deleted"),
-            (_, Some(Some(_))) => Some("banned"),
-            (Some(Some(new)), _) if account.role == Role::Admin && new.role != Role::Admin => {
+        let is_deleted = matches!(changes.accounts.get(key), Some(None));
+        let is_banned = matches!(changes.bans.get(key), Some(Some(_)));
+        let event = match changes.accounts.get(key) {
+            _ if is_deleted => Some("deleted"),
+            _ if is_banned => Some("banned"),
+            Some(Some(new)) if account.role == Role::Admin && new.role != Role::Admin => {
                 Some("no longer an admin")
             }
             _ if has_new_password => None,
@@ -127,14 +129,14 @@ impl Report {
         self.headline = Some(format!("The account {name} is {event}."));
         let clauses = &mut self.for_admins;
         add_clause(clauses, &kept, added);
-        if event == "deleted" {
+        if is_deleted {
             let owner = acl::channel_owner(&account.password_principal());
             let owned = abbreviate(channels::owned_by(sql, &owner)?);
             add_clause(clauses, "the admins now own the channels", owned);
             let skipping = format!("these skip {name} until you change them");
             add_clause(clauses, &skipping, named_in(table, &account.id()));
         }
-        if matches!(event, "deleted" | "banned") {
+        if is_deleted || is_banned {
             self.add_ways_back(change, account);
         }
         Ok(())
