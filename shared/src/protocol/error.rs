@@ -91,6 +91,8 @@ pub enum DenialReason {
     AdminRequired,
     /// The token presented at login is unknown or was revoked.
     InvalidToken,
+    /// The token has expired.
+    TokenExpired,
     /// The access rules or the token's restrictions deny the operation.
     AccessDenied,
     /// The password is right, but the code of the account's second factor is missing or wrong.

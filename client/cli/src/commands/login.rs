@@ -2,8 +2,9 @@
 //! authenticate.
 
 use clap::Args;
+use futures::{FutureExt, StreamExt};
 use hubbub_client::reply::TokenReply;
-use hubbub_client::{Client, DenialReason, Error, Options};
+use hubbub_client::{Client, Code, DenialReason, Error, Event, Options};
 use hubbub_console::connect::{Globals, OnDisconnect, host_without_port, locate};
 use hubbub_console::credentials::{self, SavedLogin};
 use hubbub_console::exit::Failure;
@@ -251,21 +252,31 @@ pub(crate) async fn create_machine_token(
 
 /// Deletes the token of `login` on the hub.
 async fn revoke_token(globals: &Globals, login: &SavedLogin) -> Result<(), Failure> {
-    let delete = async {
-        let client = connect_as(globals, login).await?;
-        let params = json!({ "action": "delete", "of": login.token });
-        let _: IgnoredAny = client.command("token", params).await?;
-        Ok(())
+    let client = match connect_as(globals, login).await {
+        Ok(client) => client,
+        // Any other refusal, such as a ban, may end, and then the token works again.
+        Err(failure) => match failure.denial {
+            Some(DenialReason::InvalidToken | DenialReason::TokenExpired) => return Ok(()),
+            _ => return Err(failure),
+        },
     };
-    match delete.await {
-        // The token was already deleted, or deleting it closed this connection. After a ban, in
-        // contrast, the token works again.
-        Err(Failure { message, .. })
-            if message.contains("not-allowed") && !message.contains(" is banned") =>
-        {
-            Ok(())
+    let params = json!({ "action": "delete", "of": login.token });
+    match client.command("token", params).await {
+        Ok(IgnoredAny) => Ok(()),
+        // Deleting the token ends the login of this connection, which may preempt the reply.
+        Err(Error::Rejected(error)) if error.code == Code::NotAllowed => Ok(()),
+        Err(_) if closing_code(&client) == Some(Code::NotAllowed) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the error code with which the hub has closed the connection of `client`, if any.
+fn closing_code(client: &Client) -> Option<Code> {
+    let mut events = client.events();
+    loop {
+        if let Event::Closing(closing) = events.next().now_or_never()?? {
+            return Some(closing.error.code);
         }
-        other => other,
     }
 }
 

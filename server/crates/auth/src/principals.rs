@@ -211,7 +211,10 @@ impl AccessControl {
 
         match self.cache().token_of(&login.principal) {
             Some(token) if token.logged_out => not_allowed("your token was revoked"),
-            Some(token) if !token.is_active(now) => not_allowed("your token has expired"),
+            Some(token) if !token.is_active(now) => {
+                let message = "your token has expired";
+                Err(ProtocolError::denied(DenialReason::TokenExpired, message))
+            }
             _ => Ok(()),
         }
     }
