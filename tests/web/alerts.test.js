@@ -19,8 +19,15 @@ const event = (n, from, data, alert, headers) => ({
   headers: alert && { alert, "alert-id": "7", sequence: "db1", ...headers },
 });
 const OPENED = event(1, "nagios", "disk full", "open", { priority: "5" });
-const ACKED = event(2, "ann", "Acknowledged by ann: disk full", "acked", { priority: "2" });
-const RESOLVED = event(3, "bob", "cleaned up", "resolved", { title: "Resolved by bob: disk full" });
+const ACKED = event(2, "ann", "Acknowledged by ann: disk full", "acked", {
+  priority: "2",
+  "alert-change": "Acknowledged by ann",
+});
+const ACKED_IN_0_4 = event(2, "ann", "Acknowledged by ann: disk full", "acked", { priority: "2" });
+const RESOLVED = event(3, "bob", "cleaned up", "resolved", {
+  title: "Resolved by bob: disk full",
+  "alert-change": "Resolved by bob",
+});
 const ALERT = { id: 7, channel: "ops", state: "open", text: "disk full", opened_by: "nagios" };
 
 const toMessage = (wire) => new Conversations({ name: "eve" }).toMessage(wire);
@@ -28,7 +35,7 @@ const cardOf = (wire, now) => alertCard(new Map(now && [[7, now]]), toMessage(wi
 
 test("every message about an alert shows its current state and its reporter", () => {
   const now = { ...ALERT, state: "resolved", acked_by: "ann", resolved_by: "bob" };
-  for (const wire of [OPENED, ACKED, RESOLVED]) {
+  for (const wire of [OPENED, ACKED, ACKED_IN_0_4, RESOLVED]) {
     const { state, author, title, data, handledBy, comment } = cardOf(wire, now);
     assert.deepEqual(
       [state, author, title, data, handledBy],
@@ -45,9 +52,14 @@ test("a card claims no state and no author that the hub has yet to confirm", () 
 });
 
 test("another report of an acknowledged alert keeps its own sender and text", () => {
-  const headers = { title: "Acknowledged by ann: db1", "alert-duplicate": "true" };
-  const card = cardOf(event(3, "eve", "still full", "acked", headers), ALERT);
-  assert.deepEqual([card.author, card.title, card.data], ["eve", "db1", "still full"]);
+  for (const change of [
+    { title: "Acknowledged by ann: db1" },
+    { title: "Seen by ann: db1", "alert-change": "Seen by ann" },
+  ]) {
+    const headers = { ...change, "alert-duplicate": "true" };
+    const card = cardOf(event(3, "eve", "still full", "acked", headers), ALERT);
+    assert.deepEqual([card.author, card.title, card.data], ["eve", "db1", "still full"]);
+  }
 });
 
 test("a late reply neither reopens an alert nor shortens its text", () => {

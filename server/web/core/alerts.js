@@ -33,8 +33,19 @@ import { isDirectChannel } from "./names.js";
  * @property {number} count How often the problem has been reported.
  */
 
-/** The hub puts this before the text or the title, for clients that know nothing of alerts. */
-const CHANGE_PREFIX = /^(Acknowledged|Resolved) by [^\n]+?(: |$)/;
+/** What 0.4.0, which lacks the header `alert-change`, has stored in its place. */
+const CHANGE_IN_0_4 = /^(Acknowledged|Resolved) by [^\n]+?(?=: |$)/;
+
+/**
+ * Removes the words that the hub has put before a text or a title, for clients that know nothing of
+ * alerts.
+ * @param {string} text
+ * @param {string} [change] These words, from the message's headers.
+ */
+function withoutChange(text, change) {
+  const words = change || CHANGE_IN_0_4.exec(text)?.[0];
+  return words && `${text}: `.startsWith(`${words}: `) ? text.slice(`${words}: `.length) : text;
+}
 
 /**
  * Records the latest news about an alert.
@@ -92,11 +103,12 @@ export function alertCard(alerts, message) {
   const { from, data, headers } = message;
   const now = alerts.get(then.id);
   const state = then.state === "resolved" ? then.state : now?.state;
+  const change = headers.alert?.change;
   const card = {
     ...then,
     state,
     author: from,
-    title: then.state === "open" ? headers.title : headers.title.replace(CHANGE_PREFIX, ""),
+    title: then.state === "open" ? headers.title : withoutChange(headers.title, change),
     data,
     headers: undefined,
     handledBy: state === "resolved" ? now?.resolved_by : state && now?.acked_by,
@@ -105,7 +117,7 @@ export function alertCard(alerts, message) {
     count: Math.max(now?.count ?? 0, headers.alert?.count ?? 0),
   };
 
-  const repeatsText = typeof data === "string" && CHANGE_PREFIX.test(data);
+  const repeatsText = typeof data === "string" && withoutChange(data, change) !== data;
   const isRepeatedReport = then.state === "acked" && headers.alert?.isDuplicate && !repeatsText;
   if (then.state === "open" || isRepeatedReport) return card;
   if (!now?.opened_by) return { ...card, author: "" };

@@ -33,6 +33,7 @@ import { singleLine, truncate } from "./text.js";
  * @property {number} id The ID of the alert's occurrence, or 0 if the message matched none.
  * @property {number} count How often the occurrence has been opened.
  * @property {boolean} isDuplicate Whether the message left the alert's state unchanged.
+ * @property {string} change The words that the hub has put before the text or the title, if any.
  */
 /** @typedef {{ url: URL, name: string, isImage: boolean, size: number | null }} Attachment */
 /** @typedef {{ type: "copy", label: string, value: string }} CopyAction */
@@ -218,6 +219,7 @@ function parseAlert(header) {
     id: countOrZero(header("alert-id")),
     count: countOrZero(header("alert-count")),
     isDuplicate: header("alert-duplicate") === "true",
+    change: singleLine(header("alert-change"), MAX_TITLE_LENGTH),
   };
 }
 

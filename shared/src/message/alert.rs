@@ -32,6 +32,10 @@ pub const DUPLICATE: &str = "alert-duplicate";
 /// The header that the hub sets to `true` if it has taken a message's text from the reports about
 /// an alert group. Deleting an earlier report also deletes such a message.
 pub const COMBINED: &str = "alert-combined";
+/// The header that holds the words with which the hub has reported an acknowledgment or a
+/// resolution, such as `Acknowledged by ann`. They start the text if the hub has written that, and
+/// otherwise the title. A colon and a space separate them from the rest.
+pub const CHANGE: &str = "alert-change";
 
 /// The header that marks a message as a heartbeat ping: `success`, `start`, `fail` or `log`. Routes
 /// do not send pings.

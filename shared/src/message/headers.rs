@@ -21,7 +21,8 @@ pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
 pub const MQTT_ATTEMPTS: &str = "mqtt-attempts";
 
 /// The headers that only the hub may set, because it or its clients rely on them.
-pub const RESERVED: [&str; 8] = [
+pub const RESERVED: [&str; 9] = [
+    alert::CHANGE,
     alert::COMBINED,
     alert::COUNT,
     alert::DUPLICATE,

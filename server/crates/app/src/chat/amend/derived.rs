@@ -234,14 +234,17 @@ impl AlertContent {
             }
             return Some(DerivedChange::Delete);
         }
-        if text.starts_with(transition::change_prefix(state))
-            && text.ends_with(&format!(": {}", self.text))
-        {
+        let change = headers.get(alert::CHANGE).unwrap_or(match state {
+            // What 0.4.0, which lacks the header, has stored.
+            AlertState::Acked => "Acknowledged by ".into(),
+            _ => "Resolved by ".into(),
+        });
+        if text.starts_with(&*change) && text.ends_with(&format!(": {}", self.text)) {
             return Some(DerivedChange::Delete);
         }
         // The hub may have shortened the title, taken it from the text, or put the state before it.
         let title = headers.get("title").filter(|title| !title.is_empty())?;
-        let after_state = title.strip_prefix(transition::change_prefix(state));
+        let after_state = title.strip_prefix(&*change);
         let headline = after_state.and_then(|rest| rest.split_once(": "));
         let is_inherited = self.title.starts_with(&*title)
             || headline.is_some_and(|(_, line)| {

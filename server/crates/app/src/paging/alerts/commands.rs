@@ -610,10 +610,12 @@ async fn reply_with(
     Ok(Reply::Alert(Box::new(read.await?.ok_or_else(deleted)?)))
 }
 
-/// Returns the text of a message in which `by` acknowledges or resolves an alert.
-pub(crate) fn change_text(alert: &Alert, state: AlertState, by: &str) -> String {
-    let prefix = transition::change_prefix(state);
-    format!("{prefix}{by}: {}", alert.payload().to_text())
+/// Returns a message in which `by` acknowledges or resolves an alert.
+pub(crate) fn change_item(alert: &Alert, state: AlertState, by: &str) -> ItemBuf<'static> {
+    let change = transition::describe_change(state, by);
+    let mut item = alert_item(state, format!("{change}: {}", alert.payload().to_text()));
+    item.headers.set(header::CHANGE, &change);
+    item
 }
 
 /// An acknowledgment or a resolution that has been authorized.
@@ -640,8 +642,7 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
         // In clients, this message replaces the one that opened the alert, so it repeats the text.
-        let text = change_text(alert, change.state, &change.by.name);
-        let mut item = alert_item(change.state, text);
+        let mut item = change_item(alert, change.state, &change.by.name);
         item.headers.set(header::KEY, &alert.key);
         if let Some(seconds) = change.ack_for_s {
             item.headers.set(header::ACK_FOR, &format!("{seconds}s"));

@@ -242,12 +242,12 @@ pub(crate) fn message_bytes(alert: &Alert) -> usize {
     alert.payload.len() + alert.headers.as_ref().map_or(0, String::len) + OVERHEAD_BYTES
 }
 
-/// Returns the start of the text that the hub writes when somebody acknowledges or resolves an alert.
-pub(crate) fn change_prefix(state: AlertState) -> &'static str {
+/// Returns the words which report that `by` has acknowledged or resolved an alert.
+pub(super) fn describe_change(state: AlertState, by: &str) -> String {
     if state == AlertState::Acked {
-        "Acknowledged by "
+        format!("Acknowledged by {by}")
     } else {
-        "Resolved by "
+        format!("Resolved by {by}")
     }
 }
 
@@ -388,14 +388,16 @@ fn show_state(
     }
 
     let by = alert.and_then(|alert| alert.resolved_by.as_deref().or(alert.acked_by.as_deref()));
-    let change = format!("{}{}", change_prefix(state), by.unwrap_or(message.author));
+    let change = describe_change(state, by.unwrap_or(message.author));
     let problem = alert.map(|it| it.payload().to_text()).unwrap_or_default();
     let text = item.payload.get().to_text();
     let has_no_text =
         text.trim().is_empty() || message.state.default_text(key).as_deref() == Some(&*text);
     if has_no_text && alert.is_some() {
         item.payload = Payload::Text(&format!("{change}: {problem}")).to_buf();
-    } else if !text.starts_with(&format!("{change}: ")) {
+        headers.set(header::CHANGE, &change);
+    } else if headers.get(header::CHANGE).is_none() {
+        headers.set(header::CHANGE, &change);
         let line = cut(problem.lines().next().unwrap_or(""), MAX_HEADLINE_BYTES);
         let title = match headers.get("title") {
             Some(title) => format!("{change}: {title}"),

@@ -9,7 +9,7 @@
 use super::{liveness, watchdog};
 use crate::accounts::db::acl::{self, SecretName};
 use crate::context::{Result, Server, SqlResult, usage};
-use crate::paging::alerts::commands::change_text;
+use crate::paging::alerts::commands::change_item;
 use crate::paging::alerts::db::Alert;
 use crate::paging::alerts::{self, quota, transition};
 use crate::paging::delivery::commands::providers;
@@ -675,8 +675,9 @@ fn revision(alert: &Alert) -> Option<String> {
 }
 
 fn resolution(alert: &Alert) -> ItemBuf<'static> {
-    let text = change_text(alert, AlertState::Resolved, HUB_DISPLAY_NAME);
-    item(AlertState::Resolved, 2, &text)
+    let mut item = change_item(alert, AlertState::Resolved, HUB_DISPLAY_NAME);
+    item.headers.set("priority", "2");
+    item
 }
 
 fn item(state: AlertState, priority: u8, text: &str) -> ItemBuf<'static> {
