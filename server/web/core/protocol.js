@@ -294,7 +294,7 @@
 /**
  * @typedef {{ route: RouteInfo, created: boolean, secret?: string }} RouteReply
  */
-/** @typedef {{ target: string, accepted: boolean, response: string }} TestResult */
+/** @typedef {{ target: string, accepted: boolean, response: string, setting?: string }} TestResult */
 /**
  * @typedef {object} AlertInfo
  * @property {number} id

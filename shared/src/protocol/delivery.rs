@@ -9,6 +9,27 @@ use std::fmt;
 /// The kinds of provider. A hub has at most one of each.
 pub const PROVIDER_KINDS: &[&str] = &["mail", "twilio", "pushover", "telegram"];
 
+/// The setting of a provider or a target that is the likely cause of a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Setting {
+    /// The host and the port of the mail relay.
+    Server,
+    /// The mail relay's TLS mode.
+    Security,
+    /// The password or the token.
+    Secret,
+    /// The sender's address or number.
+    From,
+    /// The recipient's address.
+    To,
+    /// A setting that was added in a later version.
+    #[serde(other)]
+    Unknown,
+}
+
 /// A route: a subscription that the hub serves by sending each message to an outside target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -162,6 +183,9 @@ pub struct TestResult {
     pub accepted: bool,
     /// The target's status and the start of its response, or the reason that there was none.
     pub response: String,
+    /// The likely cause of a failure, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setting: Option<Setting>,
 }
 
 /// The reply to `route test`, `contact test`, `policy test` and `provider test`.

@@ -9,6 +9,7 @@ use crate::transport::TransportOptions;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::tree;
 use hubbub_shared::message::alert::HOPS_HTTP_HEADER;
+use hubbub_shared::protocol::delivery::Setting;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
@@ -266,11 +267,13 @@ impl PostResponse {
     pub(crate) fn explained(&self, verdict: Verdict, explanation: &str) -> SendOutcome {
         let reason = self.status.canonical_reason().unwrap_or_default();
         let status = format!("{} {reason}", self.status.as_u16());
-        if explanation.trim().is_empty() {
+        let mut outcome = if explanation.trim().is_empty() {
             SendOutcome::new(verdict, &status)
         } else {
             SendOutcome::new(verdict, &format!("{}: {explanation}", status.trim_end()))
-        }
+        };
+        outcome.setting = matches!(self.status.as_u16(), 401 | 403).then_some(Setting::Secret);
+        outcome
     }
 
     /// Returns the value at a JSON Pointer (RFC 6901) in the body.

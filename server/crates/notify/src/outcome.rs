@@ -3,6 +3,7 @@
 use crate::Invalid;
 use crate::endpoint::percent_decode;
 use crate::notification::{single_line, truncate};
+use hubbub_shared::protocol::delivery::Setting;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub struct SendOutcome {
     /// Whether the failure is a temporary outage of the service, and not specific to this recipient
     /// or message.
     pub is_outage: bool,
+    /// The likely cause of a failure, if it is known.
+    pub setting: Option<Setting>,
 }
 
 /// The classification of an attempt, which decides whether it is retried.
@@ -54,6 +57,7 @@ impl SendOutcome {
             response,
             moved_to: None,
             receipt: None,
+            setting: None,
             is_outage: matches!(verdict, Verdict::Retry(_)),
         }
     }

@@ -14,6 +14,7 @@ use async_std::net::TcpStream;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::executor::block_on;
 use hubbub_shared::clock;
+use hubbub_shared::protocol::delivery::Setting;
 use lettre::Address;
 use lettre::message::Mailbox;
 use lettre::transport::smtp::Error as SmtpError;
@@ -40,6 +41,8 @@ const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The permanent reply codes that demand a login or TLS (RFC 4954, section 6). They concern the
 /// hub's configuration rather than one message.
 const AUTHENTICATION_CODES: [u16; 4] = [530, 534, 535, 538];
+
+const NO_TLS: &str = "it does not offer STARTTLS, which its settings require";
 
 /// The address and credentials of a mail relay. `Display` and `Debug` omit the credentials.
 ///
@@ -219,8 +222,9 @@ impl Relay {
         };
 
         let mut connection = match block_on(timeout(time_left(), self.connect())) {
-            Ok(Ok(connection)) => connection,
-            Ok(Err(error)) => return self.failure("connecting", &*error, Verdict::Retry(None)),
+            Ok(Ok(Some(connection))) => connection,
+            Ok(Ok(None)) => return self.failure("connecting", NO_TLS, Some(Setting::Security)),
+            Ok(Err(error)) => return self.failure("connecting", error, Some(Setting::Server)),
             Err(_) => return self.timed_out(),
         };
         let submission = self.submit(&mut connection, mail);
@@ -244,8 +248,9 @@ impl Relay {
         })
     }
 
-    /// Opens a connection, with as much encryption as the URL asks for.
-    async fn connect(&self) -> Result<AsyncSmtpConnection, Box<dyn Error>> {
+    /// Opens a connection, with as much encryption as the URL asks for. Returns `None` if that
+    /// takes STARTTLS, and the relay does not offer it.
+    async fn connect(&self) -> Result<Option<AsyncSmtpConnection>, Box<dyn Error>> {
         let url = &self.url;
         let name = ClientId::Domain(self.from.email.domain().to_owned());
         let greet = |stream| AsyncSmtpConnection::connect_with_transport(Box::new(stream), &name);
@@ -256,7 +261,7 @@ impl Relay {
 
         let tcp = TcpStream::connect((url.host.as_str(), url.port)).await?;
         if url.tls == TlsMode::Implicit {
-            return Ok(greet(encrypt(tcp).await?).await?);
+            return Ok(Some(greet(encrypt(tcp).await?).await?));
         }
 
         let mut plain = greet(SmtpStream::plain(tcp.clone())).await?;
@@ -266,12 +271,12 @@ impl Relay {
             // handshake. lettre expects a greeting, but the relay does not repeat it.
             let mut stream = encrypt(tcp).await?;
             stream.prefix = b"220 ready\r\n";
-            return Ok(greet(stream).await?);
+            return Ok(Some(greet(stream).await?));
         }
         if url.tls == TlsMode::Required || (url.login.is_some() && !is_loopback(&url.host)) {
-            return Err("it does not offer STARTTLS, which its settings require".into());
+            return Ok(None);
         }
-        Ok(plain)
+        Ok(Some(plain))
     }
 
     /// Logs in and runs one mail transaction. Without a `mail`, it stops after naming the sender.
@@ -287,17 +292,17 @@ impl Relay {
                     &Credentials::new(user, password),
                 )
                 .await
-                .map_err(|error| self.failure("logging in", &error, Verdict::Retry(None)))?;
+                .map_err(|error| self.failure("logging in", error, Some(Setting::Secret)))?;
         }
         connection
             .command(Mail::new(Some(self.from.email.clone()), Vec::new()))
             .await
-            .map_err(|error| self.failure("MAIL FROM", &error, Verdict::Retry(None)))?;
+            .map_err(|error| self.failure("MAIL FROM", error, Some(Setting::From)))?;
         let Some((to, message)) = mail else {
             return Ok(SendOutcome::new(Verdict::Accepted, ""));
         };
 
-        let refusal = |step: &str, error: SmtpError| {
+        let refusal = |step: &str, error: SmtpError, setting| {
             let is_about_login = error
                 .status()
                 .is_some_and(|code| AUTHENTICATION_CODES.contains(&code.into()));
@@ -307,22 +312,23 @@ impl Relay {
                 Verdict::Retry(None)
             };
             SendOutcome {
+                verdict,
                 is_outage: false,
-                ..self.failure(step, &error, verdict)
+                ..self.failure(step, error, setting)
             }
         };
         connection
             .command(Rcpt::new(to, Vec::new()))
             .await
-            .map_err(|error| refusal("RCPT TO", error))?;
+            .map_err(|error| refusal("RCPT TO", error, Some(Setting::To)))?;
         connection
             .command(Data)
             .await
-            .map_err(|error| refusal("DATA", error))?;
+            .map_err(|error| refusal("DATA", error, None))?;
         let reply = connection
             .message(message)
             .await
-            .map_err(|error| refusal("DATA", error))?;
+            .map_err(|error| refusal("DATA", error, None))?;
 
         let text = self.redact(reply.first_line().unwrap_or_default());
         Ok(SendOutcome::new(
@@ -331,18 +337,20 @@ impl Relay {
         ))
     }
 
-    fn failure(&self, step: &str, error: &dyn Error, verdict: Verdict) -> SendOutcome {
-        SendOutcome::new(
-            verdict,
-            &format!("mail relay, {step}: {}", self.redact(&error.to_string())),
-        )
+    fn failure(&self, step: &str, error: impl ToString, setting: Option<Setting>) -> SendOutcome {
+        let response = format!("mail relay, {step}: {}", self.redact(&error.to_string()));
+        SendOutcome {
+            setting,
+            ..SendOutcome::retry(&response)
+        }
     }
 
     fn timed_out(&self) -> SendOutcome {
-        SendOutcome::retry(&format!(
-            "the mail relay timed out after {:?}",
-            self.options.timeout
-        ))
+        let response = format!("the mail relay timed out after {:?}", self.options.timeout);
+        SendOutcome {
+            setting: Some(Setting::Server),
+            ..SendOutcome::retry(&response)
+        }
     }
 
     /// Removes the password, also as the LOGIN and PLAIN mechanisms encode it.

@@ -130,15 +130,6 @@ const SECURITY = {
   none: { label: "None", port: 25 },
 };
 
-/** @type {[RegExp, Field][]} The fields that the errors of a test are about. The first match counts. */
-const CAUSES = [
-  [/logging in|^40[13]\b/, "secret"],
-  [/MAIL FROM/, "from"],
-  [/RCPT TO/, "to"],
-  [/STARTTLS/, "security"],
-  [/mail relay(, connecting| timed out)/, "server"],
-];
-
 /**
  * @param {ProviderInfo} [stored]
  * @returns {Draft}
@@ -280,12 +271,11 @@ export class ProviderForm {
     draft.secret = "";
 
     const { results } = await oncall.provider({ action: "test", kind, url: to });
-    const response = results.find(({ accepted }) => !accepted)?.response;
-    if (response === undefined) return renderTestResults(results);
-    const [, field = ""] = CAUSES.find(([pattern]) => pattern.test(response)) ?? [];
+    const failure = results.find(({ accepted }) => !accepted);
+    if (!failure) return renderTestResults(results);
     throw new FieldError(
-      field,
-      `Saved, but the test failed: ${singleLine(response, MAX_ERROR_LENGTH)}`,
+      failure.setting ?? "",
+      `Saved, but the test failed: ${singleLine(failure.response, MAX_ERROR_LENGTH)}`,
     );
   }
 }

@@ -4,6 +4,7 @@ use super::server::{accept_tls, drip, listen};
 use super::*;
 use crate::smtp::MAX_CONNECTIONS;
 use crate::{Provider, Verdict};
+use hubbub_shared::protocol::delivery::Setting;
 use parking_lot::Mutex;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::Arc;
@@ -166,6 +167,7 @@ fn login_follows_encryption() {
         &message("hi"),
     );
     assert_eq!(outcome.verdict, Verdict::Retry(None));
+    assert_eq!(outcome.setting, Some(Setting::Security));
     assert!(!transcript.contains("AUTH") && !transcript.contains("MAIL"));
 }
 
@@ -194,6 +196,21 @@ fn only_refusals_of_the_recipient_or_the_message_are_permanent() {
 }
 
 #[test]
+fn refusal_names_its_setting() {
+    for (command, setting) in [
+        ("EHLO", Some(Setting::Server)),
+        ("AUTH", Some(Setting::Secret)),
+        ("MAIL", Some(Setting::From)),
+        ("RCPT", Some(Setting::To)),
+        (".", None),
+    ] {
+        let script = (command, "554 no");
+        let (outcome, _) = submit("smtp://u:hunter2@RELAY", script, &message("hi"));
+        assert_eq!(outcome.setting, setting, "{outcome:?}");
+    }
+}
+
+#[test]
 fn dripping_session_is_closed_at_its_deadline() {
     for start in ["220 ", "220 ready\r\n250 relay\r\n250 "] {
         let (report, closed) = std::sync::mpsc::channel();
@@ -208,6 +225,7 @@ fn dripping_session_is_closed_at_its_deadline() {
         for _ in 0..=MAX_CONNECTIONS {
             let outcome = send_mail(&sender, &format!("smtp://{address}"), &message("hi"));
             assert_eq!(outcome.response, "the mail relay timed out after 300ms");
+            assert_eq!(outcome.setting, Some(Setting::Server));
         }
         closed
             .recv_timeout(LONG_TIMEOUT)

@@ -259,6 +259,7 @@ async fn send_test(
             target: destination.target.masked(),
             accepted: is_sent && !is_waiting,
             response: outcome.response,
+            setting: outcome.setting,
         },
         is_outage: outcome.is_outage,
         is_waiting,
