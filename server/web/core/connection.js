@@ -66,10 +66,11 @@ const CONNECTION_LOST = { code: DISCONNECTED, message: "connection lost before t
 /** An error reply from the hub, or a {@link DISCONNECTED} error. */
 export class ProtocolError extends Error {
   /** @param {ErrorBody} body */
-  constructor({ code, reason, message }) {
+  constructor({ code, reason, setting, message }) {
     super(message);
     this.code = code;
     this.reason = reason;
+    this.setting = setting;
   }
 }
 

@@ -2,7 +2,7 @@
 //
 // See docs/reference/protocol.md. Timestamps are ISO 8601 strings.
 
-/** @typedef {{ code: string, reason?: string, message: string }} ErrorBody */
+/** @typedef {{ code: string, reason?: string, setting?: string, message: string }} ErrorBody */
 /** @typedef {{ re: number, ok?: unknown, error?: ErrorBody }} Reply `re` is the command's ID. */
 
 /**

@@ -521,6 +521,10 @@ fn push_error_members(error: &ProtocolError, retry_ms: Option<u64>, out: &mut Ve
         out.extend_from_slice(br#","reason":"#);
         serde_json::to_writer(&mut *out, &reason).expect("a unit variant serializes to JSON");
     }
+    if let Some(setting) = error.setting {
+        out.extend_from_slice(br#","setting":"#);
+        serde_json::to_writer(&mut *out, &setting).expect("a unit variant serializes to JSON");
+    }
     if let Some(retry_ms) = retry_ms {
         out.extend_from_slice(format!(r#","retry_ms":{retry_ms}"#).as_bytes());
     }

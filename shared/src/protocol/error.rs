@@ -1,5 +1,6 @@
 //! Error codes and [`ProtocolError`], the error type that is sent to clients.
 
+use super::delivery::Setting;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt;
@@ -115,6 +116,9 @@ pub struct ProtocolError {
     /// The cause of a [`Code::NotAllowed`] error, if the server specified one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<DenialReason>,
+    /// The setting that `provider set` has rejected, if the server specified one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setting: Option<Setting>,
 }
 
 impl ProtocolError {
@@ -138,6 +142,7 @@ impl ProtocolError {
             message: message.into(),
             retry_ms: None,
             reason: None,
+            setting: None,
         }
     }
 
@@ -168,6 +173,12 @@ impl ProtocolError {
     /// Creates an error with [`Code::BadArgument`].
     pub fn bad_argument(message: impl Into<Cow<'static, str>>) -> Self {
         ProtocolError::new(Code::BadArgument, message)
+    }
+
+    /// Sets the setting that the error is about.
+    pub fn about(mut self, setting: Setting) -> Self {
+        self.setting = Some(setting);
+        self
     }
 }
 

@@ -4,6 +4,8 @@ use crate::endpoint::{PostUrl, percent_decode};
 use crate::smtp::{SmtpUrl, parse_sender};
 use crate::targets::{bot_endpoint, parse_number};
 use crate::{Invalid, Target};
+use hubbub_shared::protocol::delivery::Setting;
+use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
 use lettre::message::Mailbox;
 use std::collections::BTreeMap;
@@ -75,11 +77,11 @@ impl Provider {
     /// # Errors
     ///
     /// Fails if the settings are malformed. The error gives an example, and never quotes them.
-    pub fn parse(kind: &str, url: &str, from: Option<&str>) -> Result<Provider, Invalid> {
+    pub fn parse(kind: &str, url: &str, from: Option<&str>) -> Result<Provider, ProtocolError> {
         let is_unusable =
             |text: &str| text.len() > MAX_SHORT_TEXT_BYTES || text.contains(char::is_control);
         if is_unusable(url) || from.is_some_and(is_unusable) {
-            return Err(Invalid(format!(
+            return Err(ProtocolError::bad_argument(format!(
                 "a setting can have at most {MAX_SHORT_TEXT_BYTES} bytes, and no control characters"
             )));
         }
@@ -96,11 +98,14 @@ impl Provider {
             ("twilio", _) => {
                 let number = from.unwrap_or_default().replace(' ', "");
                 let number = parse_number(&number).map_err(|problem| {
-                    Invalid(format!("the sender must be your Twilio number; {problem}"))
+                    let message = format!("the sender must be your Twilio number; {problem}");
+                    ProtocolError::bad_argument(message).about(Setting::From)
                 })?;
                 twilio(url, number).ok_or_else(|| expected("https://SID:TOKEN@api.twilio.com"))
             }
-            (_, Some(_)) => Err(Invalid::new("only mail and twilio have a sender")),
+            (_, Some(_)) => Err(ProtocolError::bad_argument(
+                "only mail and twilio have a sender",
+            )),
             ("pushover", _) => {
                 pushover(url).ok_or_else(|| expected("https://APP_TOKEN@api.pushover.net"))
             }
@@ -177,6 +182,6 @@ fn split_token(text: &str) -> Option<(String, String)> {
     (!host.contains('?')).then(|| (format!("{scheme}://{host}"), percent_decode(token)))
 }
 
-fn expected(example: &str) -> Invalid {
-    Invalid(format!("expected a URL such as {example}"))
+fn expected(example: &str) -> ProtocolError {
+    ProtocolError::bad_argument(format!("expected a URL such as {example}"))
 }

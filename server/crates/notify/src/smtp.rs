@@ -8,13 +8,14 @@ use crate::endpoint::percent_decode;
 use crate::outcome::redact;
 use crate::tls::SmtpStream;
 use crate::transport::TransportOptions;
-use crate::{Invalid, SendOutcome, Verdict};
+use crate::{SendOutcome, Verdict};
 use async_std::future::timeout;
 use async_std::net::TcpStream;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::executor::block_on;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::delivery::Setting;
+use hubbub_shared::protocol::error::ProtocolError;
 use lettre::Address;
 use lettre::message::Mailbox;
 use lettre::transport::smtp::Error as SmtpError;
@@ -77,11 +78,11 @@ impl SmtpUrl {
 }
 
 impl FromStr for SmtpUrl {
-    type Err = Invalid;
+    type Err = ProtocolError;
 
-    fn from_str(text: &str) -> Result<SmtpUrl, Invalid> {
+    fn from_str(text: &str) -> Result<SmtpUrl, ProtocolError> {
         let invalid = |problem: &str| {
-            Invalid(format!(
+            ProtocolError::bad_argument(format!(
                 "{problem}; expected a URL such as smtp://USER:PASSWORD@mail.example.org:587"
             ))
         };
@@ -121,7 +122,8 @@ impl FromStr for SmtpUrl {
             (user, Some(password)) => Some((percent_decode(user), percent_decode(password))),
         };
         if login.is_some() && tls == TlsMode::None && !is_loopback(&host) {
-            return Err(invalid("tls=none would send the password unencrypted"));
+            let error = invalid("tls=none would send the password unencrypted");
+            return Err(error.about(Setting::Security));
         }
 
         let port = url.port().unwrap_or(match tls {
@@ -162,13 +164,14 @@ impl fmt::Debug for SmtpUrl {
 }
 
 /// Parses a sender's address, such as `Hubbub <hub@example.org>`.
-pub(crate) fn parse_sender(text: &str) -> Result<Mailbox, Invalid> {
+pub(crate) fn parse_sender(text: &str) -> Result<Mailbox, ProtocolError> {
     match text.parse::<Mailbox>() {
         Ok(mailbox) if mailbox.email.to_string().is_ascii() => Ok(mailbox),
-        _ => Err(Invalid::new(
+        _ => Err(ProtocolError::bad_argument(
             "the sender must be an ASCII address such as hub@example.org or \
              'Hubbub <hub@example.org>'",
-        )),
+        )
+        .about(Setting::From)),
     }
 }
 
@@ -378,7 +381,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_have_safe_defaults_and_hide_the_password() -> Result<(), Invalid> {
+    fn urls_have_safe_defaults_and_hide_the_password() -> Result<(), ProtocolError> {
         for (text, shown) in [
             (
                 "smtp://ann:hunter2@example.org",
@@ -412,7 +415,7 @@ mod tests {
             "smtp://example.org?tls=hunter2",
             "smtps://example.org?tls=none",
         ] {
-            let Invalid(error) = text.parse::<SmtpUrl>().expect_err(text);
+            let error = text.parse::<SmtpUrl>().expect_err(text).message;
             assert!(
                 error.contains("such as") && !error.contains("hunter2"),
                 "{error}"

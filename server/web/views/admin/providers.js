@@ -263,8 +263,8 @@ export class ProviderForm {
 
     const from = fields.from && draft.from.trim();
     await oncall.provider({ action: "set", kind, url, from }).catch((error) => {
-      if (/^the sender/.test(error.message)) throw new FieldError("from", error.message);
-      if (!/unencrypted/.test(error.message)) throw error;
+      if (error.setting === "from") throw new FieldError("from", error.message);
+      if (error.setting !== "security") throw error;
       throw new FieldError("security", "A password needs TLS or STARTTLS.");
     });
     draft.key = "";

@@ -422,6 +422,14 @@ fn provider_secret_is_never_shown_or_sent_elsewhere(world: &World) {
         assert_eq!(reply.get("ok").is_some(), is_valid, "{arguments}: {reply}");
         assert!(!reply.to_string().contains("hunter2"), "{reply}");
     }
+    for (arguments, setting) in [
+        ("mail smtp://hub:hunter2@example.org?tls=none", "security"),
+        ("mail from=nobody", "from"),
+        ("twilio from=nobody", "from"),
+    ] {
+        let reply = f.operator.call(&format!("provider set {arguments}"));
+        assert_eq!(reply.raw_json()["error"]["setting"], setting);
+    }
     let list = f.run("providers");
     assert_eq!(list["providers"].as_array().unwrap().len(), 4);
     assert!(!list.to_string().contains("hunter2"), "{list}");

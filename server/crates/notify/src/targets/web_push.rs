@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn subject_is_never_local() -> Result<(), Invalid> {
+    fn subject_is_never_local() -> Result<(), Box<dyn std::error::Error>> {
         let settings = SenderConfig {
             base_url: Some("https://localhost:8080".into()),
             ..SenderConfig::default()

@@ -123,7 +123,11 @@ impl DeliveryTable {
         for stored in providers::all(sql)? {
             match Provider::parse(&stored.kind, &stored.url, stored.sender.as_deref()) {
                 Ok(provider) => drop(table.providers.0.insert(stored.kind, provider)),
-                Err(error) => log::error!("cannot load the provider {}: {error}", stored.kind),
+                Err(error) => log::error!(
+                    "cannot load the provider {}: {}",
+                    stored.kind,
+                    error.message
+                ),
             }
         }
         for policy in parse_all(oncall::db::policies(sql)?) {

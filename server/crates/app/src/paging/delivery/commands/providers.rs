@@ -226,8 +226,9 @@ fn set(draft: &mut Draft<'_>, kind: &str) -> SqlResult<Done> {
     };
     let from = command.text("from")?.map(String::from);
     let from = from.or_else(|| old.as_ref()?.sender.clone());
-    let provider = Provider::parse(kind, &url, from.as_deref())
-        .and_then(|provider| provider.check().map(|()| provider))
+    let provider = Provider::parse(kind, &url, from.as_deref())?;
+    provider
+        .check()
         .map_err(|error| ProtocolError::bad_argument(error.0))?;
 
     let reply = Done::new(format!("set provider {kind} to {}", provider.url));
