@@ -399,7 +399,7 @@ export const rephrase = (text) =>
     .replaceAll(HEALTH_CHANNEL, channelTitle)
     .replace(/^.+/gm, capitalize)
     .replace(/rotation:(\S+)\+1/g, "the backup for $1")
-    .replace(/ with contact verify \d+/, " with “Send it again”")
+    .replace(/contact verify \d+/, "“Send it again”")
     .replace(/hubbub monitor regenerate [^)]+/g, "“Replace ping URL” under Monitors")
     .replace(/hubbub token create [^)]+/g, "“New token”, then “Delete” under Tokens")
     .replace(/ \(hubbub [^)]+\)/g, "");
