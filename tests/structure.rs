@@ -362,12 +362,20 @@ fn protocols_do_not_depend_on_each_other() {
 /// All client messages must pass through the module that checks the caller's permissions.
 #[test]
 fn publishing_has_single_entry_point() {
-    let mut callers = files_where(|text| {
-        let code: String = text.split_whitespace().collect();
-        code.contains("broker.publish(") || code.contains("channels.publish(")
-    });
-    callers.retain(|path| path.starts_with("server") && !path.starts_with("server/crates/broker"));
-    assert_eq!(callers, [Path::new("server/crates/app/src/publish/mod.rs")]);
+    let entries = [
+        (&["broker.publish(", "channels.publish("][..], "mod.rs"),
+        (&[".publish_committed("], "durable.rs"),
+    ];
+    for (calls, file) in entries {
+        let mut callers = files_where(|text| {
+            let code: String = text.split_whitespace().collect();
+            calls.iter().any(|call| code.contains(call))
+        });
+        callers
+            .retain(|path| path.starts_with("server") && !path.starts_with("server/crates/broker"));
+        let expected = Path::new("server/crates/app/src/publish").join(file);
+        assert_eq!(callers, [expected]);
+    }
 }
 
 /// Durations must be parsed with `hubbub_shared::duration`. The parser in `humantime` can panic,

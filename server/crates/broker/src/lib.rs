@@ -46,8 +46,8 @@ pub use history::{
 };
 pub use hubbub_shared::principal::{AccountId, Credential, Principal};
 pub use message::{
-    AcceptedBatch, Audience, CommitInfo, DeliveryScope, Item, MessageBatch, PublishOutcome,
-    Publisher,
+    AcceptedBatch, Audience, CommitInfo, Delivered, DeliveryScope, Item, MessageBatch,
+    PublishOutcome, Publisher,
 };
 pub use outbox::format::Format;
 pub use outbox::pipe::{FlowControl, Pipe};
@@ -383,46 +383,28 @@ impl Broker {
         publisher: &Publisher<'_>,
         items: &[Item<'_>],
         turn: &mut TurnContext,
-    ) -> Result<PublishOutcome, ProtocolError> {
-        let mut published = if let Some(commit) = publisher.commit
-            && let Some(origin) = self.channels.tail.origin()
-        {
-            self.publish_committed(channel, publisher, items, commit, origin, turn)?
-        } else {
-            self.channels
-                .publish(channel, publisher, items, &self.origin, turn)?
-        };
-
-        turn.messages_out += published.receivers * items.len() as u64;
-        if publisher.scope != DeliveryScope::Server {
-            turn.messages_in += items.len() as u64;
-        }
-
-        if publisher.scope == DeliveryScope::Cluster
-            && let Some(hook) = self.publish_hook.get()
-        {
-            let batch = AcceptedBatch {
-                channel: &channel.name,
-                first_id: published.first_id,
-                items,
-                publisher: publisher.client,
-                commit_status: publisher.commit_status,
-            };
-            published.receivers += hook.on_accepted(&batch, turn);
-        }
-        Ok(published)
+    ) -> Result<Delivered, ProtocolError> {
+        let channels = &self.channels;
+        let mut delivered = channels.publish(channel, publisher, items, &self.origin, turn)?;
+        let needs_enqueue = publisher.will_enqueue_routes || delivered.consumer_groups > 0;
+        let outcome = &mut delivered.outcome;
+        self.finish_publish(channel, publisher, items, outcome, needs_enqueue, turn);
+        Ok(delivered)
     }
 
-    /// Delivers a batch that the database has numbered.
-    fn publish_committed(
+    /// Delivers a batch that has been committed, together with its jobs.
+    pub fn publish_committed(
         &self,
         channel: &Arc<Channel>,
         publisher: &Publisher<'_>,
         items: &[Item<'_>],
         commit: CommitInfo,
-        origin: &str,
         turn: &mut TurnContext,
     ) -> Result<PublishOutcome, ProtocolError> {
+        // Without a shared database, the channel numbers the batch like any other.
+        let Some(origin) = self.channels.tail.origin() else {
+            return Ok(self.publish(channel, publisher, items, turn)?.outcome);
+        };
         let batch = MessageBatch {
             channel: &channel.name,
             origin,
@@ -440,11 +422,44 @@ impl Broker {
         let receivers = self
             .channels
             .publish_committed(channel, publisher, &batch, turn)?;
-        Ok(PublishOutcome {
+        let mut outcome = PublishOutcome {
             first_seq: commit.first_seq,
             first_id: commit.first_id,
             receivers,
-        })
+        };
+        self.finish_publish(channel, publisher, items, &mut outcome, false, turn);
+        Ok(outcome)
+    }
+
+    /// Counts a delivered batch, and passes it to the publish hook, which may add receivers.
+    #[inline(always)]
+    fn finish_publish(
+        &self,
+        channel: &Channel,
+        publisher: &Publisher<'_>,
+        items: &[Item<'_>],
+        outcome: &mut PublishOutcome,
+        needs_enqueue: bool,
+        turn: &mut TurnContext,
+    ) {
+        turn.messages_out += outcome.receivers * items.len() as u64;
+        if publisher.scope != DeliveryScope::Server {
+            turn.messages_in += items.len() as u64;
+        }
+
+        if publisher.scope == DeliveryScope::Cluster
+            && let Some(hook) = self.publish_hook.get()
+        {
+            let batch = AcceptedBatch {
+                channel: &channel.name,
+                first_id: outcome.first_id,
+                items,
+                publisher: publisher.client,
+                commit_status: publisher.commit_status,
+                needs_enqueue,
+            };
+            outcome.receivers += hook.on_accepted(&batch, turn);
+        }
     }
 
     /// Moves the turn's message counts into the server's counters.

@@ -33,8 +33,8 @@ pub struct Publisher<'a> {
     /// The messages' idempotency keys, which are forwarded to the other servers.
     pub idempotency_keys: &'a [IdempotencyKeys<'a>],
     pub scope: DeliveryScope,
-    /// Set if the messages were committed to the database before delivery.
-    pub commit: Option<CommitInfo>,
+    /// Whether the publisher will enqueue jobs for routes after the delivery.
+    pub will_enqueue_routes: bool,
 }
 
 /// The values assigned to a batch of durable messages when it was committed.
@@ -59,7 +59,7 @@ impl<'a> Publisher<'a> {
             receive_buffer: None,
             idempotency_keys: &[],
             scope,
-            commit: None,
+            will_enqueue_routes: false,
         }
     }
 
@@ -138,6 +138,8 @@ pub struct AcceptedBatch<'a> {
     pub publisher: Option<&'a Arc<Client>>,
     /// Set if the publisher waits for the hook to store the messages.
     pub commit_status: Option<&'a CommitStatus>,
+    /// Whether jobs for consumer groups or routes will be enqueued in a separate transaction.
+    pub needs_enqueue: bool,
 }
 
 impl PublishOutcome {
@@ -175,6 +177,14 @@ impl Audience<'_> {
     pub fn has_group(&self, name: &str) -> bool {
         self.groups.binary_search(&name).is_ok()
     }
+}
+
+/// A batch that has been delivered without a commit.
+#[derive(Debug, Clone, Copy)]
+pub struct Delivered {
+    pub outcome: PublishOutcome,
+    /// The number of consumer groups that take the batch. The publisher must enqueue their jobs.
+    pub consumer_groups: usize,
 }
 
 /// The result of publishing a batch.

@@ -50,10 +50,6 @@ pub struct TurnContext {
     pub timestamp: Rfc3339,
     /// Whether any receiver's outbox is more than half full, which calls for backpressure.
     pub congested: bool,
-    /// Number of durable queues that take the batch being published. The caller sets it to the
-    /// number of routes, and the publish adds the consumer groups. Unless it is 0, the caller must
-    /// then enqueue jobs.
-    pub matched_queues: usize,
     /// Work done so far. One unit is roughly the time needed to write one byte of a reply.
     work: usize,
     /// The work budget.
@@ -77,7 +73,6 @@ impl TurnContext {
             now,
             timestamp: now.rfc3339(),
             congested: false,
-            matched_queues: 0,
             work: 0,
             max_work: MAX_WORK,
             clock: None,

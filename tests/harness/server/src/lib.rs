@@ -107,6 +107,7 @@ impl Hub {
                     turn,
                 )
                 .unwrap()
+                .outcome
                 .first_seq
                 .get()
         })

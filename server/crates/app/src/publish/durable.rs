@@ -3,7 +3,6 @@
 //! A batch is committed to the database before it is delivered and acknowledged. If the commit
 //! fails, no subscriber receives it.
 
-use super::deliver;
 use super::effects::{BatchEffects, alert_state};
 use super::enqueue::matching_groups;
 use super::submission::{Partition, Submission};
@@ -115,16 +114,18 @@ impl DurableBatch {
                 receive_buffer: None,
                 idempotency_keys: &keys,
                 scope: DeliveryScope::Cluster,
-                commit: Some(CommitInfo {
+                will_enqueue_routes: false,
+            };
+            if !segment.is_duplicate {
+                let items = &items[messages.clone()];
+                let commit = CommitInfo {
                     first_seq: published.first_seq,
                     first_id: published.first_id,
                     at: batch.at,
                     previous_position: segment.previous_position,
-                }),
-            };
-            if !segment.is_duplicate {
-                let items = &items[messages.clone()];
-                published = deliver(broker, &batch.channel, &publisher, items, turn)?;
+                };
+                published =
+                    broker.publish_committed(&batch.channel, &publisher, items, commit, turn)?;
                 // The `alert` command, which has no connection here, reports routes separately.
                 if batch.client().is_some() {
                     published.receivers += self.effects.route_count();
@@ -300,6 +301,7 @@ impl WriteOp for DurableBatch {
                 items: &items[segment.messages.clone()],
                 publisher: self.batch.client(),
                 commit_status: None,
+                needs_enqueue: false,
             });
         }
     }

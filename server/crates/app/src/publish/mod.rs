@@ -13,13 +13,15 @@ pub(crate) mod effects;
 pub(crate) mod enqueue;
 pub(crate) mod idempotency;
 pub(crate) mod incoming;
+mod path;
 pub(crate) mod peer_receipts;
 pub(crate) mod single;
 pub(crate) mod submission;
 
 use self::durable::DurableBatch;
-use self::effects::{AlertAuthor, BatchEffects, alert_state};
+use self::effects::{AlertAuthor, BatchEffects};
 use self::enqueue::EnqueueJobs;
+use self::path::PublishPath;
 use self::submission::{Acks, Submission, submit};
 use super::context::{Caller, Outcome, Server, payload};
 use crate::mqtt::db::sessions::{Fence, Mutation};
@@ -29,11 +31,11 @@ use hubbub_auth::records::Account;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
 use hubbub_broker::{
-    Broker, Channel, CommitStatus, DeliveryScope, Item, Now, PublishOutcome, Publisher,
-    TurnContext, check_size,
+    Channel, CommitStatus, DeliveryScope, Item, Now, PublishOutcome, Publisher, TurnContext,
+    check_size,
 };
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::alert::{AlertState, HEARTBEAT};
+use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{strip_hash, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
@@ -124,13 +126,6 @@ impl<'a> Messages<'a> {
 #[inline]
 pub fn needs_own_batch(headers: Option<&str>) -> bool {
     AlertState::from_headers(headers).is_some()
-}
-
-/// Returns `true` if messages must be committed before they are delivered: their channel is durable,
-/// or one of them is a signal for its monitor, such as a failure.
-fn needs_commit(channel: &Channel, items: &[Item<'_>]) -> bool {
-    let is_signal = |item: &Item<'_>| Headers::trusted(item.headers).get(HEARTBEAT).is_some();
-    channel.is_durable() || channel.is_monitored() && items.iter().any(is_signal)
 }
 
 /// The state of a batch that [`Server::publish`] has accepted.
@@ -310,19 +305,16 @@ impl Server {
         // commands.
         turn.record_command();
         let items = messages.items;
-        let mut has_alert = false;
         let mut max_payload_len = 0;
         for item in items {
             max_payload_len = max_payload_len.max(item.payload.len());
             check_size(item.payload, item.headers, &self.broker.limits)?;
-            has_alert |= alert_state(grant.name(), item).is_some();
         }
         charge(caller, items, turn.now)?;
 
-        let client = caller.client.as_ref();
-        let publisher = Publisher {
+        let mut publisher = Publisher {
             name: caller.name.as_str(),
-            client,
+            client: caller.client.as_ref(),
             commit_status: messages.commit_status,
             echo: messages.echo,
             // Without it, messages can be encoded directly into the outboxes.
@@ -330,55 +322,92 @@ impl Server {
                 .filter(|buffer| buffer.should_share(max_payload_len)),
             idempotency_keys: messages.keys,
             scope: messages.delivery_scope,
-            commit: None,
-        };
-
-        let is_transient = messages.delivery_scope == DeliveryScope::Transient;
-        turn.matched_queues = if is_transient {
-            0
-        } else {
-            self.delivery.jobs_per_message(&grant.channel, items)
+            will_enqueue_routes: false,
         };
         let reopened;
-        let channel = if has_alert || grant.channel.needs_slow_path() {
+        let channel = if grant.channel.needs_slow_path() {
             // The channel may have been removed and recreated as a durable channel.
             reopened = self.open_channel_for(caller, grant.name(), items.len(), turn.now)?;
-            // A reading must not overtake an earlier signal. And if only this server has lost the
-            // database, a failed commit sends the device to another.
-            let must_wait = reopened.is_monitored()
-                && (client.is_some_and(|it| it.pending_commands() > 0) || !self.cluster.is_ready());
-            if has_alert || (must_wait || needs_commit(&reopened, items)) && !is_transient {
-                let acks = messages.acks.to_pending(offset..offset + items.len());
-                let batch = Submission::new(&reopened, &publisher, items, acks, turn.timestamp);
-                self.submit_durable(caller, batch, items, messages.session)?;
-                return Ok(Published::Committing);
-            }
-            if reopened.is_monitored() && !is_transient && self.source_of(caller) == Source::Program
-            {
-                self.record_activity(&reopened.name, turn.now.instant);
-            }
             &reopened
         } else {
             &grant.channel
         };
 
-        let published = self.broker.publish(channel, &publisher, items, turn)?;
-        // Chat clients log in and ask for ids. None of these checks takes a lock.
-        if caller.login.is_some()
-            && client.is_some_and(|client| client.format().has_ids)
-            && (channel.starts_at(published.first_seq) || self.is_default_channel(&channel.name))
-        {
-            self.keep_chat(caller, channel, turn.now);
-        }
-        if turn.matched_queues == 0 {
-            return Ok(Published::Delivered(published));
+        let is_held_back = channel.is_monitored() && self.is_held_back(caller);
+        let path = PublishPath::choose(channel, items, publisher.scope, is_held_back);
+        let range = offset..offset + items.len();
+        if path == PublishPath::Commit {
+            let acks = messages.acks.to_pending(range);
+            let batch = Submission::new(channel, &publisher, items, acks, turn.timestamp);
+            self.submit_durable(caller, batch, items, messages.session)?;
+            return Ok(Published::Committing);
         }
 
-        let acks = messages.acks.to_pending(offset..offset + items.len());
+        let (published, queue_count) =
+            self.deliver_and_route(channel, &mut publisher, items, turn)?;
+        self.note_sender(caller, channel, publisher.scope, published, turn.now);
+        if queue_count == 0 {
+            return Ok(Published::Delivered(published));
+        }
+        let acks = messages.acks.to_pending(range);
         let batch = Submission::new(channel, &publisher, items, acks, turn.timestamp);
-        let jobs = EnqueueJobs::new(batch, published, turn.matched_queues, &self.delivery);
+        let jobs = EnqueueJobs::new(batch, published, queue_count, &self.delivery);
         submit(jobs, self)?;
         Ok(Published::Enqueuing(published))
+    }
+
+    /// Returns `true` if the caller's readings on a monitored channel need a commit. They must not
+    /// overtake an earlier signal. And if only this server has lost the database, a failed commit
+    /// sends the device to another.
+    fn is_held_back(&self, caller: &Caller) -> bool {
+        let client = caller.client.as_ref();
+        client.is_some_and(|client| client.pending_commands() > 0) || !self.cluster.is_ready()
+    }
+
+    /// Delivers a batch that needs no commit. Also returns the number of routes and consumer groups
+    /// that take each message. Unless it is 0, the caller must submit [`EnqueueJobs`].
+    #[inline(always)]
+    fn deliver_and_route(
+        &self,
+        channel: &Arc<Channel>,
+        publisher: &mut Publisher<'_>,
+        items: &[Item<'_>],
+        turn: &mut TurnContext,
+    ) -> Result<(PublishOutcome, usize), ProtocolError> {
+        let routes = if publisher.scope == DeliveryScope::Transient {
+            0
+        } else {
+            self.delivery.jobs_per_message(channel, items)
+        };
+        publisher.will_enqueue_routes = routes > 0;
+        let delivered = self.broker.publish(channel, publisher, items, turn)?;
+        Ok((delivered.outcome, routes + delivered.consumer_groups))
+    }
+
+    /// Records what a delivered batch says about its sender: that a device is alive, or that people
+    /// chat on the channel. For any other sender, it takes no lock.
+    #[inline(always)]
+    fn note_sender(
+        &self,
+        caller: &Caller,
+        channel: &Arc<Channel>,
+        scope: DeliveryScope,
+        published: PublishOutcome,
+        now: Now,
+    ) {
+        if channel.is_monitored()
+            && scope != DeliveryScope::Transient
+            && self.source_of(caller) == Source::Program
+        {
+            self.record_activity(&channel.name, now.instant);
+        }
+        // Chat clients log in and ask for ids.
+        if caller.login.is_some()
+            && (caller.client.as_ref()).is_some_and(|client| client.format().has_ids)
+            && (channel.starts_at(published.first_seq) || self.is_default_channel(&channel.name))
+        {
+            self.keep_chat(caller, channel, now);
+        }
     }
 
     /// Submits a caller's batch, which is a copy of `items`, to be committed and then delivered.
@@ -513,16 +542,4 @@ pub(super) fn parse_headers<'a>(
     };
     caller.add_hops(&mut headers);
     Ok(headers)
-}
-
-/// Hands authorized messages to the hub. Every path that publishes ends here or in this module.
-#[inline(always)]
-fn deliver(
-    broker: &Broker,
-    channel: &Arc<Channel>,
-    publisher: &Publisher<'_>,
-    items: &[Item<'_>],
-    turn: &mut TurnContext,
-) -> Result<PublishOutcome, ProtocolError> {
-    broker.publish(channel, publisher, items, turn)
 }

@@ -1,10 +1,10 @@
 //! Publishes one message for a task or a command, which can then await its commit.
 
 use super::durable::DurableBatch;
-use super::effects::{AlertAuthor, BatchEffects, alert_state};
+use super::effects::{AlertAuthor, BatchEffects};
 use super::enqueue::EnqueueJobs;
+use super::path::PublishPath;
 use super::submission::{PublishFuture, Submission};
-use super::{deliver, needs_commit};
 use crate::context::{Caller, Result, Server};
 use crate::paging::monitors::state::Source;
 use futures::future::FutureExt;
@@ -93,17 +93,13 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
         let channel = &message.channel;
-        let publisher = Publisher {
+        let mut publisher = Publisher {
             idempotency_keys: message.key.as_slice(),
             ..Publisher::named(message.from.as_str(), message.scope)
         };
-        let is_alert = alert_state(&channel.name, &message.item).is_some();
         let items = [message.item];
-        if message.scope == DeliveryScope::Transient {
-            let published = deliver(&self.broker, channel, &publisher, &items, turn)?;
-            return Ok(self.ack_job(Some(published), message.job));
-        }
-        if message.is_durable || needs_commit(channel, &items) || is_alert {
+        let path = PublishPath::choose(channel, &items, message.scope, message.is_durable);
+        if path == PublishPath::Commit {
             let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
             let effects = BatchEffects::new(&self.effects, &batch, &items, message.source, || {
                 message.author
@@ -113,14 +109,14 @@ impl Server {
             }));
         }
 
-        turn.matched_queues = self.delivery.jobs_per_message(channel, &items);
-        let published = deliver(&self.broker, channel, &publisher, &items, turn)?;
-        if turn.matched_queues == 0 {
+        let (published, queue_count) =
+            self.deliver_and_route(channel, &mut publisher, &items, turn)?;
+        if queue_count == 0 {
             return Ok(self.ack_job(Some(published), message.job));
         }
         let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
         Ok(batch.submit_and_wait(message.job, self, |batch| {
-            EnqueueJobs::new(batch, published, turn.matched_queues, &self.delivery)
+            EnqueueJobs::new(batch, published, queue_count, &self.delivery)
         }))
     }
 

@@ -10,7 +10,7 @@ use crate::channel::{Channel, ChannelRemoved};
 use crate::client::{Client, ClientSubscription};
 use crate::groups::group::ConsumerGroup;
 use crate::history::History;
-use crate::message::{Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher};
+use crate::message::{Audience, Delivered, DeliveryScope, Item, MessageBatch, Publisher};
 use crate::quota::{Tenant, memory};
 use crate::routing::interest::InterestLog;
 use crate::routing::matcher::{Matcher, PatternNode};
@@ -323,15 +323,15 @@ impl ChannelManager {
         items: &[Item<'_>],
         origin: &str,
         turn: &mut TurnContext,
-    ) -> Result<PublishOutcome, ProtocolError> {
+    ) -> Result<Delivered, ProtocolError> {
         let mut channel = Cow::Borrowed(channel);
         loop {
             match channel.publish(publisher, items, origin, &self.matcher, &self.history, turn) {
-                Ok((published, is_log_full)) => {
+                Ok((delivered, is_log_full)) => {
                     if is_log_full {
                         self.history.reclaim();
                     }
-                    return Ok(published);
+                    return Ok(delivered);
                 }
                 Err(ChannelRemoved) => channel = Cow::Owned(self.reopen(&channel, turn.now)?),
             }

@@ -19,7 +19,7 @@ use crate::history::{
     ActivityIndex, History, HistoryIndex, QUIET_CHANNEL_MESSAGES, ReadStart, RecordBuffer,
 };
 use crate::message::{
-    Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher, ServedGroups,
+    Audience, Delivered, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher, ServedGroups,
 };
 use crate::routing::fan_out::FanOut;
 use crate::routing::matcher::{Matcher, PatternMatches, PatternNode};
@@ -135,6 +135,17 @@ pub struct UnsavedState {
     pub is_removed: bool,
 }
 
+/// Whom a batch has reached, on this server and on its peers.
+#[derive(Default)]
+struct Reach {
+    /// Number of clients that each message was queued to.
+    receivers: u64,
+    /// Number of consumer groups that take the batch.
+    consumer_groups: usize,
+    /// The work per message; see [`FanOut::per_message_load`].
+    load: usize,
+}
+
 /// The channel was removed concurrently and must be looked up again.
 #[derive(Debug)]
 pub struct ChannelRemoved;
@@ -205,7 +216,7 @@ impl Channel {
         matcher: &Matcher,
         history: &History,
         turn: &mut TurnContext,
-    ) -> Result<(PublishOutcome, bool), ChannelRemoved> {
+    ) -> Result<(Delivered, bool), ChannelRemoved> {
         let mut state = self.lock_live()?;
 
         let is_transient = publisher.scope == DeliveryScope::Transient;
@@ -233,8 +244,8 @@ impl Channel {
 
         turn.consume_budget(PUBLISH_COST);
         let version = matcher.version_with_groups();
-        let (receivers, groups) = if state.has_no_receivers(matcher) {
-            (0, 0)
+        let reach = if state.has_no_receivers(matcher) {
+            Reach::default()
         } else {
             let at = turn.timestamp;
             let batch = MessageBatch {
@@ -251,15 +262,18 @@ impl Channel {
             state.fan_out(&batch, publisher, matcher, turn)
         };
 
-        self.group_count.store(groups, Ordering::Relaxed);
+        self.group_count.store(reach.load, Ordering::Relaxed);
         self.group_count_version.store(version, Ordering::Relaxed);
-        let published = PublishOutcome {
-            first_seq,
-            first_id,
-            receivers,
+        let delivered = Delivered {
+            outcome: PublishOutcome {
+                first_seq,
+                first_id,
+                receivers: reach.receivers,
+            },
+            consumer_groups: reach.consumer_groups,
         };
         if is_transient {
-            return Ok((published, false));
+            return Ok((delivered, false));
         }
 
         let mut is_log_full = false;
@@ -278,7 +292,7 @@ impl Channel {
             // The message count must still be saved.
             history.mark_changed(self);
         }
-        Ok((published, is_log_full))
+        Ok((delivered, is_log_full))
     }
 
     /// Returns the maximum batch length.
@@ -720,8 +734,7 @@ impl ChannelInner {
             && self.matched_version == Some(matcher.version())
     }
 
-    /// Delivers a batch to local subscribers and forwards it to peers. Returns the number of
-    /// receivers and the number of groups.
+    /// Delivers a batch to local subscribers and forwards it to peers.
     #[inline(never)]
     fn fan_out(
         &mut self,
@@ -729,26 +742,27 @@ impl ChannelInner {
         publisher: &Publisher<'_>,
         matcher: &Matcher,
         turn: &mut TurnContext,
-    ) -> (u64, usize) {
+    ) -> Reach {
         let uncached = self.refresh_matched(batch.channel, matcher, turn);
         let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&self.matched);
 
         let mut served = None;
-        let mut receivers = 0;
-        let mut groups = 0;
+        let mut reach = Reach::default();
         if self.subscribers.is_some() || !nodes.is_empty() {
             let mut fan_out = FanOut::new(batch, publisher, None, turn);
             served = fan_out.deliver_local(self.subscribers.as_deref(), nodes);
-            (receivers, groups) = (fan_out.receivers, fan_out.per_message_load);
+            reach.receivers = fan_out.receivers;
+            reach.consumer_groups = fan_out.consumer_groups;
+            reach.load = fan_out.per_message_load;
         }
 
         if publisher.scope != DeliveryScope::Server && (self.remote.is_some() || !nodes.is_empty())
         {
             let (remote_receivers, remote_groups) = self.forward(batch, nodes, &served, turn);
-            receivers += remote_receivers;
-            groups += remote_groups;
+            reach.receivers += remote_receivers;
+            reach.load += remote_groups;
         }
-        (receivers, groups)
+        reach
     }
 
     /// Forwards a batch to the peers that subscribe to the channel or to one of the matching

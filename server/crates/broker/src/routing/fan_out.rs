@@ -114,6 +114,8 @@ pub(crate) struct FanOut<'a, 'b> {
     cached: Option<(EncodingKey<'a>, EncodedBlock)>,
     /// Number of clients that each message was queued to.
     pub receivers: u64,
+    /// Number of consumer groups that take the batch.
+    pub consumer_groups: usize,
     /// An estimate of the work per message, which limits the length of later batches. One unit is
     /// the cost of delivering a message to one group. Handlers, skipped members and extra encodings
     /// also add to it.
@@ -169,6 +171,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             groups_only: false,
             cached: None,
             receivers: 0,
+            consumer_groups: 0,
             per_message_load: 0,
             encodings: 0,
             has_large_message: None,
@@ -594,7 +597,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 if self.audience.is_none() && self.publisher.scope != DeliveryScope::Transient {
                     self.receivers += 1;
                     self.per_message_load += 1;
-                    self.turn.matched_queues += 1;
+                    self.consumer_groups += 1;
                 }
             } else if self.audience.is_none_or(|it| it.has_group(&group.name)) {
                 by_name.entry(&group.name).or_default().push(group);

@@ -95,6 +95,7 @@ impl PublishHook for Mqtt {
             items: batch.items,
             publisher: None,
             commit_status: None,
+            needs_enqueue: false,
         };
         self.dispatch(&batch, targets, None, turn);
     }
@@ -298,7 +299,7 @@ impl Mqtt {
         // The publisher's QoS 2 packet IDs can be stored together with the queued copies only if
         // the batch causes no other write. Durable history and the jobs of groups and routes are
         // written in separate transactions.
-        let is_only_write = batch.first_id.position().is_none() && turn.matched_queues == 0;
+        let is_only_write = batch.first_id.position().is_none() && !batch.needs_enqueue;
         let commit_status = if is_only_write {
             batch.commit_status
         } else {

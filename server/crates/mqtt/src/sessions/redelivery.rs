@@ -245,6 +245,7 @@ impl Mqtt {
                     items,
                     publisher: None,
                     commit_status: None,
+                    needs_enqueue: false,
                 };
                 self.dispatch_to_offline_member(&batch, group, turn)
                     .map(RedeliveryOutcome::Storing)

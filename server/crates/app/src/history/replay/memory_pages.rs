@@ -121,7 +121,7 @@ mod tests {
             let mut turn = TurnContext::new(now);
             let channel = manager.open(&format!("c.{}", n % channels), now).unwrap();
             let outcome = manager.publish(&channel, &publisher, &items, "alpha-1", &mut turn);
-            outcome.unwrap().first_id
+            outcome.unwrap().outcome.first_id
         };
         (0..count).map(publish_one).collect()
     }
