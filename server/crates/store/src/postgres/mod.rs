@@ -236,19 +236,12 @@ impl Database for Postgres {
         let mut cleaner = std::mem::take(&mut self.cleaner);
         cleaner.sweep = budget.or(cleaner.sweep);
 
-        let connection = self.connection()?;
-        let mut clean = || {
-            connection.execute_batch("BEGIN; SET LOCAL synchronous_commit = off")?;
-            // Skip this round if another server is already cleaning.
-            let has_lock =
-                connection.query_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?;
-            Ok(has_lock && cleaner.clean(connection, expiry, limit)?)
-        };
+        let mut transaction = self.begin(Durability::Relaxed, &[])?;
+        // Skip this round if another server is already cleaning.
+        let has_lock = transaction.query_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?;
+        let has_more = has_lock && cleaner.clean(&mut *transaction, expiry, limit)?;
 
-        let result: Result<bool, Error> = clean();
-        let ended = connection.execute_batch(if result.is_ok() { "COMMIT" } else { "ROLLBACK" });
-        let has_more = result?;
-        ended?;
+        transaction.commit()?;
         self.cleaner = cleaner;
         Ok(has_more)
     }
