@@ -103,7 +103,7 @@ fn results_do_not_depend_on_what_is_indexed(storage: &Storage) {
     model.check();
 
     let mut transaction = model.database.begin(Durability::Relaxed, &[]).unwrap();
-    channels::delete(&mut *transaction, "busy").unwrap();
+    channels::delete(transaction.lock_hub().unwrap(), "busy").unwrap();
     retention::trim(
         &mut *transaction,
         "other",

@@ -185,7 +185,7 @@ fn jobs_are_deleted_with_owner_channel_or_queue(storage: &Storage) {
 
     commit(database, |sql| {
         queue::delete_by_owner(sql, "ann")?;
-        hubbub_app::channels::db::delete(sql, "ops")?;
+        hubbub_app::channels::db::delete(sql.lock_hub()?, "ops")?;
         assert_eq!(
             summary(&queue::list(sql, id, (Timestamp::EPOCH, 0), 9)?),
             [("c", 0)]
@@ -246,6 +246,7 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
     });
     let mut transaction = database.begin(Durability::Relaxed, &intents).unwrap();
     let run = |sql: &mut dyn Transaction| -> Result<(), Error> {
+        let sql = sql.lock_hub()?;
         let timers = queue::open(sql, schedules::db::QUEUE)?;
         let mut opened = Vec::new();
         let timer = |channel, owner| NewJob {

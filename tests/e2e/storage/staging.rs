@@ -121,7 +121,7 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     }
 
     commit(&mut database, |transaction| {
-        channels::delete(transaction, "b").unwrap()
+        channels::delete(transaction.lock_hub().unwrap(), "b").unwrap()
     });
     while database.clean(Expiry::NEVER, None, 100).unwrap() {}
     assert_eq!(newest("b"), [0; 0]);

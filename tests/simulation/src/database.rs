@@ -7,7 +7,7 @@ use hubbub_store::queue::{NewJob, QueueId};
 use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     BatchSize, Budget, ChannelState, Database, DedupRecord, DiskSpace, Durability, Error,
-    ErrorKind, Execution, Expiry, Param, Reader, Record, Sql, Transaction, WriteIntent,
+    ErrorKind, Execution, Expiry, HubLock, Param, Reader, Record, Sql, Transaction, WriteIntent,
 };
 use hubbub_tests::Storage;
 use parking_lot::Mutex;
@@ -220,7 +220,15 @@ impl Reader for Faulty<dyn Reader> {
     }
 }
 
+impl HubLock for Faulty<dyn Transaction + '_> {}
+
 impl Transaction for Faulty<dyn Transaction + '_> {
+    fn lock_hub(&mut self) -> Result<&mut dyn HubLock> {
+        self.injector.lock().before_statement()?;
+        self.inner.lock_hub()?;
+        Ok(self)
+    }
+
     fn check_disk(&mut self) -> Result<Option<DiskSpace>> {
         Ok(self.injector.lock().disk)
     }

@@ -6,7 +6,7 @@
 use hubbub_shared::Timestamp;
 use hubbub_shared::token_bucket::{Rate, TokenBucket};
 use hubbub_store::queue::{self, ClaimLimits, Lease, NewJob};
-use hubbub_store::{Error, Sql, SqlExt, lock_hub, now};
+use hubbub_store::{Error, Sql, SqlExt, Transaction, now};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::time::Duration;
 
@@ -39,8 +39,8 @@ pub struct Renewal {
 
 /// Adds a certificate whose renewal is due at once, or ends the backoff of an existing one. Clears
 /// the errors of all others, which belong to earlier configurations.
-pub fn register(sql: &mut dyn Sql, name: &str, account_key: &str) -> Result<(), Error> {
-    lock_hub(sql)?;
+pub fn register(sql: &mut dyn Transaction, name: &str, account_key: &str) -> Result<(), Error> {
+    let sql = sql.lock_hub()?;
     let clear = "UPDATE certificate SET error = NULL WHERE name <> $1";
     sql.execute(clear, &[&name])?;
 

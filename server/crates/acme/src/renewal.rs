@@ -12,7 +12,7 @@ use hubbub_net::rt;
 use hubbub_net::tls::certificates::pem_validity;
 use hubbub_shared::clock;
 use hubbub_store::Store;
-use hubbub_store::{Error, Sql, Urgency};
+use hubbub_store::{Error, Transaction, Urgency};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
@@ -123,7 +123,7 @@ async fn is_running_out(name: String, store: &Store) -> bool {
 /// issue only a few per week.
 async fn commit<T: Send + 'static>(
     store: &Store,
-    work: impl Fn(&mut dyn Sql) -> Result<T, Error> + Clone + Send + 'static,
+    work: impl Fn(&mut dyn Transaction) -> Result<T, Error> + Clone + Send + 'static,
 ) -> T {
     loop {
         let work = work.clone();

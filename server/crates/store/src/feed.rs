@@ -10,8 +10,7 @@
 //!
 //! A cache from which the feed does not continue, as after a long outage or a restore, is reloaded.
 
-use super::lock_hub;
-use crate::{Error, Param, Reader, Sql, SqlExt};
+use crate::{Error, HubLock, Param, Reader, Sql, SqlExt};
 use hubbub_shared::Timestamp;
 use serde::de::DeserializeOwned;
 
@@ -78,11 +77,11 @@ pub struct FeedVersion {
     pub now: Timestamp,
 }
 
-/// Allocates the next version of a feed. Other writers block until the transaction ends.
-pub fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<FeedVersion, Error> {
-    // All feeds share one lock. Separate locks could deadlock, because a transaction combines many
-    // writes and would acquire the locks in any order.
-    lock_hub(sql)?;
+/// Allocates the next version of a feed.
+///
+/// All feeds share the hub lock. Separate locks could deadlock, because a transaction combines many
+/// writes and would acquire the locks in any order.
+pub fn advance(sql: &mut dyn HubLock, feed: &'static str) -> Result<FeedVersion, Error> {
     let etag = fastrand::i64(1..);
     let upsert = "INSERT INTO feed (name, version, etag, horizon)
         VALUES ($1, 1, $2, 0)
@@ -107,7 +106,11 @@ pub fn etag(sql: &mut dyn Sql, feed: &str) -> Result<i64, Error> {
 
 /// Advances a feed, logs the `keys` of the changed rows as JSON, and returns the new [`etag`].
 /// `None` stands for all rows.
-pub fn record(sql: &mut dyn Sql, feed: &'static str, keys: Option<String>) -> Result<i64, Error> {
+pub fn record(
+    sql: &mut dyn HubLock,
+    feed: &'static str,
+    keys: Option<String>,
+) -> Result<i64, Error> {
     let FeedVersion { number, etag, .. } = advance(sql, feed)?;
     let insert = "INSERT INTO feed_change (feed, version, etag, keys) VALUES ($1, $2, $3, $4)";
     sql.execute(insert, &[&feed, &number, &etag, &keys])?;

@@ -56,7 +56,7 @@ pub use page::{Page, count_fitting};
 pub use postgres::{
     Postgres, PostgresUrl, PostgresWatch, Timeline, TimelineFence, rebuild_indexes, take_incoming,
 };
-pub use queries::{PAGE_ROWS, first_accepted, lock_hub, now, prefix_end};
+pub use queries::{PAGE_ROWS, first_accepted, now, prefix_end};
 pub use sql::{Execution, FromRow, Param, Row, Sql, SqlExt, SqlValue, ToParam};
 pub use sqlite::{CheckReport, Sqlite, SqliteReader, check, make_room};
 pub use threads::{
@@ -64,8 +64,8 @@ pub use threads::{
     run_store_callbacks, to_stored_record,
 };
 pub use traits::{
-    BatchSize, Database, DiskSpace, Durability, HlcRange, Reader, Replication, Transaction,
-    Urgency, WriteIntent, snapshot,
+    BatchSize, Database, DiskSpace, Durability, HlcRange, HubLock, Reader, Replication,
+    Transaction, Urgency, WriteIntent, snapshot,
 };
 
 use hubbub_shared::message::id::{Hlc, MessageId};

@@ -6,12 +6,6 @@ use hubbub_shared::Timestamp;
 /// The number of rows that [`first_accepted`] reads at a time, which bounds its memory use.
 pub const PAGE_ROWS: usize = 10_000;
 
-/// Acquires the hub-wide lock, which is held until the transaction ends.
-pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
-    sql.query_one::<String>("SELECT origin FROM hub FOR UPDATE", &[])
-        .map(drop)
-}
-
 /// Returns the database clock.
 pub fn now(sql: &mut dyn Sql) -> Result<Timestamp, Error> {
     sql.query_one("SELECT now_ms()", &[])

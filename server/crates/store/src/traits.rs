@@ -174,6 +174,9 @@ impl dyn Database + '_ {
 
 /// A write transaction. Rolled back if it is dropped or any operation fails.
 pub trait Transaction: Sql {
+    /// Acquires the hub-wide lock, unless this transaction holds it already. It is held until the
+    /// transaction ends, or is rolled back to an earlier savepoint.
+    fn lock_hub(&mut self) -> Result<&mut dyn HubLock, Error>;
     /// Appends a message to a durable channel and returns its sequence number.
     ///
     /// `record.seq` is ignored. The assigned number is greater than both the channel's last stored
@@ -283,6 +286,13 @@ pub trait Transaction: Sql {
     /// was written and no sequence numbers were consumed.
     fn commit(self: Box<Self>) -> Result<(), Error>;
 }
+
+/// A transaction that holds the hub-wide lock, which serializes it with those of all other servers.
+///
+/// Only backends implement this trait, and they hand out their transactions as `dyn Transaction`.
+/// A `&mut dyn HubLock` can therefore only come from [`Transaction::lock_hub`]. It coerces to
+/// `&mut dyn Transaction` and to `&mut dyn Sql`.
+pub trait HubLock: Transaction {}
 
 /// A read-only connection that runs concurrently with the writer. Each statement sees the
 /// latest commit, unless it runs in a [`snapshot`].

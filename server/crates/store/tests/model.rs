@@ -287,7 +287,7 @@ impl Model {
                 channels::put(transaction, CHANNELS[channel], &metadata).unwrap();
             }
             Step::Delete { channel } => {
-                channels::delete(transaction, CHANNELS[channel]).unwrap();
+                channels::delete(transaction.lock_hub().unwrap(), CHANNELS[channel]).unwrap();
                 let last_seq = self
                     .channels
                     .get(&channel)

@@ -175,7 +175,7 @@ fn backup_is_complete_and_does_not_overwrite_existing_file() {
         .unwrap_err();
     assert!(error.message.contains("exists"), "{error}");
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
-    hubbub_store::messages::channels::delete(&mut *transaction, "ops").unwrap();
+    hubbub_store::messages::channels::delete(transaction.lock_hub().unwrap(), "ops").unwrap();
     transaction.commit().unwrap();
 
     let page = history::newest(

@@ -67,7 +67,7 @@ fn unflushed_messages_do_not_survive_channel_recreation(storage: &Storage) {
     }];
     let mut transaction = database.begin(Durability::Sync, &intents).unwrap();
     client.call("publish ops old").ok();
-    channels::delete(&mut *transaction, "ops").unwrap();
+    channels::delete(transaction.lock_hub().unwrap(), "ops").unwrap();
     channels::put(
         &mut *transaction,
         "ops",

@@ -11,7 +11,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::Transaction;
+use hubbub_store::HubLock;
 use std::sync::Arc;
 
 impl OwnedCall {
@@ -49,7 +49,7 @@ impl OwnedCall {
             Ok(changes)
         };
         let call = self.clone();
-        let write = move |sql: &mut dyn Transaction, changes: &AclChanges| {
+        let write = move |sql: &mut dyn HubLock, changes: &AclChanges| {
             revocation::write(sql, &call.server.delivery, changes, call.caller.principal())
         };
         let on_commit = |changes: &AclChanges, consequences: &Consequences| {

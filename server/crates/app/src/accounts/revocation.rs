@@ -23,7 +23,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::limits::MAX_MEMBER_SILENCE;
-use hubbub_store::{Error, Sql, Transaction};
+use hubbub_store::{Error, HubLock, Sql};
 use std::cell::OnceCell;
 use std::sync::Arc;
 
@@ -52,10 +52,10 @@ pub(crate) fn silence_permissions(pattern: &Pattern) -> [Permission; 2] {
     [Permission::Read, respond_permission(pattern.as_str())]
 }
 
-/// Writes the `changes` that `author` makes, together with their consequences. Requires the hub lock
-/// and an up-to-date ACL cache.
+/// Writes the `changes` that `author` makes, together with their consequences. The ACL cache must
+/// be up to date.
 pub(super) fn write(
-    sql: &mut dyn Transaction,
+    sql: &mut dyn HubLock,
     delivery: &DeliveryService,
     changes: &AclChanges,
     author: &Principal,
@@ -273,7 +273,7 @@ impl<'a> Comparison<'a> {
     /// descriptions of those that the author of the change may know about.
     fn resume_paging(
         &self,
-        sql: &mut dyn Sql,
+        sql: &mut dyn HubLock,
         consequences: &mut Consequences,
     ) -> Result<Vec<String>, Error> {
         let is_by_admin = self.is_by_admin();

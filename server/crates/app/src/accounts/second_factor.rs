@@ -14,7 +14,7 @@ use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::security::{PasswordUse, RecoveryCodesReply, TotpSetupReply};
-use hubbub_store::{Transaction, lock_hub};
+use hubbub_store::HubLock;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -156,7 +156,7 @@ pub(super) async fn verify(
     let delivery = server.delivery.clone();
     // A wrong code is not a refusal, which would roll back its count.
     let commit = server.store.transact(move |sql| {
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         let mut wakeups = Wakeups::default();
         let (check, notice) = check_code(sql, &account, &code, addr.to_canonical())?;
         if let Some(text) = notice {
@@ -188,7 +188,7 @@ pub(super) async fn verify(
 
 /// Returns the result, with the text of a notice to the account's owner if it deserves one.
 fn check_code(
-    sql: &mut dyn Transaction,
+    sql: &mut dyn HubLock,
     account: &AccountId,
     code: &str,
     addr: IpAddr,

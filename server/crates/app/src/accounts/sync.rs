@@ -14,7 +14,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Store;
 use hubbub_store::hints::POLL_INTERVAL;
-use hubbub_store::{Error, Transaction};
+use hubbub_store::{Error, HubLock};
 use parking_lot::Mutex;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -105,7 +105,7 @@ impl AclSync {
     pub async fn commit<T: Send + 'static>(
         &self,
         mut plan: impl FnMut(&AccessControl) -> Result<AclChanges, ProtocolError> + Send + 'static,
-        write: impl Fn(&mut dyn Transaction, &AclChanges) -> Result<(i64, T), Error> + Send + 'static,
+        write: impl Fn(&mut dyn HubLock, &AclChanges) -> Result<(i64, T), Error> + Send + 'static,
         on_commit: impl FnOnce(&AclChanges, &T),
     ) -> Result<T, ProtocolError> {
         let deadline = clock::now() + QUEUE_TIMEOUT;
@@ -117,7 +117,8 @@ impl AclSync {
         let access = self.cluster.access.clone();
         let transaction = self.store.transact_acl(
             move |sql| {
-                acl::lock(sql, &access)?;
+                let sql = sql.lock_hub()?;
+                acl::refresh_locked(sql, &access)?;
                 let mut changes = plan(&access)?;
                 access.cache().cascade(&mut changes);
                 let (version, output) = write(sql, &changes)?;
@@ -230,6 +231,7 @@ impl AclSync {
         let passwords = std::mem::take(&mut uses.unsaved_passwords);
         if !unsaved.is_empty() || !passwords.is_empty() {
             drop(self.store.transact_without_fsync(move |sql| {
+                let sql = sql.lock_hub()?;
                 acl::save_uses(sql, &unsaved)?;
                 logins::save_password_logins(sql, &passwords)
             }));

@@ -11,7 +11,6 @@ use hubbub_auth::throttle::SUSTAINED_GUESSES;
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_store::hints::POLL_INTERVAL;
-use hubbub_store::lock_hub;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +56,7 @@ async fn tell_owner(server: &Server, name: String, suspicion: Suspicion) -> Resu
     let notice = SecurityNotice { account, text };
     let delivery = server.delivery.clone();
     let commit = server.store.transact(move |sql| {
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         let mut wakeups = Wakeups::default();
         let is_news = match suspicion {
             Suspicion::Guessing => logins::mark_guessing_reported(sql, &name)?,

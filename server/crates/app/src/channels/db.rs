@@ -4,12 +4,11 @@ use crate::attachments;
 use crate::mqtt::db::{retained, session_queue};
 use crate::paging::{alerts, monitors, report};
 use hubbub_store::messages::channels;
-use hubbub_store::{Error, Transaction, queue};
+use hubbub_store::{Error, HubLock, queue};
 
 /// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and
 /// monitor. Keeps the jobs that notify an already paged target that an alert was resolved.
-pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
-    // This takes the hub lock, which must precede the locks on the usage counters.
+pub fn delete(sql: &mut dyn HubLock, name: &str) -> Result<(), Error> {
     channels::delete(sql, name)?;
     retained::delete(sql, name)?;
     session_queue::release_channel_usage(sql, name)?;

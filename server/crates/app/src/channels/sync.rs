@@ -125,7 +125,7 @@ impl ChannelSync {
                         sql.request_scrub();
                     }
                 }
-                ChannelChange::Delete => super::db::delete(sql, &name)?,
+                ChannelChange::Delete => super::db::delete(sql.lock_hub()?, &name)?,
             }
             Ok((previous, change))
         });

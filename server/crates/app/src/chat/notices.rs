@@ -11,7 +11,6 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::names::direct::notices_channel;
 use hubbub_shared::protocol::event::StoredDirect;
-use hubbub_store::lock_hub;
 use hubbub_store::queue::{ClaimLimits, Job};
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +54,7 @@ async fn publish(server: &Server, job: Job) -> Result<()> {
     // Clients that do not read conversations get a copy, as of any direct message.
     let id = published.first_id;
     let copy = server.store.transact_without_fsync(move |sql| {
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         let channel = channel.clone();
         let notice = Notice {
             stored: Some(StoredDirect { channel, id }),

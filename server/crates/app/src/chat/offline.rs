@@ -17,7 +17,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::hints::Hint;
 use hubbub_store::messages::amendments;
-use hubbub_store::{Sql, lock_hub, queue};
+use hubbub_store::{Sql, queue};
 
 /// Maximum payload size, in bytes.
 const MAX_BYTES: usize = 16 << 10;
@@ -76,7 +76,7 @@ pub(crate) async fn store(
     let direct = direct.clone();
     let transaction = server.store.transact(move |sql| {
         let mut wakeups = Wakeups::default();
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         let Some(id) = mailboxes::open(sql, &fold_case(&name), serial)? else {
             return Err(account_deleted(&name).into());
         };

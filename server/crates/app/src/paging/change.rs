@@ -23,12 +23,12 @@ use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::{Transaction, lock_hub};
+use hubbub_store::HubLock;
 use std::sync::Arc;
 
-/// A transaction that holds the hub lock.
+/// A change in progress, with its transaction.
 pub(super) struct Draft<'a> {
-    pub sql: &'a mut dyn Transaction,
+    pub sql: &'a mut dyn HubLock,
     pub call: &'a OwnedCall,
     /// The table with the changes so far.
     pub table: DeliveryTable,
@@ -76,7 +76,7 @@ pub(super) async fn change<T: Send + 'static>(
     // `>` does not match the channel of the hub's own alerts. The next self-check replans those.
     let ordinary_alerts = [Pattern::parse(">")?];
     let write = call.transact(move |sql, call| {
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         // A revocation may have committed while this transaction waited for the lock.
         call.reauthorize()?;
         let now = hubbub_store::now(sql)?;

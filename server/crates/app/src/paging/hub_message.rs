@@ -11,7 +11,7 @@ use hubbub_broker::TurnContext;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::ClientName;
-use hubbub_store::Transaction;
+use hubbub_store::HubLock;
 use std::sync::Arc;
 
 /// A message that the hub composes in order to change an alert.
@@ -28,7 +28,7 @@ impl HubMessage {
     pub(crate) fn new(
         channel: &str,
         item: ItemBuf<'static>,
-        precondition: impl Fn(&mut dyn Transaction) -> SqlResult<bool> + Send + Sync + 'static,
+        precondition: impl Fn(&mut dyn HubLock) -> SqlResult<bool> + Send + Sync + 'static,
     ) -> HubMessage {
         HubMessage {
             channel: channel.to_owned(),

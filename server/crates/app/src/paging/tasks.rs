@@ -15,7 +15,7 @@ use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::conversation::{ConversationChange, PageEvent};
 use hubbub_shared::protocol::limits::MAX_ROUTE_BACKLOG_BYTES;
-use hubbub_store::Sql;
+use hubbub_store::Transaction;
 use hubbub_store::queue::{ClaimLimits, Job};
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
@@ -64,6 +64,7 @@ pub(crate) async fn start_timers(server: &Arc<Server>) {
     let peer_uptime_s = peers.map(|peer| peer.uptime_s).reduce(f64::max);
     // If this fails, the outage lasts until the next stamp.
     let _ = stamp(server, move |liveness, sql| {
+        let sql = sql.lock_hub()?;
         if let Some(seconds) = peer_uptime_s {
             // The uptime is rounded down, and may be a few seconds old.
             liveness::join(
@@ -164,7 +165,7 @@ async fn keep_stamping(server: Arc<Server>) {
         known_failures = failed_commits.get();
         let renewal = stamp(&server, move |liveness, sql| {
             if was_down || has_failed || is_last {
-                return liveness.stamp(sql, was_down).map(drop);
+                return liveness.stamp(sql.lock_hub()?, was_down).map(drop);
             }
             liveness.renew(sql)
         });
@@ -185,7 +186,7 @@ fn set_available(server: &Server, is_available: bool) {
 /// Runs `write` in a transaction, unless the hub needs no stamps.
 async fn stamp(
     server: &Server,
-    write: impl Fn(&Liveness, &mut dyn Sql) -> SqlResult<()> + Send + 'static,
+    write: impl Fn(&Liveness, &mut dyn Transaction) -> SqlResult<()> + Send + 'static,
 ) -> Result<()> {
     let store = &server.store;
     let is_needed = store.query(Tenant::default().id, |sql| liveness::is_needed(sql));

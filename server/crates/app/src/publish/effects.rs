@@ -29,13 +29,12 @@ use hubbub_shared::names::{HUB_ALERTS, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::messages::channels::StoredChannel;
-use hubbub_store::{Error, Transaction, Urgency, lock_hub};
+use hubbub_store::{Error, HubLock, Transaction, Urgency};
 use std::sync::Arc;
 
-/// A check that runs in the transaction of an alert's message, under the hub lock. If it returns
-/// `false`, nothing is published.
-pub(crate) type Precondition =
-    Arc<dyn Fn(&mut dyn Transaction) -> Result<bool, Error> + Send + Sync>;
+/// A check that runs in the transaction of an alert's message. If it returns `false`, nothing is
+/// published.
+pub(crate) type Precondition = Arc<dyn Fn(&mut dyn HubLock) -> Result<bool, Error> + Send + Sync>;
 
 /// On whose behalf a batch changes alerts.
 #[derive(Clone)]
@@ -70,10 +69,10 @@ pub struct EffectContext {
 
 impl EffectContext {
     /// Returns `true` if `item` acknowledges or resolves an alert that `author` can neither read nor
-    /// has reported, on behalf of `tenant`. Requires the hub lock.
+    /// has reported, on behalf of `tenant`.
     fn is_unseen_change(
         &self,
-        sql: &mut dyn Transaction,
+        sql: &mut dyn HubLock,
         channel: &str,
         item: &Item<'_>,
         author: &Principal,
@@ -98,10 +97,10 @@ impl EffectContext {
 
     /// Returns `true` if `item` acknowledges an alert, and `author` has lost the permission for
     /// that since the publish was authorized. The revocation has already committed, so it would not
-    /// reopen the alert. Requires the hub lock.
+    /// reopen the alert.
     fn is_revoked_ack(
         &self,
-        sql: &mut dyn Transaction,
+        sql: &mut dyn HubLock,
         channel: &str,
         item: &Item<'_>,
         author: &Principal,
@@ -235,7 +234,7 @@ impl BatchEffects {
             .iter()
             .map(|(_, record)| urgency(&record.item, author));
         transaction.set_urgency(urgencies.max().unwrap_or(Urgency::Ordinary))?;
-        lock_hub(transaction)?;
+        let transaction = transaction.lock_hub()?;
         if let Some(tenant) = author.tenant {
             let token = author.actor.as_ref().and_then(|it| it.principal.token());
             for (_, record) in messages.iter() {
@@ -302,6 +301,8 @@ impl BatchEffects {
             return Ok(None);
         };
 
+        // `admit` has taken the lock, so this sends no statement.
+        let transaction = transaction.lock_hub()?;
         let delivery = &self.context.delivery;
         let table = delivery.current_table(transaction)?;
         let mut pager = Pager::new(transaction, delivery, &table, &mut self.wakeups)?;

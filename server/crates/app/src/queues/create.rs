@@ -10,9 +10,8 @@ use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS, MAX_CONSUMER_GROUPS_PER_ACCOUNT};
-use hubbub_store::ALL_CHANNELS;
-use hubbub_store::Sql;
 use hubbub_store::hints::{Hint, POLL_INTERVAL};
+use hubbub_store::{ALL_CHANNELS, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -160,8 +159,8 @@ impl CreateGroups {
         Ok(rows)
     }
 
-    fn write(&self, sql: &mut dyn Sql, call: &OwnedCall) -> SqlResult<GroupRows> {
-        hubbub_store::lock_hub(sql)?;
+    fn write(&self, sql: &mut dyn Transaction, call: &OwnedCall) -> SqlResult<GroupRows> {
+        let sql = sql.lock_hub()?;
         let mut rows = Vec::new();
         let mut absent = Vec::new();
         let mut ownerless = Vec::new();

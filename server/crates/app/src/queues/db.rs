@@ -3,14 +3,14 @@
 //! Each group has one [`queue`]. A member that claims a job holds a *lease* on it, which hides the
 //! job from other members for a limited time.
 //!
-//! Servers cache the groups. Every change updates [`version`] under [`hubbub_store::lock_hub`], so a
-//! single read shows whether the cache is current.
+//! Servers cache the groups. Every change updates [`version`], so a single read shows whether the
+//! cache is current.
 
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::principal::Principal;
 use hubbub_store::queue::{self, Lease, QueueId};
-use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, feed};
+use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt, feed};
 use std::time::Duration;
 
 const FEED: &str = "groups";
@@ -107,7 +107,7 @@ pub(crate) fn count(sql: &mut dyn Sql, owner: Option<&Principal>) -> Result<(usi
 /// `hlc` is the initial value of [`retried_hlc`]. Dead letters up to that value predate the group,
 /// so they are never retried for it.
 pub(crate) fn create(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     name: &str,
     pattern: &str,
     owner: Option<&Principal>,
@@ -129,7 +129,7 @@ pub(crate) fn create(
 
 /// Sets the owner of a group.
 pub(crate) fn set_owner(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     group: QueueId,
     owner: Option<&Principal>,
 ) -> Result<(), Error> {
@@ -140,7 +140,7 @@ pub(crate) fn set_owner(
 }
 
 /// Deletes a group and frees its name. [`purge`] deletes its jobs later.
-pub(crate) fn delete(sql: &mut dyn Sql, group: QueueId) -> Result<(), Error> {
+pub(crate) fn delete(sql: &mut dyn HubLock, group: QueueId) -> Result<(), Error> {
     feed::advance(sql, FEED)?;
     let update = "UPDATE consumer_group SET name = NULL WHERE queue = $1";
     sql.execute(update, &[&group])?;
@@ -170,8 +170,7 @@ pub(crate) fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> 
 
 /// Deletes and returns the groups that have been unused for `lifetime`. Also resets the dead letter
 /// quotas whose accounting period began more than `lifetime` ago.
-pub(crate) fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<GroupRow>, Error> {
-    hubbub_store::lock_hub(sql)?;
+pub(crate) fn expire(sql: &mut dyn HubLock, lifetime: Duration) -> Result<Vec<GroupRow>, Error> {
     let reset = "DELETE FROM dead_letter_usage WHERE since_ms < now_ms() - $1";
     sql.execute(reset, &[&lifetime])?;
 

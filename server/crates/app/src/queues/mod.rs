@@ -273,7 +273,8 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     let id = group.id;
-    call.transact(move |sql, _| db::delete(sql, id)).await?;
+    call.transact(move |sql, _| db::delete(sql.lock_hub()?, id))
+        .await?;
     let (pattern, name) = key;
     call.audit(&format!("group/{pattern}/{name}"), "deleted");
     store.hints.broadcast(Hint::Groups);

@@ -194,7 +194,7 @@ impl Schedules {
             return Err(memory::exhausted_error());
         }
         let transaction = self.timers.transact(move |sql, queue| {
-            hubbub_store::lock_hub(sql)?;
+            let sql = sql.lock_hub()?;
             if let Some(delay) = delay {
                 new_schedule.due_at = hubbub_store::now(sql)? + delay;
                 new_schedule.value.at = new_schedule.due_at;

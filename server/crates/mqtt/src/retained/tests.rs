@@ -91,6 +91,7 @@ fn delayed_update_does_not_outlive_newer_message_that_expired() {
     let peer_update = task.store.transact(|sql| {
         let mut row = message("newer").unwrap().to_row();
         row.expires_at = Some(Timestamp::from_unix_ms(1));
+        let sql = sql.lock_hub()?;
         retained::import(sql, CHANNEL, Some(&row), clock::timestamp().sub_ms(30_000))?;
         retained::delete_expired(sql)
     });

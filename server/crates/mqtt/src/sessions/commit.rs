@@ -12,7 +12,7 @@ use hubbub_app::mqtt::db::sessions::{self, Mutation, SessionId};
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Login, Principal};
 use hubbub_shared::protocol::limits::{Limits, MAX_SESSION_MESSAGES};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, Transaction};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ const LONG_QUEUE_BYTES: usize = 64 << 10;
 /// Applies `writes` and returns the fencing tokens that turned out to be stale. Runs on the store's
 /// writer thread.
 pub(super) fn commit(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     writes: &[SessionWrite],
     limits: &Limits,
 ) -> Result<HashSet<i64>, Error> {
@@ -154,7 +154,7 @@ fn encode_entries(entries: &[QueueEntry]) -> Vec<SessionJob<'_>> {
 
 /// Adds messages to the redelivery queue. Returns the number that exceed the quota of `owner`.
 fn redeliver(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     owner: Tenant,
     principal: &Principal,
     encoded: &[SessionJob<'_>],
@@ -169,7 +169,7 @@ fn redeliver(
 ///
 /// A peer can delete a session while this server still has messages buffered for it.
 fn redeliver_orphans(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     writes: &[SessionWrite],
     payloads: &[Vec<Cow<'_, [u8]>>],
     deleted: &HashSet<SessionId>,
@@ -211,7 +211,7 @@ fn redeliver_orphans(
 /// If such a session is connected, its server then disconnects it. The warning is logged only once
 /// each time that a session is offline.
 fn report_dropped(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     writes: &[SessionWrite],
     mut full_queues: HashSet<SessionId>,
 ) -> Result<(), Error> {

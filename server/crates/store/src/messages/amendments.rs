@@ -83,7 +83,7 @@ pub fn rewrite(
     [old, new]: [&Record<'_>; 2],
     is_deleted: bool,
 ) -> Result<(), Error> {
-    let version = feed::advance(sql, FEED)?.number;
+    let version = feed::advance(sql.lock_hub()?, FEED)?.number;
     let (is_json, payload, payload_bytes) = to_columns(new.payload);
     let update = "UPDATE message
         SET is_json = $4, payload = $5, payload_bytes = $6, headers = $7, reply = $8

@@ -9,8 +9,8 @@ use super::amendments;
 use crate::feed::{self, FeedCursor};
 use crate::sql::SqlDialect;
 use crate::{
-    ChannelRow, Database, Error, FromRow, Param, Reader, Row, Sql, SqlExt, SqlValue, ToParam,
-    Transaction, prefix_end,
+    ChannelRow, Database, Error, FromRow, HubLock, Param, Reader, Row, Sql, SqlExt, SqlValue,
+    ToParam, Transaction, prefix_end,
 };
 use hubbub_shared::message::Seq;
 use hubbub_shared::tenant::Tenant;
@@ -261,7 +261,7 @@ pub fn has_room(
 /// Replaces the settings of a channel.
 pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &StoredMetadata) -> Result<(), Error> {
     sql.flush_channel(name)?;
-    let version = feed::advance(sql, FEED)?.number;
+    let version = feed::advance(sql.lock_hub()?, FEED)?.number;
 
     let topic = metadata.topic.as_ref();
     let [ms, bytes] = retention_params(metadata.retention.unwrap_or_default());
@@ -295,7 +295,7 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &StoredMetadata) -> 
 /// Records whether an existing channel has a monitor.
 pub fn set_monitored(sql: &mut dyn Transaction, name: &str, value: bool) -> Result<(), Error> {
     sql.flush_channel(name)?;
-    let version = feed::advance(sql, FEED)?.number;
+    let version = feed::advance(sql.lock_hub()?, FEED)?.number;
     let update = "UPDATE channel SET monitored = $2, version = $3 WHERE name = $1";
     sql.execute(update, &[&name, &value, &version]).map(drop)
 }
@@ -310,7 +310,7 @@ pub fn set_retention(
     for (name, _) in channels {
         sql.flush_channel(name.as_ref())?;
     }
-    let version = feed::advance(sql, FEED)?.number;
+    let version = feed::advance(sql.lock_hub()?, FEED)?.number;
 
     let upsert =
         "INSERT INTO channel (name, version, is_durable, max_age_ms, max_bytes, created_ms)
@@ -339,7 +339,7 @@ pub fn set_retention(
 /// a channel durable again with its next message. Locking a channel afterward in the same
 /// transaction could deadlock.
 pub(crate) fn release_abandoned(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     now: Timestamp,
     idle_ms: i64,
     limit: usize,
@@ -354,7 +354,7 @@ pub(crate) fn release_abandoned(
         return Ok(false);
     }
 
-    let version = feed::advance(sql, FEED)?.number;
+    let version = feed::advance(sql.lock_hub()?, FEED)?.number;
     let update = "UPDATE channel
         SET version = $2, is_durable = false, max_age_ms = NULL, max_bytes = NULL, created_ms = $3,
             deleted_ms = NULL
@@ -380,9 +380,9 @@ pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
     Ok(stored.unwrap_or(Seq::ZERO))
 }
 
-/// Deletes a channel with its settings and messages, and takes the hub lock. If the name is used
-/// again, sequence numbers continue from the deleted channel's last one.
-pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
+/// Deletes a channel with its settings and messages. If the name is used again, sequence numbers
+/// continue from the deleted channel's last one.
+pub fn delete(sql: &mut dyn HubLock, name: &str) -> Result<(), Error> {
     let version = feed::advance(sql, FEED)?;
     sql.request_scrub();
     sql.reset_channel(name)?;

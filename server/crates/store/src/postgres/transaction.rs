@@ -12,8 +12,8 @@ use crate::page::to_columns;
 use crate::queue::{NewJob, QueueId};
 use crate::sql::{SqlDialect, decode_rows};
 use crate::{
-    ChannelState, DedupRecord, Durability, Error, ErrorKind, Execution, FromRow, Param, Payload,
-    Record, Row, Sql, SqlExt, Transaction, WriteIntent,
+    ChannelState, DedupRecord, Durability, Error, ErrorKind, Execution, FromRow, HubLock, Param,
+    Payload, Record, Row, Sql, SqlExt, Transaction, WriteIntent,
 };
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
@@ -50,6 +50,8 @@ struct LockedRows {
     /// The position of the last durable message in the global order, and whether this transaction
     /// has advanced it. `None` until the `durable_position` row is locked.
     position: Option<(Position, bool)>,
+    /// Whether the row of the `hub` table is locked.
+    has_hub: bool,
 }
 
 /// A locked channel row, including this transaction's buffered changes.
@@ -274,7 +276,17 @@ impl Sql for PostgresTransaction<'_> {
     }
 }
 
+impl HubLock for PostgresTransaction<'_> {}
+
 impl Transaction for PostgresTransaction<'_> {
+    fn lock_hub(&mut self) -> Result<&mut dyn HubLock, Error> {
+        if !self.locked.has_hub {
+            self.query_one::<String>("SELECT origin FROM hub FOR UPDATE", &[])?;
+            self.locked_mut().has_hub = true;
+        }
+        Ok(self)
+    }
+
     /// `floor` is the last sequence number in the server's memory. It exceeds the stored one if a
     /// database failover lost messages that had already been delivered.
     fn append(&mut self, channel: &str, floor: Seq, record: &Record<'_>) -> Result<Seq, Error> {

@@ -5,7 +5,7 @@
 use super::{ClaimLimits, Job, Lease, QueueId};
 use crate::hints::{Hint, HintSubscription, POLL_INTERVAL};
 use crate::threads::Store;
-use crate::{Error, Sql, Urgency, lock_hub, queue};
+use crate::{Error, Sql, Transaction, Urgency, queue};
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
 use hubbub_shared::clock;
@@ -66,8 +66,7 @@ impl Store {
                 return queue::claim(sql, id, claim);
             }
             sql.set_urgency(Urgency::Critical)?;
-            lock_hub(sql)?;
-            queue::claim_weighted(sql, id, claim)
+            queue::claim_weighted(sql.lock_hub()?, id, claim)
         });
         let jobs = leased.await?;
         Ok(if jobs.is_empty() {
@@ -91,7 +90,7 @@ impl Queue {
     /// The rules of [`Store::transact`](crate::threads::Store::transact) apply.
     pub async fn transact<R: Send + 'static>(
         &self,
-        mut work: impl FnMut(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
+        mut work: impl FnMut(&mut dyn Transaction, QueueId) -> Result<R, Error> + Send + 'static,
     ) -> Result<R, ProtocolError> {
         let name = self.name;
         let transaction = self.store.transact(move |sql| {

@@ -10,8 +10,8 @@ use crate::messages::search::Watermarks;
 use crate::page::to_columns;
 use crate::sql::SqlDialect;
 use crate::{
-    ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Execution, Param, Record, Sql, SqlExt,
-    Transaction, Urgency,
+    ChannelState, DedupRecord, DiskSpace, Error, ErrorKind, Execution, HubLock, Param, Record, Sql,
+    SqlExt, Transaction, Urgency,
 };
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::Seq;
@@ -350,7 +350,14 @@ impl Sql for SqliteTransaction<'_> {
     }
 }
 
+impl HubLock for SqliteTransaction<'_> {}
+
 impl Transaction for SqliteTransaction<'_> {
+    /// `BEGIN IMMEDIATE` has locked the whole database.
+    fn lock_hub(&mut self) -> Result<&mut dyn HubLock, Error> {
+        Ok(self)
+    }
+
     /// The new sequence number is greater than `floor`, the last one in the server's memory.
     fn append(&mut self, channel: &str, floor: Seq, record: &Record<'_>) -> Result<Seq, Error> {
         let stores_publish_counts = self.writer.stores_publish_counts;

@@ -15,7 +15,7 @@ use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::Principal;
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::fold_case;
-use hubbub_store::{Error, FromRow, Reader, Row, Sql, SqlExt, feed, lock_hub, queue};
+use hubbub_store::{Error, FromRow, HubLock, Reader, Row, Sql, SqlExt, feed, queue};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -91,11 +91,9 @@ pub fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Er
     hubbub_store::snapshot(reader, |sql| catch_up(sql, access))
 }
 
-/// Takes the hub lock for the rest of the transaction and brings the cache up to date.
-///
-/// Must be called before the transaction writes to the access control tables.
-pub fn lock(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
-    lock_hub(sql)?;
+/// Like [`refresh`], in a transaction that has not yet written to the access control tables. The
+/// cache then stays up to date until the transaction ends.
+pub fn refresh_locked(sql: &mut dyn HubLock, access: &AccessControl) -> Result<(), Error> {
     catch_up(sql, access)
 }
 
@@ -122,11 +120,11 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     Ok((AclCache::new(feed::etag(sql, FEED)?, rows), had_acl))
 }
 
-/// Writes `changes` and returns the new etag. Requires the hub lock and an up-to-date `cache`.
+/// Writes `changes` and returns the new etag. `cache` must be up to date.
 ///
 /// Deleting an account also deletes its mailbox, the jobs that it owns, and its contact methods.
 /// The routes that it has added and its monitors pass to the operator.
-pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Result<i64, Error> {
+pub fn write(sql: &mut dyn HubLock, cache: &AclCache, changes: &AclChanges) -> Result<i64, Error> {
     write_accounts(sql, cache, changes)?;
     write_tokens(sql, &changes.tokens)?;
     if changes.revokes_token() {
@@ -271,8 +269,7 @@ fn write_state(sql: &mut dyn Sql, changes: &AclChanges) -> Result<(), Error> {
 }
 
 /// Stores the last-used times of tokens and ping keys. These times are not cached.
-pub fn save_uses(sql: &mut dyn Sql, uses: &[SecretUse]) -> Result<(), Error> {
-    lock_hub(sql)?;
+pub fn save_uses(sql: &mut dyn HubLock, uses: &[SecretUse]) -> Result<(), Error> {
     let update = "UPDATE token SET used_ms = $2, used_addr = $3
         WHERE id = $1 AND coalesce(used_ms, 0) <= $2";
     // One write a day is precise enough.
@@ -537,7 +534,11 @@ fn decode_token(row: &mut Row) -> Result<Token, Error> {
     })
 }
 
-fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &AclChanges) -> Result<(), Error> {
+fn write_accounts(
+    sql: &mut dyn HubLock,
+    cache: &AclCache,
+    changes: &AclChanges,
+) -> Result<(), Error> {
     let upsert = "INSERT INTO account_name (key, deleted_ms) VALUES ($1, $2)
         ON CONFLICT (key) DO UPDATE SET deleted_ms = excluded.deleted_ms";
     for (key, deleted_at) in &changes.names {

@@ -1,11 +1,11 @@
 //! Second factors, and the record of what uses or guesses a password. None of it is cached.
 //!
-//! Accounts are identified by their case-folded names. Functions that write require the hub lock.
+//! Accounts are identified by their case-folded names.
 
 use hubbub_auth::second_factor::SecondFactor;
 use hubbub_shared::Timestamp;
 use hubbub_shared::duration::DAY;
-use hubbub_store::{Error, Sql, SqlExt};
+use hubbub_store::{Error, HubLock, Sql, SqlExt};
 use std::collections::BTreeSet;
 
 /// How many addresses are kept for each account and protocol.
@@ -39,7 +39,7 @@ pub(crate) fn second_factor(
 }
 
 pub(crate) fn put_second_factor(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     account: &str,
     factor: &SecondFactor,
 ) -> Result<(), Error> {
@@ -62,13 +62,13 @@ pub(crate) fn put_second_factor(
     .map(drop)
 }
 
-pub(crate) fn delete_second_factor(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
+pub(crate) fn delete_second_factor(sql: &mut dyn HubLock, account: &str) -> Result<(), Error> {
     let delete = "DELETE FROM second_factor WHERE account = $1";
     sql.execute(delete, &[&account]).map(drop)
 }
 
 /// Forgets the logins with an account's previous password, and the wrong codes entered with it.
-pub(crate) fn forget_password(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
+pub(crate) fn forget_password(sql: &mut dyn HubLock, account: &str) -> Result<(), Error> {
     sql.execute("DELETE FROM password_use WHERE account = $1", &[&account])?;
     let update = "UPDATE second_factor SET failures = 0 WHERE account = $1";
     sql.execute(update, &[&account]).map(drop)
@@ -76,7 +76,7 @@ pub(crate) fn forget_password(sql: &mut dyn Sql, account: &str) -> Result<(), Er
 
 /// Stores `logins`, and keeps the latest [`MAX_ADDRESSES`] of their accounts and protocols.
 pub(crate) fn save_password_logins(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     logins: &[PasswordLogin],
 ) -> Result<(), Error> {
     let upsert = "INSERT INTO password_use (account, protocol, addr, used_ms)
@@ -118,7 +118,7 @@ pub(crate) fn password_logins(
 
 /// Records that the owner of an account is being told of guessing at its password. Returns `false`
 /// if that has happened within a day.
-pub(crate) fn mark_guessing_reported(sql: &mut dyn Sql, account: &str) -> Result<bool, Error> {
+pub(crate) fn mark_guessing_reported(sql: &mut dyn HubLock, account: &str) -> Result<bool, Error> {
     let update = "UPDATE account SET guessing_reported_ms = now_ms()
         WHERE key = $1 AND guessing_reported_ms <= now_ms() - $2";
     Ok(sql.execute(update, &[&account, &DAY])? > 0)
@@ -126,7 +126,10 @@ pub(crate) fn mark_guessing_reported(sql: &mut dyn Sql, account: &str) -> Result
 
 /// Records that the owner of an account is being told that its password has come without a valid
 /// code. Returns `false` if that has happened within a day.
-pub(crate) fn mark_missing_code_reported(sql: &mut dyn Sql, account: &str) -> Result<bool, Error> {
+pub(crate) fn mark_missing_code_reported(
+    sql: &mut dyn HubLock,
+    account: &str,
+) -> Result<bool, Error> {
     let update = "UPDATE second_factor SET reported_ms = now_ms()
         WHERE account = $1 AND reported_ms <= now_ms() - $2";
     Ok(sql.execute(update, &[&account, &DAY])? > 0)

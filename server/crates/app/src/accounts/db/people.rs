@@ -4,7 +4,7 @@
 use super::acl::{from_json, to_json};
 use crate::chat::db::conversations;
 use hubbub_auth::records::{AclChanges, Invitation, PrivateChannel};
-use hubbub_store::{Error, Row, Sql};
+use hubbub_store::{Error, HubLock, Row};
 
 pub(crate) fn decode_invitation(row: &mut Row) -> Result<Invitation, Error> {
     Ok(Invitation {
@@ -28,7 +28,7 @@ pub(crate) fn decode_private_channel(row: &mut Row) -> Result<PrivateChannel, Er
 
 /// Writes the invitations, private channels and conversations of `changes`. Its accounts must have
 /// been written already.
-pub(crate) fn write(sql: &mut dyn Sql, changes: &AclChanges) -> Result<(), Error> {
+pub(crate) fn write(sql: &mut dyn HubLock, changes: &AclChanges) -> Result<(), Error> {
     for (id, invitation) in &changes.invitations {
         let Some(invitation) = invitation else {
             sql.execute("DELETE FROM invitation WHERE id = $1", &[id])?;

@@ -18,7 +18,7 @@ use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::queue::{self, Job, envelope};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, HubLock, Sql, Transaction};
 use serde_json::{Map, Value};
 
 /// An edit may grow a queued copy to this size. Its queue's quota was checked for the original.
@@ -33,7 +33,7 @@ pub(crate) struct Original<'a> {
 
 impl Original<'_> {
     /// Gives the copies the payload `new`.
-    pub(crate) fn edit_copies(&self, sql: &mut dyn Sql, new: Payload<'_>) -> Result<(), Error> {
+    pub(crate) fn edit_copies(&self, sql: &mut dyn HubLock, new: Payload<'_>) -> Result<(), Error> {
         let old = self.item.payload.to_text();
         let shortened = fit_payload(self.item.payload);
         for job in self.jobs(sql)? {
@@ -68,7 +68,7 @@ impl Original<'_> {
     /// anybody if that is `None`, because a message can name any URL.
     pub(crate) fn delete_copies(
         &self,
-        sql: &mut dyn Sql,
+        sql: &mut dyn HubLock,
         owner: Option<Tenant>,
     ) -> Result<(), Error> {
         self.delete_jobs(sql)?;
@@ -88,7 +88,7 @@ impl Original<'_> {
     }
 
     /// Deletes the copies that wait in routes, mailboxes, consumer groups and MQTT sessions.
-    pub(crate) fn delete_jobs(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+    pub(crate) fn delete_jobs(&self, sql: &mut dyn Transaction) -> Result<(), Error> {
         for job in self.jobs(sql)? {
             if DeliveryJob::of(&job).is_some_and(|delivery| delivery.more > 0) {
                 // The notification also stands for other messages.
@@ -97,7 +97,7 @@ impl Original<'_> {
                 queue::ack(sql, &[job.lease])?;
             }
         }
-        session_queue::remove_message(sql, self.channel, &format!("{}/", self.id))
+        session_queue::remove_message(sql.lock_hub()?, self.channel, &format!("{}/", self.id))
     }
 
     /// Returns the message's jobs in routes, mailboxes and consumer groups.
@@ -113,7 +113,7 @@ impl Original<'_> {
     }
 
     /// Removes the text from a failure that has not opened the monitor's alert yet.
-    pub(crate) fn clear_monitor(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+    pub(crate) fn clear_monitor(&self, sql: &mut dyn HubLock) -> Result<(), Error> {
         if let Some(failure) = monitors::state::reported_failure(&self.item)
             && let Some(mut monitor) = monitors::db::get(sql, self.channel)?
             && monitor.failure == Some(failure)
@@ -127,7 +127,7 @@ impl Original<'_> {
     /// If the message has opened an alert or repeated it, removes the text from the alert and from
     /// its queued notifications. The alert keeps its state, its members, and a text that can only
     /// be from another report.
-    pub(crate) fn clear_alert(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+    pub(crate) fn clear_alert(&self, sql: &mut dyn HubLock) -> Result<(), Error> {
         let headers = Headers::trusted(self.item.headers);
         if !is_report(&headers) {
             return Ok(());

@@ -132,13 +132,13 @@ impl Cascade {
                 let headers = tombstone_headers(id, &old, &self.by);
                 amendments::rewrite(sql, channel, id, [&old, &tombstone(&old, &headers)], true)?;
                 original.delete_jobs(sql)?;
-                original.clear_alert(sql)
+                original.clear_alert(sql.lock_hub()?)
             }
             Some(DerivedChange::Edit(new)) => {
                 // Unlimited growth would evict other dead letters.
                 let payload = truncate(new, old.payload.len().max(MAX_SHORT_TEXT_BYTES));
                 amendments::rewrite(sql, channel, id, [&old, &Record { payload, ..old }], false)?;
-                original.edit_copies(sql, payload)
+                original.edit_copies(sql.lock_hub()?, payload)
             }
             Some(DerivedChange::RemoveTitle) => {
                 let mut headers = Headers::trusted(old.headers);

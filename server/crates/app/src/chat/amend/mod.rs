@@ -26,7 +26,7 @@ use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::hints::Hint;
 use hubbub_store::messages::{amendments, channels};
-use hubbub_store::{Record, Transaction, lock_hub};
+use hubbub_store::{Record, Transaction};
 use std::sync::Arc;
 
 /// The bytes that the first edit of a message may add even if its channel is full.
@@ -185,7 +185,7 @@ impl AmendRequest {
             return Err(ProtocolError::new(Code::TooLarge, message).into());
         }
 
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         let original = Original {
             channel: &self.channel,
             id: self.id,

@@ -9,7 +9,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{is_direct_channel, key_name, participants};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::limits::{MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS};
-use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, lock_hub};
+use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt, Transaction};
 use std::collections::{HashMap, HashSet};
 
 /// An account's state of one conversation.
@@ -49,8 +49,7 @@ pub(crate) fn channel_and_patterns(
 
 /// Returns a closed direct conversation to an account's list. Returns `false` if the account has no
 /// such conversation, open or closed.
-pub(crate) fn reopen(sql: &mut dyn Sql, account: &str, channel: &str) -> Result<bool, Error> {
-    lock_hub(sql)?;
+pub(crate) fn reopen(sql: &mut dyn HubLock, account: &str, channel: &str) -> Result<bool, Error> {
     let update = "UPDATE conversation SET is_listed = true WHERE account = $1 AND channel = $2";
     Ok(sql.execute(update, &[&account, &channel])? > 0)
 }
@@ -61,7 +60,7 @@ pub(crate) fn reopen(sql: &mut dyn Sql, account: &str, channel: &str) -> Result<
 /// Returns `false` if the account does not exist, or has [`MAX_CONVERSATIONS`] conversations or
 /// [`MAX_CONVERSATION_PATTERNS`] patterns. Direct conversations do not count.
 pub(crate) fn add(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     account: &str,
     channel: &str,
     read: Option<MessageId>,
@@ -99,12 +98,13 @@ pub(crate) fn add(
 }
 
 /// Adds a direct conversation to the lists of both participants, unless it is in them already.
-pub(crate) fn open_direct(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+pub(crate) fn open_direct(sql: &mut dyn Transaction, channel: &str) -> Result<(), Error> {
     let listed = followers(sql, channel)?;
     for key in participants(channel).into_iter().flatten() {
         if let Some(account) = key_name(key)
             && !listed.iter().any(|name| *name == account)
         {
+            let sql = sql.lock_hub()?;
             add(sql, &account, channel, Some(MessageId::default()))?;
         }
     }
@@ -113,22 +113,21 @@ pub(crate) fn open_direct(sql: &mut dyn Sql, channel: &str) -> Result<(), Error>
 
 /// Removes a conversation. A direct conversation keeps its marker and its notification level, for
 /// when the next message arrives.
-pub(crate) fn remove(sql: &mut dyn Sql, account: &str, channel: &str) -> Result<(), Error> {
+pub(crate) fn remove(sql: &mut dyn HubLock, account: &str, channel: &str) -> Result<(), Error> {
     let statement = if is_direct_channel(channel) {
         "UPDATE conversation SET is_listed = false WHERE account = $1 AND channel = $2"
     } else {
         "DELETE FROM conversation WHERE account = $1 AND channel = $2"
     };
-    lock_hub(sql)?;
     if sql.execute(statement, &[&account, &channel])? > 0 {
         invalidate_contacts(sql, account, channel)?;
     }
     Ok(())
 }
 
-/// Sets the notification level of an existing conversation. Requires the hub lock.
+/// Sets the notification level of an existing conversation.
 pub(crate) fn set_notify(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     account: &str,
     channel: &str,
     level: NotifyLevel,
@@ -143,7 +142,7 @@ pub(crate) fn set_notify(
 
 /// Records that [`destinations::StoredDestination::followed`] has changed, unless `channel` is a
 /// direct conversation.
-fn invalidate_contacts(sql: &mut dyn Sql, account: &str, channel: &str) -> Result<(), Error> {
+fn invalidate_contacts(sql: &mut dyn HubLock, account: &str, channel: &str) -> Result<(), Error> {
     if is_direct_channel(channel) {
         return Ok(());
     }
@@ -157,13 +156,13 @@ fn invalidate_contacts(sql: &mut dyn Sql, account: &str, channel: &str) -> Resul
 /// Advances a read marker to `id`. Returns `false` if it is there or beyond already, or if the
 /// account has no such conversation.
 pub(crate) fn mark_read(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     account: &str,
     channel: &str,
     id: MessageId,
 ) -> Result<bool, Error> {
     // A transaction combines many writes, which would otherwise lock rows in any order.
-    lock_hub(sql)?;
+    let sql = sql.lock_hub()?;
     let update = "UPDATE conversation SET read_hlc = $3, read_server = $4
         WHERE account = $1 AND channel = $2 AND (read_hlc, read_server) < ($3, $4)";
     Ok(sql.execute(update, &[&account, &channel, &id.hlc, &id.server])? > 0)

@@ -8,7 +8,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_store::queue::{self, NewJob, QueueId, envelope};
-use hubbub_store::{Error, Sql, SqlExt};
+use hubbub_store::{Error, HubLock, Sql, SqlExt};
 use serde::{Deserialize, Serialize};
 
 /// The [`envelope`] of an offline direct message.
@@ -51,8 +51,7 @@ pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
 }
 
 /// Like [`find`], but creates the mailbox if necessary. Returns `None` if the account does not exist.
-/// The caller must hold [`hubbub_store::lock_hub`].
-pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
+pub fn open(sql: &mut dyn HubLock, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
     if let Some(id) = find(sql, account, serial)? {
         return Ok(Some(id));
     }

@@ -11,7 +11,7 @@ use super::sessions::SessionId;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::queue::{self, Lease, NewJob, QueueUsage};
-use hubbub_store::{Error, Sql, SqlExt, lock_hub};
+use hubbub_store::{Error, HubLock, Sql, SqlExt, Transaction};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
@@ -23,13 +23,13 @@ pub const REDELIVERABLE_PREFIX: &str = r#"{"group":"#;
 /// Adds jobs that a session held only in memory, and returns how many were added. `has_capacity`
 /// receives the current usage and a job's size, and returns `false` to drop the job.
 pub fn add(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     tenant: Tenant,
     principal: &Principal,
     jobs: &[NewJob<'_>],
     has_capacity: impl Fn(&Occupancy, usize) -> bool,
 ) -> Result<usize, Error> {
-    lock_hub(sql)?;
+    let sql = sql.lock_hub()?;
     let owner = &tenant.to_string();
     let select = "SELECT CAST(coalesce(sum(CASE WHEN owner = $1 THEN bytes END), 0) AS BIGINT),
         CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage";
@@ -71,8 +71,8 @@ pub fn add(
 
 /// Deletes completed jobs and releases their quota. Skips any job whose lease (the consumer's
 /// exclusive claim) is no longer valid.
-pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
-    lock_hub(sql)?;
+pub fn ack(sql: &mut dyn Transaction, leases: &[Lease]) -> Result<(), Error> {
+    let sql = sql.lock_hub()?;
 
     let mut freed = HashMap::<String, i64>::new();
     for (fence, jobs) in &queue::by_fence(leases) {
@@ -109,12 +109,11 @@ pub(crate) fn move_from_session(
 /// Replaces the payload of a channel's jobs whose keys start with `key_prefix`, or deletes them if
 /// `payload` is `None`.
 pub(super) fn amend_message(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     channel: &str,
     key_prefix: &str,
     payload: Option<&[u8]>,
 ) -> Result<(), Error> {
-    lock_hub(sql)?;
     let select = "SELECT id, owner, bytes, CAST(length(payload) AS BIGINT) FROM job
         WHERE channel = $1 AND strpos(key, $2) = 1
             AND queue = (SELECT id FROM queue WHERE name = $3)";

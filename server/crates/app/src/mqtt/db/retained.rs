@@ -7,7 +7,9 @@ use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::tenant::Tenant;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::feed::{self, FeedChanges, FeedCursor};
-use hubbub_store::{Error, FromRow, Param, Reader, Row, Sql, SqlExt, ToParam, lock_hub};
+use hubbub_store::{
+    Error, FromRow, HubLock, Param, Reader, Row, Sql, SqlExt, ToParam, Transaction,
+};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::time::Instant;
@@ -69,8 +71,8 @@ pub struct RetainedSummary {
 }
 
 /// Applies updates, each to a different channel. Skips an update if a later one is already stored.
-pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Error> {
-    lock_hub(sql)?;
+pub fn save(sql: &mut dyn Transaction, updates: &[Update<'_>]) -> Result<SaveOutcome, Error> {
+    let sql = sql.lock_hub()?;
     let now = clock::now();
     let version = feed::advance(sql, FEED)?;
     // Ages come from the monotonic clock, so the servers' wall clocks do not matter.
@@ -112,7 +114,7 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
 
 /// Sets or deletes a channel's retained message as of `at`, unless a later update is stored.
 pub fn import(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     channel: &str,
     message: Option<&Retained>,
     at: Timestamp,
@@ -127,7 +129,7 @@ pub fn import(
 
 /// Deletes a channel's retained message, superseding any buffered updates. Returns whether it
 /// existed.
-pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
+pub fn delete(sql: &mut dyn HubLock, channel: &str) -> Result<bool, Error> {
     let version = feed::advance(sql, FEED)?;
     version.log_deletions(sql, &[(channel, version.now)])?;
     sql.request_scrub();
@@ -143,8 +145,8 @@ pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Retained>, Error> 
 
 /// Deletes expired messages. Each deletion is logged with the message's publish time, so that it
 /// still supersedes the older updates that other servers have buffered.
-pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
-    lock_hub(sql)?;
+pub fn delete_expired(sql: &mut dyn Transaction) -> Result<(), Error> {
+    let sql = sql.lock_hub()?;
     let delete =
         "DELETE FROM mqtt_retained WHERE expires_ms <= now_ms() RETURNING channel, updated_ms";
     let rows: Vec<(String, Timestamp)> = sql.query(delete, &[])?;

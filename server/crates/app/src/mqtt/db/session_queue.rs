@@ -14,7 +14,7 @@ use super::sessions::SessionId;
 use hubbub_shared::Timestamp;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::queue::{self, Job, NewJob, QueueUsage};
-use hubbub_store::{Error, FromRow, Param, Row, Sql, SqlExt, lock_hub};
+use hubbub_store::{Error, FromRow, HubLock, Param, Row, Sql, SqlExt, Transaction};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The number of positions per millisecond of the database clock. No queue receives jobs this fast,
@@ -62,7 +62,7 @@ impl Occupancy {
 ///
 /// Returns the sessions that no longer exist, whose writes are ignored.
 pub fn write(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     writes: &BTreeMap<SessionId, Writes<'_>>,
     mut has_capacity: impl FnMut(SessionId, &Occupancy, &NewJob<'_>) -> bool,
 ) -> Result<HashSet<SessionId>, Error> {
@@ -70,7 +70,7 @@ pub fn write(
     if writes.is_empty() {
         return Ok(missing);
     }
-    lock_hub(sql)?;
+    let sql = sql.lock_hub()?;
     let select = "SELECT id, mqtt_session.owner, connected_server IS NOT NULL AS is_attached,
             queued, queued_bytes, last_position, coalesce(bytes, 0) AS owner_bytes,
             (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage) AS total_bytes,
@@ -153,7 +153,7 @@ pub fn write(
 
 /// Removes a message of `channel` from the queues of all sessions and from the redelivery queue. The
 /// keys of its jobs start with `key_prefix`.
-pub fn remove_message(sql: &mut dyn Sql, channel: &str, key_prefix: &str) -> Result<(), Error> {
+pub fn remove_message(sql: &mut dyn HubLock, channel: &str, key_prefix: &str) -> Result<(), Error> {
     let select = "SELECT queue, job.key FROM job JOIN mqtt_session ON mqtt_session.id = job.queue
         WHERE channel = $1 AND strpos(job.key, $2) = 1";
     let mut writes = BTreeMap::<SessionId, Writes<'_>>::new();
@@ -164,9 +164,9 @@ pub fn remove_message(sql: &mut dyn Sql, channel: &str, key_prefix: &str) -> Res
     redeliveries::amend_message(sql, channel, key_prefix, None)
 }
 
-/// Replaces the payload of the jobs that [`remove_message`] would remove. Requires [`lock_hub`].
+/// Replaces the payload of the jobs that [`remove_message`] would remove.
 pub fn edit_message(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     channel: &str,
     key_prefix: &str,
     payload: &[u8],
@@ -217,8 +217,7 @@ pub fn record_overflow(sql: &mut dyn Sql, session: SessionId) -> Result<(), Erro
 }
 
 /// Updates the counters of the sessions whose jobs are about to be deleted with a channel.
-pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
-    lock_hub(sql)?;
+pub(crate) fn release_channel_usage(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
     let select = "SELECT mqtt_session.id, mqtt_session.owner, count(*), CAST(sum(bytes) AS BIGINT)
         FROM job JOIN mqtt_session ON mqtt_session.id = job.queue WHERE channel = $1
         GROUP BY mqtt_session.id, mqtt_session.owner";

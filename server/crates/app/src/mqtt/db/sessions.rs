@@ -9,7 +9,7 @@ use hubbub_shared::principal::Principal;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::feed::{self, FeedChanges, FeedCursor, FeedVersion};
 use hubbub_store::queue::{self, NewJob, QueueId};
-use hubbub_store::{Error, FromRow, Param, Reader, Row, Sql, SqlExt, lock_hub};
+use hubbub_store::{Error, FromRow, HubLock, Param, Reader, Row, Sql, SqlExt, Transaction};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -180,7 +180,11 @@ pub struct AttachOutcome {
 
 /// Creates, resumes or discards a session for a new connection. Returns `None` if the stored
 /// session does not match `request.expected`.
-pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<AttachOutcome>, Error> {
+pub fn attach(
+    sql: &mut dyn Transaction,
+    request: &AttachRequest,
+) -> Result<Option<AttachOutcome>, Error> {
+    let sql = sql.lock_hub()?;
     let version = feed::advance(sql, FEED)?;
     let identity = &request.identity;
     let select = "SELECT id, token, coalesce(disconnected_ms + 1000 * expiry_s <= now_ms(), false)
@@ -259,8 +263,8 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
 
 /// Applies changes in order. Returns `false`, without changing anything, if the token is stale or
 /// the session no longer exists.
-pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bool, Error> {
-    lock_hub(sql)?;
+pub fn apply(sql: &mut dyn Transaction, fence: Fence, changes: &[Mutation]) -> Result<bool, Error> {
+    let sql = sql.lock_hub()?;
     let id = fence.session;
     let select = "SELECT key FROM mqtt_session WHERE id = $1 AND token = $2";
     let Some(key) = sql.query_opt::<String>(select, &[&id, &fence.token])? else {
@@ -333,13 +337,13 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Mutation]) -> Result<bo
 /// Like [`apply`] for many sessions at once, in a constant number of round trips. Applies only the
 /// changes that have a [`Mutation::packet_id`]. Returns the fencing tokens that are stale.
 pub fn apply_packet_ids(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     changes: &[(Fence, &[Mutation])],
 ) -> Result<HashSet<i64>, Error> {
     if changes.is_empty() {
         return Ok(HashSet::new());
     }
-    lock_hub(sql)?;
+    let sql = sql.lock_hub()?;
     let ids: Vec<_> = changes.iter().map(|(fence, _)| fence.session).collect();
     let select = "SELECT id, token FROM mqtt_session WHERE id = ANY($1)";
     let current = HashSet::<Fence>::from_iter(sql.query(select, &[&ids])?);
@@ -354,8 +358,8 @@ pub fn apply_packet_ids(
 
 /// Deletes the session of a claimed [`EXPIRIES`] job, unless its client has reconnected in the
 /// meantime.
-pub fn expire(sql: &mut dyn Sql, job: &queue::Job) -> Result<(), Error> {
-    lock_hub(sql)?;
+pub fn expire(sql: &mut dyn Transaction, job: &queue::Job) -> Result<(), Error> {
+    let sql = sql.lock_hub()?;
     let key = job.key.as_deref().unwrap_or_default();
     let session = key.strip_prefix("expiry/").and_then(|id| id.parse().ok());
     if let ([true], Some(session)) = (&queue::ack(sql, &[job.lease])?[..], session) {
@@ -365,7 +369,7 @@ pub fn expire(sql: &mut dyn Sql, job: &queue::Job) -> Result<(), Error> {
 }
 
 /// Deletes a session regardless of its fencing token. Returns whether it existed.
-pub fn delete(sql: &mut dyn Sql, session: SessionId) -> Result<bool, Error> {
+pub fn delete(sql: &mut dyn HubLock, session: SessionId) -> Result<bool, Error> {
     let version = feed::advance(sql, FEED)?;
     remove(sql, version, session)
 }

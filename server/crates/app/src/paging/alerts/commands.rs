@@ -37,7 +37,7 @@ use hubbub_shared::protocol::delivery::{
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{Sql, lock_hub, snapshot};
+use hubbub_store::{Sql, snapshot};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -432,7 +432,7 @@ async fn add_note(call: &Arc<OwnedCall>, alert: AlertId, note: Option<String>) -
         return Ok(());
     };
     let write = call.transact(move |sql, call| {
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         timeline::add_note(sql, alert, &call.caller.actor().name, &note)
     });
     write.await
@@ -455,7 +455,7 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
 
     let seen = alert.clone();
     let write = call.transact(move |sql, call| {
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         let delivery = &call.server.delivery;
         let table = delivery.current_table(sql)?;
         let mut wakeups = Wakeups::default();

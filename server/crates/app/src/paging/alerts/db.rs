@@ -1,7 +1,7 @@
 //! Alerts, and the record of the notifications that were sent about each.
 //!
 //! A row is one *occurrence* of an alert, from opening to resolution. Each has one timer in
-//! [`TIMER_QUEUE`]. Functions that write require [`hubbub_store::lock_hub`].
+//! [`TIMER_QUEUE`].
 
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
@@ -13,7 +13,7 @@ use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingSta
 use hubbub_shared::protocol::limits::PRIVATE_TOPIC_TTL;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::queue::{self, NewJob, QueueId};
-use hubbub_store::{Error, FromRow, Row, Sql, SqlExt};
+use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
 
@@ -319,7 +319,7 @@ pub fn acknowledged(sql: &mut dyn Sql) -> Result<Vec<(AlertId, String, Principal
 
 /// Records a reminder of the unresolved alerts that `author` has acknowledged without a time limit,
 /// other than the hub's own. Returns their ids.
-pub fn mark_reminded(sql: &mut dyn Sql, author: &str) -> Result<Vec<AlertId>, Error> {
+pub fn mark_reminded(sql: &mut dyn HubLock, author: &str) -> Result<Vec<AlertId>, Error> {
     let update = "UPDATE alert SET reminded_ms = now_ms()
         WHERE resolved_ms IS NULL AND acked_by = $1 AND acked_until_ms IS NULL AND channel <> $2
         RETURNING id";
@@ -327,7 +327,7 @@ pub fn mark_reminded(sql: &mut dyn Sql, author: &str) -> Result<Vec<AlertId>, Er
 }
 
 /// Makes the acknowledgment of an alert expire now, so that its timer reopens it.
-pub fn expire_acknowledgment(sql: &mut dyn Sql, id: AlertId) -> Result<(), Error> {
+pub fn expire_acknowledgment(sql: &mut dyn HubLock, id: AlertId) -> Result<(), Error> {
     let update = "UPDATE alert SET acked_until_ms = now_ms() WHERE id = $1";
     sql.execute(update, &[&id]).map(drop)
 }
@@ -400,7 +400,7 @@ pub fn undelivered(sql: &mut dyn Sql, since: Timestamp, limit: usize) -> Result<
 }
 
 /// Stores a new occurrence, and sets its id.
-pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
+pub fn create(sql: &mut dyn HubLock, alert: &mut Alert) -> Result<(), Error> {
     let insert =
         "INSERT INTO alert (channel, key, tenant, opened_by, opened_ms, message_id, payload,
             is_json, priority, members, open_count, round, token)
@@ -420,7 +420,7 @@ pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
 }
 
 /// Stores the content and state of an existing occurrence.
-pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
+pub fn update(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert SET message_id = $2, payload = $3, is_json = $4, headers = $5,
             priority = $6, members = $7, open_count = $8, round = $9, paging_since_ms = $10,
             acked_by = $11, acked_ms = $12, acked_until_ms = $13, resolved_by = $14,
@@ -465,7 +465,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
 }
 
 /// Stores [`Alert::paging`] and [`Alert::skipped`], which [`update`] does not.
-pub fn update_paging(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
+pub fn update_paging(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert SET paging_status = $2, paging_status_ms = $3, skipped = $4
         WHERE id = $1";
     let (status, at) = alert.paging.unzip();
@@ -476,7 +476,7 @@ pub fn update_paging(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
 
 /// Sets an alert's timer to `due_at`.
 pub fn set_timer(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     alert: AlertId,
     priority: u8,
     due_at: Timestamp,
@@ -494,7 +494,7 @@ pub fn set_timer(
 ///
 /// Timers that are already due or claimed keep their place in the queue. Otherwise, repeated calls
 /// could postpone them forever.
-pub fn expedite_timers(sql: &mut dyn Sql, patterns: &[Pattern]) -> Result<(), Error> {
+pub fn expedite_timers(sql: &mut dyn HubLock, patterns: &[Pattern]) -> Result<(), Error> {
     let alerts = if patterns.iter().any(Pattern::has_wildcards) {
         let accept = |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
         newest(sql, false, usize::MAX, accept)?
@@ -512,7 +512,7 @@ pub fn expedite_timers(sql: &mut dyn Sql, patterns: &[Pattern]) -> Result<(), Er
 }
 
 /// Deletes occurrences with their timers and their record of deliveries.
-pub fn delete(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<(), Error> {
+pub fn delete(sql: &mut dyn HubLock, ids: &[AlertId]) -> Result<(), Error> {
     if ids.is_empty() {
         return Ok(());
     }
@@ -523,7 +523,7 @@ pub fn delete(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<(), Error> {
 }
 
 /// Makes a resolved alert count toward the history of `tenant`.
-pub fn transfer_resolved(sql: &mut dyn Sql, id: AlertId, tenant: Tenant) -> Result<(), Error> {
+pub fn transfer_resolved(sql: &mut dyn HubLock, id: AlertId, tenant: Tenant) -> Result<(), Error> {
     let update = "UPDATE alert SET tenant = $2 WHERE id = $1 AND resolved_ms IS NOT NULL";
     sql.execute(update, &[&id, &tenant.to_string()]).map(drop)
 }
@@ -531,7 +531,7 @@ pub fn transfer_resolved(sql: &mut dyn Sql, id: AlertId, tenant: Tenant) -> Resu
 /// Deletes a tenant's resolved alerts, except for the `retained` that were resolved last and for
 /// those with pending notifications.
 pub fn trim_resolved(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     tenant: Option<Tenant>,
     retained: usize,
 ) -> Result<(), Error> {
@@ -571,7 +571,7 @@ pub(crate) fn pending_resolutions(sql: &mut dyn Sql, channel: &str) -> Result<Ve
     sql.query(select, &[&channel])
 }
 
-pub(crate) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+pub(crate) fn delete_by_channel(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
     let ids = sql.query("SELECT id FROM alert WHERE channel = $1", &[&channel])?;
     delete(sql, &ids)
 }
@@ -581,7 +581,7 @@ pub(crate) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), 
 ///
 /// An unsent notification is replaced if it was canceled with an error, or if its destination was
 /// deleted.
-pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<i64>, Error> {
+pub fn add_delivery(sql: &mut dyn HubLock, delivery: &NewDelivery) -> Result<Option<i64>, Error> {
     let insert = "INSERT INTO alert_delivery (alert, round, step, fingerprint, destination, policy, kind,
             person, reason, state, queued_ms, updated_ms, thread)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, 'queued', now_ms(), now_ms(),
@@ -611,7 +611,7 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
 
 /// Moves the notifications without an escalation policy from the previous round to the current one,
 /// so that they are not sent again.
-pub fn carry_over_forwards(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
+pub fn carry_over_forwards(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET round = $2
         WHERE alert = $1 AND round = $3 AND policy IS NULL AND step >= 0";
     sql.execute(update, &[&alert.id, &alert.round, &(alert.round - 1)])
@@ -652,7 +652,7 @@ pub fn paged_among(
 
 /// Records the outcome of an attempt to send a notification.
 pub fn update_delivery(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     id: i64,
     state: DeliveryState,
     error: Option<&str>,
@@ -685,7 +685,7 @@ pub fn count_waiting(sql: &mut dyn Sql, destination: QueueId) -> Result<u64, Err
 /// Records that an app has taken the notifications of [`count_waiting`], or only the one that was
 /// `published_at` that time. Returns when the first of them was queued.
 pub fn take_waiting(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     destination: QueueId,
     published_at: Option<Timestamp>,
 ) -> Result<Option<Timestamp>, Error> {
@@ -700,7 +700,7 @@ pub fn take_waiting(
 }
 
 /// Records that a notification may have arrived, although its attempt has timed out.
-pub fn mark_unconfirmed(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
+pub fn mark_unconfirmed(sql: &mut dyn HubLock, id: i64) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET is_unconfirmed = true WHERE id = $1";
     sql.execute(update, &[&id]).map(drop)
 }
@@ -708,7 +708,7 @@ pub fn mark_unconfirmed(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
 /// Records that a notification was canceled after `attempts` had begun. If the outcome of one is
 /// unknown, as after a crash, it may have arrived.
 pub fn cancel_delivery(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     id: i64,
     attempts: u32,
     error: Option<&str>,
@@ -731,7 +731,7 @@ pub fn cancel_delivery(
 /// Records that the pending pages about `alerts` on a destination were counted in another page.
 /// Returns their ids.
 pub fn mark_bundled(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     destination: QueueId,
     alerts: &[AlertId],
 ) -> Result<Vec<i64>, Error> {
@@ -744,7 +744,7 @@ pub fn mark_bundled(
 /// Records that the acknowledgment `link` for `alert` also stands for the `counted` alerts. Of the
 /// links for one alert, the 100 that were sent last are retained.
 pub fn add_bundle(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     link: &str,
     alert: AlertId,
     counted: &[AlertId],
@@ -766,7 +766,10 @@ pub fn bundled(sql: &mut dyn Sql, link: &str) -> Result<Vec<AlertId>, Error> {
 }
 
 /// Marks the pending notifications of unresolved alerts to deleted destinations as canceled.
-pub(crate) fn cancel_deliveries(sql: &mut dyn Sql, destinations: &[QueueId]) -> Result<(), Error> {
+pub(crate) fn cancel_deliveries(
+    sql: &mut dyn HubLock,
+    destinations: &[QueueId],
+) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET state = 'canceled', updated_ms = now_ms()
         WHERE alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL)
             AND destination = ANY($1) AND state IN ('queued', 'retrying')";
@@ -774,7 +777,7 @@ pub(crate) fn cancel_deliveries(sql: &mut dyn Sql, destinations: &[QueueId]) -> 
 }
 
 /// Allows [`add_delivery`] to replace the failed notifications of unresolved alerts on a destination.
-pub fn reset_failed_deliveries(sql: &mut dyn Sql, destination: QueueId) -> Result<(), Error> {
+pub fn reset_failed_deliveries(sql: &mut dyn HubLock, destination: QueueId) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET state = 'canceled'
         WHERE alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL AND acked_ms IS NULL)
             AND destination = $1 AND state = 'failed'";
@@ -888,7 +891,7 @@ pub fn recipients(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<NewDelivery>,
 /// the latest `retained` rows, each destination's latest row in each state, and the rows of the
 /// current `round` other than repeats.
 pub fn trim_deliveries(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     alert: AlertId,
     round: i64,
     retained: usize,

@@ -26,7 +26,7 @@ use hubbub_shared::protocol::delivery::{AlertEventKind, DeliveryReason, PagingSt
 use hubbub_shared::protocol::limits::{MIN_PAID_PAGE_INTERVAL, RESOLVED_ALERT_TTL};
 use hubbub_shared::protocol::oncall::Obstacle;
 use hubbub_store::queue::{self, Job, NewJob};
-use hubbub_store::{Error, Transaction};
+use hubbub_store::{Error, HubLock};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -54,9 +54,9 @@ const MAX_SUMMARY_BYTES: usize = 300;
 /// The priority of a notification that needs no action, so that it makes no sound.
 const FOLLOW_UP_PRIORITY: &str = "2";
 
-/// A transaction that holds the hub lock, and the state that it needs to create notifications.
+/// A transaction, and the state that it needs to create notifications.
 pub(crate) struct Pager<'a> {
-    pub sql: &'a mut dyn Transaction,
+    pub sql: &'a mut dyn HubLock,
     pub table: &'a DeliveryTable,
     pub access: &'a Arc<AccessControl>,
     /// The database time.
@@ -133,7 +133,7 @@ struct Round {
 impl<'a> Pager<'a> {
     /// Creates a pager. `table` must be current in the transaction `sql`.
     pub(crate) fn new(
-        sql: &'a mut dyn Transaction,
+        sql: &'a mut dyn HubLock,
         service: &'a DeliveryService,
         table: &'a DeliveryTable,
         wakeups: &'a mut Wakeups,

@@ -12,15 +12,15 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ALERTS, MAX_ALERTS_PER_TENANT, RESERVED_ALERTS_PER_PRIORITY,
 };
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, HubLock, Sql};
 
 /// Checks that the alert that `item` opens, if any, fits the quota of `tenant`, or the reserve of
-/// its [`token`](db::Alert::token). Requires the hub lock.
+/// its [`token`](db::Alert::token).
 ///
 /// # Errors
 /// `too-many` if it does not.
 pub(crate) fn check(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     channel: &str,
     item: &Item<'_>,
     tenant: Tenant,

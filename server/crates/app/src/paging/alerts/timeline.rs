@@ -1,17 +1,15 @@
 //! The changes of an alert and the notes about it. Events are added, and never changed.
-//!
-//! Functions that write require [`hubbub_store::lock_hub`].
 
 use super::db::{Alert, AlertId};
 use hubbub_broker::Rfc3339;
 use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::delivery::{AlertEvent, AlertEventKind};
 use hubbub_shared::protocol::limits::MAX_ALERT_EVENTS;
-use hubbub_store::{Error, Sql, SqlExt};
+use hubbub_store::{Error, HubLock, Sql, SqlExt};
 
 /// Records a change that `author` has made to `alert` at a time.
 pub(crate) fn add_change(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     alert: &Alert,
     kind: AlertEventKind,
     author: &str,
@@ -35,7 +33,7 @@ pub(crate) fn add_change(
 
 /// Records a note, unless the alert has been deleted.
 pub(crate) fn add_note(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     alert: AlertId,
     author: &str,
     note: &str,
@@ -75,7 +73,7 @@ pub(crate) fn last_note(
 
 /// Deletes the middle one of an alert's notes, or else of its changes, if there is one too many.
 /// They are counted separately, so that notes cannot displace a change.
-fn trim(sql: &mut dyn Sql, alert: AlertId, is_note: bool) -> Result<(), Error> {
+fn trim(sql: &mut dyn HubLock, alert: AlertId, is_note: bool) -> Result<(), Error> {
     let delete =
         "WITH event AS (SELECT id FROM alert_event WHERE alert = $1 AND (kind = 'note') = $2)
         DELETE FROM alert_event WHERE id = (SELECT id FROM event ORDER BY id LIMIT 1 OFFSET $3)

@@ -11,8 +11,8 @@ use hubbub_shared::clock;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_SENDER};
+use hubbub_store::Urgency;
 use hubbub_store::queue::{self, Job};
-use hubbub_store::{Urgency, lock_hub};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ impl Server {
         let may_expire = store.may_expire();
         let handle = store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
-            lock_hub(sql)?;
+            let sql = sql.lock_hub()?;
             let rotations: Vec<_> = timers.iter().filter_map(hand_over::rotation_of).collect();
             if !rotations.is_empty() {
                 // If the clock is later set back, this stamp reveals it, and the timers fire again.

@@ -22,7 +22,7 @@ use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_shared::protocol::limits::MAX_HOPS;
 use hubbub_store::hints::Hint;
-use hubbub_store::{Error, Transaction};
+use hubbub_store::{Error, HubLock, Transaction};
 use std::collections::{BTreeMap, HashSet};
 
 /// The longest payload that is queued for a target that people read. No such service displays more.
@@ -245,7 +245,7 @@ impl<'a> Notice<'a> {
     /// Adds the notice to the mailboxes of `recipients`, and enqueues it for their contact methods.
     pub(crate) fn send(
         &self,
-        sql: &mut dyn Transaction,
+        sql: &mut dyn HubLock,
         table: &DeliveryTable,
         recipients: &[AccountId],
         wakeups: &mut Wakeups,
@@ -273,7 +273,7 @@ impl<'a> Notice<'a> {
     /// Adds the notice to the mailbox of `account`. Returns `false` if that account no longer exists.
     pub(crate) fn store(
         &self,
-        sql: &mut dyn Transaction,
+        sql: &mut dyn HubLock,
         account: &AccountId,
         wakeups: &mut Wakeups,
     ) -> Result<bool, Error> {

@@ -18,7 +18,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::limits::MAX_CONTACTS_PER_PERSON;
 use hubbub_store::queue::{self, NewJob};
-use hubbub_store::{Error, Transaction};
+use hubbub_store::{Error, HubLock, Transaction};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -56,13 +56,13 @@ pub(super) struct Removals {
 
 impl SecurityNotice {
     /// Stores the notice, and queues it for the person's contact methods. It becomes a text
-    /// message only if there is no free way. Requires the hub lock.
+    /// message only if there is no free way.
     ///
     /// A notice about an `added` contact method does not go there. Nor is it a text message if that
     /// method is a phone number or an admin has added it, as when somebody is being set up.
     pub(crate) fn send(
         &self,
-        sql: &mut dyn Transaction,
+        sql: &mut dyn HubLock,
         table: &DeliveryTable,
         added: Option<&Destination>,
         wakeups: &mut Wakeups,

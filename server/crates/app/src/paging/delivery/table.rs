@@ -19,7 +19,7 @@ use hubbub_broker::{AccountId, PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, Provider, Providers, VapidKey};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, HubLock, Sql};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -84,8 +84,8 @@ impl SigningKeys {
         }
     }
 
-    /// Stores the keys, unless the hub already has some. Requires the hub lock.
-    pub fn store(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+    /// Stores the keys, unless the hub already has some.
+    pub fn store(&self, sql: &mut dyn HubLock) -> Result<(), Error> {
         destinations::ensure_signing_key(sql, VAPID_KEY, &self.vapid)?;
         destinations::ensure_signing_key(sql, LINK_KEY, &self.link)
     }

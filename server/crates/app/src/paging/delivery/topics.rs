@@ -18,7 +18,7 @@ use hubbub_shared::names::direct::TOPIC_CHANNEL_PREFIX;
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{Error, Sql, lock_hub};
+use hubbub_store::{Error, Sql};
 
 /// Proof that a client knows the name of a private topic.
 #[derive(Debug, Clone, Copy)]
@@ -57,7 +57,7 @@ impl Server {
         only: Option<MessageId>,
     ) -> Result<Option<Timestamp>> {
         let take = self.store.transact_without_fsync(move |sql| {
-            lock_hub(sql)?;
+            let sql = sql.lock_hub()?;
             destinations::record_success(sql, &[id])?;
             let waiting = alerts::db::take_waiting(sql, id, only.map(|id| id.timestamp()))?;
             let sending = destinations::oldest_attempted_job_at(sql, id)?;

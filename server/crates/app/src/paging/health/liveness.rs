@@ -10,7 +10,7 @@
 use crate::paging::delivery::db::destinations;
 use crate::paging::{alerts, monitors};
 use hubbub_shared::Timestamp;
-use hubbub_store::{Error, Sql, SqlExt, lock_hub};
+use hubbub_store::{Error, HubLock, Sql, SqlExt, Transaction};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(crate) struct Liveness {
 impl Liveness {
     /// Stamps the time, in memory if possible. Even then, it must run in a write transaction, so
     /// that a database that blocks writes causes a gap.
-    pub(crate) fn renew(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+    pub(crate) fn renew(&self, sql: &mut dyn Transaction) -> Result<(), Error> {
         let select = "SELECT alive_ms, now_ms(), (SELECT count(*) FROM peer) > 1
             OR EXISTS (SELECT 1 FROM silence WHERE until_ms <= now_ms())
             OR EXISTS (
@@ -51,17 +51,16 @@ impl Liveness {
             || now.ms_since(stored) >= MAX_UNWRITTEN_MS
             || !(0..MAX_GAP_MS).contains(&now.ms_since(self.latest(stored)))
         {
-            return self.stamp(sql, false).map(drop);
+            return self.stamp(sql.lock_hub()?, false).map(drop);
         }
         *self.unwritten.lock() = Some(stored..now);
         Ok(())
     }
 
-    /// Takes the hub lock, and stores a stamp. Returns the database time.
+    /// Stores a stamp. Returns the database time.
     ///
     /// If the caller knows that the hub `was_down`, even a short gap is recorded as an outage.
-    pub(crate) fn stamp(&self, sql: &mut dyn Sql, was_down: bool) -> Result<Timestamp, Error> {
-        lock_hub(sql)?;
+    pub(crate) fn stamp(&self, sql: &mut dyn HubLock, was_down: bool) -> Result<Timestamp, Error> {
         let (stored, now) = sql.query_one("SELECT alive_ms, now_ms() FROM hub", &[])?;
         let alive_at = self.latest(stored);
         sql.execute("UPDATE hub SET alive_ms = $1", &[&now])?;
@@ -87,7 +86,7 @@ impl Liveness {
 
     /// Like [`Liveness::stamp`], but does nothing if the stored stamp is close to `now`. Call this
     /// before storing a deadline that must survive a correction of the clock.
-    pub(crate) fn ensure_stamp(&self, sql: &mut dyn Sql, now: Timestamp) -> Result<(), Error> {
+    pub(crate) fn ensure_stamp(&self, sql: &mut dyn HubLock, now: Timestamp) -> Result<(), Error> {
         if now.ms_since(last_stamp(sql)?) > MAX_GAP_MS {
             self.stamp(sql, false)?;
         }
@@ -145,7 +144,7 @@ pub(crate) fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<Timestamp>>, Error>
 
 /// Corrects the stored times after the clock was set back by `step_ms`. Makes the timers of alerts
 /// and monitors due now, so that their handlers reschedule them.
-fn rewind(sql: &mut dyn Sql, now: Timestamp, step_ms: i64) -> Result<(), Error> {
+fn rewind(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Error> {
     let unpaged = "UPDATE alert SET paging_status_ms = paging_status_ms - $1
         WHERE paging_status = 'nobody'";
     sql.execute(unpaged, &[&step_ms])?;

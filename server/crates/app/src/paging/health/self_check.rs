@@ -17,7 +17,7 @@ use hubbub_net::rt;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::protocol::limits::MAX_PERMANENT_CHANNELS;
-use hubbub_store::{DiskSpace, Transaction, Urgency, lock_hub, queue};
+use hubbub_store::{DiskSpace, Transaction, Urgency, queue};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
         let current = watchdog.clone();
         // If this fails, an unused route remains until the next start.
         drop(server.store.transact_without_fsync(move |sql| {
-            lock_hub(sql)?;
+            let sql = sql.lock_hub()?;
             watchdog::delete_other_routes(sql, current.as_deref())
         }));
     }
@@ -137,7 +137,7 @@ async fn expedite_alerts(server: &Server, pattern: &str) -> Result<u32> {
     let patterns = [Pattern::parse(pattern)?];
     let expedite = store.transact_without_fsync(move |sql| {
         sql.set_urgency(Urgency::Critical)?;
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         alerts::db::expedite_timers(sql, &patterns)
     });
     expedite.await?;
@@ -182,7 +182,7 @@ async fn check(
     if let Some(watchdog) = due {
         let ping = server.store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
-            lock_hub(sql)?;
+            let sql = sql.lock_hub()?;
             watchdog.ping(sql)
         });
         server.delivery.wake(ping.await?);
@@ -221,7 +221,7 @@ async fn probe(server: &Server, is_suspicious: bool) -> Result<Option<DiskSpace>
     let work = move |sql: &mut dyn Transaction| {
         sql.set_urgency(Urgency::Critical)?;
         if must_write {
-            lock_hub(sql)?;
+            let sql = sql.lock_hub()?;
             let id = queue::open(sql, "probe")?;
             queue::delete(sql, id)?;
         }

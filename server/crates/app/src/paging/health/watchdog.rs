@@ -12,7 +12,7 @@ use hubbub_notify::{Invalid, Target, new_signing_secret};
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_store::queue::{self, Job, NewJob};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, HubLock, Sql};
 use std::fmt;
 use std::str::FromStr;
 
@@ -94,8 +94,8 @@ impl Watchdog {
         Ok(!is_recent && !route.definition.is_ended)
     }
 
-    /// Queues a ping if one is due, and creates the route if it is missing. Requires the hub lock.
-    pub(crate) fn ping(&self, sql: &mut dyn Sql) -> Result<Wakeups, Error> {
+    /// Queues a ping if one is due, and creates the route if it is missing.
+    pub(crate) fn ping(&self, sql: &mut dyn HubLock) -> Result<Wakeups, Error> {
         let mut wakeups = Wakeups::default();
         if !self.is_due(sql)? {
             return Ok(wakeups);
@@ -129,9 +129,9 @@ fn is_watchdog(route: &StoredDestination) -> bool {
 }
 
 /// Deletes the routes to other monitors than `current`, which remain from an earlier configuration.
-/// A server that still uses one creates it again. Requires the hub lock.
+/// A server that still uses one creates it again.
 pub(crate) fn delete_other_routes(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     current: Option<&Watchdog>,
 ) -> Result<(), Error> {
     let is_current = |route: &Definition| current.is_some_and(|own| own.0.target == route.target);

@@ -9,7 +9,7 @@ use crate::paging::delivery::Wakeups;
 use crate::paging::state::LastMessage;
 use hubbub_net::rt;
 use hubbub_shared::clock;
-use hubbub_store::{Urgency, lock_hub};
+use hubbub_store::Urgency;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -63,7 +63,7 @@ impl Server {
         let write = self.store.transact_without_fsync(move |sql| {
             // Otherwise a full disk would make every device look dead.
             sql.set_urgency(Urgency::Critical)?;
-            lock_hub(sql)?;
+            let sql = sql.lock_hub()?;
             let mut wakeups = Wakeups::default();
             state::record_activity(sql, &times, &mut wakeups)?;
             Ok(wakeups)

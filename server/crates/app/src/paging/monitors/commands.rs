@@ -28,7 +28,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{Transaction, lock_hub};
+use hubbub_store::{HubLock, Transaction};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::net::Ipv4Addr;
 use std::ops::Range;
@@ -132,10 +132,9 @@ fn check_owner(call: &OwnedCall, monitor: &Monitor, is_change: bool) -> Result<(
     Err(ProtocolError::new(Code::NotAllowed, message))
 }
 
-/// Returns the monitor of `channel` if the caller may change it, and takes the hub lock.
-fn find_own(sql: &mut dyn Transaction, call: &OwnedCall, channel: &str) -> SqlResult<Monitor> {
+/// Returns the monitor of `channel` if the caller may change it.
+fn find_own(sql: &mut dyn HubLock, call: &OwnedCall, channel: &str) -> SqlResult<Monitor> {
     call.authorize(Permission::Write, channel)?;
-    lock_hub(sql)?;
     let monitor = db::get(sql, channel)?.ok_or_else(|| {
         let message = format!("{channel} has no monitor; the monitors command lists them");
         ProtocolError::bad_argument(message)
@@ -195,7 +194,7 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let channels = vec![requested.channel.clone()];
     let write = call.transact_channels(channels, move |sql, call| {
-        write(sql, call, &requested, counts_activity)
+        write(sql.lock_hub()?, call, &requested, counts_activity)
     });
     let (reply, is_change) = write.await?;
     if is_change {
@@ -262,7 +261,7 @@ fn resolve_cron(mut monitor: Monitor) -> Result<Monitor> {
 /// Creates a monitor, or replaces the schedule of the channel's existing one. Without
 /// `counts_activity`, an existing monitor keeps its kind. Also returns whether anything has changed.
 fn write(
-    sql: &mut dyn Transaction,
+    sql: &mut dyn HubLock,
     call: &OwnedCall,
     requested: &Monitor,
     counts_activity: Option<bool>,
@@ -354,6 +353,7 @@ async fn regenerate(call: Arc<OwnedCall>) -> Result<Reply> {
     let channel = monitored_channel(&call).await?;
     call.authorize(Permission::Write, &channel)?;
     let write = call.transact(move |sql, call| {
+        let sql = sql.lock_hub()?;
         let monitor = with_new_key(call, find_own(sql, call, &channel)?)?;
         db::set_ping_key(sql, &monitor)?;
         reply(sql, call, monitor, false)
@@ -372,6 +372,7 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let summary = format!("deleted the monitor of {channel}");
     let object = format!("monitor/{channel}");
     let delete = call.transact_channels(vec![channel.clone()], move |sql, call| {
+        let sql = sql.lock_hub()?;
         let monitor = find_own(sql, call, &channel)?;
         db::delete(sql, &channel)?;
         Ok(monitor.is_down)

@@ -1,6 +1,4 @@
 //! Monitors. A channel has at most one, and each has one timer in [`TIMER_QUEUE`].
-//!
-//! Functions that write require [`hubbub_store::lock_hub`].
 
 use hubbub_shared::Timestamp;
 use hubbub_shared::principal::Principal;
@@ -8,7 +6,7 @@ use hubbub_shared::protocol::delivery::RunStatus;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::messages::channels;
 use hubbub_store::queue::{self, NewJob};
-use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, ToParam, Transaction};
+use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt, ToParam};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -110,7 +108,7 @@ pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
 
 /// Stores a new monitor. The channel's row must exist, and the transaction must have declared a
 /// [`hubbub_store::WriteIntent`] for it.
-pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error> {
+pub fn create(sql: &mut dyn HubLock, monitor: &Monitor) -> Result<(), Error> {
     let insert = "INSERT INTO monitor (channel, owner, tenant, ping_key, created_ms, grace_s,
             priority, armed_ms, is_passing, is_down, counts_activity, runs)
         VALUES ($1, '', $2, '', $3, 0, 0, 0, false, false, false, '[]')";
@@ -122,7 +120,7 @@ pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error>
 }
 
 /// Stores the schedule and state of an existing monitor.
-pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
+pub fn update(sql: &mut dyn HubLock, monitor: &Monitor) -> Result<(), Error> {
     let update = "UPDATE monitor SET every_s = $2, cron = $3, tz = $4, grace_s = $5, priority = $6,
             armed_ms = $7, success_ms = $8, excused_ms = $9, failure = $10, is_passing = $11,
             is_down = $12, counts_activity = $13, runs = $14
@@ -152,7 +150,7 @@ pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
 }
 
 /// Stores only [`Monitor::success_at`], which writes far less than [`update`].
-pub fn update_success(sql: &mut dyn Sql, monitors: &[Monitor]) -> Result<(), Error> {
+pub fn update_success(sql: &mut dyn HubLock, monitors: &[Monitor]) -> Result<(), Error> {
     let upsert = "INSERT INTO monitor_activity (channel, at_ms) VALUES ($1, $2)
         ON CONFLICT (channel) DO UPDATE SET at_ms = $2";
     let rows = monitors
@@ -179,7 +177,7 @@ pub fn with_timer_in(
 
 /// Sets a monitor's timer to `due_at`, or to now.
 pub fn set_timer(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     monitor: &Monitor,
     due_at: Option<Timestamp>,
 ) -> Result<(), Error> {
@@ -195,7 +193,7 @@ pub fn set_timer(
 
 /// Deletes a channel's monitor with its timer. The transaction must have declared a
 /// [`hubbub_store::WriteIntent`] for the channel.
-pub fn delete(sql: &mut dyn Transaction, channel: &str) -> Result<(), Error> {
+pub fn delete(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
     if sql.execute("DELETE FROM monitor WHERE channel = $1", &[&channel])? == 0 {
         return Ok(());
     }
@@ -211,7 +209,7 @@ pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, Principal, Option<String
 }
 
 /// Stores the ping key, the owner and the token of an existing monitor.
-pub fn set_ping_key(sql: &mut dyn Sql, it: &Monitor) -> Result<(), Error> {
+pub fn set_ping_key(sql: &mut dyn HubLock, it: &Monitor) -> Result<(), Error> {
     let update = "UPDATE monitor SET ping_key = $2, owner = $3, token = $4 WHERE channel = $1";
     let owner = it.owner.as_ref().map_or(String::new(), Principal::to_json);
     sql.execute(update, &[&it.channel, &it.ping_key, &owner, &it.token])
@@ -219,7 +217,11 @@ pub fn set_ping_key(sql: &mut dyn Sql, it: &Monitor) -> Result<(), Error> {
 }
 
 /// Gives the monitors of `owner` to `new_owner`.
-pub fn transfer(sql: &mut dyn Sql, owner: &Principal, new_owner: &Principal) -> Result<(), Error> {
+pub fn transfer(
+    sql: &mut dyn HubLock,
+    owner: &Principal,
+    new_owner: &Principal,
+) -> Result<(), Error> {
     let update = "UPDATE monitor SET owner = $2 WHERE owner = $1";
     sql.execute(update, &[&owner.to_json(), &new_owner.to_json()])
         .map(drop)

@@ -19,7 +19,7 @@ use hubbub_shared::protocol::limits::{
     MAX_CONCURRENT_RUNS, MAX_FINISHED_RUNS, MAX_SHORT_TEXT_BYTES,
 };
 use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{Error, Sql, lock_hub};
+use hubbub_store::{Error, HubLock, Transaction};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -55,13 +55,13 @@ pub(crate) enum Step {
 
 /// Records a monitored channel's new messages, other than those of alerts.
 pub(crate) fn record_messages<'a>(
-    sql: &mut dyn Sql,
+    sql: &mut dyn Transaction,
     channel: &str,
     source: Source,
     items: impl Iterator<Item = &'a Item<'a>>,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    lock_hub(sql)?;
+    let sql = sql.lock_hub()?;
     let Some(mut monitor) = db::get(sql, channel)? else {
         return Ok(());
     };
@@ -78,9 +78,9 @@ pub(crate) fn record_messages<'a>(
     Ok(())
 }
 
-/// Records when devices last published, by channel. Requires the hub lock.
+/// Records when devices last published, by channel.
 pub(super) fn record_activity(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     times: &HashMap<String, Instant>,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
@@ -118,7 +118,7 @@ pub(super) fn record_activity(
 /// Restarts the clock of a monitor whose alert was resolved by hand, so that the next missed
 /// deadline opens it again.
 pub(crate) fn rearm(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     channel: &str,
     now: Timestamp,
     wakeups: &mut Wakeups,
@@ -269,7 +269,11 @@ pub(crate) fn failure_alert_text(failure: &str) -> String {
 }
 
 /// Sets a monitor's timer to the time of its next step.
-pub(crate) fn set_timer(sql: &mut dyn Sql, monitor: &Monitor, now: Timestamp) -> Result<(), Error> {
+pub(crate) fn set_timer(
+    sql: &mut dyn HubLock,
+    monitor: &Monitor,
+    now: Timestamp,
+) -> Result<(), Error> {
     let due_at = match next_step(monitor, now) {
         Step::Wait(until) => Some(until),
         Step::Open(_) | Step::Resolve => None,
@@ -465,7 +469,7 @@ fn add_run(monitor: &mut Monitor, at: Timestamp, status: RunStatus, id: Option<&
     oldest.take(excess).for_each(drop);
 }
 
-fn wake(sql: &mut dyn Sql, monitor: &Monitor, wakeups: &mut Wakeups) -> Result<(), Error> {
+fn wake(sql: &mut dyn HubLock, monitor: &Monitor, wakeups: &mut Wakeups) -> Result<(), Error> {
     wakeups.add_queue(TIMER_QUEUE);
     db::set_timer(sql, monitor, None)
 }

@@ -10,7 +10,7 @@ use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::ClientName;
 use hubbub_store::queue::{self, Job};
-use hubbub_store::{Sql, Urgency};
+use hubbub_store::{HubLock, Urgency};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,7 @@ impl Server {
         let delivery = self.delivery.clone();
         let handle = self.store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
+            let sql = sql.lock_hub()?;
             // An outage that has just ended must be known before any deadline is judged.
             let now = delivery.liveness.stamp(sql, false)?;
             let outages = liveness::outages(sql)?;
@@ -63,7 +64,7 @@ impl Server {
 
 /// Sets the timers that would fire within [`LOOKAHEAD`] to their monitors' current deadlines. Moving
 /// them one by one would cost two transactions each.
-fn move_upcoming_timers(sql: &mut dyn Sql, now: Timestamp) -> SqlResult<()> {
+fn move_upcoming_timers(sql: &mut dyn HubLock, now: Timestamp) -> SqlResult<()> {
     for monitor in db::with_timer_in(sql, now..now + LOOKAHEAD, MAX_MOVED_TIMERS)? {
         state::set_timer(sql, &monitor, now)?;
     }

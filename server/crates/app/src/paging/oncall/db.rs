@@ -1,10 +1,9 @@
 //! Escalation policies and rotations. Each is one JSON document under its case-folded name.
 //!
-//! Servers cache them together with the destinations, under [`destinations::version`]. Functions that
-//! write require [`hubbub_store::lock_hub`].
+//! Servers cache them together with the destinations, under [`destinations::version`].
 
 use crate::paging::delivery::db::destinations;
-use hubbub_store::{Error, Sql, SqlExt};
+use hubbub_store::{Error, HubLock, Sql, SqlExt};
 
 /// Returns the definitions of all escalation policies.
 pub(crate) fn policies(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
@@ -13,7 +12,7 @@ pub(crate) fn policies(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
 
 /// Creates or replaces an escalation policy, or deletes it if `definition` is `None`.
 pub(crate) fn set_policy(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     name: &str,
     definition: Option<&str>,
 ) -> Result<(), Error> {
@@ -33,7 +32,7 @@ pub(crate) fn rotations(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
 
 /// Creates or replaces a rotation, or deletes it if `definition` is `None`.
 pub(crate) fn set_rotation(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     name: &str,
     definition: Option<&str>,
 ) -> Result<(), Error> {

@@ -19,7 +19,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::names::{display_name, fold_case};
 use hubbub_store::queue::{self, Job, NewJob};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, HubLock, Sql};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -61,8 +61,8 @@ pub(crate) fn rotation_of(timer: &Job) -> Option<&str> {
 }
 
 /// Makes the timer of the rotation with this case-folded name due, after any change to the rotation
-/// or to a policy that names it. Requires the hub lock.
-pub(crate) fn expedite(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
+/// or to a policy that names it.
+pub(crate) fn expedite(sql: &mut dyn HubLock, name: &str) -> Result<(), Error> {
     let announced = load(sql, name)?;
     set_timer(sql, name, &announced, None)
 }

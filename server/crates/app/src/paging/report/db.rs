@@ -1,13 +1,13 @@
 //! The fact table of reports, whose rows outlast their alerts.
 //!
 //! It has a row for each policy that an alert has followed, and one for each person whom a round of
-//! that alert has reached. Functions that write require [`hubbub_store::lock_hub`].
+//! that alert has reached.
 
 use crate::paging::alerts::db::{Alert, AlertId};
 use crate::paging::time::DAY_MS;
 use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::limits::{MAX_REPORT_ROWS_PER_SENDER, REPORT_MONTHS};
-use hubbub_store::{Error, FromRow, Row, Sql, SqlExt};
+use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt};
 
 /// The number of rows that [`read`] returns at most.
 pub(super) const PAGE_ROWS: usize = 2_000;
@@ -43,7 +43,7 @@ pub(super) enum FactSubject {
 
 /// Records that an alert follows `policy`, unless it has done so before.
 pub(crate) fn add_alert(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     alert: &Alert,
     policy: &str,
     headline: &str,
@@ -68,7 +68,7 @@ pub(crate) fn add_alert(
 
 /// Records the notifications with these ids, which have been accepted, if they are the first pages
 /// to their person in their round.
-pub(crate) fn add_pages(sql: &mut dyn Sql, deliveries: &[i64]) -> Result<(), Error> {
+pub(crate) fn add_pages(sql: &mut dyn HubLock, deliveries: &[i64]) -> Result<(), Error> {
     let insert = "INSERT INTO alert_fact (kind, at_ms, sender, channel, alert, key, policy, person, round)
         SELECT 'page', now_ms(), sender, channel, page.alert, key, page.policy, page.person, page.round
         FROM alert_delivery AS page JOIN alert_fact AS fact
@@ -80,7 +80,7 @@ pub(crate) fn add_pages(sql: &mut dyn Sql, deliveries: &[i64]) -> Result<(), Err
 }
 
 /// Records the time of an alert's acknowledgment, unless it has had one, and that of its resolution.
-pub(crate) fn set_response(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
+pub(crate) fn set_response(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert_fact SET acked_ms = coalesce(acked_ms, $2), resolved_ms = $3
         WHERE alert = $1 AND kind = 'alert'";
     // An alert that is resolved may have been acknowledged only through an earlier one's snooze.
@@ -91,7 +91,7 @@ pub(crate) fn set_response(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error
 
 /// Removes the headline of an alert in `channel`, because its message was deleted.
 pub(crate) fn erase_headline(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     channel: &str,
     alert: AlertId,
 ) -> Result<(), Error> {
@@ -100,7 +100,7 @@ pub(crate) fn erase_headline(
     sql.execute(update, &[&alert, &channel]).map(drop)
 }
 
-pub(crate) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+pub(crate) fn delete_by_channel(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
     sql.execute("DELETE FROM alert_fact WHERE channel = $1", &[&channel])
         .map(drop)
 }
@@ -125,7 +125,7 @@ pub(super) fn gaps(sql: &mut dyn Sql, start: Timestamp) -> Result<Vec<(String, T
 }
 
 /// Keeps the table bounded, after a row was added for each of `senders`.
-fn trim_occasionally(sql: &mut dyn Sql, senders: Vec<String>) -> Result<(), Error> {
+fn trim_occasionally(sql: &mut dyn HubLock, senders: Vec<String>) -> Result<(), Error> {
     for sender in senders {
         if fastrand::usize(..TRIM_ODDS) == 0 {
             trim(sql, &sender)?;
@@ -136,7 +136,7 @@ fn trim_occasionally(sql: &mut dyn Sql, senders: Vec<String>) -> Result<(), Erro
 
 /// Deletes expired rows, and those that exceed the quota of `sender`, from its largest channels. Each
 /// of those gets a gap in their place.
-fn trim(sql: &mut dyn Sql, sender: &str) -> Result<(), Error> {
+fn trim(sql: &mut dyn HubLock, sender: &str) -> Result<(), Error> {
     let expire = "DELETE FROM alert_fact
         WHERE id IN (SELECT id FROM alert_fact WHERE at_ms < now_ms() - $1 ORDER BY at_ms LIMIT $2)";
     sql.execute(expire, &[&RETENTION_MS, &TRIM_BATCH])?;

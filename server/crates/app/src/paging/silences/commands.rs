@@ -26,7 +26,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{Sql, Transaction, Urgency, lock_hub};
+use hubbub_store::{HubLock, Sql, Transaction, Urgency};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -135,7 +135,7 @@ pub(crate) fn lift_command(silence: &Silence) -> String {
 /// Finds the silences that the command refers to, changes them and saves the result.
 fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlResult<Change> {
     sql.set_urgency(Urgency::Critical)?;
-    lock_hub(sql)?;
+    let sql = sql.lock_hub()?;
     // A revocation lifts its victim's silences, but would miss this one if it has committed first.
     let newer = acl::load_if_changed(sql, &call.server.access)?;
     let access = newer.as_ref().unwrap_or(&call.server.access);
@@ -198,7 +198,7 @@ impl Change {
         self.ended == self.new.as_slice()
     }
 
-    fn save(&self, sql: &mut dyn Sql) -> SqlResult<()> {
+    fn save(&self, sql: &mut dyn HubLock) -> SqlResult<()> {
         if self.is_empty() {
             return Ok(());
         }

@@ -1,7 +1,6 @@
 //! Silences: periods during which destinations do not send the messages of a channel or pattern.
 //!
 //! Servers cache the silences together with the destinations, under [`destinations::version`].
-//! Functions that write require [`hubbub_store::lock_hub`].
 //! [`crate::paging::health::liveness::Liveness::stamp`] deletes those that have ended.
 
 use crate::paging::delivery::db::destinations;
@@ -9,7 +8,7 @@ use crate::paging::time::{Hours, Zone};
 use hubbub_shared::Timestamp;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::tenant::Tenant;
-use hubbub_store::{Error, FromRow, Row, Sql, SqlExt, ToParam};
+use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt, ToParam};
 use std::ops::Range;
 
 /// A stored silence.
@@ -68,7 +67,7 @@ pub(crate) fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
 }
 
 /// Stores a silence, replacing any with the same identity.
-pub(crate) fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
+pub(crate) fn put(sql: &mut dyn HubLock, silence: &Silence) -> Result<(), Error> {
     delete(sql, silence)?;
     // If the clock were set back, a silence that has ended could get the same start as this one.
     let ended = "DELETE FROM silence WHERE pattern = $1 AND until_ms <= now_ms()";
@@ -95,7 +94,7 @@ pub(crate) fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
 }
 
 /// Deletes a silence, if it exists.
-pub(crate) fn delete(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
+pub(crate) fn delete(sql: &mut dyn HubLock, silence: &Silence) -> Result<(), Error> {
     let delete = "DELETE FROM silence WHERE pattern = $1 AND is_planned = $2 AND since_ms = $3";
     let key: [&dyn ToParam; 3] = [&silence.pattern, &silence.is_planned, &silence.since];
     if sql.execute(delete, &key)? == 0 {

@@ -273,7 +273,8 @@ async fn expire_unused_groups(server: Arc<Server>) {
         }
 
         let store = &server.store;
-        let expired = store.transact_without_fsync(|sql| db::expire(sql, CONSUMER_GROUP_TTL));
+        let expired =
+            store.transact_without_fsync(|sql| db::expire(sql.lock_hub()?, CONSUMER_GROUP_TTL));
         for group in expired.await.unwrap_or_default() {
             log::info!(
                 group = group.name.as_str(), channel = group.pattern.as_str();

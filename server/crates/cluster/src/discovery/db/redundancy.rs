@@ -3,7 +3,7 @@
 
 use super::peers;
 use hubbub_shared::Timestamp;
-use hubbub_store::{Error, Sql, SqlExt, lock_hub, now};
+use hubbub_store::{Error, Sql, SqlExt, Transaction, now};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -26,12 +26,12 @@ pub struct Sighting<'a> {
 }
 
 /// Records which parts are present. Writes nothing unless that has changed.
-pub fn update(sql: &mut dyn Sql, sighting: &Sighting<'_>) -> Result<(), Error> {
+pub fn update(sql: &mut dyn Transaction, sighting: &Sighting<'_>) -> Result<(), Error> {
     let stored = load(sql)?;
     if reconcile(sql, stored.clone(), sighting)? == stored {
         return Ok(());
     }
-    lock_hub(sql)?;
+    let sql = sql.lock_hub()?;
     let stored = load(sql)?;
     let parts = reconcile(sql, stored, sighting)?;
     save(sql, &parts)
@@ -45,8 +45,8 @@ pub fn lost(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
 
 /// Records that a server is being stopped on purpose. It later counts as lost only if exactly one
 /// other server remains.
-pub fn record_stop(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
-    lock_hub(sql)?;
+pub fn record_stop(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
+    let sql = sql.lock_hub()?;
     let now = now(sql)?;
     let mut parts = load(sql)?;
     parts.remove(name);

@@ -228,7 +228,7 @@ impl Cleaner {
     /// large, and purges deleted attachments. Returns `true` if work remains.
     pub(crate) fn clean(
         &mut self,
-        sql: &mut dyn Sql,
+        sql: &mut dyn Transaction,
         expiry: Expiry,
         limit: usize,
     ) -> Result<bool, Error> {
@@ -243,7 +243,7 @@ impl Cleaner {
 
     fn clean_messages(
         &mut self,
-        sql: &mut dyn Sql,
+        sql: &mut dyn Transaction,
         expiry: Expiry,
         limit: usize,
     ) -> Result<bool, Error> {

@@ -23,7 +23,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::{ContactInfo, ContactReply, ContactsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::{Sql, lock_hub};
+use hubbub_store::Sql;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,7 +103,7 @@ pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
     if cache.table().vapid_key.is_none() {
         let keys = rt::unblock(SigningKeys::generate).await;
         let store = call.transact(move |sql, _| {
-            lock_hub(sql)?;
+            let sql = sql.lock_hub()?;
             keys.store(sql)
         });
         store.await?;
@@ -419,7 +419,7 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
     let code = format!("{:06}", random % 1_000_000);
     let stored = code.clone();
     let store = call.transact(move |sql, _| {
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         destinations::set_code(sql, id, &stored, VERIFICATION_CODE_TTL)
     });
     store.await?;

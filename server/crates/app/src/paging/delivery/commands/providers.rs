@@ -19,7 +19,7 @@ use hubbub_shared::protocol::delivery::{
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{Sql, Transaction, lock_hub};
+use hubbub_store::{Sql, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -163,7 +163,7 @@ pub(crate) async fn watch(server: Arc<Server>) {
                     continue;
                 }
                 let record = store.transact_without_fsync(move |sql| {
-                    lock_hub(sql)?;
+                    let sql = sql.lock_hub()?;
                     destinations::record_recovery(sql, &outage.destinations, at)
                 });
                 let _ = record.await;

@@ -18,7 +18,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_HUB_PAID_TESTS_PER_DAY, MAX_PAID_TESTS_PER_DAY};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{Sql, Transaction, lock_hub};
+use hubbub_store::{Sql, Transaction};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -222,7 +222,7 @@ pub(crate) async fn send_now(
 
     let stored = results.clone();
     let record = server.store.transact_without_fsync(move |sql| {
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         for test in stored.iter().filter(|test| !test.is_waiting) {
             let id = test.result.id as i64;
             if test.result.accepted {

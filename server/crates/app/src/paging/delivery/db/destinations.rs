@@ -5,8 +5,7 @@
 //! to a definition updates [`version`] and is logged for [`changed_between`], but changes to a
 //! destination's [`DestinationStatus`] are not.
 //!
-//! Functions that write require [`hubbub_store::lock_hub`], which also orders the row locks of
-//! concurrent transactions.
+//! The [`HubLock`] that writes take also orders the row locks of concurrent transactions.
 
 use crate::paging::alerts;
 use crate::paging::alerts::db::TIMER_QUEUE;
@@ -14,7 +13,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_store::queue::{self, Lease, NewJob, QueueId};
-use hubbub_store::{Error, FromRow, Param, Row, Sql, SqlExt, feed};
+use hubbub_store::{Error, FromRow, HubLock, Param, Row, Sql, SqlExt, feed};
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -209,7 +208,7 @@ pub fn account_exists(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<b
 }
 
 /// Creates a destination with an empty queue, and returns its id.
-pub fn create(sql: &mut dyn Sql, destination: &Definition) -> Result<DestinationId, Error> {
+pub fn create(sql: &mut dyn HubLock, destination: &Definition) -> Result<DestinationId, Error> {
     // A queue's name must be unique, but the id that makes it so is not known yet.
     let id = queue::open(sql, "route/new")?;
     let update = "UPDATE queue SET name = $2 WHERE id = $1";
@@ -242,7 +241,11 @@ pub fn create(sql: &mut dyn Sql, destination: &Definition) -> Result<Destination
 }
 
 /// Replaces the definition of a destination, except for its author, purpose and secret.
-pub fn update(sql: &mut dyn Sql, id: DestinationId, destination: &Definition) -> Result<(), Error> {
+pub fn update(
+    sql: &mut dyn HubLock,
+    id: DestinationId,
+    destination: &Definition,
+) -> Result<(), Error> {
     let update =
         "UPDATE destination SET target = $2, fingerprint = $3, conditions = $4, token = $5,
             is_ended = $6, after_s = $7, label = $8, is_verified = $9
@@ -266,7 +269,7 @@ pub fn update(sql: &mut dyn Sql, id: DestinationId, destination: &Definition) ->
 
 /// Replaces the verification code of a contact method with one that is valid for `ttl`.
 pub fn set_code(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     id: DestinationId,
     code: &str,
     ttl: Duration,
@@ -280,7 +283,7 @@ pub fn set_code(
 /// Counts an attempt to enter a contact method's verification code, and returns that code. Returns
 /// `None` if it has expired or has had `max_attempts`.
 pub fn attempt_code(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     id: DestinationId,
     max_attempts: u32,
 ) -> Result<Option<String>, Error> {
@@ -290,7 +293,7 @@ pub fn attempt_code(
 }
 
 /// Deletes destinations. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
-pub fn delete(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<(), Error> {
+pub fn delete(sql: &mut dyn HubLock, ids: &[DestinationId]) -> Result<(), Error> {
     if ids.is_empty() {
         return Ok(());
     }
@@ -311,7 +314,7 @@ pub fn delete(sql: &mut dyn Sql, ids: &[DestinationId]) -> Result<(), Error> {
 /// Deletes an account's contact methods, and makes `new_author` the author of the other
 /// destinations that the principal `author` has added.
 pub fn remove_account(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     account: &str,
     author: &Principal,
     new_author: &Principal,
@@ -401,7 +404,7 @@ pub fn bucket_full(sql: &mut dyn Sql, destination: DestinationId) -> Result<Time
 
 /// Sets [`bucket_full`].
 pub fn set_bucket_full(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     destination: DestinationId,
     full_at: Timestamp,
 ) -> Result<(), Error> {
@@ -420,7 +423,7 @@ pub fn paid_pages(sql: &mut dyn Sql, destination: DestinationId) -> Result<Vec<T
 
 /// Sets [`paid_pages`].
 pub fn set_paid_pages(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     destination: DestinationId,
     times: &[Timestamp],
 ) -> Result<(), Error> {
@@ -435,7 +438,7 @@ pub fn set_paid_pages(
 ///
 /// Returns leases on them, which last until they are claimed, held again or replaced.
 pub fn hold_pages(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     destination: DestinationId,
     priority: u8,
     owner: Option<&str>,
@@ -480,7 +483,7 @@ pub fn excess_jobs(
 
 /// Records that the targets of `destinations` have accepted a delivery. If one had been failing, the
 /// deliveries about alerts that wait for a retry become due within a second.
-pub fn record_success(sql: &mut dyn Sql, destinations: &[DestinationId]) -> Result<(), Error> {
+pub fn record_success(sql: &mut dyn HubLock, destinations: &[DestinationId]) -> Result<(), Error> {
     /// After this many attempts, a follow-up is no longer retried early, so that it does not use up
     /// its remaining attempts.
     const MAX_EARLY_ATTEMPTS: i64 = 15;
@@ -505,7 +508,7 @@ pub fn record_success(sql: &mut dyn Sql, destinations: &[DestinationId]) -> Resu
 
 /// Records that a page with this priority is overdue because its destination fails.
 pub fn record_failed_page(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     destination: DestinationId,
     priority: u8,
 ) -> Result<(), Error> {
@@ -526,7 +529,7 @@ pub fn with_failed_pages(sql: &mut dyn Sql) -> Result<Vec<(DestinationId, u8)>, 
 /// failed within [`MAX_PAGE_PAUSE`], the timers of the alerts that wait for it become due, so that
 /// they can escalate.
 pub fn record_error(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     destination: DestinationId,
     error: &str,
     is_outage: bool,
@@ -561,7 +564,7 @@ pub fn in_outage(sql: &mut dyn Sql) -> Result<Vec<StoredDestination>, Error> {
 
 /// Records that the outage of `destinations` had ended at `at`. Later errors stay.
 pub fn record_recovery(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     destinations: &[DestinationId],
     at: Timestamp,
 ) -> Result<(), Error> {
@@ -572,14 +575,17 @@ pub fn record_recovery(
 
 /// Records that somebody is being notified of a failure. Returns `false` if that has already
 /// happened since the destination's last success.
-pub fn mark_failure_reported(sql: &mut dyn Sql, destination: DestinationId) -> Result<bool, Error> {
+pub fn mark_failure_reported(
+    sql: &mut dyn HubLock,
+    destination: DestinationId,
+) -> Result<bool, Error> {
     let update = "UPDATE destination SET is_failure_reported = true
         WHERE queue = $1 AND NOT is_failure_reported";
     Ok(sql.execute(update, &[&destination])? > 0)
 }
 
 /// Ends a destination's pause, and makes its deliveries due now, in their original order.
-pub fn retry_now(sql: &mut dyn Sql, destination: DestinationId) -> Result<(), Error> {
+pub fn retry_now(sql: &mut dyn HubLock, destination: DestinationId) -> Result<(), Error> {
     let update = "UPDATE destination SET paused_until_ms = 0 WHERE queue = $1";
     sql.execute(update, &[&destination])?;
     let update = "UPDATE job SET due_ms = created_ms
@@ -593,12 +599,12 @@ pub fn signing_key(sql: &mut dyn Sql, name: &str) -> Result<Option<String>, Erro
 }
 
 /// Deletes all signing keys.
-pub fn delete_signing_keys(sql: &mut dyn Sql) -> Result<(), Error> {
+pub fn delete_signing_keys(sql: &mut dyn HubLock) -> Result<(), Error> {
     sql.execute("DELETE FROM signing_key", &[]).map(drop)
 }
 
 /// Stores `secret` as the signing key with this name, unless there already is one.
-pub fn ensure_signing_key(sql: &mut dyn Sql, name: &str, secret: &str) -> Result<(), Error> {
+pub fn ensure_signing_key(sql: &mut dyn HubLock, name: &str, secret: &str) -> Result<(), Error> {
     if signing_key(sql, name)?.is_some() {
         return Ok(());
     }
@@ -608,7 +614,7 @@ pub fn ensure_signing_key(sql: &mut dyn Sql, name: &str, secret: &str) -> Result
 }
 
 /// Advances [`version`], and logs the destinations that have `changed`.
-pub(crate) fn bump_version(sql: &mut dyn Sql, changed: &[DestinationId]) -> Result<(), Error> {
+pub(crate) fn bump_version(sql: &mut dyn HubLock, changed: &[DestinationId]) -> Result<(), Error> {
     feed::record(sql, FEED, Some(serde_json::json!(changed).to_string())).map(drop)
 }
 

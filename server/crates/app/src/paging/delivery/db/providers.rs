@@ -1,11 +1,10 @@
 //! Providers: the hub's accounts with the services that send mail or reach phones.
 //!
 //! Servers cache their settings together with the destinations, under [`destinations::version`].
-//! Changing them requires [`hubbub_store::lock_hub`].
 
 use super::destinations;
 use hubbub_shared::Timestamp;
-use hubbub_store::{Error, FromRow, Row, Sql, SqlExt};
+use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt};
 
 /// A stored provider.
 #[derive(Clone)]
@@ -38,7 +37,7 @@ pub(crate) fn get(sql: &mut dyn Sql, kind: &str) -> Result<Option<StoredProvider
 
 /// Creates or replaces a provider, which is then untested.
 pub(crate) fn set(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     kind: &str,
     url: &str,
     sender: Option<&str>,
@@ -50,7 +49,7 @@ pub(crate) fn set(
 }
 
 /// Deletes a provider, if it exists.
-pub(crate) fn delete(sql: &mut dyn Sql, kind: &str) -> Result<(), Error> {
+pub(crate) fn delete(sql: &mut dyn HubLock, kind: &str) -> Result<(), Error> {
     if sql.execute("DELETE FROM provider WHERE kind = $1", &[&kind])? > 0 {
         sql.request_scrub();
     }

@@ -19,7 +19,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::token_bucket::TokenBucket;
 use hubbub_store::queue::{self, Job, Lease};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, HubLock, Sql};
 use std::time::Duration;
 
 /// The interval at which a bucket regains one page.
@@ -98,7 +98,7 @@ pub(super) fn paged_alerts(sql: &mut dyn Sql, pages: &[Lease]) -> Result<Vec<Ale
 
 /// Removes a destination's latest call or text message from its rate limit. Call this only if that
 /// page has certainly not been sent.
-pub(super) fn refund(sql: &mut dyn Sql, destination: &Destination) -> Result<(), Error> {
+pub(super) fn refund(sql: &mut dyn HubLock, destination: &Destination) -> Result<(), Error> {
     if !destination.target.is_paid() {
         return Ok(());
     }
@@ -110,7 +110,7 @@ pub(super) fn refund(sql: &mut dyn Sql, destination: &Destination) -> Result<(),
 /// Like [`admit`], with a sliding window. Only the pages of one sender are ever bundled, because the
 /// recipient acknowledges them all after hearing of one.
 fn admit_paid(
-    sql: &mut dyn Sql,
+    sql: &mut dyn HubLock,
     destination: &Destination,
     job: &Job,
     priority: u8,

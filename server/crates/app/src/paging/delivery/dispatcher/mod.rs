@@ -30,7 +30,7 @@ use hubbub_shared::protocol::limits::MAX_PERSON_BACKLOG_BYTES;
 use hubbub_store::Store;
 use hubbub_store::hints::POLL_INTERVAL;
 use hubbub_store::queue::{self, ClaimLimits, Lease};
-use hubbub_store::{Error, Transaction, Urgency, lock_hub};
+use hubbub_store::{Error, Transaction, Urgency};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::future::Future;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ impl Batch {
         cache: &DeliveryService,
     ) -> Result<BatchOutput, Error> {
         sql.set_urgency(Urgency::Critical)?;
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         queue::release(sql, &self.released)?;
         for destination in &self.refunds {
             bundle::refund(sql, destination)?;
@@ -433,7 +433,7 @@ async fn trim_backlog(
         let destination = destination.clone();
         let jobs = jobs.to_vec();
         store.transact_without_fsync(move |sql| {
-            lock_hub(sql)?;
+            let sql = sql.lock_hub()?;
             let table = cache.table();
             let mut recorder = Recorder::new(sql, &table, &cache)?;
             recorder.evict(&destination, &jobs)?;
@@ -461,7 +461,7 @@ async fn purge_deleted_destinations(store: Arc<Store>) {
         for timer in consumer.claim(limits).await {
             let destination = timer.key.and_then(|key| key.parse().ok()).unwrap_or(0);
             let purge = store.transact_without_fsync(move |sql| {
-                lock_hub(sql)?;
+                let sql = sql.lock_hub()?;
                 if queue::purge(sql, destination, CLEANUP_BATCH)? {
                     queue::ack(sql, &[timer.lease])
                 } else {

@@ -24,7 +24,7 @@ use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
 use hubbub_shared::protocol::delivery::DeliveryState;
 use hubbub_store::queue::{self, Job, Lease, envelope};
-use hubbub_store::{Error, Transaction};
+use hubbub_store::{Error, HubLock};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,9 +110,9 @@ impl Attempt {
     }
 }
 
-/// A transaction that holds the hub lock, and the state that it needs to record results.
+/// A transaction, and the state that it needs to record results.
 pub(super) struct Recorder<'a> {
-    pub sql: &'a mut dyn Transaction,
+    pub sql: &'a mut dyn HubLock,
     pub table: &'a DeliveryTable,
     pub service: &'a DeliveryService,
     /// The database time.
@@ -121,9 +121,9 @@ pub(super) struct Recorder<'a> {
 }
 
 impl<'a> Recorder<'a> {
-    /// Creates a recorder in a transaction that holds the hub lock.
+    /// Creates a recorder at the current database time.
     pub(super) fn new(
-        sql: &'a mut dyn Transaction,
+        sql: &'a mut dyn HubLock,
         table: &'a DeliveryTable,
         service: &'a DeliveryService,
     ) -> Result<Recorder<'a>, Error> {

@@ -19,7 +19,6 @@ use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CALENDAR_EVENTS, MAX_CALENDAR_TURNS};
 use hubbub_shared::protocol::oncall::CalendarReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_store::lock_hub;
 use icalendar::{Calendar, Component, Event, EventLike};
 use std::sync::Arc;
 
@@ -58,7 +57,7 @@ pub(crate) async fn calendar(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let new = random_secret()?;
     let write = call.transact(move |sql, call| {
-        lock_hub(sql)?;
+        let sql = sql.lock_hub()?;
         // A revocation that has committed in the meantime could not delete this feed.
         let newer = acl::load_if_changed(sql, &call.server.access)?;
         let access = newer.as_ref().unwrap_or(&call.server.access);
