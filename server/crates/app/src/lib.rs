@@ -74,7 +74,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 /// Protocols handle connection-level commands (`hello`, `quiet`, `close`) themselves, and publish
 /// with [`Server::publish`].
 pub fn run(call: Call<'_>) -> Result<Outcome> {
-    check_permissions(call.server, call.caller, call.command)?;
+    check_permissions(call.server, &call.server.access, call.caller, call.command)?;
     check_quotas(&call)?;
     if call.command.spec.has(CommandFlag::SharedDatabase) {
         call.server.require_shared_database()?;

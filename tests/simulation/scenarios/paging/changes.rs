@@ -12,6 +12,7 @@ simulate!(
     new_monitor_takes_over_an_open_alert,
     paging_resumes_when_whoever_holds_it_back_loses_access,
     acknowledgment_that_commits_after_its_revocation_is_rejected,
+    command_that_commits_after_its_revocation_is_rejected,
 );
 
 /// Waits until the latest notification about the alert `a` in `ops` is in `state`.
@@ -131,4 +132,22 @@ fn acknowledgment_that_commits_after_its_revocation_is_rejected(world: &World) {
     let (_, error) = eve.call_json(ack).error();
     assert!(error.contains("no longer acknowledge"), "{error}");
     assert_eq!(f.alert("ops", "a")["state"], "open");
+}
+
+fn command_that_commits_after_its_revocation_is_rejected(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut eve = f.account("eve", "role=admin");
+
+    // Another server commits a demotion, of which this one learns only at its next poll.
+    world.sql("UPDATE account SET role = 'user' WHERE key = 'eve'");
+    world.sql("UPDATE feed SET etag = 1 WHERE name = 'acl'");
+    for command in [
+        "rotation set ops from=00:00 tz=UTC root",
+        "monitor add ops every=1h kind=ping",
+        "conversation add ops",
+        "calendar create",
+        "silence ops 1h",
+    ] {
+        assert_eq!(eve.call(command).code(), "not-allowed", "{command}");
+    }
 }

@@ -52,8 +52,10 @@ pub(super) async fn conversation(call: Arc<OwnedCall>) -> Result<Reply> {
     check_not_notices(pattern.as_str())?;
     let key = account.clone();
     let channel = pattern.to_string();
-    call.transact(move |sql, _| conversations::remove(sql.lock_hub()?, &key, pattern.as_str()))
-        .await?;
+    call.transact(move |sql, call| {
+        conversations::remove(call.lock_hub(sql)?, &key, pattern.as_str())
+    })
+    .await?;
     let summary = format!("removed {channel} from your conversations");
     let change = ConversationChange::Removed { channel };
     call.announce_conversation(&account, &change);
@@ -76,8 +78,8 @@ async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Resul
     let name = channel.clone();
     // If this fails, the conversation merely starts with its newest messages unread.
     let _ = sync.flush_channels(vec![name.clone()]).await;
-    let transaction = call.transact(move |sql, _| {
-        let sql = sql.lock_hub()?;
+    let transaction = call.transact(move |sql, call| {
+        let sql = call.lock_hub(sql)?;
         let version = destinations::version(sql)?;
         let is_added = if may_create {
             conversations::add(sql, &key, &name, read)?

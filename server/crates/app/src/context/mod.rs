@@ -631,13 +631,14 @@ pub(crate) fn optional_pattern(command: &Command<'_>, name: &str) -> Result<Opti
 }
 
 /// Checks that the caller has the permissions that the command's
-/// [`CommandSpec`](hubbub_shared::protocol::command::CommandSpec) requires.
+/// [`CommandSpec`](hubbub_shared::protocol::command::CommandSpec) requires, according to `access`.
 pub(crate) fn check_permissions(
     server: &Server,
+    access: &AccessControl,
     caller: &Caller,
     command: &Command<'_>,
 ) -> Result<()> {
-    check_required_access(server, caller, command)?;
+    check_required_access(server, access, caller, command)?;
     if command.spec.has(CommandFlag::Scripts) || !server.is_script(caller.login.as_deref()) {
         return Ok(());
     }
@@ -649,8 +650,12 @@ pub(crate) fn check_permissions(
     Err(ProtocolError::denied(DenialReason::AccessDenied, message))
 }
 
-fn check_required_access(server: &Server, caller: &Caller, command: &Command<'_>) -> Result<()> {
-    let access = &server.access;
+fn check_required_access(
+    server: &Server,
+    access: &AccessControl,
+    caller: &Caller,
+    command: &Command<'_>,
+) -> Result<()> {
     let login = caller.login.as_deref();
     let (permission, kind) = match command.spec.required_access {
         RequiredAccess::Public => return Ok(()),

@@ -6,16 +6,18 @@
 //!
 //! A caller can lose its permissions while its command waits. [`OwnedCall::wait`] and the methods
 //! for the database therefore authorize it again. They check the login and the permissions in the
-//! command table. A command that requires more must check that itself.
+//! command table. A command that requires more must check that itself. A transaction that needs the
+//! hub lock takes it with [`OwnedCall::lock_hub`], which does not rely on the ACL cache.
 //!
 //! A command that has committed its change has succeeded. Its later queries are therefore not
 //! authorized again, and must themselves omit what the caller may no longer see.
 
 use super::read_queue::ReadTicket;
 use super::{Call, Caller, Outcome, Result, Server};
+use crate::accounts::db::acl;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
-use hubbub_auth::Visibility;
+use hubbub_auth::{AccessControl, Visibility};
 use hubbub_broker::quota::{QuotaPermit, Tenant, memory};
 use hubbub_broker::{Client, Concurrency, Login, PendingCommand, TurnContext};
 use hubbub_cluster::rpc::{Procedure, Responses, Targets};
@@ -28,7 +30,7 @@ use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::{Error, Reader, Transaction};
+use hubbub_store::{Error, HubLock, Reader, Transaction};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -337,11 +339,14 @@ impl OwnedCall {
 
     /// Fails with `not-allowed` if the caller could no longer start this command.
     pub(crate) fn reauthorize(&self) -> Result<()> {
+        self.reauthorize_with(&self.server.access)
+    }
+
+    fn reauthorize_with(&self, access: &AccessControl) -> Result<()> {
         if let Some(login) = self.login() {
-            let access = &self.server.access;
             access.validate_login(login, None, clock::timestamp())?;
         }
-        super::check_permissions(&self.server, &self.caller, &self.command())
+        super::check_permissions(&self.server, access, &self.caller, &self.command())
     }
 
     /// Writes a change that the caller has made to the audit log.
@@ -428,5 +433,21 @@ impl OwnedCall {
             work(sql, &call)
         });
         self.commit(write).await
+    }
+
+    /// Takes the hub lock in the command's transaction, and authorizes the caller against the ACLs
+    /// in the database. Refuses with `not-allowed`.
+    ///
+    /// A revocation holds the lock while it removes what its victim has set up, so it misses whatever
+    /// is written after it. The ACL cache cannot reveal such a revocation, because it is updated
+    /// after the commit, which may be this very group commit or that of another server.
+    pub(crate) fn lock_hub<'a>(
+        &self,
+        sql: &'a mut dyn Transaction,
+    ) -> SqlResult<&'a mut dyn HubLock> {
+        let sql = sql.lock_hub()?;
+        let access = acl::current(sql, &self.server.access)?;
+        self.reauthorize_with(&access)?;
+        Ok(sql)
     }
 }

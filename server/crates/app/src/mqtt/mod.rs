@@ -84,7 +84,7 @@ pub(super) async fn unretain(call: Arc<OwnedCall>) -> Result<Reply> {
     let channel = call.channel()?;
     index(&call.server)?.flush_all_servers().await;
     let name = channel.clone();
-    let delete = call.transact(move |sql, _| retained::delete(sql.lock_hub()?, &name));
+    let delete = call.transact(move |sql, call| retained::delete(call.lock_hub(sql)?, &name));
     let existed = delete.await?;
     // Notify all servers even if the database had no retained message, because a server that
     // did not respond may hold one that it has not written yet.
@@ -131,7 +131,7 @@ pub(super) async fn discard(call: Arc<OwnedCall>) -> Result<Reply> {
     let Ok(id) = text.parse() else {
         return Err(not_found);
     };
-    let deleted = call.transact(move |sql, _| sessions::delete(sql.lock_hub()?, id));
+    let deleted = call.transact(move |sql, call| sessions::delete(call.lock_hub(sql)?, id));
     if !deleted.await? {
         return Err(not_found);
     }

@@ -76,9 +76,7 @@ pub(super) async fn change<T: Send + 'static>(
     // `>` does not match the channel of the hub's own alerts. The next self-check replans those.
     let ordinary_alerts = [Pattern::parse(">")?];
     let write = call.transact(move |sql, call| {
-        let sql = sql.lock_hub()?;
-        // A revocation may have committed while this transaction waited for the lock.
-        call.reauthorize()?;
+        let sql = call.lock_hub(sql)?;
         let now = hubbub_store::now(sql)?;
         let table = call.server.delivery.current_table(sql)?;
         let mut draft = Draft {

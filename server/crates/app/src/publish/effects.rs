@@ -115,12 +115,11 @@ impl EffectContext {
         if !transition::is_changed_by_ack(&alert, &Headers::trusted(item.headers)) {
             return Ok(false);
         }
-        let newer = acl::load_if_changed(sql, &self.access)?;
-        let access = newer.as_ref().unwrap_or(&self.access);
+        let access = acl::current(sql, &self.access)?;
         let login = access.login(author.clone());
         let now = hubbub_store::now(sql)?;
         Ok(access.check_not_revoked(author, now).is_err()
-            || ack_denial(sql, access, Some(&login), &alert)?.is_some())
+            || ack_denial(sql, &access, Some(&login), &alert)?.is_some())
     }
 }
 

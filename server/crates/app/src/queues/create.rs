@@ -160,7 +160,7 @@ impl CreateGroups {
     }
 
     fn write(&self, sql: &mut dyn Transaction, call: &OwnedCall) -> SqlResult<GroupRows> {
-        let sql = sql.lock_hub()?;
+        let sql = call.lock_hub(sql)?;
         let mut rows = Vec::new();
         let mut absent = Vec::new();
         let mut ownerless = Vec::new();

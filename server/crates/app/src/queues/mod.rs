@@ -273,7 +273,7 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     let id = group.id;
-    call.transact(move |sql, _| db::delete(sql.lock_hub()?, id))
+    call.transact(move |sql, call| db::delete(call.lock_hub(sql)?, id))
         .await?;
     let (pattern, name) = key;
     call.audit(&format!("group/{pattern}/{name}"), "deleted");

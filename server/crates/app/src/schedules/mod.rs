@@ -46,7 +46,7 @@ pub(super) async fn schedule(call: Arc<OwnedCall>) -> Result<Reply> {
 /// If the command has no key, the schedule's id is stored in the message's `sequence` header. The
 /// id in the reply then also identifies the notification once it is published.
 pub fn schedule_notification(call: Call<'_>, due: DueTime) -> Result<Outcome> {
-    super::check_permissions(call.server, call.caller, call.command)?;
+    super::check_permissions(call.server, &call.server.access, call.caller, call.command)?;
     super::check_quotas(&call)?;
     call.server.require_shared_database()?;
     call.spawn(|call| store_schedule(call, due, true))

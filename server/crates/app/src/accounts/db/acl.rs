@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 const FEED: &str = "acl";
 /// The maximum number of rows in an incremental cache update. An update of this size holds the
@@ -165,15 +166,16 @@ pub fn channel_owner_name(owner: &str) -> Option<&str> {
     owner.strip_prefix("account/")?.split('#').next()
 }
 
-/// Returns the access control state that `sql` sees, or `None` if that is the cached state.
-pub fn load_if_changed(
-    sql: &mut dyn Sql,
-    access: &AccessControl,
-) -> Result<Option<AccessControl>, Error> {
-    if feed::etag(sql, FEED)? == access.cache().version() {
-        return Ok(None);
+/// Returns the access control state that `sql` sees, which no other transaction can change. That is
+/// `cached` unless it is out of date, in which case all rows are loaded.
+pub fn current(
+    sql: &mut dyn HubLock,
+    cached: &Arc<AccessControl>,
+) -> Result<Arc<AccessControl>, Error> {
+    if feed::etag(sql, FEED)? == cached.cache().version() {
+        return Ok(cached.clone());
     }
-    load(sql).map(|(cache, _)| Some(access.with_cache(cache)))
+    load(sql).map(|(cache, _)| Arc::new(cached.with_cache(cache)))
 }
 
 /// Records `author` for the new accounts, the rules and the bans in `changes`, and for the changes

@@ -185,7 +185,7 @@ impl AmendRequest {
             return Err(ProtocolError::new(Code::TooLarge, message).into());
         }
 
-        let sql = sql.lock_hub()?;
+        let sql = self.call.lock_hub(sql)?;
         let original = Original {
             channel: &self.channel,
             id: self.id,

@@ -432,7 +432,7 @@ async fn add_note(call: &Arc<OwnedCall>, alert: AlertId, note: Option<String>) -
         return Ok(());
     };
     let write = call.transact(move |sql, call| {
-        let sql = sql.lock_hub()?;
+        let sql = call.lock_hub(sql)?;
         timeline::add_note(sql, alert, &call.caller.actor().name, &note)
     });
     write.await
@@ -455,7 +455,7 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
 
     let seen = alert.clone();
     let write = call.transact(move |sql, call| {
-        let sql = sql.lock_hub()?;
+        let sql = call.lock_hub(sql)?;
         let delivery = &call.server.delivery;
         let table = delivery.current_table(sql)?;
         let mut wakeups = Wakeups::default();

@@ -194,7 +194,7 @@ async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let channels = vec![requested.channel.clone()];
     let write = call.transact_channels(channels, move |sql, call| {
-        write(sql.lock_hub()?, call, &requested, counts_activity)
+        write(call.lock_hub(sql)?, call, &requested, counts_activity)
     });
     let (reply, is_change) = write.await?;
     if is_change {
@@ -353,7 +353,7 @@ async fn regenerate(call: Arc<OwnedCall>) -> Result<Reply> {
     let channel = monitored_channel(&call).await?;
     call.authorize(Permission::Write, &channel)?;
     let write = call.transact(move |sql, call| {
-        let sql = sql.lock_hub()?;
+        let sql = call.lock_hub(sql)?;
         let monitor = with_new_key(call, find_own(sql, call, &channel)?)?;
         db::set_ping_key(sql, &monitor)?;
         reply(sql, call, monitor, false)
@@ -372,7 +372,7 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let summary = format!("deleted the monitor of {channel}");
     let object = format!("monitor/{channel}");
     let delete = call.transact_channels(vec![channel.clone()], move |sql, call| {
-        let sql = sql.lock_hub()?;
+        let sql = call.lock_hub(sql)?;
         let monitor = find_own(sql, call, &channel)?;
         db::delete(sql, &channel)?;
         Ok(monitor.is_down)

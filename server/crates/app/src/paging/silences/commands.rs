@@ -5,7 +5,7 @@ use crate::accounts::db::acl;
 use crate::accounts::revocation::silence_permissions;
 use crate::chat::db::conversations;
 use crate::context::{
-    Call, Outcome, OwnedCall, Result, Server, SqlResult, format_time, validate_short_text,
+    Call, Caller, Outcome, OwnedCall, Result, Server, SqlResult, format_time, validate_short_text,
 };
 use crate::paging::time::{Hours, Zone, parse_next_time};
 use crate::paging::{alerts, arguments, lists};
@@ -54,10 +54,7 @@ struct Change {
 /// Sets, plans, changes or lifts a silence of a channel or pattern.
 pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
     let pattern = Pattern::parse(&call.command().required("channel")?)?;
-    // Neither a sensor that may only publish nor a mere reader may stop the notifications of others.
-    for permission in silence_permissions(&pattern) {
-        call.authorize(permission, pattern.as_str())?;
-    }
+    authorize(&call.caller, &call.server.access, &pattern)?;
 
     if call.command().value("hours").is_some() && call.server.access.has_accounts() {
         call.require_admin("a silence that recurs")?;
@@ -135,13 +132,12 @@ pub(crate) fn lift_command(silence: &Silence) -> String {
 /// Finds the silences that the command refers to, changes them and saves the result.
 fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlResult<Change> {
     sql.set_urgency(Urgency::Critical)?;
-    let sql = sql.lock_hub()?;
-    // A revocation lifts its victim's silences, but would miss this one if it has committed first.
-    let newer = acl::load_if_changed(sql, &call.server.access)?;
-    let access = newer.as_ref().unwrap_or(&call.server.access);
-    let now = hubbub_store::now(sql)?;
-    check_not_revoked(call, access, pattern, now)?;
+    let sql = call.lock_hub(sql)?;
+    // A silence requires more than the command table says, and ends when its author loses that.
+    let access = acl::current(sql, &call.server.access)?;
+    authorize(&call.caller, &access, pattern)?;
 
+    let now = hubbub_store::now(sql)?;
     let command = &call.command();
     let start = parse_start(command, now)?;
     let mut change = Change::find(sql, pattern, &start, now)?;
@@ -157,7 +153,7 @@ fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlR
             new.since = new.since.sub_ms(1);
         }
         if access.has_accounts() && !access.is_admin(call.login()) {
-            check_member_limits(access, &new, &change.others, now)?;
+            check_member_limits(&access, &new, &change.others, now)?;
         }
         check_quota(call, &new, &change.others)?;
         change.new = Some(new);
@@ -327,19 +323,13 @@ fn parse_silence(
     Ok(silence)
 }
 
-/// Fails with `not-allowed` if the caller has lost the permissions that a silence needs.
-fn check_not_revoked(
-    call: &OwnedCall,
-    access: &AccessControl,
-    pattern: &Pattern,
-    now: Timestamp,
-) -> Result<()> {
-    let permissions = silence_permissions(pattern);
-    if access.still_allows(call.caller.principal(), &permissions, pattern.as_str(), now) {
-        return Ok(());
+/// Fails with `not-allowed` unless the caller has the permissions that a silence needs. Neither a
+/// sensor that may only publish nor a mere reader may stop the notifications of others.
+fn authorize(caller: &Caller, access: &AccessControl, pattern: &Pattern) -> Result<()> {
+    for permission in silence_permissions(pattern) {
+        caller.authorize(permission, SubjectKind::Channel, pattern.as_str(), access)?;
     }
-    let message = format!("a silence requires read-write access to {pattern}");
-    Err(ProtocolError::new(Code::NotAllowed, message))
+    Ok(())
 }
 
 /// Fails with `bad-argument` if one of `others` silences all of `pattern` now. Lifting the silence

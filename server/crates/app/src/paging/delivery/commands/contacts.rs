@@ -102,8 +102,8 @@ pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
     let cache = &call.server.delivery;
     if cache.table().vapid_key.is_none() {
         let keys = rt::unblock(SigningKeys::generate).await;
-        let store = call.transact(move |sql, _| {
-            let sql = sql.lock_hub()?;
+        let store = call.transact(move |sql, call| {
+            let sql = call.lock_hub(sql)?;
             keys.store(sql)
         });
         store.await?;
@@ -418,8 +418,8 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
     let random = u128::from_str_radix(&digest(&[&random_secret()?]), 16).unwrap_or_default();
     let code = format!("{:06}", random % 1_000_000);
     let stored = code.clone();
-    let store = call.transact(move |sql, _| {
-        let sql = sql.lock_hub()?;
+    let store = call.transact(move |sql, call| {
+        let sql = call.lock_hub(sql)?;
         destinations::set_code(sql, id, &stored, VERIFICATION_CODE_TTL)
     });
     store.await?;

@@ -3,7 +3,6 @@
 pub(crate) mod db;
 
 use super::commands::rotations::find_rotation;
-use crate::accounts::db::acl;
 use crate::context::{OwnedCall, Result, Server};
 use crate::paging::arguments::no_such_account;
 use crate::paging::delivery::DeliveryTable;
@@ -57,11 +56,7 @@ pub(crate) async fn calendar(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let new = random_secret()?;
     let write = call.transact(move |sql, call| {
-        let sql = sql.lock_hub()?;
-        // A revocation that has committed in the meantime could not delete this feed.
-        let newer = acl::load_if_changed(sql, &call.server.access)?;
-        let access = newer.as_ref().unwrap_or(&call.server.access);
-        access.check_not_revoked(call.caller.principal(), hubbub_store::now(sql)?)?;
+        let sql = call.lock_hub(sql)?;
         let secret = db::ensure(sql, &key, &new, &digest(&[&new]))?;
         Ok((secret == new, secret))
     });
