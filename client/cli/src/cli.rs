@@ -37,7 +37,7 @@ Examples:
 /// interface instead of the full-screen one. If standard input is not a terminal, chat commands are
 /// read from it, one per line.
 #[derive(Debug, Parser)]
-#[command(name = "hubbub", version, help_template = help_template())]
+#[command(name = "hubbub", version)]
 #[command(after_long_help = long_help())]
 #[command(args_conflicts_with_subcommands = false, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -424,9 +424,15 @@ const COMBINED_ROWS: &[(&str, &str)] = &[
     ),
 ];
 
+/// Returns the definition of the command line. Creating it is most of the work of a short command.
+pub(crate) fn definition() -> clap::Command {
+    let root = Cli::command();
+    let template = help_template(&root);
+    root.help_template(template)
+}
+
 /// Builds the help template by hand, because clap cannot group subcommands under headings.
-fn help_template() -> String {
-    let root = CliCommand::augment_subcommands(clap::Command::new("hubbub"));
+fn help_template(root: &clap::Command) -> String {
     let heading = root.get_styles().get_header();
     let mut commands = String::new();
     for command in root
@@ -463,7 +469,11 @@ fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
 /// Lets each action of `noun` also be named by the verbs that other nouns or programs use for it,
 /// unless `noun` has an action of that name.
 fn add_verb_synonyms(noun: clap::Command) -> clap::Command {
-    let original = noun.clone();
+    let mut taken = Vec::new();
+    for action in noun.get_subcommands() {
+        taken.push(action.get_name().to_owned());
+        taken.extend(action.get_all_aliases().map(str::to_owned));
+    }
     noun.mut_subcommands(|action| {
         let synonyms: &[&str] = match action.get_name() {
             "add" | "create" => &["add", "create"],
@@ -471,7 +481,7 @@ fn add_verb_synonyms(noun: clap::Command) -> clap::Command {
             "list" => &["ls"],
             _ => &[],
         };
-        let is_free = |verb: &&str| original.find_subcommand(verb).is_none();
+        let is_free = |verb: &&str| !taken.iter().any(|name| name == verb);
         action.aliases(synonyms.iter().copied().filter(is_free))
     })
 }
@@ -479,8 +489,9 @@ fn add_verb_synonyms(noun: clap::Command) -> clap::Command {
 /// Parses the process arguments and runs the command. If permission is denied, adds advice to the
 /// error, such as how to log in.
 pub(crate) async fn run() -> Result<Exit, Failure> {
-    let args = text_args::reorder(Cli::command(), std::env::args_os())?;
-    let mut cli = parse(Cli::command(), &args)?;
+    let root = definition();
+    let args = text_args::reorder(&root, std::env::args_os())?;
+    let mut cli = parse(root, &args)?;
     let mut globals = match cli.command {
         // These work offline, or find the server themselves.
         Some(CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Login(_))
@@ -491,7 +502,7 @@ pub(crate) async fn run() -> Result<Exit, Failure> {
     let result = async {
         let translations = channel_args::translate(&mut globals, &cli.channel_args).await?;
         if !translations.is_empty() {
-            let command = channel_args::substitute(Cli::command(), &translations);
+            let command = channel_args::substitute(definition(), &translations);
             cli = parse(command, &args)?;
         }
         dispatch(&globals, cli).await
@@ -601,8 +612,8 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         CliCommand::Import(args) => transfer::import(globals, args).await,
         CliCommand::Mqtt(command) => mqtt::run(globals, command).await,
         CliCommand::Drain(args) => drain::run(globals, args).await,
-        CliCommand::Completions(args) => docs::completions(Cli::command(), args),
-        CliCommand::Man(args) => docs::man(Cli::command(), args),
+        CliCommand::Completions(args) => docs::completions(definition(), args),
+        CliCommand::Man(args) => docs::man(definition(), args),
         CliCommand::Legacy(command) | CliCommand::LegacyAlias(command) => {
             return hubbub_legacy_client::run(globals, command).await;
         }
@@ -672,7 +683,7 @@ fn parse_from(
 
 /// Formats the error for a missing subcommand, listing the valid ones.
 fn missing_subcommand_message(error: &clap::Error) -> String {
-    let mut command = Cli::command();
+    let mut command = definition();
     if let Some(ContextValue::String(path)) = error.get(ContextKind::InvalidSubcommand) {
         for name in path.split(' ').skip(1) {
             command = command.find_subcommand(name).cloned().unwrap_or(command);
@@ -728,7 +739,7 @@ mod tests {
 
     #[test]
     fn command_definition_is_valid() {
-        Cli::command().debug_assert();
+        definition().debug_assert();
     }
 
     /// Returns all visible descendants of `command` with their full paths, such as
@@ -748,7 +759,7 @@ mod tests {
     /// If two arguments had the same ID, clap would assign one value to both.
     #[test]
     fn subcommand_argument_ids_differ_from_global_ids() {
-        let cli = Cli::command();
+        let cli = definition();
         let global_ids: Vec<&str> = cli.get_arguments().map(|a| a.get_id().as_str()).collect();
         for (path, command) in descendants(&cli, "hubbub") {
             // `--cert-key` is the global `--key` under another name.
@@ -765,7 +776,7 @@ mod tests {
     /// An argument accepts URLs and MQTT topics only if its value name says that it takes channels.
     #[test]
     fn arguments_described_as_channels_have_such_value_names() {
-        for (path, command) in descendants(&Cli::command(), "hubbub") {
+        for (path, command) in descendants(&definition(), "hubbub") {
             for arg in command.get_arguments() {
                 let help = arg.get_help().unwrap_or_default().to_string();
                 let is_channel = help.starts_with("Channel") && arg.get_id() != "topic";
@@ -786,14 +797,14 @@ mod tests {
                 Some("a.pem"),
             ),
         ] {
-            let cli = parse_from(Cli::command(), line.split(' ')).expect(line);
+            let cli = parse_from(definition(), line.split(' ')).expect(line);
             assert_eq!(cli.globals.key, expected.map(Into::into), "{line}");
         }
     }
 
     #[test]
     fn short_help_fits_screen_and_groups_commands() {
-        let help = Cli::command().term_width(80).render_help().to_string();
+        let help = definition().term_width(80).render_help().to_string();
         assert!(help.lines().count() <= 50, "{help}");
         assert!(
             help.lines().all(|line| line.chars().count() <= 80),
@@ -821,7 +832,7 @@ mod tests {
 
     #[test]
     fn man_pages_describe_all_options() {
-        let mut cli = Cli::command();
+        let mut cli = definition();
         cli.build();
         let subcommands = descendants(&cli, "hubbub")
             .into_iter()
@@ -850,7 +861,7 @@ mod tests {
 
     #[test]
     fn every_command_has_example() {
-        for (path, command) in descendants(&Cli::command(), "hubbub") {
+        for (path, command) in descendants(&definition(), "hubbub") {
             let help = command
                 .get_after_help()
                 .map(ToString::to_string)
@@ -867,7 +878,7 @@ mod tests {
     #[test]
     fn usage_errors_are_one_line() {
         let usage_error = |args: &[&str]| {
-            let error = parse_from(Cli::command(), args).expect_err("invalid usage");
+            let error = parse_from(definition(), args).expect_err("invalid usage");
             match error.kind() {
                 ErrorKind::MissingSubcommand => missing_subcommand_message(&error),
                 _ => one_line_message(&error.to_string()),
@@ -940,7 +951,7 @@ mod tests {
             arg.get_value_parser().type_id() == std::any::TypeId::of::<Duration>()
         };
         let mut checked = 0;
-        for (path, command) in descendants(&Cli::command(), "hubbub") {
+        for (path, command) in descendants(&definition(), "hubbub") {
             let options = command
                 .get_arguments()
                 .filter(is_duration)

@@ -40,17 +40,17 @@ pub(crate) fn free_text() -> impl TypedValueParser<Value = String> {
 /// # Errors
 /// Fails if a word before the text looks like an option, but is not one.
 pub(crate) fn reorder(
-    mut root: Command,
+    root: &Command,
     args: impl IntoIterator<Item = OsString>,
 ) -> Result<Vec<OsString>, Failure> {
-    root.build();
+    let options = build_with(root, None);
     let mut args = args.into_iter();
     let mut reordered: Vec<OsString> = args.next().into_iter().collect();
 
     // The first word that is not an option names the subcommand.
     let mut subcommand = None;
     while let Some(arg) = args.next() {
-        let word = classify(&root, &arg.to_string_lossy(), Position::First);
+        let word = classify(&options, &arg.to_string_lossy(), Position::First);
         reordered.push(arg.clone());
         match word {
             Word::Option { takes_next } => reordered.extend(args.by_ref().take(takes_next.into())),
@@ -61,9 +61,11 @@ pub(crate) fn reorder(
         }
     }
     let has_text = |it: &&Command| it.get_positionals().any(Arg::is_allow_hyphen_values_set);
-    let Some(command) = subcommand.filter(has_text) else {
+    let Some(subcommand) = subcommand.filter(has_text) else {
         return Ok(reordered.into_iter().chain(args).collect());
     };
+    let built = build_with(root, Some(subcommand));
+    let command = built.get_subcommands().next().expect("it has a subcommand");
 
     // The text is the last positional argument. Those before it are names, such as a channel.
     let name_count = command.get_positionals().count() - 1;
@@ -115,6 +117,16 @@ pub(crate) fn reorder(
     }
     reordered.extend(positionals);
     Ok(reordered)
+}
+
+/// Returns the options of `root` with at most one subcommand, after [`Command::build`], which adds
+/// the global and the built-in options. Building all subcommands would double the time to start.
+fn build_with(root: &Command, subcommand: Option<&Command>) -> Command {
+    let mut command = Command::new("hubbub")
+        .args(root.get_arguments())
+        .subcommands(subcommand.cloned());
+    command.build();
+    command
 }
 
 /// The place of a word among the positional arguments.
@@ -282,7 +294,7 @@ mod tests {
                 flag("json", 'j').global(true),
             ])
             .subcommands([say, Command::new("who").arg(Arg::new("channel"))]);
-        match reorder(root, args.split('|').map(OsString::from)) {
+        match reorder(&root, args.split('|').map(OsString::from)) {
             Ok(args) => args.join("|".as_ref()).into_string().expect("UTF-8"),
             Err(failure) => failure.message,
         }
