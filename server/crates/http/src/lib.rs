@@ -14,7 +14,9 @@ mod ntfy;
 pub(crate) mod request;
 mod response;
 mod routes;
+mod service;
 mod session;
+mod timeouts;
 mod transport;
 mod web;
 

@@ -8,7 +8,6 @@ use hubbub_shared::clock;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind, IoSlice};
-use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,6 +46,15 @@ pub(super) struct HttpActivity {
 }
 
 impl HttpActivity {
+    /// Records that a request head has arrived. Returns the number of requests before it in the same
+    /// read.
+    pub(super) fn begin_request(&mut self) -> usize {
+        self.awaits_head = false;
+        self.last_progress = clock::now();
+        self.requests_since_read += 1;
+        self.requests_since_read - 1
+    }
+
     /// Records that the next bytes belong to another request.
     pub(super) fn finish_request(&mut self) {
         self.awaits_head = true;
@@ -333,12 +341,8 @@ impl Write for Transport {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.socket.poll_drain(context))?;
-        Poll::Ready(
-            self.socket
-                .stream()
-                .map(|stream| stream.shutdown(Shutdown::Write)),
-        )
+        // The driver shuts the socket down once hyper has finished.
+        self.socket.poll_drain(context)
     }
 }
 

@@ -26,7 +26,6 @@ use hubbub_net::rt;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;
-use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -74,7 +73,8 @@ pub(super) struct HttpSession {
     pub is_batched: bool,
     /// The remaining work for the current response.
     pub completion: Option<ResponseTask>,
-    successor: Arc<Mutex<Option<Successor>>>,
+    /// The protocol to which the current response passes the connection.
+    pub successor: Option<Successor>,
     /// The credentials of the last login. A proxy may send requests from many users over one
     /// connection.
     credentials: Option<Credentials>,
@@ -90,12 +90,7 @@ pub(super) struct HttpSession {
 }
 
 impl HttpSession {
-    /// Creates a session, which leaves the protocol that takes over from it in `successor`.
-    pub(super) fn new(
-        shared: &Arc<HttpContext>,
-        socket: &Arc<SharedSocket>,
-        successor: &Arc<Mutex<Option<Successor>>>,
-    ) -> Self {
+    pub(super) fn new(shared: &Arc<HttpContext>, socket: &Arc<SharedSocket>) -> Self {
         Self {
             shared: shared.clone(),
             client: socket.client.clone(),
@@ -104,7 +99,7 @@ impl HttpSession {
             has_large_body: false,
             is_batched: false,
             completion: None,
-            successor: successor.clone(),
+            successor: None,
             credentials: None,
             acl_version: 0,
             is_named: false,
@@ -219,7 +214,7 @@ impl HttpSession {
         self.socket.pipe.set_flow(FlowControl::Paused);
         let protocol = self.run_turn(start).await;
         let protocol = protocol.inspect_err(|_| self.socket.pipe.set_flow(FlowControl::Bounded))?;
-        *self.successor.lock() = Some(Successor::Upgrade(protocol));
+        self.successor = Some(Successor::Upgrade(protocol));
         Ok(())
     }
 
@@ -229,7 +224,7 @@ impl HttpSession {
         start: impl FnOnce(&mut HttpSession, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<(), HttpError> {
         let protocol = self.run_turn(start).await?;
-        *self.successor.lock() = Some(Successor::Body(protocol));
+        self.successor = Some(Successor::Body(protocol));
         Ok(())
     }
 
@@ -298,7 +293,7 @@ impl HttpSession {
     /// counting against its tenant's quotas, because the next request may come from another tenant.
     pub(super) fn release_quota(&self) {
         self.shared.server.revoke_public_admission(&self.client);
-        if self.is_forwarded && self.successor.lock().is_none() {
+        if self.is_forwarded && self.successor.is_none() {
             self.shared.server.park(&self.client, clock::now());
         }
     }
