@@ -7,6 +7,7 @@ use hubbub_app::decode_words;
 use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::alert;
+use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Version, header};
 use std::borrow::Cow;
@@ -149,12 +150,20 @@ impl<'a> HttpRequest<'a> {
 
     /// Returns the trimmed value of the first header called `name`, if it is valid UTF-8.
     pub(crate) fn header(&self, name: &str) -> Option<&'a str> {
-        header_text(self.headers.get(name)?)
+        header_text(self.raw_header(name)?)
     }
 
     /// Returns `true` if there is a header called `name`, even if its value is not valid UTF-8.
     pub(crate) fn has_header(&self, name: &str) -> bool {
-        self.headers.contains_key(name)
+        self.raw_header(name).is_some()
+    }
+
+    /// Returns the first header called `name`. A request is asked for dozens of headers and has few, so
+    /// comparing their lengths is faster than parsing and hashing `name`.
+    fn raw_header(&self, name: &str) -> Option<&'a HeaderValue> {
+        let mut headers = self.headers.iter();
+        let (_, value) = headers.find(|(key, _)| key.as_str().eq_ignore_ascii_case(name))?;
+        Some(value)
     }
 
     /// Returns `true` if the `Accept` header asks for a web page.
@@ -182,7 +191,7 @@ impl<'a> HttpRequest<'a> {
 
     /// Returns the first value of each header in `names`, unless it is empty.
     fn decoded_headers(&self, names: &[&str]) -> impl Iterator<Item = Cow<'a, str>> {
-        let values = names.iter().filter_map(|name| self.headers.get(*name));
+        let values = names.iter().filter_map(|name| self.raw_header(name));
         let texts = values.map(|value| decode_header(value.as_bytes()));
         texts.filter(|text| !text.is_empty())
     }
@@ -296,7 +305,7 @@ pub(crate) fn is_truthy(text: &str) -> bool {
 }
 
 /// Returns the trimmed value of a header, if it is valid UTF-8.
-fn header_text(value: &header::HeaderValue) -> Option<&str> {
+fn header_text(value: &HeaderValue) -> Option<&str> {
     Some(str::from_utf8(value.as_bytes()).ok()?.trim())
 }
 

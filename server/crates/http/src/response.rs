@@ -68,7 +68,10 @@ pub(super) fn ok(media_type: &'static str, body: impl Into<Bytes>) -> Response {
 
 /// Returns a 200 response with one line of JSON.
 pub(super) fn json(value: &impl Serialize) -> Response {
-    json_line(serde_json::to_vec(value).expect("all map keys in responses are strings"))
+    // Most responses to a publish fit without growing the buffer.
+    let mut body = Vec::with_capacity(512);
+    serde_json::to_writer(&mut body, value).expect("all map keys in responses are strings");
+    json_line(body)
 }
 
 /// Returns a streaming 200 response, chunked unless `Content-Length` is set. An error from `body`
