@@ -720,10 +720,7 @@ async fn linger(client: &Client, deadline: Instant) {
     let Some(stream) = client.stream() else {
         return;
     };
-    while rt::timeout_at(deadline, poll_fn(|context| stream.poll_readable(context)))
-        .await
-        .is_some()
-    {
+    loop {
         let mut buffer = take_read_buffer();
         let result = stream.try_read(&mut buffer);
         return_read_buffer(buffer);
@@ -731,6 +728,10 @@ async fn linger(client: &Client, deadline: Instant) {
             Ok(0) => return,
             Err(e) if !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return,
             _ => {}
+        }
+        let readable = poll_fn(|context| stream.poll_readable(context));
+        if rt::timeout_at(deadline, readable).await.is_none() {
+            return;
         }
     }
 }

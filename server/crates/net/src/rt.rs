@@ -7,6 +7,7 @@
 use event_listener::Event;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, Either};
+use futures::task::{ArcWake, AtomicWaker, waker_ref};
 use hubbub_shared::clock;
 use std::cell::Cell;
 use std::future::Future;
@@ -15,7 +16,8 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::unix::net::UnixStream;
 use std::pin::Pin;
-use std::sync::{LazyLock, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -212,11 +214,48 @@ pub async fn acquire_time_slice() {
     }
 }
 
+/// Waits for a [`Socket`] to become readable.
+///
+/// async-io ignores an event from a reactor iteration that began before the socket was polled, and
+/// waits for the next iteration. That affects every event while its own thread drives the reactor,
+/// as after a pause. Here any event counts, at the price of a rare read that would block.
+#[derive(Default)]
+pub struct ReadWaiter(Arc<ReadEvent>);
+
+#[derive(Default)]
+struct ReadEvent {
+    has_occurred: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl ArcWake for ReadEvent {
+    fn wake_by_ref(event: &Arc<Self>) {
+        event.has_occurred.store(true, Ordering::Release);
+        event.task.wake();
+    }
+}
+
+impl ReadWaiter {
+    /// Returns `Poll::Ready` if the reactor has reported `socket` as readable or failed since the
+    /// last time. A loop of polls and reads therefore yields to other tasks after each read. Only
+    /// the most recent caller is woken.
+    pub fn poll(&self, socket: &Socket, context: &Context<'_>) -> Poll<()> {
+        self.0.task.register(context.waker());
+        if self.0.has_occurred.swap(false, Ordering::Acquire) {
+            return Poll::Ready(());
+        }
+        // async-io's `Ready` is for an event that `has_occurred` reports. The next poll rearms it.
+        let waker = waker_ref(&self.0);
+        while ready!(socket.poll_readable(&mut Context::from_waker(&waker))).is_ok() {}
+        Poll::Ready(())
+    }
+}
+
 /// A timer for a deadline that changes frequently.
 ///
-/// Arming a timer wakes the reactor, so the inner timer is re-armed as rarely as possible. If the
-/// deadline moves later, the timer is left to fire early and is re-armed then. If the deadline
-/// moves earlier, it is re-armed immediately.
+/// Arming a timer allocates and may wake the reactor, so the inner timer is re-armed as rarely as
+/// possible. If the deadline moves later, the timer is left to fire early and is re-armed then. If the
+/// deadline moves earlier, it is re-armed immediately.
 #[derive(Default)]
 pub struct LazyTimer(Option<Box<(Instant, TimerFuture)>>);
 
@@ -253,36 +292,96 @@ pub async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -
 
 type TimerFuture = Either<async_io::Timer, BoxTimer>;
 
+/// Creates a timer, which waits for the last tick before `deadline`, and then for the remainder.
+///
+/// Most timers are timeouts, and are dropped before that tick. They thus never reach the reactor,
+/// where adding a timer costs an iteration, and any pending one two system calls in each.
 fn timer(deadline: Instant) -> TimerFuture {
-    match INJECTED.get() {
-        Some(runtime) => Either::Right(runtime.timer(deadline)),
-        None if deadline > *FIRST_TICK && (deadline - *FIRST_TICK).subsec_nanos() == 0 => {
-            Either::Right(Box::pin(await_tick(deadline)))
-        }
-        None => Either::Left(async_io::Timer::at(deadline)),
+    if let Some(runtime) = INJECTED.get() {
+        return Either::Right(runtime.timer(deadline));
     }
+    let second = deadline.saturating_duration_since(*FIRST_TICK).as_secs();
+    let tick = *FIRST_TICK + Duration::from_secs(second);
+    if tick <= clock::now() {
+        return Either::Left(async_io::Timer::at(deadline));
+    }
+    Either::Right(Box::pin(async move {
+        await_tick(second).await;
+        if deadline > tick {
+            async_io::Timer::at(deadline).await;
+        }
+        deadline
+    }))
 }
 
-/// Notified at each whole second after [`FIRST_TICK`].
-static TICKS: Event = Event::new();
-/// Starts the thread that notifies [`TICKS`]. The reactor's timers would cost a dozen wake-ups per
+/// A hashed timing wheel (Varghese and Lauck, 1987) with a slot for each second. A slot is notified
+/// at every second after [`FIRST_TICK`] that maps to it.
+static WHEEL: [Event; 64] = [const { Event::new() }; 64];
+/// Starts the thread that turns the [`WHEEL`]. The reactor's timers would cost a dozen wake-ups per
 /// tick, because async-io's own thread polls with a backoff after each.
 static FIRST_TICK: LazyLock<Instant> = LazyLock::new(|| {
-    let run = || loop {
-        std::thread::sleep(next_tick(Duration::from_secs(1)) - clock::now());
-        TICKS.notify(usize::MAX);
+    let run = || {
+        for second in 1.. {
+            std::thread::sleep(time_to_tick(second));
+            slot(second).notify(usize::MAX);
+        }
     };
     let thread = std::thread::Builder::new().name("tick".to_owned());
     thread.spawn(run).expect("failed to spawn a thread");
     clock::now()
 });
 
-async fn await_tick(deadline: Instant) -> Instant {
+fn slot(second: u64) -> &'static Event {
+    &WHEEL[second as usize % WHEEL.len()]
+}
+
+/// Returns the time until `second` after [`FIRST_TICK`], or zero if that has passed.
+fn time_to_tick(second: u64) -> Duration {
+    Duration::from_secs(second).saturating_sub(clock::since(*FIRST_TICK))
+}
+
+async fn await_tick(second: u64) {
     loop {
-        let tick = TICKS.listen();
-        if deadline <= clock::now() {
-            return deadline;
+        let turned = slot(second).listen();
+        if time_to_tick(second).is_zero() {
+            return;
         }
-        tick.await;
+        turned.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::executor::block_on;
+    use std::future::poll_fn;
+
+    /// Without an executor, async-io's own thread drives the reactor.
+    #[test]
+    fn readable_socket_yields_after_each_event() -> io::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let mut peer = TcpStream::connect(listener.local_addr()?)?;
+        let socket = Socket::new(listener.accept()?.0)?;
+        peer.write_all(b"never read")?;
+
+        let waiter = ReadWaiter::default();
+        for _ in 0..20 {
+            let mut polls = 0;
+            block_on(poll_fn(|context| {
+                polls += 1;
+                waiter.poll(&socket, context)
+            }));
+            assert!(polls > 1, "the socket was ready without a new event");
+            // Lets the reactor report the socket again, if it has wrongly been rearmed.
+            block_on(yield_now());
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn timer_continues_from_the_wheel_to_its_deadline() {
+        let deadline = next_tick(Duration::from_secs(1)) + Duration::from_millis(20);
+        block_on(timer(deadline));
+        assert!(clock::now() >= deadline);
     }
 }

@@ -1,6 +1,6 @@
 //! The TCP implementation of [`Stream`], and a counter of open client sockets.
 
-use crate::rt::Socket;
+use crate::rt::{ReadWaiter, Socket};
 use event_listener::Event;
 use hubbub_broker::Stream;
 use rustix::buffer::spare_capacity;
@@ -15,6 +15,7 @@ pub struct Tcp {
     // Field order matters: the socket must be closed before it is counted as closed.
     socket: Socket,
     _guard: Option<SocketGuard>,
+    readable: ReadWaiter,
     /// Whether a read or write has failed. The kernel reports a reset only once.
     has_failed: AtomicBool,
     is_proxied: bool,
@@ -26,6 +27,7 @@ impl Tcp {
         Tcp {
             socket,
             _guard: guard,
+            readable: ReadWaiter::default(),
             has_failed: AtomicBool::new(false),
             is_proxied: false,
         }
@@ -73,7 +75,7 @@ impl Stream for Tcp {
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.socket.poll_readable(context).map(|_| ())
+        self.readable.poll(&self.socket, context)
     }
 
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<()> {
