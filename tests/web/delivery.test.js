@@ -1,7 +1,6 @@
 // Tests for the logic behind alerts, on-call duty and devices.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { DISCONNECTED, ProtocolError } from "../../server/web/core/connection.js";
 import {
@@ -54,12 +53,13 @@ test("only messages that open an alert ring", () => {
 });
 
 test("the hub's daily reminder does not ring", () => {
-  const snapshot = new URL("../simulation/scenarios/texts.txt", import.meta.url);
-  const [data] = /Acknowledged by .*\n +- .*/.exec(readFileSync(snapshot, "utf8"));
-  const direct = (from, data) => ({ from, ...sanitize({ data }) });
-  assert.equal(isSilent(direct("$hub", data)), true);
-  assert.equal(isSilent(direct("eve", data)), false);
-  assert.equal(isSilent(direct("$hub", "You are now on call for ops.")), false);
+  const receive = (from, fields) => {
+    const event = { event: "direct", from, origin: "a-1", at: at(5), data: "Hello", ...fields };
+    return new Conversations({ name: "dave" }).receive(event, 10, 6000)[0].message;
+  };
+  assert.equal(isSilent(receive("$hub", { quiet: true })), true);
+  assert.equal(isSilent(receive("eve", {})), false);
+  assert.equal(isSilent(receive("$hub", {})), false);
 });
 
 test("a notice that the hub sends again after a reload appears once", () => {

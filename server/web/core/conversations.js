@@ -44,6 +44,7 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {string} [origin]
  * @property {number} [seq]
  * @property {string} [delivery] The ID that acknowledges a work queue job.
+ * @property {boolean} [quiet] Whether it is a notice from the hub that must not ring.
  * @property {boolean} [isPending] Whether this is a local echo that the hub has not acknowledged.
  */
 /**
@@ -529,12 +530,12 @@ export class Conversations {
    */
   toMessage(wire, size) {
     const message = this.#amendments.get(`${wire.channel} ${wire.id}`) ?? wire;
-    const { id, from, at, channel, origin, seq, delivery } = message;
+    const { id, from, at, channel, origin, seq, delivery, quiet } = message;
     const content = sanitize(message);
     const { name, account = name } = this.#user;
     return {
       type: "message",
-      ...{ id, from, at, channel, origin, seq, delivery },
+      ...{ id, from, at, channel, origin, seq, delivery, quiet },
       ...content,
       size: size ?? JSON.stringify(content).length,
       isStored: true,

@@ -4,18 +4,13 @@
 /** @import { Message } from "./conversations.js" */
 /** @import { AlertInfo } from "./protocol.js" */
 
-import { isHub } from "./names.js";
-
-/** The hub's daily reminder. A `direct` event has no headers that could carry its low priority. */
-const REMINDER = /^Acknowledged by .*, but still unresolved:\n/;
-
 /**
- * Whether a message must not ring: a heartbeat ping, the daily reminder, or any alert message that
- * opens nothing.
+ * Whether a message must not ring: a heartbeat ping, a quiet notice from the hub, or any alert
+ * message that opens nothing.
  * @param {DeepReadonly<Message>} message
  */
-export function isSilent({ channel, from, data, headers: { alert, isHeartbeat } }) {
-  if (!channel && isHub(from) && typeof data === "string" && REMINDER.test(data)) return true;
+export function isSilent({ quiet, headers: { alert, isHeartbeat } }) {
+  if (quiet) return true;
   return alert ? alert.isDuplicate || alert.state !== "open" : isHeartbeat;
 }
 

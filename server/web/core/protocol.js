@@ -17,6 +17,7 @@
  * @property {string} [origin]
  * @property {number} [seq]
  * @property {string} [delivery] The ID that acknowledges a work queue job.
+ * @property {boolean} [quiet] Whether it is a notice from the hub that must not ring.
  */
 /** @typedef {WireMessage & { channel: string }} StoredMessage */
 
@@ -33,7 +34,8 @@
 /**
  * `id` is present if the hub has stored the message.
  * @typedef {{
- *   event: "direct", id?: string, from: string, origin: string, at: string, data: unknown
+ *   event: "direct", id?: string, from: string, origin: string, at: string, data: unknown,
+ *   quiet?: boolean
  * }} DirectMessageEvent
  */
 /**

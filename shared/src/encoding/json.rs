@@ -392,6 +392,9 @@ fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     if let Some(StoredDirect { channel, id }) = direct.stored {
         out.extend_from_slice(format!(r#","channel":"{channel}","id":"{id}""#).as_bytes());
     }
+    if direct.is_quiet {
+        out.extend_from_slice(br#","quiet":true"#);
+    }
     out.push(b'}');
 }
 

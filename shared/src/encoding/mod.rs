@@ -78,6 +78,8 @@ pub struct DirectRef<'a> {
     pub payload: Payload<'a>,
     /// Where the hub has stored the message, if it has.
     pub stored: Option<&'a StoredDirect>,
+    /// Whether this is a notice from the hub for which clients should make no sound.
+    pub is_quiet: bool,
 }
 
 /// A borrowed reply to `publish`, for encoding.

@@ -671,6 +671,7 @@ mod tests {
         });
         let direct = DirectRef {
             stored: None,
+            is_quiet: false,
             from: "eve",
             origin: "a",
             at: "now",

@@ -228,7 +228,7 @@ proptest! {
             prop_assert!(line.starts_with(b"["));
             prop_assert_eq!(memchr::memchr(b'\n', &line), Some(line.len() - 1));
 
-            let direct = Outgoing::Direct(DirectRef { from, origin, at, payload, stored: None });
+            let direct = Outgoing::Direct(DirectRef { from, origin, at, payload, stored: None, is_quiet: false });
             prop_assert_eq!(line_prefixes(&direct), ["<"]);
             let request = Outgoing::Request("1", &channel, from, payload);
             prop_assert_eq!(line_prefixes(&request), ["request "]);

@@ -272,6 +272,7 @@ fn render_event(event: &event::ServerEvent) -> String {
                 at: &d.at,
                 payload: Payload::Json(d.data.get()),
                 stored: None,
+                is_quiet: false,
             }),
             &mut out,
         ),

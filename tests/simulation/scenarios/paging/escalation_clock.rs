@@ -314,6 +314,9 @@ fn lasting_acknowledgments_get_one_quiet_reminder_a_day(world: &World) {
     let expected = "Acknowledged by ann, but still unresolved:\n- backup (ops), open for 24 hours\n\
         - disk (ops), open for 23 hours\n\nResolve what is over, under \"Alerts\".";
     assert_eq!(reminders(world, 2 * HOUR, "ann"), [json!(["2", expected])]);
+    let notice = team.f.login(&token).event();
+    assert_eq!(notice.get("data"), expected);
+    assert_eq!(notice.get("quiet"), true);
 
     team.f.run("alert resolve ops backup");
     let [next] = &reminders(world, DAY, "ann")[..] else {

@@ -385,6 +385,7 @@ fn deliver(
         at: at.as_str(),
         payload: direct.payload.get(),
         stored: direct.stored.as_ref(),
+        is_quiet: false,
     };
     let to = &to[..to.len().min(MAX_RECIPIENTS)];
     let key = direct.idempotency_key.as_deref();

@@ -7,6 +7,7 @@
 //! connection receives it.
 
 use super::db::mailboxes::{self, OfflineEnvelope};
+use crate::paging::delivery::job::priority;
 use event_listener::Event;
 use futures::future::{Either, select};
 use hubbub_broker::{AccountId, Broker, Client, Rfc3339, TurnContext};
@@ -14,7 +15,8 @@ use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::DirectRef;
-use hubbub_shared::names::fold_case;
+use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use hubbub_shared::names::{HUB_SENDER, fold_case};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::Sql;
 use hubbub_store::Store;
@@ -235,6 +237,7 @@ fn send_one(
         at: at.as_str(),
         payload: message.payload.get(),
         stored: envelope.stored.as_ref(),
+        is_quiet: envelope.from == HUB_SENDER && priority(&message.headers) < DEFAULT_PRIORITY,
     };
     broker.send_direct(client, direct, turn).is_ok()
 }
