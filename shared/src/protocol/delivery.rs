@@ -1,5 +1,6 @@
 //! The replies to the commands for routes, providers, alerts, silences and monitors.
 
+use super::error::FaultySetting;
 use super::oncall::Obstacle;
 use crate::message::alert::AlertState;
 use crate::message::headers::Headers;
@@ -8,27 +9,6 @@ use std::fmt;
 
 /// The kinds of provider. A hub has at most one of each.
 pub const PROVIDER_KINDS: &[&str] = &["mail", "twilio", "pushover", "telegram"];
-
-/// The setting of a provider or a target that is the likely cause of a failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum Setting {
-    /// The host and the port of the mail relay.
-    Server,
-    /// The mail relay's TLS mode.
-    Security,
-    /// The password or the token.
-    Secret,
-    /// The sender's address or number.
-    From,
-    /// The recipient's address.
-    To,
-    /// A setting that was added in a later version.
-    #[serde(other)]
-    Unknown,
-}
 
 /// A route: a subscription that the hub serves by sending each message to an outside target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -185,7 +165,7 @@ pub struct TestResult {
     pub response: String,
     /// The likely cause of a failure, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub setting: Option<Setting>,
+    pub setting: Option<FaultySetting>,
 }
 
 /// The reply to `route test`, `contact test`, `policy test` and `provider test`.

@@ -1,6 +1,5 @@
 //! Error codes and [`ProtocolError`], the error type that is sent to clients.
 
-use super::delivery::Setting;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt;
@@ -81,6 +80,27 @@ impl fmt::Display for Code {
     }
 }
 
+/// The setting of a provider or a target that is the likely cause of a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum FaultySetting {
+    /// The host and the port of the mail relay.
+    Server,
+    /// The mail relay's TLS mode.
+    Security,
+    /// The password or the token.
+    Secret,
+    /// The sender's address or number.
+    From,
+    /// The recipient's address.
+    To,
+    /// A setting that was added in a later version.
+    #[serde(other)]
+    Unknown,
+}
+
 /// The cause of a [`Code::NotAllowed`] error, written in kebab-case on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -118,7 +138,7 @@ pub struct ProtocolError {
     pub reason: Option<DenialReason>,
     /// The setting that `provider set` has rejected, if the server specified one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub setting: Option<Setting>,
+    pub setting: Option<FaultySetting>,
 }
 
 impl ProtocolError {
@@ -176,7 +196,7 @@ impl ProtocolError {
     }
 
     /// Sets the setting that the error is about.
-    pub fn about(mut self, setting: Setting) -> Self {
+    pub fn about(mut self, setting: FaultySetting) -> Self {
         self.setting = Some(setting);
         self
     }

@@ -9,7 +9,7 @@ use crate::transport::TransportOptions;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::tree;
 use hubbub_shared::message::alert::HOPS_HTTP_HEADER;
-use hubbub_shared::protocol::delivery::Setting;
+use hubbub_shared::protocol::error::FaultySetting;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
@@ -272,7 +272,8 @@ impl PostResponse {
         } else {
             SendOutcome::new(verdict, &format!("{}: {explanation}", status.trim_end()))
         };
-        outcome.setting = matches!(self.status.as_u16(), 401 | 403).then_some(Setting::Secret);
+        outcome.setting =
+            matches!(self.status.as_u16(), 401 | 403).then_some(FaultySetting::Secret);
         outcome
     }
 

@@ -3,7 +3,7 @@
 use crate::Invalid;
 use crate::endpoint::percent_decode;
 use crate::notification::{single_line, truncate};
-use hubbub_shared::protocol::delivery::Setting;
+use hubbub_shared::protocol::error::FaultySetting;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub struct SendOutcome {
     /// or message.
     pub is_outage: bool,
     /// The likely cause of a failure, if it is known.
-    pub setting: Option<Setting>,
+    pub setting: Option<FaultySetting>,
 }
 
 /// The classification of an attempt, which decides whether it is retried.

@@ -4,8 +4,7 @@ use crate::endpoint::{PostUrl, percent_decode};
 use crate::smtp::{SmtpUrl, parse_sender};
 use crate::targets::{bot_endpoint, parse_number};
 use crate::{Invalid, Target};
-use hubbub_shared::protocol::delivery::Setting;
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{FaultySetting, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
 use lettre::message::Mailbox;
 use std::collections::BTreeMap;
@@ -99,7 +98,7 @@ impl Provider {
                 let number = from.unwrap_or_default().replace(' ', "");
                 let number = parse_number(&number).map_err(|problem| {
                     let message = format!("the sender must be your Twilio number; {problem}");
-                    ProtocolError::bad_argument(message).about(Setting::From)
+                    ProtocolError::bad_argument(message).about(FaultySetting::From)
                 })?;
                 twilio(url, number).ok_or_else(|| expected("https://SID:TOKEN@api.twilio.com"))
             }

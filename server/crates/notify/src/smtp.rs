@@ -14,8 +14,7 @@ use async_std::net::TcpStream;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::executor::block_on;
 use hubbub_shared::clock;
-use hubbub_shared::protocol::delivery::Setting;
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{FaultySetting, ProtocolError};
 use lettre::Address;
 use lettre::message::Mailbox;
 use lettre::transport::smtp::Error as SmtpError;
@@ -123,7 +122,7 @@ impl FromStr for SmtpUrl {
         };
         if login.is_some() && tls == TlsMode::None && !is_loopback(&host) {
             let error = invalid("tls=none would send the password unencrypted");
-            return Err(error.about(Setting::Security));
+            return Err(error.about(FaultySetting::Security));
         }
 
         let port = url.port().unwrap_or(match tls {
@@ -171,7 +170,7 @@ pub(crate) fn parse_sender(text: &str) -> Result<Mailbox, ProtocolError> {
             "the sender must be an ASCII address such as hub@example.org or \
              'Hubbub <hub@example.org>'",
         )
-        .about(Setting::From)),
+        .about(FaultySetting::From)),
     }
 }
 
@@ -226,8 +225,12 @@ impl Relay {
 
         let mut connection = match block_on(timeout(time_left(), self.connect())) {
             Ok(Ok(Some(connection))) => connection,
-            Ok(Ok(None)) => return self.failure("connecting", NO_TLS, Some(Setting::Security)),
-            Ok(Err(error)) => return self.failure("connecting", error, Some(Setting::Server)),
+            Ok(Ok(None)) => {
+                return self.failure("connecting", NO_TLS, Some(FaultySetting::Security));
+            }
+            Ok(Err(error)) => {
+                return self.failure("connecting", error, Some(FaultySetting::Server));
+            }
             Err(_) => return self.timed_out(),
         };
         let submission = self.submit(&mut connection, mail);
@@ -295,12 +298,12 @@ impl Relay {
                     &Credentials::new(user, password),
                 )
                 .await
-                .map_err(|error| self.failure("logging in", error, Some(Setting::Secret)))?;
+                .map_err(|error| self.failure("logging in", error, Some(FaultySetting::Secret)))?;
         }
         connection
             .command(Mail::new(Some(self.from.email.clone()), Vec::new()))
             .await
-            .map_err(|error| self.failure("MAIL FROM", error, Some(Setting::From)))?;
+            .map_err(|error| self.failure("MAIL FROM", error, Some(FaultySetting::From)))?;
         let Some((to, message)) = mail else {
             return Ok(SendOutcome::new(Verdict::Accepted, ""));
         };
@@ -323,7 +326,7 @@ impl Relay {
         connection
             .command(Rcpt::new(to, Vec::new()))
             .await
-            .map_err(|error| refusal("RCPT TO", error, Some(Setting::To)))?;
+            .map_err(|error| refusal("RCPT TO", error, Some(FaultySetting::To)))?;
         connection
             .command(Data)
             .await
@@ -340,7 +343,12 @@ impl Relay {
         ))
     }
 
-    fn failure(&self, step: &str, error: impl ToString, setting: Option<Setting>) -> SendOutcome {
+    fn failure(
+        &self,
+        step: &str,
+        error: impl ToString,
+        setting: Option<FaultySetting>,
+    ) -> SendOutcome {
         let response = format!("mail relay, {step}: {}", self.redact(&error.to_string()));
         SendOutcome {
             setting,
@@ -351,7 +359,7 @@ impl Relay {
     fn timed_out(&self) -> SendOutcome {
         let response = format!("the mail relay timed out after {:?}", self.options.timeout);
         SendOutcome {
-            setting: Some(Setting::Server),
+            setting: Some(FaultySetting::Server),
             ..SendOutcome::retry(&response)
         }
     }

@@ -4,7 +4,7 @@ use super::server::{accept_tls, drip, listen};
 use super::*;
 use crate::smtp::MAX_CONNECTIONS;
 use crate::{Provider, Verdict};
-use hubbub_shared::protocol::delivery::Setting;
+use hubbub_shared::protocol::error::FaultySetting;
 use parking_lot::Mutex;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::Arc;
@@ -167,7 +167,7 @@ fn login_follows_encryption() {
         &message("hi"),
     );
     assert_eq!(outcome.verdict, Verdict::Retry(None));
-    assert_eq!(outcome.setting, Some(Setting::Security));
+    assert_eq!(outcome.setting, Some(FaultySetting::Security));
     assert!(!transcript.contains("AUTH") && !transcript.contains("MAIL"));
 }
 
@@ -198,10 +198,10 @@ fn only_refusals_of_the_recipient_or_the_message_are_permanent() {
 #[test]
 fn refusal_names_its_setting() {
     for (command, setting) in [
-        ("EHLO", Some(Setting::Server)),
-        ("AUTH", Some(Setting::Secret)),
-        ("MAIL", Some(Setting::From)),
-        ("RCPT", Some(Setting::To)),
+        ("EHLO", Some(FaultySetting::Server)),
+        ("AUTH", Some(FaultySetting::Secret)),
+        ("MAIL", Some(FaultySetting::From)),
+        ("RCPT", Some(FaultySetting::To)),
         (".", None),
     ] {
         let script = (command, "554 no");
@@ -225,7 +225,7 @@ fn dripping_session_is_closed_at_its_deadline() {
         for _ in 0..=MAX_CONNECTIONS {
             let outcome = send_mail(&sender, &format!("smtp://{address}"), &message("hi"));
             assert_eq!(outcome.response, "the mail relay timed out after 300ms");
-            assert_eq!(outcome.setting, Some(Setting::Server));
+            assert_eq!(outcome.setting, Some(FaultySetting::Server));
         }
         closed
             .recv_timeout(LONG_TIMEOUT)
