@@ -80,6 +80,9 @@ impl fmt::Display for Code {
     }
 }
 
+/// Ends the message of a denial to an anonymous client. HTTP replaces it with its own way to log in.
+pub const LOGIN_ADVICE: &str = "log in first";
+
 /// The setting of a provider or a target that is the likely cause of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

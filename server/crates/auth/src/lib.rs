@@ -39,7 +39,7 @@ use hubbub_shared::names::{
 use hubbub_shared::protocol::access::{
     Access as AccessLevel, PUSH_TOPICS, Permission, Rule, Subject, SubjectKind, is_push_topic,
 };
-use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, LOGIN_ADVICE, ProtocolError};
 use operator::OperatorToken;
 use parking_lot::RwLock;
 use records::{AclChanges, Ban, EVERYONE, Role};
@@ -447,10 +447,11 @@ impl AccessControl {
             message += &format!("; {} is allowed", quote(&allowed.to_string()));
         } else if login.and_then(Login::account).is_none() {
             let is_push = permission == Permission::Write && is_push_topic(&subject.pattern);
+            message += "; ";
             message += if is_push && !cache.has_push_rule() {
-                "; for UnifiedPush, an admin must run: hubbub allow everyone 'up*' write"
+                "for UnifiedPush, an admin must run: hubbub allow everyone 'up*' write"
             } else {
-                "; log in first"
+                LOGIN_ADVICE
             };
             reason = DenialReason::LoginRequired;
         }
@@ -478,7 +479,8 @@ impl AccessControl {
                 );
             }
             if !self.has_any_permission(login, Some(Permission::Read)) {
-                let message = "permission denied: cannot publish to inboxes; log in first";
+                let message =
+                    format!("permission denied: cannot publish to inboxes; {LOGIN_ADVICE}");
                 return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
             }
             return Ok(());
@@ -563,7 +565,7 @@ impl AccessControl {
             )),
             None => Err(ProtocolError::denied(
                 DenialReason::LoginRequired,
-                "this hub requires an account; log in first",
+                format!("this hub requires an account; {LOGIN_ADVICE}"),
             )),
         }
     }

@@ -1,6 +1,6 @@
 //! HTTP errors and their JSON representation, which has the keys that ntfy clients expect.
 
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, LOGIN_ADVICE, ProtocolError};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::borrow::Cow;
@@ -112,7 +112,7 @@ impl From<ProtocolError> for HttpError {
         };
         let retry_after_s = error.retry_ms.map(|ms| ms.div_ceil(1000));
         // A script has no login, so tell it what to send instead.
-        let message = match error.message.strip_suffix("log in first") {
+        let message = match error.message.strip_suffix(LOGIN_ADVICE) {
             Some(denial) => format!("{denial}send the header 'Authorization: Bearer TOKEN'").into(),
             None => error.message,
         };

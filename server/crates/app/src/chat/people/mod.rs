@@ -6,7 +6,7 @@ pub(crate) mod private;
 
 use crate::context::{OwnedCall, Result};
 use hubbub_shared::clock;
-use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, LOGIN_ADVICE, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_PEOPLE_CHANGES_PER_DAY;
 
 /// Checks that the caller may change a display name or a private channel, and charges its daily
@@ -20,7 +20,7 @@ fn admit_change(call: &OwnedCall) -> Result<Option<String>> {
 
     let command = call.command().spec.name;
     if account.is_none() {
-        let message = format!("{command} requires an account; log in first");
+        let message = format!("{command} requires an account; {LOGIN_ADVICE}");
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
     }
     let quota = &call.server.chat.people_quota;

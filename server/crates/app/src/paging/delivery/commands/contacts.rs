@@ -15,7 +15,7 @@ use hubbub_shared::clock;
 use hubbub_shared::names::direct::PRIVATE_TOPIC_PREFIX;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::delivery::{PushKeyReply, TargetState};
-use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, LOGIN_ADVICE, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON,
     MAX_FIRST_PAGE_DELAY, MAX_NEW_CONTACTS_PER_DAY, MAX_PHONES_PER_PERSON,
@@ -118,7 +118,7 @@ pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
 /// Checks that the caller has logged in.
 pub(crate) fn require_account(call: &OwnedCall) -> Result<()> {
     if *call.caller.principal() == Principal::Anonymous {
-        let message = "this needs an account; log in first";
+        let message = format!("this needs an account; {LOGIN_ADVICE}");
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
     }
     Ok(())

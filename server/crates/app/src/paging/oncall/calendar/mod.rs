@@ -14,7 +14,7 @@ use hubbub_broker::Principal;
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::SubjectKind;
-use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, LOGIN_ADVICE, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CALENDAR_EVENTS, MAX_CALENDAR_TURNS};
 use hubbub_shared::protocol::oncall::CalendarReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
@@ -36,7 +36,7 @@ pub struct CalendarFeed {
 pub(crate) async fn calendar(call: Arc<OwnedCall>) -> Result<Reply> {
     let is_create = call.command().choice("action", &["create", "delete"])? == Some("create");
     let Some(account) = call.caller.principal().account() else {
-        let message = "a calendar feed belongs to an account; log in first";
+        let message = format!("a calendar feed belongs to an account; {LOGIN_ADVICE}");
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
     };
     let key = fold_case(&account.name);
