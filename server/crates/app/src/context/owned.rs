@@ -445,9 +445,17 @@ impl OwnedCall {
         &self,
         sql: &'a mut dyn Transaction,
     ) -> SqlResult<&'a mut dyn HubLock> {
+        Ok(self.lock_hub_with_access(sql)?.0)
+    }
+
+    /// Like [`OwnedCall::lock_hub`], but also returns these ACLs, for further checks.
+    pub(crate) fn lock_hub_with_access<'a>(
+        &self,
+        sql: &'a mut dyn Transaction,
+    ) -> SqlResult<(&'a mut dyn HubLock, Arc<AccessControl>)> {
         let sql = sql.lock_hub()?;
         let access = acl::current(sql, &self.server.access)?;
         self.reauthorize_with(&access)?;
-        Ok(sql)
+        Ok((sql, access))
     }
 }

@@ -94,18 +94,11 @@ async fn store_schedule(
         at,
         created_at: now,
         from: caller.name.to_string(),
-        sender: sender.clone(),
+        sender,
     };
     let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
-    let schedules = &server.schedules;
-    let (id, at) = schedules.put(schedule, delay, call.tenant()).await?;
-    // The sender may have been revoked during the commit. The cleanup after that revocation
-    // would have missed this schedule, so check again.
-    if let Err(error) = check_not_revoked(&sender, &server.access) {
-        schedules.delete_by_senders(&[sender]).await?;
-        return Err(error);
-    }
+    let (id, at) = server.schedules.put(schedule, delay, call.clone()).await?;
     let at = format_time(at);
     let in_memory = server.store.is_in_memory;
     Ok(Reply::Schedule(ScheduleReply { id, at, in_memory }))

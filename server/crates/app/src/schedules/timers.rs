@@ -2,7 +2,8 @@
 //!
 //! Authorization and the publishing of due messages are the caller's responsibility.
 
-use super::db;
+use super::{check_not_revoked, db};
+use crate::context::OwnedCall;
 use crate::context::usage::{self, StoredResource};
 use hubbub_broker::Principal;
 use hubbub_broker::quota::{Tenant, exceeded, memory, network};
@@ -182,19 +183,21 @@ impl Schedules {
     ///
     /// # Errors
     ///
-    /// Fails with `too-many` if the schedule exceeds the quota of `tenant` or the hub's capacity.
-    pub async fn put(
+    /// Fails with `too-many` if the schedule exceeds the caller's quota or the hub's capacity, and
+    /// with `not-allowed` if its sender has been revoked or banned.
+    pub(super) async fn put(
         &self,
         mut new_schedule: Schedule,
         delay: Option<Duration>,
-        tenant: Tenant,
+        call: Arc<OwnedCall>,
     ) -> Result<(MessageId, Timestamp), ProtocolError> {
         let payload = new_schedule.message.payload.get();
         if !self.store.has_capacity(payload.len()) {
             return Err(memory::exhausted_error());
         }
         let transaction = self.timers.transact(move |sql, queue| {
-            let sql = sql.lock_hub()?;
+            let (sql, access) = call.lock_hub_with_access(sql)?;
+            check_not_revoked(&new_schedule.value.sender, &access)?;
             if let Some(delay) = delay {
                 new_schedule.due_at = hubbub_store::now(sql)? + delay;
                 new_schedule.value.at = new_schedule.due_at;
@@ -214,7 +217,7 @@ impl Schedules {
                 }
             }
             let bytes = new_schedule.bytes();
-            check_quota(bytes, tenant_bytes, total_bytes, tenant)?;
+            check_quota(bytes, tenant_bytes, total_bytes, call.tenant())?;
 
             new_schedule.write(sql, queue)?;
             Ok((new_schedule.value.id, new_schedule.due_at))

@@ -1,7 +1,6 @@
 //! The `silence` and `silences` commands.
 
 use super::db::{self, Silence};
-use crate::accounts::db::acl;
 use crate::accounts::revocation::silence_permissions;
 use crate::chat::db::conversations;
 use crate::context::{
@@ -132,9 +131,8 @@ pub(crate) fn lift_command(silence: &Silence) -> String {
 /// Finds the silences that the command refers to, changes them and saves the result.
 fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlResult<Change> {
     sql.set_urgency(Urgency::Critical)?;
-    let sql = call.lock_hub(sql)?;
+    let (sql, access) = call.lock_hub_with_access(sql)?;
     // A silence requires more than the command table says, and ends when its author loses that.
-    let access = acl::current(sql, &call.server.access)?;
     authorize(&call.caller, &access, pattern)?;
 
     let now = hubbub_store::now(sql)?;
