@@ -47,6 +47,7 @@ pub fn run(
     shows_summary: bool,
 ) -> anyhow::Result<()> {
     supervisor::install();
+    rt::start_reactor();
     let (resources, bound) = startup::start(&config, sockets)?;
     rt::init(config.threads);
     rt::run(serve(config, resources, bound, reloader, shows_summary))

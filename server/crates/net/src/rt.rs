@@ -55,6 +55,23 @@ pub fn inject(runtime: &'static dyn Runtime) {
     INJECTED.set(Some(runtime));
 }
 
+/// Starts async-io's thread, which drives the reactor whenever the executor has not for 50 µs. Call
+/// this before creating a socket or a timer.
+///
+/// On Linux, the thread gets a longer timer slack (see prctl(2)), which prolongs its sleeps.
+/// Otherwise it keeps the reactor throughout a burst, and preempts the executor for every few events.
+/// A slack of 1 ms would show in the tail latency.
+pub fn start_reactor() {
+    #[cfg(target_os = "linux")]
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let _ = rustix::thread::set_current_timer_slack(300_000.try_into().ok());
+            // This spawns the thread, which inherits the slack.
+            async_io::block_on(async {});
+        });
+    });
+}
+
 /// Starts the executor with `threads` worker threads.
 ///
 /// Has no effect once a task has been spawned.
