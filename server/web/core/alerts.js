@@ -33,7 +33,7 @@ import { isDirectChannel } from "./names.js";
  * @property {number} count How often the problem has been reported.
  */
 
-/** What 0.4.0, which lacks the header `alert-change`, has stored in its place. */
+/** The prefix in messages of 0.4.0, which lack the header `alert-change`. */
 const CHANGE_IN_0_4 = /^(Acknowledged|Resolved) by [^\n]+?(?=: |$)/;
 
 /**

@@ -148,7 +148,7 @@ struct HttpDriver {
     writer: Arc<SocketWriter>,
 }
 
-/// What a connection is used for.
+/// The phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// Requests and their responses. The connection ends when it is idle or the hub closes its client.

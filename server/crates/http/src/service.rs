@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// each batch waits until the messages that it published have been flushed to subscribers.
 const PIPELINE_BATCH: usize = 32;
 
-/// What a connection must do after a handler has returned, besides sending the response.
+/// Work that a handler leaves to its connection, besides sending the response.
 pub(super) enum FollowUp {
     /// Runs a task while the body is sent. The next request waits for the session's lock.
     Complete(OwnedMutexGuard<HttpSession>, ResponseTask),
@@ -31,7 +31,7 @@ pub(super) struct HttpService(Arc<Handler>);
 struct Handler {
     session: Arc<Mutex<HttpSession>>,
     socket: Arc<SharedSocket>,
-    /// Has no buffer, so a follow-up is received before hyper gets its response and can finish.
+    /// A rendezvous channel, so a follow-up is received before hyper gets its response and finishes.
     follow_ups: mpsc::Sender<FollowUp>,
     /// Whether the connection serves only redirects and ACME challenges.
     is_redirecting: bool,

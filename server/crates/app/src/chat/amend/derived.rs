@@ -235,7 +235,7 @@ impl AlertContent {
             return Some(DerivedChange::Delete);
         }
         let change = headers.get(alert::CHANGE).unwrap_or(match state {
-            // What 0.4.0, which lacks the header, has stored.
+            // The prefixes in messages of 0.4.0, which lack the header.
             AlertState::Acked => "Acknowledged by ".into(),
             _ => "Resolved by ".into(),
         });
