@@ -94,11 +94,17 @@ async fn store_schedule(
         at,
         created_at: now,
         from: caller.name.to_string(),
-        sender,
+        sender: sender.clone(),
     };
     let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
-    let (id, at) = server.schedules.put(schedule, delay, call.clone()).await?;
+    let locker = call.clone();
+    let stored = (server.schedules).put(schedule, delay, call.tenant(), move |sql| {
+        let (sql, access) = locker.lock_hub_with_access(sql)?;
+        check_not_revoked(&sender, &access)?;
+        Ok(sql)
+    });
+    let (id, at) = stored.await?;
     let at = format_time(at);
     let in_memory = server.store.is_in_memory;
     Ok(Reply::Schedule(ScheduleReply { id, at, in_memory }))

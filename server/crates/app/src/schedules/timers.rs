@@ -2,8 +2,7 @@
 //!
 //! Authorization and the publishing of due messages are the caller's responsibility.
 
-use super::{check_not_revoked, db};
-use crate::context::OwnedCall;
+use super::db;
 use crate::context::usage::{self, StoredResource};
 use hubbub_broker::Principal;
 use hubbub_broker::quota::{Tenant, exceeded, memory, network};
@@ -15,7 +14,7 @@ use hubbub_shared::protocol::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_P
 use hubbub_store::Store;
 use hubbub_store::queue::consumer::Queue;
 use hubbub_store::queue::{self, Job, NewJob, QueueId, envelope};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, HubLock, Sql, Transaction};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -179,25 +178,24 @@ impl Schedules {
     /// same key inherits its ID.
     ///
     /// If set, `delay` overrides the due time. It is relative to the database clock, which may
-    /// differ from this server's.
+    /// differ from this server's. `lock_hub` takes the hub lock, and may refuse the sender.
     ///
     /// # Errors
     ///
-    /// Fails with `too-many` if the schedule exceeds the caller's quota or the hub's capacity, and
-    /// with `not-allowed` if its sender has been revoked or banned.
+    /// Fails with `too-many` if the schedule exceeds the quota of `tenant` or the hub's capacity.
     pub(super) async fn put(
         &self,
         mut new_schedule: Schedule,
         delay: Option<Duration>,
-        call: Arc<OwnedCall>,
+        tenant: Tenant,
+        lock_hub: impl Fn(&mut dyn Transaction) -> Result<&mut dyn HubLock, Error> + Send + 'static,
     ) -> Result<(MessageId, Timestamp), ProtocolError> {
         let payload = new_schedule.message.payload.get();
         if !self.store.has_capacity(payload.len()) {
             return Err(memory::exhausted_error());
         }
         let transaction = self.timers.transact(move |sql, queue| {
-            let (sql, access) = call.lock_hub_with_access(sql)?;
-            check_not_revoked(&new_schedule.value.sender, &access)?;
+            let sql = lock_hub(sql)?;
             if let Some(delay) = delay {
                 new_schedule.due_at = hubbub_store::now(sql)? + delay;
                 new_schedule.value.at = new_schedule.due_at;
@@ -217,7 +215,7 @@ impl Schedules {
                 }
             }
             let bytes = new_schedule.bytes();
-            check_quota(bytes, tenant_bytes, total_bytes, call.tenant())?;
+            check_quota(bytes, tenant_bytes, total_bytes, tenant)?;
 
             new_schedule.write(sql, queue)?;
             Ok((new_schedule.value.id, new_schedule.due_at))
