@@ -193,7 +193,10 @@ impl HttpDriver {
                 Err(_) => Shutdown::Both,
             });
         }
-        TakeoverOutcome::Closed(result.err().unwrap_or(CLOSED_BY_CLIENT))
+        TakeoverOutcome::Closed {
+            reason: result.err().unwrap_or(CLOSED_BY_CLIENT),
+            reached_eof: self.socket.activity.lock().reached_eof,
+        }
     }
 }
 

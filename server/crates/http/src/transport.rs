@@ -41,6 +41,8 @@ pub(super) struct HttpActivity {
     pub max_request_bytes: usize,
     /// Whether the current response is streamed, like a subscription or a download.
     pub is_streaming: bool,
+    /// Whether a read has returned EOF.
+    pub reached_eof: bool,
     /// The close reason after a failed read or write.
     pub failure: Option<&'static str>,
 }
@@ -115,6 +117,7 @@ impl Transport {
             request_bytes: unread.len(),
             max_request_bytes: unread.len(),
             is_streaming: false,
+            reached_eof: false,
             failure: None,
         };
         let unread = escape_target(&unread).unwrap_or(unread).into();
@@ -142,6 +145,7 @@ impl Transport {
 
         let mut activity = self.socket.activity.lock();
         activity.requests_since_read = 0;
+        activity.reached_eof = matches!(result, Ok(0));
         activity.request_bytes += received.len();
         activity.max_request_bytes = activity.max_request_bytes.max(activity.request_bytes);
         if activity.awaits_head && !received.is_empty() {

@@ -141,8 +141,11 @@ pub trait Protocol: Send + Sync {
 
 /// The result of [`Protocol::take_over`].
 pub enum TakeoverOutcome {
-    /// The connection closed for the given reason.
-    Closed(&'static str),
+    /// The connection closed. `reached_eof` is set if all of the client's input has been read.
+    Closed {
+        reason: &'static str,
+        reached_eof: bool,
+    },
     /// The connection continues with the given protocol and the bytes already read for it.
     Switched(Box<dyn Protocol>, Vec<u8>),
 }
@@ -309,8 +312,10 @@ impl ConnectionHandler {
         // connections in order, which the reactor would not.
         let mut is_new = true;
         loop {
-            if let Some(takeover) = self.protocol.take_over(&self.writer, &mut self.unread) {
-                Box::pin(self.await_takeover(takeover)).await;
+            if let Some(takeover) = self.protocol.take_over(&self.writer, &mut self.unread)
+                && Box::pin(self.await_takeover(takeover)).await
+            {
+                return true;
             }
             if self.protocol.is_finished() || !self.client.may_run_commands() {
                 break;
@@ -362,15 +367,23 @@ impl ConnectionHandler {
         false
     }
 
-    /// Awaits the future returned by [`Protocol::take_over`] and applies its outcome.
-    async fn await_takeover(&mut self, takeover: BoxFuture<'static, TakeoverOutcome>) {
+    /// Awaits the future returned by [`Protocol::take_over`] and applies its outcome. Returns `true`
+    /// if the connection has closed at EOF.
+    async fn await_takeover(&mut self, takeover: BoxFuture<'static, TakeoverOutcome>) -> bool {
         self.detection_port = None;
         match takeover.await {
-            TakeoverOutcome::Closed(reason) => self.disconnect(reason).await,
+            TakeoverOutcome::Closed {
+                reason,
+                reached_eof,
+            } => {
+                self.disconnect(reason).await;
+                reached_eof
+            }
             TakeoverOutcome::Switched(protocol, unread) => {
                 self.protocol = protocol;
                 self.is_paused = !unread.is_empty();
                 self.unread = unread;
+                false
             }
         }
     }
@@ -720,7 +733,10 @@ async fn linger(client: &Client, deadline: Instant) {
     let Some(stream) = client.stream() else {
         return;
     };
-    loop {
+    while rt::timeout_at(deadline, poll_fn(|context| stream.poll_readable(context)))
+        .await
+        .is_some()
+    {
         let mut buffer = take_read_buffer();
         let result = stream.try_read(&mut buffer);
         return_read_buffer(buffer);
@@ -728,10 +744,6 @@ async fn linger(client: &Client, deadline: Instant) {
             Ok(0) => return,
             Err(e) if !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return,
             _ => {}
-        }
-        let readable = poll_fn(|context| stream.poll_readable(context));
-        if rt::timeout_at(deadline, readable).await.is_none() {
-            return;
         }
     }
 }
