@@ -41,6 +41,7 @@ static NETSTRINGS: Format = Format {
     zero_copy: None,
     filter: None,
     receives_messages: true,
+    skips_monitor_alerts: false,
     has_ids: false,
     with_ids: None,
 };

@@ -3,7 +3,7 @@
 //! An alert is identified by its channel and its key, which is the `sequence` header.
 
 use crate::message::headers::Headers;
-use crate::names::quote;
+use crate::names::{is_system_channel, quote};
 use crate::protocol::error::ProtocolError;
 use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,9 @@ pub const COMBINED: &str = "alert-combined";
 /// resolution, such as `Acknowledged by ann`. They start the text if the hub has written that, and
 /// otherwise the title. A colon and a space separate them from the rest.
 pub const CHANGE: &str = "alert-change";
+/// The header that the hub sets to `true` in every message about an alert of a device's monitor.
+/// See [`is_monitor_alert`].
+pub const MONITOR: &str = "alert-monitor";
 
 /// The header that marks a message as a heartbeat ping: `success`, `start`, `fail` or `log`. Routes
 /// do not send pings.
@@ -137,6 +140,16 @@ impl fmt::Display for AlertState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
+}
+
+/// Returns `true` if a message in `channel` is about an alert of a device's monitor, given the JSON
+/// of its headers. Such a message is for people, and not for the programs that consume the device's
+/// readings. Its dead letter is an ordinary message.
+#[inline]
+pub fn is_monitor_alert(channel: &str, headers: Option<&str>) -> bool {
+    headers.is_some()
+        && Headers::trusted(headers).get(MONITOR).is_some()
+        && !is_system_channel(channel)
 }
 
 /// Checks the values of the [`STATE`] and [`ACK_FOR`] headers, if they are present.

@@ -21,13 +21,14 @@ pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
 pub const MQTT_ATTEMPTS: &str = "mqtt-attempts";
 
 /// The headers that only the hub may set, because it or its clients rely on them.
-pub const RESERVED: [&str; 9] = [
+pub const RESERVED: [&str; 10] = [
     alert::CHANGE,
     alert::COMBINED,
     alert::COUNT,
     alert::DUPLICATE,
     alert::HOPS,
     alert::ID,
+    alert::MONITOR,
     amendment::DELETED_BY,
     amendment::EDITED,
     MQTT_ATTEMPTS,

@@ -122,6 +122,29 @@ fn exec_runs_for_each_message() {
 }
 
 #[test]
+fn scripts_skip_the_alerts_of_a_devices_monitor() {
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    operator.call("monitor add cellar kind=activity").ok();
+    operator.call("subscribe cellar").ok();
+    let raw = sub(&hub, &["cellar", "--raw", "--count", "2"]);
+    let exec = sub(&hub, &["cellar", "--exec", "cat; echo", "--count", "2"]);
+
+    let mut sensor = hub.client(Encoding::Json);
+    let failure = serde_json::json!({"op": "publish", "channel": "cellar", "data": "wet", "headers": {"heartbeat": "fail"}});
+    sensor.call_json(failure).ok();
+    while operator.message().json["headers"]["alert"] != "open" {}
+    sensor.call("publish cellar dry").ok();
+    for mut program in [raw, exec] {
+        assert_eq!(
+            [program.expect_line(), program.expect_line()],
+            ["wet", "dry"]
+        );
+        program.finish().ok();
+    }
+}
+
+#[test]
 fn notification_fields_reach_exec_and_text_output() {
     let hub = Hub::start();
     let script =

@@ -33,6 +33,7 @@ pub static FORMAT: Format = Format {
             )
         },
     }),
+    skips_monitor_alerts: true,
     ..Format::replies_only("nats", push_outgoing)
 };
 
@@ -41,6 +42,7 @@ pub(super) static WEBSOCKET_FORMAT: Format = Format {
     encode_message: |message, encoding_key, out| {
         push_binary(out, |out| push_for_encoding_key(message, encoding_key, out))
     },
+    skips_monitor_alerts: true,
     ..Format::replies_only("nats", |outgoing, out| {
         push_binary(out, |out| push_outgoing(outgoing, out))
     })

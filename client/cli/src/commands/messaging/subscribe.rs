@@ -27,6 +27,7 @@ use hubbub_console::units::parse_positive;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::{pluralize, quoted_list};
+use hubbub_shared::message::alert::is_monitor_alert;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::pin::pin;
@@ -60,7 +61,7 @@ also go to standard output; filter them out with jq 'select(.event == \"message\
 exits with 4 unless it has received --count messages.
 
 A message that is edited or deleted is printed again, marked as such. --raw, --json, --exec and --count ignore \
-these changes, and skip deleted messages in a replay.
+these changes, and skip deleted messages in a replay. --raw and --exec also skip the alerts of a device's monitor.
 
 --since first replays the history from an age (10m), a time (2026-05-01T09:30:00Z) or a message ID. --resume NAME \
 saves the position of the last message that was printed or processed by --exec, and continues from there the next \
@@ -423,11 +424,14 @@ async fn print_to(
                     checkpoint.begin(&message);
                     is_save_due = checkpoint.is_save_overdue();
                 }
-                let is_tombstone = message.deleted_by().is_some();
-                if !is_tombstone || is_for_people {
+                let is_skipped = match format {
+                    OutputFormat::Raw => is_hidden_from_scripts(&message),
+                    _ => message.deleted_by().is_some(),
+                };
+                if !is_skipped || is_for_people {
                     print_message(out, &message)?;
                 }
-                remaining -= u64::from(!is_tombstone);
+                remaining -= u64::from(!is_skipped);
             }
             Received::Amended(message) if is_for_people => print_message(out, &message)?,
             Received::Amended(_) => {}
@@ -483,7 +487,7 @@ async fn execute(
         };
         match item {
             Ok(Received::Message(message)) => {
-                remaining -= u64::from(message.deleted_by().is_none());
+                remaining -= u64::from(!is_hidden_from_scripts(&message));
                 let ticket = subscriber
                     .checkpoint
                     .as_mut()
@@ -563,10 +567,16 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
     }
 }
 
-/// Runs the command for a message and returns `true` if it succeeded. A tombstone succeeds without
-/// running the command.
+/// Returns `true` for the messages that `--raw` and `--exec` skip: tombstones, and those about the
+/// alerts of a device's monitor.
+fn is_hidden_from_scripts(message: &Message) -> bool {
+    message.deleted_by().is_some() || is_monitor_alert(&message.channel, message.headers.as_json())
+}
+
+/// Runs the command for a message and returns `true` if it succeeded. A message that is hidden from
+/// scripts succeeds without running the command.
 async fn run_command(command: &str, message: Message, format: OutputFormat, label: &str) -> bool {
-    if message.deleted_by().is_some() {
+    if is_hidden_from_scripts(&message) {
         return true;
     }
 

@@ -26,6 +26,10 @@ pub struct Format {
     pub filter: Option<fn(u64, &MessageRef<'_>) -> bool>,
     /// Whether clients can receive messages from other clients.
     pub receives_messages: bool,
+    /// Whether subscribers expect only a device's readings in its channel, and so receive nothing
+    /// about [its monitor's alerts](hubbub_shared::message::alert::is_monitor_alert). Their
+    /// subscriptions must have handlers.
+    pub skips_monitor_alerts: bool,
     /// Whether encoded messages include their IDs.
     pub has_ids: bool,
     /// The variant of this format that includes IDs, for clients that request them.
@@ -60,6 +64,7 @@ impl Format {
             zero_copy: None,
             filter: None,
             receives_messages: false,
+            skips_monitor_alerts: false,
             has_ids: false,
             with_ids: None,
         }
@@ -100,6 +105,7 @@ macro_rules! native {
             }),
             filter: None,
             receives_messages: true,
+            skips_monitor_alerts: false,
             has_ids: $has_ids,
             with_ids: $with_ids,
         }

@@ -17,6 +17,7 @@ use crate::routing::subscribers::{
 use crate::turn::TurnContext;
 use bytes::Bytes;
 use hubbub_shared::encoding::{MessageRef, Payload};
+use hubbub_shared::message::alert::is_monitor_alert;
 use indexmap::IndexMap;
 use smallvec::SmallVec;
 use std::cell::Cell;
@@ -109,6 +110,8 @@ pub(crate) struct FanOut<'a, 'b> {
     audience: Option<Audience<'a>>,
     /// Whether ungrouped subscribers are skipped.
     groups_only: bool,
+    /// Whether some formats skip a message; see [`Format::skips_monitor_alerts`].
+    has_monitor_alert: bool,
     /// The most recent encoding, which several encoding groups or group members may be able to
     /// reuse.
     cached: Option<(EncodingKey<'a>, EncodedBlock)>,
@@ -162,6 +165,9 @@ impl<'a, 'b> FanOut<'a, 'b> {
             },
             number: 0,
         };
+        // The messages of alerts are always durable, so other batches need no scan.
+        let has_monitor_alert = batch.first_id.position().is_some()
+            && (batch.items.iter()).any(|item| is_monitor_alert(batch.channel, item.headers));
         FanOut {
             header,
             items: batch.items,
@@ -169,6 +175,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             turn,
             audience,
             groups_only: false,
+            has_monitor_alert,
             cached: None,
             receivers: 0,
             consumer_groups: 0,
@@ -210,6 +217,13 @@ impl<'a, 'b> FanOut<'a, 'b> {
 
     fn is_suppressed_echo(&self, client: &Client) -> bool {
         !self.publisher.echo && self.publisher.client.is_some_and(|p| p.key == client.key)
+    }
+
+    /// Returns `true` if the format of `client` skips the message at index `n`.
+    fn is_withheld(&self, client: &Client, n: usize) -> bool {
+        self.has_monitor_alert
+            && client.format().skips_monitor_alerts
+            && is_monitor_alert(self.header.common.channel, self.items[n].headers)
     }
 
     fn is_cached(&self, key: &EncodingKey<'a>) -> bool {
@@ -449,6 +463,22 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.deliver_cached(client, count)
     }
 
+    /// Delivers the messages that are not withheld from an ungrouped `member`. Returns `true` if any
+    /// were queued.
+    fn deliver_to_handler(&mut self, member: &SubscriberEntry, is_unshared: bool) -> bool {
+        if !self.has_monitor_alert {
+            return self.deliver_to_member(member, 0..self.items.len(), is_unshared);
+        }
+        // A batch that was read from the database can also have other messages.
+        let mut is_queued = false;
+        for n in 0..self.items.len() {
+            if !self.is_withheld(&member.client, n) {
+                is_queued |= self.deliver_to_member(member, n..n + 1, is_unshared);
+            }
+        }
+        is_queued
+    }
+
     /// Delivers the batch to the ungrouped subscribers for which `needs_copy` returns `true`,
     /// encoding it once per encoding group.
     fn deliver_ungrouped(
@@ -477,7 +507,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let is_unshared = members.len() == 1;
         for member in members {
             let queued = !self.is_suppressed_echo(&member.client)
-                && self.deliver_to_member(member, 0..self.items.len(), is_unshared);
+                && self.deliver_to_handler(member, is_unshared);
             self.receivers += u64::from(queued);
         }
 
@@ -624,6 +654,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     let acl = handler.as_ref().and_then(|handler| handler.filter());
                     let skip = self.is_suppressed_echo(client)
                         || !client.outbox.is_open()
+                        || self.is_withheld(client, n)
                         || is_unavailable()
                         || acl
                             .is_some_and(|acl| !acl.passes(self.header.common.channel, self.turn));
@@ -631,7 +662,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     skip
                 };
                 let Some(member) = select_member(groups, skip) else {
-                    *is_exhausted = true;
+                    *is_exhausted = !self.has_monitor_alert;
                     continue;
                 };
                 if self.deliver_to_member(member, n..n + 1, by_name.len() == 1)

@@ -261,12 +261,13 @@ impl QueueGroup {
 }
 
 /// Selects the next member by round-robin across `groups`, which share a name. Ignores members for
-/// which `skip` returns `true`.
+/// which `skip` returns `true`. If it skips all, none loses its turn.
 pub(crate) fn select_member<'a>(
     groups: &[&'a QueueGroup],
     mut skip: impl FnMut(&SubscriberEntry) -> bool,
 ) -> Option<&'a SubscriberEntry> {
-    let start = groups.first()?.next.fetch_add(1, Ordering::Relaxed);
+    let next = &groups.first()?.next;
+    let start = next.fetch_add(1, Ordering::Relaxed);
     let count: usize = groups.iter().map(|group| group.members.len()).sum();
     let member = |mut n: usize| {
         groups.iter().find_map(|group| {
@@ -275,7 +276,11 @@ pub(crate) fn select_member<'a>(
             member.map(|(_, member)| member)
         })
     };
-    (0..count)
+    let selected = (0..count)
         .filter_map(|n| member(start.wrapping_add(n) % count))
-        .find(|member| !skip(member))
+        .find(|member| !skip(member));
+    if selected.is_none() {
+        next.fetch_sub(1, Ordering::Relaxed);
+    }
+    selected
 }

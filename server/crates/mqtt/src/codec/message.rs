@@ -335,6 +335,7 @@ const fn format_of<const IS_V5: bool, const IS_WEBSOCKET: bool>() -> Format {
             },
         }),
         has_ids: true,
+        skips_monitor_alerts: true,
         ..Format::replies_only("mqtt", |outgoing, out| {
             if let Outgoing::Closing(error, _, alternatives) = outgoing {
                 wire!().push_framed(out, |out| {

@@ -23,6 +23,7 @@ use hubbub_broker::{
 };
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::message::alert::is_monitor_alert;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
@@ -414,14 +415,16 @@ fn has_batches(job: &dyn WriteOp) -> bool {
     found
 }
 
-/// Returns the QoS 1 and 2 messages of a batch, which are the only ones that sessions queue.
+/// Returns the QoS 1 and 2 messages of a batch, which are the only ones that sessions queue. Those
+/// about the alerts of a device's monitor, which are always durable, are left out.
 fn queueable_messages<'a>(
     batch: &AcceptedBatch<'a>,
 ) -> Vec<(MessageId, MessageAttributes, &'a Item<'a>)> {
+    let is_durable = batch.first_id.position().is_some();
     let mut messages = Vec::new();
     for (index, item) in batch.items.iter().enumerate() {
         let attrs = MessageAttributes::from_headers(item.headers);
-        if attrs.qos > 0 {
+        if attrs.qos > 0 && !(is_durable && is_monitor_alert(batch.channel, item.headers)) {
             messages.push((batch.first_id.offset_by(index), attrs, item));
         }
     }

@@ -175,9 +175,17 @@ fn fit_edit(new: Payload<'_>, old_bytes: usize) -> Payload<'_> {
 
 /// Returns the headers that control the delivery of a message, without those that people read.
 fn without_content(headers: Option<&str>) -> Headers<'static> {
+    const CONTROL_HEADERS: [&str; 6] = [
+        "priority",
+        alert::STATE,
+        alert::KEY,
+        alert::ID,
+        alert::HOPS,
+        alert::MONITOR,
+    ];
     let mut kept = Headers::default();
     Headers::trusted(headers).for_each(|name, value| {
-        if ["priority", alert::STATE, alert::KEY, alert::ID, alert::HOPS].contains(&name) {
+        if CONTROL_HEADERS.contains(&name) {
             kept.append(name, &value);
         }
     });

@@ -6,7 +6,7 @@
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
@@ -103,6 +103,11 @@ pub struct Alert {
 }
 
 impl Alert {
+    /// Returns `true` if the alert's messages have the header [`header::MONITOR`].
+    pub(crate) fn has_monitor_header(&self) -> bool {
+        self.headers().get(header::MONITOR).is_some()
+    }
+
     /// Returns the current state.
     pub fn state(&self) -> AlertState {
         match (self.resolved_at, self.acked_at) {

@@ -19,7 +19,7 @@ use crate::queues::job::Envelope;
 use hubbub_auth::AccessControl;
 use hubbub_broker::Item;
 use hubbub_shared::Timestamp;
-use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY};
+use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY, MONITOR};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::delivery::{AlertEventKind, DeliveryReason, PagingStatus};
@@ -682,6 +682,8 @@ impl<'a> Pager<'a> {
         }
 
         let mut headers = alert.headers();
+        // The target may be another hub, which refuses reserved headers.
+        headers.remove(MONITOR);
         if !reason.is_page() {
             headers.set("priority", FOLLOW_UP_PRIORITY);
         }

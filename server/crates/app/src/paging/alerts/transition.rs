@@ -36,12 +36,13 @@ const MAX_KEY_BYTES: usize = 64;
 /// The longest payload, and the longest headers, that an alert's row stores.
 pub(crate) const MAX_STORED_BYTES: usize = 4 << 10;
 /// The headers that an alert's row stores even if there is no room for all.
-const ESSENTIAL_HEADERS: [&str; 5] = [
+const ESSENTIAL_HEADERS: [&str; 6] = [
     "title",
     "priority",
     header::KEY,
     header::HOPS,
     header::COMBINED,
+    header::MONITOR,
 ];
 /// The longest part of an alert's text that serves as the title of a later message, in bytes.
 const MAX_HEADLINE_BYTES: usize = 150;
@@ -139,6 +140,9 @@ pub(crate) fn apply<'a>(
             new.announced_priority = previous.announced_priority;
         }
         alert = Some(new);
+    }
+    if alert.as_ref().is_some_and(Alert::has_monitor_header) {
+        item.headers.set(header::MONITOR, "true");
     }
 
     let mut has_changed = false;

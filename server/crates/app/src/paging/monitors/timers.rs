@@ -87,6 +87,9 @@ fn monitor_message(monitor: &Monitor, step: Step) -> HubMessage {
     headers.set("priority", &priority.to_string());
     headers.set(header::STATE, state.as_str());
     headers.set(header::KEY, header::HEARTBEAT_KEY);
+    if monitor.counts_activity {
+        headers.set(header::MONITOR, "true");
+    }
 
     let channel = monitor.channel.clone();
     let item = ItemBuf::text(text, headers);
