@@ -3,7 +3,7 @@
 //! An alert is identified by its channel and its key, which is the `sequence` header.
 
 use crate::message::headers::Headers;
-use crate::names::{is_system_channel, quote};
+use crate::names::{HUB_SENDER, is_system_channel, quote};
 use crate::protocol::error::ProtocolError;
 use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,8 @@ pub const MONITOR: &str = "alert-monitor";
 /// The header that marks a message as a heartbeat ping: `success`, `start`, `fail` or `log`. Routes
 /// do not send pings.
 pub const HEARTBEAT: &str = "heartbeat";
+/// The value of [`HEARTBEAT`] in a probe's reading. See [`is_probe_reading`].
+pub const PROBE_SIGNAL: &str = "probe";
 /// The header that holds the ID of the run that a ping is about.
 pub const RUN_ID: &str = "heartbeat-rid";
 /// The key of the alert that a monitor opens.
@@ -150,6 +152,14 @@ pub fn is_monitor_alert(channel: &str, headers: Option<&str>) -> bool {
     headers.is_some()
         && Headers::trusted(headers).get(MONITOR).is_some()
         && !is_system_channel(channel)
+}
+
+/// Returns `true` if a message is a probe's reading, given its sender and the JSON of its headers.
+/// Readings are never unread, and notify nobody. The sender matters, because anybody can set the
+/// header.
+#[inline]
+pub fn is_probe_reading(from: &str, headers: Option<&str>) -> bool {
+    from == HUB_SENDER && Headers::trusted(headers).get(HEARTBEAT).as_deref() == Some(PROBE_SIGNAL)
 }
 
 /// Checks the values of the [`STATE`] and [`ACK_FOR`] headers, if they are present.

@@ -13,6 +13,7 @@ use hubbub_console::output::{Output, OutputFormat, print_result};
 use hubbub_console::render;
 use hubbub_console::table::Table;
 use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::message::alert::is_probe_reading;
 use hubbub_shared::names::Pattern;
 
 /// The maximum number of messages to request at a time.
@@ -120,7 +121,9 @@ async fn print_unread(
     while let Some(id) = after {
         let page = client.history_after(channel, id, PAGE_SIZE).await?;
         for message in &page.messages {
-            print_message(&mut out, message, format, /* show_id */ false)?;
+            if !is_probe_reading(&message.from, message.headers.as_json()) {
+                print_message(&mut out, message, format, /* show_id */ false)?;
+            }
         }
         out.flush()?;
 

@@ -6,7 +6,7 @@ use hubbub_client::{Message, MessageId};
 use hubbub_console::{ansi, render};
 use hubbub_shared::encoding::json as wire;
 use hubbub_shared::encoding::text::delivery::alert_label;
-use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::alert::{AlertState, is_probe_reading};
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 use hubbub_shared::names::display_name;
@@ -79,6 +79,8 @@ pub(crate) struct ChatMessage {
     pub unread: bool,
     /// Whether it is the tombstone of a deleted message.
     pub deleted: bool,
+    /// Whether it is a probe's reading, which is never unread.
+    pub is_reading: bool,
     /// Whether it counts as a mention, by the hub's rule.
     pub mention: bool,
     /// Whether it is a mention, contains a `highlight` word, has a high priority or opens an alert.
@@ -201,6 +203,7 @@ impl ChatMessage {
             prefix: prefix.into(),
             suffix: suffix.into(),
             deleted: deleted_by.is_some(),
+            is_reading: is_probe_reading(&message.from, message.headers.as_json()),
             id: message.id,
             origin_seq: (message.seq != TRANSIENT_SEQ)
                 .then(|| (message.origin.into(), message.seq)),

@@ -37,7 +37,7 @@ impl Conversation {
         // In a channel the user's own messages count, because scripts can share the user's name.
         let is_sent_direct = message.own && self.kind.user().is_some();
         let is_new = message.id.is_none() || message.id > self.read.marker;
-        is_new && !is_sent_direct && !message.deleted
+        is_new && !is_sent_direct && !message.deleted && !message.is_reading
     }
 
     /// Starts counting at the first live message of a channel that was just joined without an

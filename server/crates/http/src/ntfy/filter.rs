@@ -11,6 +11,7 @@ use hubbub_broker::Client;
 use hubbub_broker::quota::{QuotaPermit, Resource};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::is_probe_reading;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, Notification};
 use hubbub_shared::protocol::limits::MAX_STREAM_FILTERS;
@@ -115,8 +116,12 @@ fn split_list(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
-/// Returns `true` if `message` matches the filter with the given id. Id 0 matches every message.
+/// Returns `true` if `message` matches the filter with the given id. Id 0 matches every message
+/// but a probe's reading, which no filter matches, because ntfy's apps would list each one.
 pub(super) fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
+    if is_probe_reading(message.from, message.headers) {
+        return false;
+    }
     if filter_id == 0 {
         return true;
     }

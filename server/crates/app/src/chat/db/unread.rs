@@ -2,7 +2,8 @@
 //!
 //! Counting rows takes time in proportion to their number. Where the messages have consecutive
 //! sequence numbers, as those of a durable channel do, the count is a subtraction instead. That
-//! leaves non-durable channels with several origins, whose size retention keeps small.
+//! leaves non-durable channels with several origins, whose size retention keeps small, and those
+//! of probes, whose readings are not unread.
 
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -13,7 +14,7 @@ use std::collections::HashMap;
 /// The state of a conversation relative to a read marker.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Unread {
-    /// The number of messages after the marker, not counting tombstones.
+    /// The number of messages after the marker, not counting tombstones and probes' readings.
     pub count: u64,
     /// The id of the newest message.
     pub last: Option<MessageId>,
@@ -40,7 +41,15 @@ macro_rules! and_is_unread {
     };
 }
 
+/// The condition that a message is [a probe's reading](hubbub_shared::message::alert::is_probe_reading).
+macro_rules! is_reading {
+    () => {
+        r#"(sender = '$hub' AND coalesce(headers, '') LIKE '%"heartbeat":"probe"%')"#
+    };
+}
+
 /// Selects the newest and the oldest message of some channels, and the next one after the marker.
+/// A channel `has_probe` if one of its latest messages is a reading.
 macro_rules! select_ends {
     ($condition:literal) => {
         concat!(
@@ -53,7 +62,11 @@ macro_rules! select_ends {
             first!("oldest", "origin", "ASC"),
             first!("next", "seq", "ASC", and_is_unread!()),
             first!("next", "origin", "ASC", and_is_unread!()),
-            "id, messages, write_behind_hlc, revision
+            "EXISTS (SELECT 1 FROM (SELECT sender, headers FROM message
+                WHERE message.channel = channel.id ORDER BY hlc DESC, server DESC LIMIT 16) AS latest
+                WHERE ",
+            is_reading!(),
+            ") AS has_probe, id, messages, write_behind_hlc, revision
             FROM channel WHERE ",
             $condition
         )
@@ -79,6 +92,7 @@ pub(crate) fn count(
     let rows = sql.query_rows(select, &[names, &marker.hlc, &marker.server])?;
     let mut unread = Unread::default();
     let mut uncounted = Vec::<i64>::new();
+    let mut probed = Vec::<i64>::new();
     for mut row in rows {
         unread.revision += row.take::<u64>("revision")?;
         let last = take_pair(&mut row, "newest_hlc", "newest_server")?;
@@ -96,7 +110,9 @@ pub(crate) fn count(
         let last_write_behind: Hlc = row.take("write_behind_hlc")?;
         let is_consecutive =
             last_write_behind <= marker.hlc || distance(oldest, newest) == Some(stored);
+        let has_probe: bool = row.take("has_probe")?;
         match distance(next, newest) {
+            _ if has_probe => probed.push(row.take("id")?),
             _ if next == oldest => unread.count += stored,
             Some(count) if is_consecutive => unread.count += count,
             _ => uncounted.push(row.take("id")?),
@@ -107,6 +123,15 @@ pub(crate) fn count(
         let select = "SELECT count(*) FROM message
             WHERE channel = ANY($1) AND hlc >= $2 AND (hlc > $2 OR server > $3)";
         unread.count += sql.query_one::<u64>(select, &[&uncounted, &marker.hlc, &marker.server])?;
+    }
+    if !probed.is_empty() {
+        let select = concat!(
+            "SELECT count(*) FROM message WHERE channel = ANY($1) ",
+            and_is_unread!(),
+            " AND NOT ",
+            is_reading!()
+        );
+        unread.count += sql.query_one::<u64>(select, &[&probed, &marker.hlc, &marker.server])?;
     }
     if unread.count > 0 && unread.revision > 0 {
         let select = "SELECT count(*) FROM amendment
@@ -174,11 +199,14 @@ pub(crate) fn changed_channels(
 pub(crate) struct Staged(HashMap<String, Vec<MessageId>>);
 
 impl Staged {
-    /// Reads the staged messages of `channels`.
+    /// Reads the staged messages of `channels`, except for probes' readings.
     pub(crate) fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Staged, Error> {
-        let select =
+        let select = concat!(
             "SELECT hlc, server, (SELECT name FROM channel WHERE id = staged_message.channel)
-            FROM staged_message WHERE channel IN (SELECT id FROM channel WHERE name = ANY($1))";
+            FROM staged_message WHERE channel IN (SELECT id FROM channel WHERE name = ANY($1))
+                AND NOT ",
+            is_reading!()
+        );
         let mut ids = HashMap::<_, Vec<_>>::new();
         for (id, channel) in sql.query(select, &[&channels])? {
             ids.entry(channel).or_default().push(id);
