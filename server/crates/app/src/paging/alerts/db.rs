@@ -7,7 +7,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self as header, AlertState};
-use hubbub_shared::names::{HUB_ALERTS, Pattern};
+use hubbub_shared::names::{HUB_ALERTS, HUB_SENDER, Pattern};
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState, PagingStatus};
 use hubbub_shared::protocol::limits::PRIVATE_TOPIC_TTL;
@@ -16,6 +16,7 @@ use hubbub_store::queue::{self, NewJob, QueueId};
 use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
 /// The name of the queue of alert timers. A timer's key is the alert's id.
 pub const TIMER_QUEUE: &str = "alert-timers";
@@ -24,6 +25,9 @@ pub const TIMER_QUEUE: &str = "alert-timers";
 /// besides a few about the hub, there is at most one per monitor, and one per account with rejected
 /// schedules.
 pub(crate) const HUB_TENANT: &str = "hub";
+
+/// The longest duration of an alert that [is a brief fault](Alert::is_brief_fault).
+const MAX_BRIEF_FAULT: Duration = Duration::from_secs(60);
 
 /// The id of an occurrence. It is never reused.
 pub type AlertId = i64;
@@ -106,6 +110,15 @@ impl Alert {
     /// Returns `true` if the alert's messages have the header [`header::MONITOR`].
     pub(crate) fn has_monitor_header(&self) -> bool {
         self.headers().get(header::MONITOR).is_some()
+    }
+
+    /// Returns `true` if a monitor has resolved its own alert within [`MAX_BRIEF_FAULT`], as after
+    /// a single bad reading. Its first pages are still sent, or nobody would learn of the fault.
+    pub(crate) fn is_brief_fault(&self) -> bool {
+        self.resolved_by.as_deref() == Some(HUB_SENDER)
+            && self.resolved_at <= Some(self.opened_at + MAX_BRIEF_FAULT)
+            && self.acked_at.is_none()
+            && (self.key == header::HEARTBEAT_KEY || self.has_monitor_header())
     }
 
     /// Returns the current state.

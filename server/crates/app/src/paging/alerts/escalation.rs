@@ -286,14 +286,14 @@ impl<'a> Pager<'a> {
     }
 
     /// Cancels the page that is waiting on a destination, now that its alert is no longer open.
-    /// Returns `true` if a page remains, because it is being sent or the destination [wants every
-    /// page](Destination::keeps_record).
+    /// Returns `true` if a page remains, because it is being sent, the destination [wants every
+    /// page](Destination::keeps_record), or it reports [a brief fault](Alert::is_brief_fault).
     fn withdraw_page(&mut self, alert: &Alert, destination: &Destination) -> Result<bool, Error> {
         let key = alert_job_key(alert.id, DeliveryReason::Opened);
         let Some(job) = queue::get(self.sql, destination.id, &key)? else {
             return Ok(false);
         };
-        if job.is_leased || destination.keeps_record() {
+        if job.is_leased || destination.keeps_record() || alert.is_brief_fault() {
             if queue::expedite(self.sql, destination.id, &key, FOLLOW_UP_JOB_PRIORITY)? {
                 self.wakeups.add_destination(destination.id, 0, true);
             }

@@ -306,13 +306,16 @@ fn decide(
         let alert = alerts::db::get(recorder.sql, notice.alert)?;
         let state = alert.as_ref().map(Alert::state);
         let is_open = state == Some(AlertState::Open);
+        let outlasts_alert = destination.keeps_record()
+            || notice.reason != DeliveryReason::Repeated
+                && alert.as_ref().is_some_and(Alert::is_brief_fault);
         let is_obsolete = match notice.reason {
             DeliveryReason::Acked => is_open,
             DeliveryReason::Resolved if state.is_none() => {
                 return decide_orphan(recorder, destination, job, notice);
             }
             DeliveryReason::Resolved => false,
-            _ => !is_open && (held_until.is_some() || !destination.keeps_record()),
+            _ => !is_open && (held_until.is_some() || !outlasts_alert),
         };
         if is_obsolete {
             return Ok(Decision::Cancel(None));
@@ -455,7 +458,8 @@ fn ack_token(recorder: &mut Recorder<'_>, attempt: &Attempt) -> Result<Option<St
     Ok(None)
 }
 
-/// Turns an urgent page into an emergency message, if its target has them.
+/// Turns an urgent page into an emergency message, if its target has them. A brief fault is over,
+/// so its page need not ring until it is acknowledged.
 fn mark_emergency(
     recorder: &mut Recorder<'_>,
     attempt: &mut Attempt,
@@ -468,6 +472,7 @@ fn mark_emergency(
         && let Some(notice) = attempt.alert.as_ref().filter(|notice| !notice.is_forwarded)
         && let OutboundKind::Alert(details) = &mut notification.kind
         && let Some(alert) = alerts::db::get(recorder.sql, notice.alert)?
+        && !alert.is_brief_fault()
     {
         let timer = EmergencyTimer::new(&alert, &attempt.destination, details.ack_token.clone());
         details.emergency = Some(timer.start(recorder.sql, recorder.now)?);

@@ -2,6 +2,7 @@
 //! destinations.
 
 use super::bundle;
+use crate::paging::alerts::db::Alert;
 use crate::paging::delivery::db::destinations::{
     self, Definition, DestinationId, MAX_PAGE_PAUSE, PURGE_QUEUE,
 };
@@ -268,7 +269,8 @@ impl<'a> Recorder<'a> {
         for job in queue::load(self.sql, jobs)? {
             let content = envelope::decode::<DeliveryJob>(&job).ok();
             let attempt = Attempt::new(destination, &job, content.as_ref(), self.now);
-            if !self.is_page_of_open_alert(&attempt)? {
+            let paged = self.paged_alert(&attempt)?;
+            if paged.as_ref().map(Alert::state) != Some(AlertState::Open) {
                 self.fail(&attempt, REASON)?;
             }
         }
@@ -297,7 +299,8 @@ impl<'a> Recorder<'a> {
 
         let age_ms = self.now.ms_since(attempt.created_at);
         let delay = attempt.retry_delay(pause);
-        let must_arrive = self.is_page_of_open_alert(attempt)?;
+        let paged = self.paged_alert(attempt)?;
+        let must_arrive = paged.as_ref().map(Alert::state) == Some(AlertState::Open);
         let is_overdue = Duration::from_millis(age_ms.max(0) as u64) + delay >= OVERDUE;
         // An alert that is only forwarded to a follower of its channel is not a page, so its
         // failure does not alert the admins.
@@ -318,8 +321,10 @@ impl<'a> Recorder<'a> {
         match outcome.verdict {
             Verdict::Gone => self.end_destination(attempt, error),
             _ if must_arrive || is_worth_retrying && !is_expired => {
-                let is_obsolete =
-                    attempt.is_page() && !must_arrive && !attempt.destination.keeps_record();
+                let is_obsolete = attempt.is_page()
+                    && !must_arrive
+                    && !attempt.destination.keeps_record()
+                    && !paged.is_some_and(|alert| alert.is_brief_fault());
                 self.retry(attempt, delay, error, is_obsolete)
             }
             _ => self.fail(attempt, error),
@@ -372,13 +377,11 @@ impl<'a> Recorder<'a> {
         queue::nack(self.sql, &[attempt.lease], delay).map(drop)
     }
 
-    fn is_page_of_open_alert(&mut self, attempt: &Attempt) -> Result<bool, Error> {
+    /// Returns the alert of an attempt that is a page.
+    fn paged_alert(&mut self, attempt: &Attempt) -> Result<Option<Alert>, Error> {
         match &attempt.alert {
-            Some(notice) if notice.reason.is_page() => {
-                let alert = alerts::db::get(self.sql, notice.alert)?;
-                Ok(alert.is_some_and(|alert| alert.state() == AlertState::Open))
-            }
-            _ => Ok(false),
+            Some(notice) if notice.reason.is_page() => alerts::db::get(self.sql, notice.alert),
+            _ => Ok(None),
         }
     }
 
