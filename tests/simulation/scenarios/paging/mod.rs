@@ -16,6 +16,7 @@ mod news;
 mod people;
 mod phones;
 mod policies;
+mod readings;
 mod redundancy;
 mod reports;
 mod retries;
