@@ -338,7 +338,7 @@ impl Sender {
     /// # Errors
     ///
     /// Fails if a provider or a server option is missing, or if the target's URL is outside `network`.
-    pub fn check(
+    pub fn check_target(
         &self,
         target: &Target,
         providers: &Providers,

@@ -74,16 +74,19 @@ fn loopback_is_blocked_in_every_spelling() {
         let target = target(&url);
         assert!(
             sender
-                .check(&target, &NO_PROVIDERS, Network::Public)
+                .check_target(&target, &NO_PROVIDERS, Network::Public)
                 .is_err(),
             "{url}"
         );
-        assert_eq!(sender.check(&target, &NO_PROVIDERS, Network::Any), Ok(()));
+        assert_eq!(
+            sender.check_target(&target, &NO_PROVIDERS, Network::Any),
+            Ok(())
+        );
         let outcome = sender.send(&target, &message("hi"), context(Network::Public));
         assert_eq!(outcome.verdict, Verdict::Rejected, "{url}");
     }
     assert_eq!(
-        sender.check(
+        sender.check_target(
             &target("https://example.org/"),
             &NO_PROVIDERS,
             Network::Public

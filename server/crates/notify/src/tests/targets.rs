@@ -122,7 +122,7 @@ fn missing_settings_are_named() {
     ] {
         assert!(
             sender
-                .check(&target(text), &NO_PROVIDERS, Network::Any)
+                .check_target(&target(text), &NO_PROVIDERS, Network::Any)
                 .expect_err(text)
                 .0
                 .contains(option)

@@ -68,7 +68,7 @@ pub(crate) fn check(call: &OwnedCall, target: &Target) -> Result<()> {
     };
     let delivery = &call.server.delivery;
     let providers = &delivery.table().providers;
-    let checked = delivery.sender.check(target, providers, network);
+    let checked = delivery.sender.check_target(target, providers, network);
     checked.map_err(|error| ProtocolError::bad_argument(error.0))
 }
 
