@@ -6,6 +6,8 @@ use rustls::pki_types::{
 };
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use std::net::IpAddr;
+use std::ops::Range;
+use std::time::Duration;
 use webpki::{RawPublicKeyEntity, anchor_from_trusted_cert, spki_for_anchor};
 use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
 use x509_cert::der::{AnyRef, Decode, Encode};
@@ -67,6 +69,14 @@ pub fn server_end_point(der: &CertificateDer<'_>) -> Option<Vec<u8>> {
     })
 }
 
+/// Returns a certificate's validity period as times since the Unix epoch, or `None` if it is
+/// malformed.
+pub fn validity(der: &CertificateDer<'_>) -> Option<Range<Duration>> {
+    let certificate = Certificate::from_der(der).ok()?;
+    let validity = certificate.tbs_certificate().validity();
+    Some(validity.not_before.to_unix_duration()..validity.not_after.to_unix_duration())
+}
+
 /// A certificate, and the extensions that restrict its use.
 #[derive(Debug)]
 pub(crate) struct X509 {
@@ -92,8 +102,12 @@ impl X509 {
     }
 
     pub(crate) fn is_self_issued(&self) -> bool {
-        let fields = self.parsed.tbs_certificate();
-        fields.subject() == fields.issuer()
+        self.names_as_issuer(self)
+    }
+
+    /// Returns `true` if this certificate's issuer is the subject of `other`.
+    pub(crate) fn names_as_issuer(&self, other: &X509) -> bool {
+        self.parsed.tbs_certificate().issuer() == other.parsed.tbs_certificate().subject()
     }
 
     /// Fails unless a TLS server may present this certificate at `now`.
@@ -171,7 +185,7 @@ impl X509 {
         other: &X509,
         algorithms: &[&dyn SignatureVerificationAlgorithm],
     ) -> bool {
-        if self.parsed.tbs_certificate().subject() != other.parsed.tbs_certificate().issuer() {
+        if !other.names_as_issuer(self) {
             return false;
         }
         // The signature covers the original bytes, which encoding `parsed` might not reproduce.

@@ -9,7 +9,7 @@ mod certificate;
 #[cfg(test)]
 mod tests;
 
-pub use certificate::server_end_point;
+pub use certificate::{server_end_point, validity};
 
 use certificate::{X509, is_signature_valid, public_key};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -68,9 +68,14 @@ impl ServerVerifier {
             .trusted
             .iter()
             .partition(|trusted| is_curl || trusted.is_self_issued());
-        anchors.retain(|anchor| anchor.der == leaf.der || anchor.is_root_ca(now));
         intermediates.extend(sent);
         intermediates.retain(|intermediate| intermediate.is_ca(now));
+        // Of a system's 150 roots, only those that the chain names are worth parsing for webpki.
+        anchors.retain(|anchor| {
+            let mut chain = intermediates.iter().chain([&leaf]);
+            let is_named = chain.any(|certificate| certificate.names_as_issuer(anchor));
+            anchor.der == leaf.der || (is_named && anchor.is_root_ca(now))
+        });
 
         let host = (self.verification != Verification::PsqlCa).then_some(host);
         let by_webpki = self.verify_with_webpki(leaf, &anchors, &intermediates, host, now);
