@@ -1,5 +1,5 @@
 //! Sends notifications to services outside the hub: webhooks, mail relays, chat services and push
-//! services.
+//! services. The module [`probe`] checks whether other services are up.
 //!
 //! The API is blocking. [`Sender::send`] makes one attempt and classifies its result. Queuing,
 //! retries and concurrency limits are the caller's responsibility.
@@ -14,6 +14,7 @@ mod keys;
 mod markdown;
 mod notification;
 mod outcome;
+pub mod probe;
 mod provider;
 mod proxy;
 mod sender;

@@ -3,6 +3,7 @@
 use crate::endpoint::PostUrl;
 use crate::http::{FORM_HEADER, HttpClient, HttpOverride, PostRequest, PostResponse, encode_form};
 use crate::jwt_cache::JwtCache;
+use crate::probe::ProbeTls;
 use crate::smtp::Relay;
 use crate::transport::TransportOptions;
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
 };
 use parking_lot::Mutex;
 use std::cell::Cell;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// The longest that [`Sender::send`] blocks.
@@ -44,10 +45,11 @@ pub struct SenderConfig {
 pub struct Sender {
     pub settings: SenderConfig,
     pub(crate) http: HttpClient,
-    options: TransportOptions,
+    pub(crate) options: TransportOptions,
     /// The client for the mail relay that was used last.
     relay: Mutex<Option<Arc<Relay>>>,
     pub(crate) jwt_cache: JwtCache,
+    pub(crate) probe_tls: OnceLock<ProbeTls>,
 }
 
 /// Everything that a target needs to make one attempt.
@@ -88,6 +90,7 @@ impl Sender {
             options,
             relay: Mutex::default(),
             jwt_cache: JwtCache::default(),
+            probe_tls: OnceLock::new(),
         }
     }
 

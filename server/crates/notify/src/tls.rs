@@ -178,6 +178,6 @@ impl tokio::io::AsyncWrite for SmtpStream {
     }
 }
 
-fn server_name(host: &str) -> io::Result<ServerName<'static>> {
+pub(crate) fn server_name(host: &str) -> io::Result<ServerName<'static>> {
     ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)
 }

@@ -21,17 +21,24 @@ pub(crate) struct TransportOptions {
 impl TransportOptions {
     /// Returns the TLS settings of a client. Blocks while it loads the system's certificates.
     pub(crate) fn load_tls_config(&self) -> Arc<ClientConfig> {
+        Arc::new(tls_config(self.load_verifier()))
+    }
+
+    /// Returns a verifier for the trusted roots. Blocks while it loads the system's certificates.
+    pub(crate) fn load_verifier(&self) -> ServerVerifier {
         let mut trusted = hubbub_tls::system_certificates();
         trusted.extend_from_slice(&self.extra_roots);
-        let verifier = ServerVerifier::new(Verification::Curl, &trusted);
-
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("the provider supports the default versions")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_no_client_auth();
-        Arc::new(config)
+        ServerVerifier::new(Verification::Curl, &trusted)
     }
+}
+
+/// Returns the TLS settings of a client that accepts the certificates that `verifier` does.
+pub(crate) fn tls_config(verifier: ServerVerifier) -> ClientConfig {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports the default versions")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_no_client_auth()
 }

@@ -2,6 +2,7 @@
 
 mod http;
 mod mail;
+mod probe;
 mod server;
 mod snapshot;
 mod targets;

@@ -92,12 +92,8 @@ pub(super) fn read_request(stream: &mut impl Read) -> io::Result<Request> {
         })
         .collect();
 
-    let mut body = vec![
-        0;
-        headers["content-length"]
-            .parse()
-            .map_err(io::Error::other)?
-    ];
+    let length = headers.get("content-length").map_or(Ok(0), |it| it.parse());
+    let mut body = vec![0; length.map_err(io::Error::other)?];
     reader.read_exact(&mut body)?;
     Ok(Request {
         path,

@@ -1,0 +1,240 @@
+//! Checks whether a web site, a port or a host answers.
+//!
+//! [`Sender::check`](crate::Sender::check) makes one check of a [`Probe`]. Scheduling, and judging
+//! the status and the body, are the caller's responsibility.
+
+mod check;
+mod error;
+mod http;
+mod socket;
+
+pub(crate) use check::ProbeTls;
+pub use check::{CHECK_TIMEOUT, CheckOutcome};
+pub use http::USER_AGENT;
+
+use crate::Invalid;
+use crate::endpoint::PostUrl;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use ureq::http::{HeaderName, HeaderValue};
+use url::{Host, Url};
+
+const MAX_ADDRESS_BYTES: usize = 2048;
+const MAX_HEADERS: usize = 16;
+/// The limit for the names and values of all headers together.
+const MAX_HEADER_BYTES: usize = 8192;
+
+/// The headers that announce a request body, which a check does not send.
+const BODY_HEADERS: [&str; 3] = ["content-length", "transfer-encoding", "expect"];
+
+/// An address to check, and how to check it. Its serialized form contains secrets.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probe {
+    /// A normalized URL without user information.
+    address: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<ProbeHeader>,
+    #[serde(default)]
+    insecure: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct ProbeHeader {
+    name: String,
+    value: String,
+}
+
+impl Probe {
+    /// Parses an `http`, `https`, `tcp`, `tls` or `ping` URL. Performs no I/O.
+    ///
+    /// Each of `headers` is `Name: value`, or a bare `Name`, which keeps its value in `previous`.
+    /// The URL's user information becomes an `Authorization` header. With `insecure`, any
+    /// certificate is accepted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address or a header is malformed or too long, if an option does not apply to
+    /// the scheme, or if a bare name has no value for the same scheme, host and port.
+    pub fn parse(
+        address: &str,
+        headers: &[String],
+        insecure: bool,
+        previous: Option<&Probe>,
+    ) -> Result<Probe, Invalid> {
+        let (url, authorization) = parse_address(address.trim())?;
+        let mut probe = Probe {
+            address: url.to_string(),
+            headers: Vec::new(),
+            insecure,
+        };
+        if !headers.is_empty() && !probe.is_http() {
+            return Err(Invalid::new(
+                "headers need an HTTP address, such as https://shop.example.org",
+            ));
+        }
+        // An `http` address can redirect to `https`.
+        if insecure && matches!(url.scheme(), "tcp" | "ping") {
+            return Err(Invalid::new(
+                "`insecure` needs an address with a certificate, such as https://nas.local",
+            ));
+        }
+
+        let previous = previous
+            .filter(|previous| previous.url().is_ok_and(|old| old.origin() == url.origin()));
+        for text in headers {
+            match text.split_once(':') {
+                Some((name, value)) => probe.add_header(name.trim(), value.trim())?,
+                None if authorization.is_some()
+                    && text.trim().eq_ignore_ascii_case("authorization") => {}
+                None => probe.keep_header(text.trim(), previous)?,
+            }
+        }
+        if let Some(value) = authorization {
+            probe.add_header("Authorization", &value)?;
+        }
+        Ok(probe)
+    }
+
+    /// Checks that this system can run the probe.
+    ///
+    /// # Errors
+    ///
+    /// Fails for `ping` if the system refuses ICMP datagram sockets, and says how to allow them.
+    pub fn check_allowed(&self) -> Result<(), Invalid> {
+        if self.address.starts_with("ping:") && socket::is_ping_forbidden() {
+            return Err(Invalid::new(
+                "the server's system does not allow ping; allow it with `sysctl -w \
+                 net.ipv4.ping_group_range='0 2147483647'` and a file in /etc/sysctl.d, or with \
+                 `docker run --sysctl net.ipv4.ping_group_range='65532 65532'`, or probe a port, \
+                 such as tcp://nas.local:22",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the address without credentials. Its query may be a secret.
+    pub fn address(&self) -> String {
+        self.address.clone()
+    }
+
+    /// Returns the address without credentials and query.
+    pub fn public_address(&self) -> String {
+        let end = self.address.find('?').unwrap_or(self.address.len());
+        self.address[..end].to_owned()
+    }
+
+    /// Returns the names of the headers, as they were written.
+    pub fn header_names(&self) -> Vec<String> {
+        let names = self.headers.iter().map(|header| header.name.clone());
+        names.collect()
+    }
+
+    /// Returns `true` if any certificate is accepted.
+    pub fn is_insecure(&self) -> bool {
+        self.insecure
+    }
+
+    /// Returns `true` if the scheme is `http` or `https`.
+    pub fn is_http(&self) -> bool {
+        self.address.starts_with("http")
+    }
+
+    fn url(&self) -> Result<Url, url::ParseError> {
+        Url::parse(&self.address)
+    }
+
+    fn keep_header(&mut self, name: &str, previous: Option<&Probe>) -> Result<(), Invalid> {
+        // The error does not quote `name`, which may be a token that lacks its header's name.
+        let Some(value) = previous.and_then(|previous| find_header(&previous.headers, name)) else {
+            return Err(Invalid::new(
+                "a header needs a value, such as `Authorization: Bearer TOKEN`; a stored value is \
+                 kept only for the same scheme, host and port",
+            ));
+        };
+        self.add_header(name, value)
+    }
+
+    fn add_header(&mut self, name: &str, value: &str) -> Result<(), Invalid> {
+        let is_text = HeaderValue::try_from(value).is_ok_and(|value| value.to_str().is_ok());
+        if HeaderName::try_from(name).is_err() || !is_text {
+            return Err(Invalid::new(
+                "a header must be one line of ASCII, such as `Authorization: Bearer TOKEN`",
+            ));
+        }
+        if BODY_HEADERS.contains(&name.to_ascii_lowercase().as_str()) {
+            return Err(Invalid(format!(
+                "the header {name} describes a body, and a probe sends none"
+            )));
+        }
+        if find_header(&self.headers, name).is_some() {
+            return Err(Invalid(format!("the header {name} is given twice")));
+        }
+
+        self.headers.push(ProbeHeader {
+            name: name.to_owned(),
+            value: value.to_owned(),
+        });
+        let sizes = self.headers.iter().map(|it| it.name.len() + it.value.len());
+        if self.headers.len() > MAX_HEADERS || sizes.sum::<usize>() > MAX_HEADER_BYTES {
+            return Err(Invalid(format!(
+                "a probe has at most {MAX_HEADERS} headers, of {MAX_HEADER_BYTES} bytes in all"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Probe {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Probe({})", self.public_address())
+    }
+}
+
+fn find_header<'a>(headers: &'a [ProbeHeader], name: &str) -> Option<&'a str> {
+    let header = headers.iter().find(|it| it.name.eq_ignore_ascii_case(name));
+    header.map(|header| header.value.as_str())
+}
+
+/// Returns the normalized URL, and the `Authorization` value for its user information.
+fn parse_address(text: &str) -> Result<(Url, Option<String>), Invalid> {
+    if !text.contains("://") {
+        return Err(invalid_address("has no scheme"));
+    }
+    let mut url =
+        Url::parse(text).map_err(|error| invalid_address(&format!("is invalid ({error})")))?;
+    if url.as_str().len() > MAX_ADDRESS_BYTES {
+        return Err(invalid_address("is too long"));
+    }
+
+    let has_extras = !matches!(url.path(), "" | "/")
+        || url.query().is_some()
+        || url.fragment().is_some()
+        || url.authority().contains('@');
+    match (url.scheme(), url.port()) {
+        (_, Some(0)) => return Err(invalid_address("has the port 0")),
+        ("http" | "https", _) => {
+            let endpoint = PostUrl::parse(url.as_str())?;
+            let authorization = endpoint.authorization().map(str::to_owned);
+            return Ok((endpoint.url().clone(), authorization));
+        }
+        ("tcp", None) => return Err(invalid_address("needs a port")),
+        ("ping", Some(_)) => return Err(invalid_address("cannot have a port")),
+        ("tcp" | "tls" | "ping", _) if !has_extras => {}
+        ("tcp" | "tls" | "ping", _) => return Err(invalid_address("cannot have a path or a user")),
+        _ => return Err(invalid_address("has an unknown scheme")),
+    }
+
+    // The URL parser normalizes hosts only for the schemes of the web.
+    Host::parse(url.host_str().unwrap_or_default())
+        .and_then(|host| url.set_host(Some(&host.to_string())))
+        .map_err(|error| invalid_address(&format!("is invalid ({error})")))?;
+    url.set_path("");
+    Ok((url, None))
+}
+
+fn invalid_address(problem: &str) -> Invalid {
+    Invalid(format!(
+        "the address {problem}; use one such as https://shop.example.org, tcp://db.local:5432, \
+         tls://mail.example.org:993 or ping://192.168.1.1"
+    ))
+}
