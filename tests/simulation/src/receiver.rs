@@ -1,11 +1,11 @@
 //! The target of all outgoing HTTP requests.
 
 use crate::{executor, wait};
-use hubbub_notify::SEND_TIMEOUT;
+use hubbub_notify::{SEND_TIMEOUT, probe};
 use hubbub_tests::environment::receiver::{Request, Response};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::io::Read;
+use std::io::{self, ErrorKind, Read};
 use std::time::Duration;
 use ureq::middleware::MiddlewareNext;
 use ureq::{Body, SendBody, Timeout, http};
@@ -102,9 +102,13 @@ pub(crate) fn serve(
         Response::Status(status) => builder.status(status),
         Response::RetryAfter(seconds) => builder.status(503).header("retry-after", seconds),
         Response::Hold => {
-            executor::elapse(SEND_TIMEOUT);
+            executor::elapse(match head.headers.get("user-agent") {
+                Some(agent) if agent == probe::USER_AGENT => probe::CHECK_TIMEOUT,
+                _ => SEND_TIMEOUT,
+            });
             return Err(ureq::Error::Timeout(Timeout::Global));
         }
+        Response::Refuse => return Err(io::Error::from(ErrorKind::ConnectionRefused).into()),
     };
     executor::elapse(RESPONSE_TIME);
     Ok(builder.body(Body::builder().data(body))?)

@@ -17,6 +17,8 @@ pub enum Response {
     RetryAfter(u32),
     /// No response until the path is given a different one.
     Hold,
+    /// No response: the simulation refuses the connection, and a real receiver closes it.
+    Refuse,
 }
 
 impl Response {
@@ -171,7 +173,7 @@ impl Shared {
         let status = match response {
             Response::Status(status) => format!("{status} Status"),
             Response::RetryAfter(seconds) => format!("503 Busy\r\nRetry-After: {seconds}"),
-            Response::Hold => return Ok(()),
+            Response::Hold | Response::Refuse => return Ok(()),
         };
         let head = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
         stream.write_all(head.as_bytes())
