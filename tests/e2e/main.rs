@@ -21,6 +21,7 @@ mod mail;
 mod network;
 mod paging;
 mod postgres;
+mod probes;
 mod protocol;
 mod safety;
 mod startup;

@@ -1,7 +1,7 @@
 //! TLS on the client port of a real `hubbubd`: protocols, certificates, trust and hostile clients.
 
 mod acme;
-mod authority;
+pub(crate) mod authority;
 mod certificates;
 mod cli;
 mod cluster;

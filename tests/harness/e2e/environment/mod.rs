@@ -1,5 +1,6 @@
 //! Test environments: clocks, networks, file systems, a certificate authority and PostgreSQL servers.
 
+pub mod blackbox;
 pub(crate) mod clock;
 pub(crate) mod closed_port;
 pub mod network;
