@@ -1,15 +1,16 @@
-//! Benchmarks routes, alerts and monitors against a real `hubbubd`.
+//! Benchmarks routes, alerts, monitors and probes against a real `hubbubd`.
 //!
 //! ```text
 //! cargo bench -p hubbub-benches --bench delivery -- [OPTIONS]
 //! ```
 //!
-//! Run it on an idle machine, where it takes about three minutes per store. CPU time and memory are
+//! Run it on an idle machine, where it takes about seven minutes per store. CPU time and memory are
 //! those of `hubbubd` alone, without PostgreSQL.
 
 mod destinations;
 mod latency;
 mod monitors;
+mod probes;
 mod publish;
 mod storm;
 mod throughput;
@@ -23,7 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Benchmark webhooks, alerts and monitors. Fails if a target is missed.
+/// Benchmark webhooks, alerts, monitors and probes. Fails if a target is missed.
 #[derive(Parser)]
 #[command(
     name = "delivery",
@@ -43,6 +44,12 @@ struct Options {
     /// Number of monitors.
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..))]
     monitors: u32,
+    /// Number of probes.
+    #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(2..=2_000))]
+    probes: u32,
+    /// Interval of the probes. Their scenario takes four intervals.
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(15..=600))]
+    probe_seconds: u64,
     /// Run everything on PostgreSQL as well as on SQLite.
     #[arg(long)]
     postgres: bool,
@@ -71,6 +78,9 @@ enum Scenario {
     /// The cost of idle monitors, and of all of them missing their deadline; false alarms after
     /// downtime.
     Monitors,
+    /// The cost of HTTPS probes beside blackbox_exporter, which tests/system/install installs; their
+    /// lateness while half of the targets hang.
+    Probes,
     /// The cost of publishing to channels without routes.
     Publish,
 }
@@ -99,6 +109,7 @@ fn run(options: &Options, backend: Backend, report: &mut Report) {
             Scenario::Latency => latency::measure,
             Scenario::Storm => storm::measure,
             Scenario::Monitors => monitors::measure,
+            Scenario::Probes => probes::measure,
             Scenario::Publish => publish::measure,
         };
         if let Err(error) = measure(options, backend, report) {
