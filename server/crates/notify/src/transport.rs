@@ -3,6 +3,8 @@
 use crate::OutboundProxy;
 use hubbub_tls::{ServerVerifier, Verification};
 use rustls::ClientConfig;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::CertificateDer;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +23,7 @@ pub(crate) struct TransportOptions {
 impl TransportOptions {
     /// Returns the TLS settings of a client. Blocks while it loads the system's certificates.
     pub(crate) fn load_tls_config(&self) -> Arc<ClientConfig> {
-        Arc::new(tls_config(self.load_verifier()))
+        Arc::new(tls_config(default_provider(), self.load_verifier()))
     }
 
     /// Returns a verifier for the trusted roots. Blocks while it loads the system's certificates.
@@ -33,9 +35,8 @@ impl TransportOptions {
 }
 
 /// Returns the TLS settings of a client that accepts the certificates that `verifier` does.
-pub(crate) fn tls_config(verifier: ServerVerifier) -> ClientConfig {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    ClientConfig::builder_with_provider(provider)
+pub(crate) fn tls_config(provider: CryptoProvider, verifier: ServerVerifier) -> ClientConfig {
+    ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions")
         .dangerous()

@@ -10,6 +10,8 @@ use hubbub_shared::{Timestamp, clock};
 use hubbub_tls::{ServerVerifier, Verification};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, Write};
@@ -53,7 +55,10 @@ pub(crate) struct ProbeTls {
 impl ProbeTls {
     /// Blocks while it loads the system's certificates.
     fn load(options: &TransportOptions) -> ProbeTls {
-        let mut config = tls_config(ServerVerifier::new(Verification::None, &[]));
+        // rustls would also send a key share for P-384, which costs several times as much as X25519.
+        let mut provider = default_provider();
+        provider.kx_groups = vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1];
+        let mut config = tls_config(provider, ServerVerifier::new(Verification::None, &[]));
         // A resumed session would report the certificate of an earlier check.
         config.resumption = Resumption::disabled();
         ProbeTls {
