@@ -568,6 +568,23 @@ impl ChannelManager {
         }
     }
 
+    /// Replaces the patterns that have a monitor, and updates [`Channel::is_monitored`]. If any has
+    /// changed, the cost is linear in the number of channels.
+    pub fn set_monitored_patterns(&self, patterns: impl IntoIterator<Item = Pattern>) {
+        let patterns = patterns.into_iter().collect();
+        let changed = self.metadata.set_monitored_patterns(patterns);
+        if changed.is_empty() {
+            return;
+        }
+        let channels = Vec::from_iter(self.by_name.iter().map(|entry| entry.value().clone()));
+        for channel in channels {
+            if channel.is_monitored() != self.metadata.is_monitored(&channel.name) {
+                // A channel that has been removed is configured when it is created again.
+                let _ = self.configure(&channel);
+            }
+        }
+    }
+
     fn configure(&self, channel: &Channel) -> Result<(), ChannelRemoved> {
         channel.configure(
             self.metadata.is_permanent(&channel.name),

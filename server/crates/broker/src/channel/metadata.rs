@@ -5,10 +5,11 @@
 //! except those of quotas.
 
 use crate::quota::QuotaPermit;
+use crate::routing::matcher::PatternTree;
 use hubbub_shared::names::{Pattern, is_inbox};
 use hubbub_shared::{Retention, Topic};
 use parking_lot::RwLock;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// The settings of a channel. The default describes a channel that was never explicitly created.
 #[derive(Debug, Default)]
@@ -43,6 +44,18 @@ struct Entries {
     stored_rules: Vec<(Pattern, Retention)>,
     /// The stored rules that this server has adopted.
     adopted_rules: Vec<(Pattern, Retention)>,
+    /// The patterns that have a monitor.
+    monitored: BTreeSet<Pattern>,
+    /// The same, for matching.
+    monitored_tree: PatternTree<MonitoredPattern>,
+}
+
+struct MonitoredPattern(Pattern);
+
+impl AsRef<Pattern> for MonitoredPattern {
+    fn as_ref(&self) -> &Pattern {
+        &self.0
+    }
 }
 
 impl Entries {
@@ -98,9 +111,29 @@ impl MetadataCache {
             .is_some_and(|metadata| metadata.is_permanent)
     }
 
+    /// Returns `true` if the channel, or a pattern that matches it, has a monitor.
     pub(crate) fn is_monitored(&self, name: &str) -> bool {
-        let by_name = &self.0.read().by_name;
-        by_name.get(name).is_some_and(|it| it.is_monitored)
+        let entries = self.0.read();
+        let mut is_monitored = entries.by_name.get(name).is_some_and(|it| it.is_monitored);
+        let tree = &entries.monitored_tree;
+        tree.for_each_match(name, &mut |_| is_monitored = true);
+        is_monitored
+    }
+
+    /// Replaces the patterns that have a monitor. Returns those that were added or removed.
+    pub(crate) fn set_monitored_patterns(&self, patterns: BTreeSet<Pattern>) -> Vec<Pattern> {
+        let entries = &mut *self.0.write();
+        let changed = Vec::from_iter(entries.monitored.symmetric_difference(&patterns).cloned());
+        for pattern in &changed {
+            if patterns.contains(pattern) {
+                let node = MonitoredPattern(pattern.clone());
+                entries.monitored_tree.insert(node);
+            } else {
+                entries.monitored_tree.remove(pattern);
+            }
+        }
+        entries.monitored = patterns;
+        changed
     }
 
     pub fn permanent_count(&self) -> usize {
