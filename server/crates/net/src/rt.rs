@@ -159,6 +159,27 @@ pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     output.await.expect("the runtime has run the work")
 }
 
+/// Like [`unblock`], but on a new thread with a small stack. Work that may hang for long thus keeps
+/// no other work waiting for the pool.
+///
+/// # Errors
+///
+/// Fails if the system cannot create a thread, or if `work` panics.
+pub async fn unblock_alone<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    if INJECTED.get().is_some() {
+        return Ok(unblock(work).await);
+    }
+    let (sender, output) = oneshot::channel();
+    let thread = std::thread::Builder::new().stack_size(512 << 10);
+    thread
+        .name(name.to_owned())
+        .spawn(|| drop(sender.send(work())))?;
+    output.await.map_err(io::Error::other)
+}
+
 /// Drops a large value on the blocking pool.
 pub fn drop_in_background(value: impl Send + 'static) {
     drop(async_std::task::spawn_blocking(|| drop(value)));
