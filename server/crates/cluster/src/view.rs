@@ -311,6 +311,17 @@ impl ClusterView {
         peers.iter().map(|peer| peer.name.clone()).collect()
     }
 
+    /// Like [`ClusterView::serving_peer_names`], without the peers that are not ready.
+    pub fn ready_peer_names(&self) -> Vec<Arc<str>> {
+        let mut names = self.serving_peer_names();
+        for peer in self.peers.all() {
+            if peer.store.lock().is_shedding {
+                names.retain(|name| *name != peer.name);
+            }
+        }
+        names
+    }
+
     /// Returns the linked peer named `name` as the target of a request.
     pub fn target_by_name(&self, name: &str) -> Option<Targets> {
         let mut peers = self.peers.all();
