@@ -128,7 +128,7 @@ pub struct CommandSpec {
 }
 
 /// The maximum number of arguments of a command.
-pub const MAX_ARGS: usize = 11;
+pub const MAX_ARGS: usize = 16;
 
 const _: () = {
     let mut index = 0;
@@ -432,15 +432,20 @@ commands! {
         Read(Channel) + Scripts + SharedDatabase + RateLimited -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []
         AnyPermission + Scripts -> Silences, ReadOnly;
-    Monitor "monitor" [] "add|regenerate|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]"
-        "open an alert whenever a job or a device does not report in time; put a cron expression in \
-         double quotes; add also takes tz=, priority= and kind=; regenerate replaces the ping URL"
-        [req("action", Choice(&["add", "regenerate", "delete"])), req("channel", Word),
+    Monitor "monitor" [] "add|regenerate|delete|forget CHANNEL [every=TIME|cron=EXPR] \
+                          [expect=\"CONDITION and …\"] [probe=URL] [OPTION=VALUE…]"
+        "open an alert whenever a job or a device does not report in time, a reading breaks a \
+         condition such as expect=\"battery > 15\", or an address does not answer; add also takes \
+         a pattern, grace=, tz=, warn=, for=, priority=, kind=, exclude=, header=, insecure= and \
+         dry_run=; regenerate replaces the ping URL; forget drops a device of a pattern"
+        [req("action", Choice(&["add", "regenerate", "delete", "forget"])), req("channel", Word),
          opt("every", Flag), opt("cron", Flag), opt("tz", Flag), opt("grace", Flag),
-         opt("priority", Flag), opt("kind", Flag)]
+         opt("priority", Flag), opt("kind", Flag), opt("expect", Flag), opt("warn", Flag),
+         opt("for", Flag), opt("exclude", Flag), opt("probe", Flag), opt("header", Flag),
+         opt("insecure", Flag), opt("dry_run", Flag)]
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Monitor | Done;
     Monitors "monitors" ["list monitors"] "[PATTERN]"
-        "list monitors; with a channel, also show its latest runs"
+        "list monitors; with a channel or a monitored pattern, also show its latest runs or its devices"
         [opt("match", Word)] AnyPermission + Scripts -> Monitors, ReadOnly;
     Request "request" ["call"] "SERVICE TEXT…"
         "send a request to a service and wait for the response"

@@ -511,13 +511,20 @@ pub struct SilencesReply {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MonitorInfo {
-    /// The monitored channel.
+    /// The monitored channel or pattern.
     pub channel: String,
     /// What counts as a sign of life.
     pub kind: MonitorKind,
     /// The current state.
     pub state: MonitorState,
-    /// The expected interval between messages, in seconds. Absent if `cron` is present.
+    /// A more exact name for `state`, which people should see in its place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub substate: Option<MonitorSubstate>,
+    /// Why the monitor is not up, in words for people, if a reading or a check is the reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// The expected interval between messages, or that between a probe's checks, in seconds. Absent
+    /// if `cron` is present, or if silence is no fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every_s: Option<u64>,
     /// The cron expression for the times at which a message is expected.
@@ -526,9 +533,34 @@ pub struct MonitorInfo {
     /// The IANA time zone of `cron`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tz: Option<String>,
-    /// How late a message may be, in seconds.
+    /// How late a message may be, in seconds. It is 0 without a schedule.
     pub grace_s: u64,
-    /// The priority of the monitor's alert, from 1 to 5.
+    /// Whether the schedule is that of a pattern.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inherits_schedule: bool,
+    /// How long a fault must last before its alert opens, in seconds. Absent if it is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_s: Option<u64>,
+    /// The monitor's own conditions, and those of patterns whose field the device has sent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<ConditionInfo>,
+    /// The address that the hub checks, if the monitor is a probe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe: Option<ProbeInfo>,
+    /// For a device without a monitor of its own, the most specific pattern that covers it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pattern: Option<String>,
+    /// For a pattern, the channels and patterns that it does not cover.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exclude: Vec<String>,
+    /// For a pattern, the number of devices that it covers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device_count: Option<u64>,
+    /// For a pattern, up to 20 devices that are not up, the worst first. If `monitors` names exactly
+    /// this pattern, as many of its devices as fit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<MonitorInfo>,
+    /// The priority of the monitor's alerts, from 1 to 5. That of a warning is 3.
     pub priority: u8,
     /// The account that owns the monitor, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -545,6 +577,84 @@ pub struct MonitorInfo {
     /// The latest runs, newest first. Present only if `monitors` names a single channel.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub runs: Vec<RunInfo>,
+}
+
+impl MonitorInfo {
+    /// Returns the name of the state for people: the substate, if there is one.
+    pub fn state_name(&self) -> String {
+        match self.substate {
+            Some(substate) => substate.to_string(),
+            None => self.state.to_string(),
+        }
+    }
+}
+
+/// A condition on the readings of a monitor, with its verdict.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ConditionInfo {
+    /// What should hold, such as `battery > 15`.
+    pub condition: String,
+    /// The dotted path of the field. Absent if the condition is about the whole reading.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub field: Option<String>,
+    /// One of `==`, `!=`, `<`, `<=`, `>`, `>=` and `contains`.
+    pub operator: String,
+    /// The value that the field is compared with.
+    pub limit: String,
+    /// Whether the condition is a warning, whose alert has priority 3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_warning: bool,
+    /// The key of the condition's alert.
+    pub key: String,
+    /// Whether the condition holds. Absent until a reading has a usable value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holds: Option<bool>,
+    /// The value that breaks the condition, cut to 64 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// The pattern from whose monitor the condition comes. Absent for the monitor's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pattern: Option<String>,
+}
+
+/// The address that a probe checks.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ProbeInfo {
+    /// The URL without credentials. Only admins see its query.
+    pub address: String,
+    /// The names of the HTTP headers that the probe sends. Their values are secret.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<String>,
+    /// Whether the probe accepts any certificate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub insecure: bool,
+}
+
+/// The latest reading of a monitor.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ReadingInfo {
+    /// The channel that it was published to.
+    pub channel: String,
+    /// When it arrived (RFC 3339).
+    pub at: String,
+    /// Its text, cut to 1 KiB.
+    pub data: String,
+}
+
+/// A refinement of [`MonitorState`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum MonitorSubstate {
+    /// `new`, because a condition has had no usable value, or the latest reading had none.
+    NoData,
+    /// `late`, because a fault has not lasted long enough for its alert.
+    Pending,
+    /// `down`, but only with warnings.
+    Warning,
 }
 
 /// What a monitor counts as a sign of life.
@@ -604,7 +714,7 @@ pub enum MonitorState {
     Running,
     /// A message is due, and the grace period has not ended.
     Late,
-    /// The deadline passed or the job failed, so the monitor's alert is unresolved.
+    /// One of the monitor's alerts is unresolved.
     Down,
 }
 
@@ -614,10 +724,14 @@ pub enum MonitorState {
 pub struct MonitorReply {
     /// The monitor.
     pub monitor: MonitorInfo,
-    /// Whether the monitor is new. Otherwise, the schedule of an existing monitor was replaced.
+    /// Whether the monitor is new. Otherwise, the options of an existing monitor were replaced.
     pub created: bool,
-    /// The URL that reports a sign of life. It contains a secret that permits nothing else.
+    /// The URL that reports a sign of life. It contains a secret that permits nothing else. It is
+    /// empty for a probe and for a pattern.
     pub ping_url: String,
+    /// The latest reading, if the monitor has conditions. With `dry_run`, that of a probe's check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reading: Option<ReadingInfo>,
     /// The number of targets that the monitor's alert would page now, in all steps of its policy.
     pub targets: u64,
 }
@@ -652,5 +766,6 @@ display_as_json_name!(
     DeliveryState,
     MonitorKind,
     MonitorState,
+    MonitorSubstate,
     RunStatus
 );

@@ -345,6 +345,22 @@ pub const MAX_ALERT_TIME: Duration = Duration::from_secs(366 * 86_400);
 pub const MAX_MONITORS: usize = 50_000;
 /// The maximum number of monitors of a non-admin account or an address.
 pub const MAX_MONITORS_PER_TENANT: usize = 10_000;
+/// The maximum number of monitors of patterns in a hub.
+pub const MAX_PATTERN_MONITORS: usize = 1_000;
+/// The maximum number of monitors of patterns of a non-admin account or an address.
+pub const MAX_PATTERN_MONITORS_PER_TENANT: usize = 20;
+/// The maximum number of channels and patterns that the monitor of a pattern excludes.
+pub const MAX_EXCLUSIONS: usize = 100;
+/// The maximum number of probes in a hub.
+pub const MAX_PROBES: usize = 2_000;
+/// The shortest interval between the checks of a probe.
+pub const MIN_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The maximum number of a monitor's own conditions.
+pub const MAX_CONDITIONS: usize = 10;
+/// The maximum length of a condition's field and value together, in bytes.
+pub const MAX_CONDITION_BYTES: usize = 200;
+/// The size of the largest reading whose fields conditions can see, in bytes.
+pub const MAX_READING_JSON_BYTES: usize = 256 << 10;
 /// The number of finished runs that a monitor retains.
 pub const MAX_FINISHED_RUNS: usize = 30;
 /// The maximum number of a monitored job's runs in progress. A further start counts as a failure.

@@ -263,11 +263,9 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
         for (channel, owner, tenant) in owners {
             channels::put(sql, channel, &charged_to(tenant))?;
             schedules::db::put(sql, timers, channel, "", timer(channel, owner))?;
-            let monitor = monitors::db::Monitor {
-                channel: channel.to_owned(),
-                tenant,
-                ..monitors::db::Monitor::default()
-            };
+            let mut monitor = monitors::db::Monitor::default();
+            channel.clone_into(&mut monitor.channel);
+            monitor.tenant = tenant;
             monitors::db::create(sql, &monitor)?;
             let mut alert = alerts::db::Alert {
                 channel: channel.to_owned(),

@@ -189,17 +189,22 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     beta.operator().call("create orders keep=1d").ok();
     // Undoing the latest migration turns the running servers into those of an older release.
     let (select, update) = match storage.postgres_url() {
-        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 109"),
-        None => ("PRAGMA user_version", "PRAGMA user_version = 109"),
+        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 110"),
+        None => ("PRAGMA user_version", "PRAGMA user_version = 110"),
     };
-    assert_eq!(storage.sql(select), ["110"], "undo the new migration here");
-    for undo in [
-        "DROP TABLE second_factor",
-        "DROP TABLE password_use",
-        "ALTER TABLE token DROP COLUMN used_addr",
-        "ALTER TABLE account DROP COLUMN guessing_reported_ms",
+    assert_eq!(storage.sql(select), ["111"], "undo the new migration here");
+    storage.sql("DROP INDEX monitor_pattern");
+    storage.sql("ALTER TABLE monitor_activity DROP COLUMN latest_ms");
+    for column in [
+        "scope",
+        "criteria",
+        "inherits_schedule",
+        "verdicts",
+        "is_alerting",
+        "reading_ms",
+        "left_out",
     ] {
-        storage.sql(undo);
+        storage.sql(&format!("ALTER TABLE monitor DROP COLUMN {column}"));
     }
     storage.sql(update);
 

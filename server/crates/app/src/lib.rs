@@ -181,7 +181,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
         Op::Silence => call.spawn(paging::silences::commands::silence),
         Op::Silences => paging::silences::commands::silences(call),
         Op::Monitor => call.spawn(paging::monitors::commands::monitor),
-        Op::Monitors => call.spawn(paging::monitors::commands::monitors),
+        Op::Monitors => call.spawn(paging::monitors::list::monitors),
 
         Op::Request => services::request(call),
         Op::Serve => call.spawn(services::serve),

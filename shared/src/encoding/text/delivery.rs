@@ -268,7 +268,12 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
 }
 
 pub(super) fn monitor(reply: &MonitorReply, rows: &mut RowWriter<'_>) -> String {
-    rows.row(&format!("ping URL: {}", reply.ping_url));
+    if !reply.ping_url.is_empty() {
+        rows.row(&format!("ping URL: {}", reply.ping_url));
+    }
+    if let Some(reading) = &reply.reading {
+        rows.row(&format!("latest reading: {}", reading.data));
+    }
     if reply.targets == 0 {
         rows.row("warning: its alert would page nobody; see oncall");
     }
@@ -282,6 +287,9 @@ pub(super) fn monitor(reply: &MonitorReply, rows: &mut RowWriter<'_>) -> String 
 pub(super) fn monitors(list: &MonitorsReply, rows: &mut RowWriter<'_>) -> String {
     for monitor in &list.monitors {
         rows.row(&monitor_row(monitor, rows));
+        for device in &monitor.devices {
+            rows.row(&format!("device {}", monitor_row(device, rows)));
+        }
         for run in &monitor.runs {
             let duration = field("duration", run.duration_ms.map(format_millis));
             let at = rows.time(&run.at);
@@ -296,17 +304,36 @@ fn monitor_row(monitor: &MonitorInfo, rows: &RowWriter<'_>) -> String {
         field("every", monitor.every_s.map(format_seconds)),
         field("cron", monitor.cron.as_deref().map(quoted)),
         field("tz", monitor.tz.as_ref()),
-        field("grace", Some(format_seconds(monitor.grace_s))),
+        field(
+            "grace",
+            (monitor.grace_s > 0).then(|| format_seconds(monitor.grace_s)),
+        ),
         field("kind", Some(monitor.kind)),
+        field(
+            "probe",
+            monitor.probe.as_ref().map(|probe| quoted(&probe.address)),
+        ),
+        conditions_field(monitor, "expect", false),
+        conditions_field(monitor, "warn", true),
+        field("for", monitor.for_s.map(format_seconds)),
+        field("devices", monitor.device_count),
         rows.time_field("success", monitor.last_success_at.as_ref()),
         rows.time_field("deadline", monitor.deadline.as_ref()),
+        field("problem", monitor.problem.as_deref().map(quoted)),
     ];
     format!(
         "{} {}{}",
         quoted(&monitor.channel),
-        monitor.state,
+        monitor.state_name(),
         details.concat()
     )
+}
+
+fn conditions_field(monitor: &MonitorInfo, name: &str, is_warning: bool) -> String {
+    let conditions = monitor.conditions.iter();
+    let conditions = conditions.filter(|it| it.is_warning == is_warning);
+    let text = Vec::from_iter(conditions.map(|it| it.condition.as_str())).join(" and ");
+    field(name, (!text.is_empty()).then(|| quoted(&text)))
 }
 
 #[cfg(test)]

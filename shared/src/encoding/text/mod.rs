@@ -201,7 +201,7 @@ fn take_flags<'a>(
         let start = trimmed[..opening_quote.unwrap_or(trimmed.len())]
             .rfind([' ', '\t'])
             .map_or(0, |at| at + 1);
-        let Some((index, value, "")) = split_flag(spec, &trimmed[start..]) else {
+        let Some((index, value, "")) = split_flag(spec, &trimmed[start..], values) else {
             return rest;
         };
         values[index] = Some(Value::Text(value));
@@ -215,7 +215,7 @@ fn take_leading_flags<'a>(
     mut rest: &'a str,
     values: &mut [Option<Value<'a>>; MAX_ARGS],
 ) -> &'a str {
-    while let Some((index, value, after)) = split_flag(spec, rest) {
+    while let Some((index, value, after)) = split_flag(spec, rest, values) {
         values[index] = Some(Value::Text(value));
         rest = after;
     }
@@ -224,13 +224,21 @@ fn take_leading_flags<'a>(
 
 /// If `text` starts with `name=VALUE` or `name="VALUE"`, returns the index of that argument, its
 /// value, and the rest.
-fn split_flag<'a>(spec: &'static CommandSpec, text: &'a str) -> Option<(usize, &'a str, &'a str)> {
+fn split_flag<'a>(
+    spec: &'static CommandSpec,
+    text: &'a str,
+    values: &[Option<Value<'a>>; MAX_ARGS],
+) -> Option<(usize, &'a str, &'a str)> {
     let (word, rest) = split_word(text);
     let (name, value) = word.split_once('=')?;
     let index = spec
         .args
         .iter()
         .position(|a| a.kind == ArgKind::Flag && a.name == name)?;
+    // A second condition must not replace the first unnoticed, so it is an unexpected argument.
+    if spec.op == Op::Monitor && values[index].is_some() {
+        return None;
+    }
     let (value, rest) = if value.starts_with('"') {
         split_argument(text.split_once('=')?.1)
     } else {

@@ -291,7 +291,7 @@ fn activity_monitor_counts_devices_but_not_people(world: &World) {
     assert_eq!(f.monitor("home.cellar.temp"), alive);
     f.run("monitor delete home/cellar/temp");
     assert_eq!(
-        f.operator.call("monitor add home/+/temp").code(),
+        f.operator.call("monitor add home/#/temp").code(),
         "bad-channel"
     );
 }

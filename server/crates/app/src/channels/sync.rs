@@ -1,6 +1,8 @@
-//! Commits channel metadata changes and keeps this server's cache in sync with the database.
+//! Commits channel metadata changes and keeps this server's caches of channels and monitors in
+//! sync with the database.
 
 use crate::chat::sync::Conversations;
+use crate::paging::monitors::cache::MonitorCache;
 use hubbub_broker::quota::{Quotas, Resource, Tenant};
 use hubbub_broker::{Broker, Now};
 use hubbub_cluster::ClusterView;
@@ -32,6 +34,7 @@ pub struct ChannelSync {
     store: Arc<Store>,
     conversations: Arc<Conversations>,
     quotas: Arc<Quotas>,
+    monitors: Arc<MonitorCache>,
     /// How far the cache has read the database's log of channel changes, or `None` before the first
     /// load. Locked during updates.
     cursor: Mutex<Option<FeedCursor>>,
@@ -49,18 +52,20 @@ struct Unflushed {
 
 impl ChannelSync {
     /// Creates a synchronizer. [`ChannelSync::start`] loads the cache.
-    pub fn new(
+    pub(crate) fn new(
         cluster: &Arc<ClusterView>,
         store: Arc<Store>,
         writer: &Arc<SocketWriter>,
         conversations: Arc<Conversations>,
         quotas: Arc<Quotas>,
+        monitors: Arc<MonitorCache>,
     ) -> ChannelSync {
         ChannelSync {
             broker: writer.broker.clone(),
             store,
             conversations,
             quotas,
+            monitors,
             cursor: Mutex::default(),
             unflushed: Mutex::default(),
             follower: Follower::new("channels", cluster, writer),
@@ -203,6 +208,7 @@ impl ChannelSync {
     fn update(self: &Arc<Self>, sql: &mut dyn Reader) -> Result<(), Error> {
         let cache = &self.broker.channels;
         let mut cached_cursor = self.cursor.lock();
+        self.monitors.update(sql, &self.broker)?;
         // Read the cursor before the rows. Any newer rows are simply applied again on the next
         // update.
         let cursor = channels::cursor(sql)?;

@@ -44,7 +44,7 @@ const FLUSH: Procedure<Vec<String>, bool> = Procedure::new("flush");
 
 /// Flushes messages on all servers, and applies the edits and deletions in the database to this
 /// server.
-pub struct Conversations {
+pub(crate) struct Conversations {
     store: Arc<Store>,
     writer: Arc<SocketWriter>,
     cluster: Arc<ClusterView>,
@@ -55,7 +55,7 @@ pub struct Conversations {
 }
 
 impl Conversations {
-    pub fn new(
+    pub(crate) fn new(
         cluster: Arc<ClusterView>,
         store: Arc<Store>,
         writer: Arc<SocketWriter>,
@@ -75,7 +75,7 @@ impl Conversations {
     ///
     /// # Errors
     /// `storage` if the database cannot be read.
-    pub async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
+    pub(crate) async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
         let cursor = self.store.query(Tenant::default().id, amendments::cursor);
         *self.version.lock().await = cursor.await?.version;
 
@@ -95,7 +95,7 @@ impl Conversations {
     /// # Errors
     /// `storage` if a server fails to save them in time. A peer that does not respond is not an
     /// error, because its unsaved messages are out of reach in any case.
-    pub async fn flush_channels(&self, channels: Vec<String>) -> Result<(), ProtocolError> {
+    pub(crate) async fn flush_channels(&self, channels: Vec<String>) -> Result<(), ProtocolError> {
         let flushes = channels
             .chunks(MAX_FLUSH_NAMES)
             .map(|names| self.flush_all_servers(names.to_vec()));
@@ -107,7 +107,7 @@ impl Conversations {
     }
 
     /// Waits until all servers have applied the committed amendments.
-    pub async fn propagate(&self) {
+    pub(crate) async fn propagate(&self) {
         // If this server cannot read the change now, its next poll applies it.
         let _ = self.amendments.propagate(self.apply_amendments()).await;
     }

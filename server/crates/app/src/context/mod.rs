@@ -20,6 +20,7 @@ use crate::chat::state::ChatState;
 use crate::chat::sync::Conversations;
 use crate::clients::state::Watchers;
 use crate::paging::delivery::DeliveryService;
+use crate::paging::monitors::cache::MonitorCache;
 use crate::paging::state::PagingState;
 use crate::schedules::timers::Schedules;
 use event_listener::Event;
@@ -192,12 +193,14 @@ impl Server {
         let quotas = Quotas::new(broker.limits.clone(), cluster.access.quota);
         let conversations = Conversations::new(cluster.clone(), store.clone(), writer.clone());
         let conversations = Arc::new(conversations);
+        let monitors = Arc::new(MonitorCache::new(access.private.clone()));
         let channel_sync = Arc::new(ChannelSync::new(
             &cluster,
             store.clone(),
             &writer,
             conversations.clone(),
             quotas.clone(),
+            monitors.clone(),
         ));
         let delivery = DeliveryService::new(&cluster, store.clone(), &writer, config.delivery);
         let delivery = Arc::new(delivery);
@@ -213,6 +216,7 @@ impl Server {
                 cluster: cluster.clone(),
                 delivery: delivery.clone(),
                 channel_sync: channel_sync.clone(),
+                monitors,
                 quotas: quotas.clone(),
                 access: access.clone(),
                 default_channels: config.invitation_defaults.channels.clone(),

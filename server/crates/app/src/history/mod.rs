@@ -116,6 +116,22 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::History(page))
 }
 
+/// Returns the last `limit` messages of the channels that match `pattern` and that the caller may
+/// read, oldest first. Fails with `storage`.
+pub(crate) async fn recent(
+    call: &OwnedCall,
+    pattern: &Pattern,
+    limit: usize,
+) -> Result<Vec<Message>> {
+    let since = ReadStart::Start;
+    if pattern.has_wildcards() {
+        let scan = latest_matching(call, pattern, since, END, limit);
+        return Ok(call.wait(scan).await??.messages);
+    }
+    let merged = call.wait(reader::read_last(call, pattern, since, limit));
+    Ok(merged.await?.page.messages)
+}
+
 /// Returns the last `limit` messages of a channel.
 async fn latest(
     call: &OwnedCall,

@@ -146,7 +146,13 @@ fn shared_secrets(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     drop(cache);
     let destinations = draft.table.destinations();
     secrets.extend(destinations.filter_map(|it| describe_secret_target(it)));
-    for channel in monitors::db::channels(draft.sql)? {
+    for monitor in monitors::db::with_criteria(draft.sql)? {
+        let probe = monitor.criteria.probe;
+        if probe.is_some_and(|probe| !probe.header_names().is_empty()) {
+            secrets.push(format!("the headers of the probe {}", monitor.channel));
+        }
+    }
+    for (channel, ..) in monitors::db::owners(draft.sql)? {
         secrets.push(format!(
             "the ping URL of {channel} (hubbub monitor regenerate {channel})"
         ));

@@ -1,9 +1,12 @@
 //! The state that a server holds for the commands and tasks of paging.
 
 use super::health::status::PagingHealth;
+use super::monitors::readings::Readings;
 use event_listener::Event;
+use futures::channel::oneshot;
 use hubbub_broker::quota::WindowQuota;
 use hubbub_shared::duration::{DAY, HOUR};
+use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{
     MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_NEW_CONTACTS_PER_DAY,
     MAX_NOTE_BYTES_PER_DAY, MAX_PAID_TESTS_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY,
@@ -11,7 +14,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::tenant::Tenant;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -56,15 +59,21 @@ impl Default for PagingState {
     }
 }
 
-/// The recent messages that devices have published through this server to monitored channels.
+/// The recent readings that have arrived through this server on monitored channels.
 #[derive(Default)]
 pub(crate) struct Activity {
-    pub by_channel: Mutex<HashMap<Arc<str>, LastMessage>>,
-    /// Notified when a message must be saved at once.
+    /// The readings that the saving task has not taken yet, by channel.
+    pub unsaved: Mutex<BTreeMap<Arc<str>, Readings>>,
+    pub recent: Mutex<HashMap<Arc<str>, LastReading>>,
+    /// Those who wait for the next save.
+    pub waiters: Mutex<Vec<oneshot::Sender<Result<(), ProtocolError>>>>,
+    /// Notified when the readings must be saved at once.
     pub urgent: Event,
 }
 
-pub(crate) struct LastMessage {
+#[derive(Clone, Copy)]
+pub(crate) struct LastReading {
     pub at: Instant,
-    pub is_saved: bool,
+    /// The number of conditions that it has broken.
+    pub faults: usize,
 }

@@ -78,6 +78,9 @@ pub(crate) async fn start_timers(server: &Arc<Server>) {
     set_available(server, true);
     rt::spawn(keep_stamping(server.clone()));
     rt::spawn(ring_clients(server.clone()));
+    if !server.is_drill() {
+        rt::spawn(monitors::probes::run(server.clone()));
+    }
 
     spawn_consumer(server, alerts::db::TIMER_QUEUE, Server::handle_alert_timers);
     spawn_consumer(

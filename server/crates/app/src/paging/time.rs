@@ -4,7 +4,7 @@
 //! and each of its days has 24 hours.
 
 use hubbub_shared::Timestamp;
-use hubbub_shared::duration::whole_months;
+use hubbub_shared::duration::{DAY, whole_months};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -14,6 +14,7 @@ use jiff::{Span, ZonedDateTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
+use std::time::Duration;
 
 const MINUTE_MS: i64 = 60_000;
 /// The length of a day of [`LocalTime`].
@@ -463,6 +464,12 @@ fn parse_days(text: &str) -> Option<u8> {
         let length = (parse_day(last)? + 7 - first) % 7;
         Some((first..=first + length).fold(days, |days, day| days | 1 << (day % 7)))
     })
+}
+
+/// Returns for how long before its end a certificate with this `lifetime` expires soon: the last
+/// sixth, and at most 14 days. ACME clients renew it when a third is left.
+pub(crate) fn certificate_notice(lifetime: Duration) -> Duration {
+    (lifetime / 6).min(14 * DAY)
 }
 
 #[cfg(test)]

@@ -233,7 +233,9 @@ impl WriteOp for DurableBatch {
         self.groups = matching_groups(transaction, broker, name)?;
         let mut jobs = Vec::new();
         let mut forwarded = Vec::new();
-        let should_forward = state.is_monitored || self.effects.is_routed();
+        // Only the cache knows whether a pattern matches the channel.
+        let is_monitored = state.is_monitored || batch.channel.is_monitored();
+        let should_forward = is_monitored || self.effects.is_routed();
         let mut records = batch.messages.iter();
         for Partition { messages, original } in partitions {
             let mut segment = WrittenPartition {
@@ -271,7 +273,7 @@ impl WriteOp for DurableBatch {
 
         GroupJob::enqueue(transaction, &self.groups, &jobs)?;
         self.effects
-            .forward(transaction, name, state.is_monitored, &forwarded)?;
+            .forward(transaction, name, is_monitored, &forwarded)?;
         for segment in segments.iter().filter(|segment| !segment.is_duplicate) {
             batch.save_keys(transaction, &segment.messages, segment.published)?;
         }

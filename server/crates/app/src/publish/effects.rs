@@ -14,6 +14,8 @@ use crate::paging::delivery::{
     DeliveryService, Wakeups, ack_denial, enqueue_messages, enqueue_stored_direct,
 };
 use crate::paging::monitors;
+use crate::paging::monitors::cache::MonitorCache;
+use crate::paging::monitors::record::Source;
 use crate::queues::job::Envelope;
 use hubbub_auth::AccessControl;
 use hubbub_broker::quota::{Quotas, Tenant};
@@ -62,6 +64,7 @@ pub struct EffectContext {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) delivery: Arc<DeliveryService>,
     pub(crate) channel_sync: Arc<ChannelSync>,
+    pub(crate) monitors: Arc<MonitorCache>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) access: Arc<AccessControl>,
     pub(crate) default_channels: Vec<String>,
@@ -147,7 +150,7 @@ fn urgency(item: &Item<'_>, author: &AlertAuthor) -> Urgency {
 #[derive(Clone)]
 pub(super) struct BatchEffects {
     pub context: Arc<EffectContext>,
-    source: monitors::state::Source,
+    source: Source,
     /// Whether a route may take one of the ordinary messages.
     is_routed: bool,
     /// The number of messages that change an alert.
@@ -173,7 +176,7 @@ impl BatchEffects {
         context: &Arc<EffectContext>,
         batch: &Submission,
         items: &[Item<'_>],
-        source: monitors::state::Source,
+        source: Source,
         author: impl FnOnce() -> AlertAuthor,
     ) -> Self {
         let channel = &batch.channel;
@@ -204,7 +207,7 @@ impl BatchEffects {
 
     /// Returns `true` if the batch changes an alert or is a ping.
     pub(super) fn is_paging(&self) -> bool {
-        self.alert_count > 0 || self.source == monitors::state::Source::Ping
+        self.alert_count > 0 || self.source == Source::Ping
     }
 
     /// Makes the batch's channel durable if it changes alerts and has no monitor. Returns `false` if
@@ -221,7 +224,7 @@ impl BatchEffects {
         (self.wakeups, self.new_settings) = Default::default();
         self.snoozes = 0;
         self.added_bytes = 0;
-        if self.source == monitors::state::Source::Ping {
+        if self.source == Source::Ping {
             // Otherwise a full disk would hide failures, and make every healthy job look dead.
             transaction.set_urgency(Urgency::Alert)?;
         }
@@ -273,13 +276,17 @@ impl BatchEffects {
         }
 
         // The monitor has decided whether its channel is durable.
-        if transaction.channel_state(channel)?.is_monitored {
+        let state = transaction.channel_state(channel)?;
+        if state.is_monitored || state.is_durable {
             return Ok(true);
         }
         let tenant = author.tenant.unwrap_or_default();
         let is_team = self.context.is_team_channel(channel);
+        // The readings of a pattern's device stay write-behind.
+        let needs_durable = monitors::db::find(transaction, channel)?.is_none();
         self.new_settings =
-            make_persistent(transaction, broker, channel, tenant, is_team, true)?.map(Box::new);
+            make_persistent(transaction, broker, channel, tenant, is_team, needs_durable)?
+                .map(Box::new);
         Ok(true)
     }
 
@@ -367,12 +374,12 @@ impl BatchEffects {
             return Ok(());
         }
         if is_monitored {
-            let items = messages.iter().map(|(_, item)| item);
-            monitors::state::record_messages(
+            monitors::record::messages(
                 transaction,
+                &self.context.monitors,
                 channel,
                 self.source,
-                items,
+                &Vec::from_iter(messages.iter().map(|(_, item)| item)),
                 &mut self.wakeups,
             )?;
         }

@@ -9,7 +9,7 @@
 use super::durable::{DurableBatch, InDoubtCommit};
 use super::effects::{AlertAuthor, BatchEffects, EffectContext};
 use super::submission::Submission;
-use crate::paging::monitors::state::Source;
+use crate::paging::monitors::record::Source;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{
     AcceptedBatch, Broker, Channel, DeliveryScope, Item, Principal, Publisher, Rfc3339, TurnContext,

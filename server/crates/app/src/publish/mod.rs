@@ -25,7 +25,6 @@ use self::path::PublishPath;
 use self::submission::{Acks, Submission, submit};
 use super::context::{Caller, Outcome, Server, payload};
 use crate::mqtt::db::sessions::{Fence, Mutation};
-use crate::paging::monitors::state::Source;
 use hubbub_auth::changes_channel;
 use hubbub_auth::records::Account;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
@@ -345,7 +344,10 @@ impl Server {
 
         let (published, queue_count) =
             self.deliver_and_route(channel, &mut publisher, items, turn)?;
-        self.note_sender(caller, channel, publisher.scope, published, turn.now);
+        if channel.is_monitored() && publisher.scope != DeliveryScope::Transient {
+            self.record_activity(&channel.name, self.source_of(caller), items, turn);
+        }
+        self.note_chat(caller, channel, published, turn.now);
         if queue_count == 0 {
             return Ok(Published::Delivered(published));
         }
@@ -357,11 +359,13 @@ impl Server {
     }
 
     /// Returns `true` if the caller's readings on a monitored channel need a commit. They must not
-    /// overtake an earlier signal. And if only this server has lost the database, a failed commit
-    /// sends the device to another.
+    /// overtake an earlier signal. If only this server has lost the database, a failed commit sends
+    /// the device to another. And a backlog of unsaved readings must not grow.
     fn is_held_back(&self, caller: &Caller) -> bool {
         let client = caller.client.as_ref();
-        client.is_some_and(|client| client.pending_commands() > 0) || !self.cluster.is_ready()
+        client.is_some_and(|client| client.pending_commands() > 0)
+            || !self.cluster.is_ready()
+            || self.has_activity_backlog()
     }
 
     /// Delivers a batch that needs no commit. Also returns the number of routes and consumer groups
@@ -384,23 +388,16 @@ impl Server {
         Ok((delivered.outcome, routes + delivered.consumer_groups))
     }
 
-    /// Records what a delivered batch says about its sender: that a device is alive, or that people
-    /// chat on the channel. For any other sender, it takes no lock.
+    /// Records that people chat on the channel, if a delivered batch shows that. For any other
+    /// sender, it takes no lock.
     #[inline(always)]
-    fn note_sender(
+    fn note_chat(
         &self,
         caller: &Caller,
         channel: &Arc<Channel>,
-        scope: DeliveryScope,
         published: PublishOutcome,
         now: Now,
     ) {
-        if channel.is_monitored()
-            && scope != DeliveryScope::Transient
-            && self.source_of(caller) == Source::Program
-        {
-            self.record_activity(&channel.name, now.instant);
-        }
         // Chat clients log in and ask for ids.
         if caller.login.is_some()
             && (caller.client.as_ref()).is_some_and(|client| client.format().has_ids)

@@ -3,7 +3,7 @@
 use super::effects::alert_state;
 use hubbub_broker::{Channel, DeliveryScope, Item};
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::alert::HEARTBEAT;
+use hubbub_shared::message::alert::{HEARTBEAT, PROBE_SIGNAL};
 
 /// The way that a batch of messages takes to its subscribers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,5 +43,6 @@ impl PublishPath {
 
 /// Returns `true` if a message tells a monitor more than that its sender is alive, such as a failure.
 fn is_signal(item: &Item<'_>) -> bool {
-    Headers::trusted(item.headers).get(HEARTBEAT).is_some()
+    let headers = Headers::trusted(item.headers);
+    headers.get(HEARTBEAT).is_some_and(|it| it != PROBE_SIGNAL)
 }

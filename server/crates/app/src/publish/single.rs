@@ -6,7 +6,7 @@ use super::enqueue::EnqueueJobs;
 use super::path::PublishPath;
 use super::submission::{PublishFuture, Submission};
 use crate::context::{Caller, Result, Server};
-use crate::paging::monitors::state::Source;
+use crate::paging::monitors::record::Source;
 use futures::future::FutureExt;
 use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::quota::Tenant;
@@ -25,7 +25,7 @@ pub struct SingleMessage<'a> {
     pub(crate) item: Item<'a>,
     /// On whose behalf the message changes an alert, if it does.
     pub(crate) author: AlertAuthor,
-    /// Determines whether the channel's monitor counts the message as a sign of life.
+    /// Determines whether the channel's monitor counts the message.
     pub(crate) source: Source,
     /// Whether to commit the message before it is delivered, even if its channel is not durable.
     pub(crate) is_durable: bool,
@@ -53,6 +53,11 @@ impl<'a> SingleMessage<'a> {
             key: None,
             job: None,
         }
+    }
+
+    /// Marks the message as the will of an MQTT client, which the conditions of monitors judge.
+    pub fn mark_as_will(&mut self) {
+        self.source = Source::Will;
     }
 }
 
@@ -111,6 +116,9 @@ impl Server {
 
         let (published, queue_count) =
             self.deliver_and_route(channel, &mut publisher, &items, turn)?;
+        if channel.is_monitored() {
+            self.record_activity(&channel.name, message.source, &items, turn);
+        }
         if queue_count == 0 {
             return Ok(self.ack_job(Some(published), message.job));
         }

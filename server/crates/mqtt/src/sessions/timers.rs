@@ -100,6 +100,10 @@ impl Mqtt {
         }
         let mut will = server.authorize_message(&caller, channel, &message, turn.now)?;
         will.job = timer;
+        // A connection that the hub closes to restart says nothing about the device.
+        if !server.broker.is_draining() {
+            will.mark_as_will();
+        }
         let published = server.publish_message(will, turn)?;
         if is_retained {
             self.retained.set(pending.owner, channel, message);

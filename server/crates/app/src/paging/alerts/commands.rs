@@ -6,11 +6,12 @@
 use super::clock::elapsed_ms;
 use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
+use super::key::normalize_key;
 use super::ownership::Ownership;
 use super::responders::unseen_alert;
 use super::timeline;
 use super::timers::reopening;
-use super::transition::{self, key_of, normalize_key};
+use super::transition::{self, key_of};
 use crate::context::{
     Caller, OwnedCall, Result, Server, SqlResult, format_time, optional_pattern,
     validate_short_text,

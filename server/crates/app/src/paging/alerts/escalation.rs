@@ -717,9 +717,10 @@ impl<'a> Pager<'a> {
             .add_destination(destination, job.to_row().bytes(), true);
         // The job's owner identifies the alert's sender, because pages are bundled by sender. Its
         // prefix cannot occur in the name of an account.
-        let monitor = match alert.key.as_str() {
-            HEARTBEAT_KEY => monitors::db::get(self.sql, &alert.channel)?,
-            _ => None,
+        let monitor = if alert.tenant.is_none() || alert.key == HEARTBEAT_KEY {
+            monitors::db::find(self.sql, &alert.channel)?
+        } else {
+            None
         };
         let sender = match monitor {
             Some(monitor) => monitor.tenant.to_string(),

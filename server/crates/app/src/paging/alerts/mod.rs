@@ -9,6 +9,7 @@ pub(crate) mod commands;
 pub mod db;
 pub(crate) mod escalation;
 mod group;
+pub(crate) mod key;
 pub(crate) mod links;
 pub(crate) mod outsiders;
 mod ownership;

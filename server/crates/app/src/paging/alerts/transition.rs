@@ -4,6 +4,7 @@ use super::clock;
 use super::db::{self, Alert, Snooze};
 use super::escalation::Pager;
 use super::group::{self, Content, Group};
+use super::key::normalize_key;
 use super::outsiders::{Action, Interruption};
 use super::timeline;
 use crate::paging::delivery::job;
@@ -26,13 +27,10 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::{Timestamp, duration};
 use hubbub_store::{Error, Sql};
-use std::borrow::Cow;
 use std::time::Duration;
 
 /// The text of an alert or a notification that must still be sent after its message was deleted.
 pub(crate) const DELETED_TEXT: &str = "(deleted)";
-/// The longest key that is used as it is, in bytes. It equals the limit of ntfy's sequence ids.
-const MAX_KEY_BYTES: usize = 64;
 /// The longest payload, and the longest headers, that an alert's row stores.
 pub(crate) const MAX_STORED_BYTES: usize = 4 << 10;
 /// The headers that an alert's row stores even if there is no room for all.
@@ -76,17 +74,6 @@ impl AlertMessage<'_> {
         self.principal
             .and_then(Principal::token)
             .unwrap_or_default()
-    }
-}
-
-/// Returns the form in which a key is stored: the key itself if it is one short word, and otherwise
-/// its hash.
-pub(crate) fn normalize_key(key: &str) -> Cow<'_, str> {
-    let is_word = !key.contains(|c: char| c.is_whitespace() || c.is_control());
-    if is_word && key.len() <= MAX_KEY_BYTES {
-        key.into()
-    } else {
-        digest(&[key]).into()
     }
 }
 
@@ -644,17 +631,18 @@ fn resolve(
     let shown = with_recovery_title(alert, message);
     pager.follow_up(&shown, DeliveryReason::Resolved, message.id, message.author)?;
     pager.advance(alert)?;
-    if alert.key == header::HEARTBEAT_KEY {
-        monitors::state::rearm(pager.sql, &alert.channel, pager.now, pager.wakeups)?;
-        // The resolved alert counts toward the limit of the tenant that has resolved it, or else of
-        // the monitor's owner.
-        let owner = monitors::db::get(pager.sql, &alert.channel)?.map(|monitor| monitor.tenant);
-        if let Some(tenant) = message.tenant.or(owner)
-            && alert.tenant.is_none()
-        {
-            db::transfer_resolved(pager.sql, alert.id, tenant)?;
-            alert.tenant = Some(tenant);
-        }
+    let mut monitor = monitors::db::find(pager.sql, &alert.channel)?;
+    if let Some(monitor) = &mut monitor {
+        monitors::state::rearm(pager.sql, monitor, &alert.key, pager.now, pager.wakeups)?;
+    }
+    // A monitor's resolved alert counts toward the limit of the tenant that has resolved it, or else
+    // of the monitor's owner.
+    if let Some(tenant) = message.tenant.or(monitor.map(|monitor| monitor.tenant))
+        && alert.tenant.is_none()
+        && alert.channel != HUB_ALERTS
+    {
+        db::transfer_resolved(pager.sql, alert.id, tenant)?;
+        alert.tenant = Some(tenant);
     }
     db::trim_resolved(pager.sql, alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
 }

@@ -44,7 +44,8 @@ impl Liveness {
             OR EXISTS (SELECT 1 FROM silence WHERE until_ms <= now_ms())
             OR EXISTS (
                 SELECT 1 FROM monitor
-                WHERE grace_s * 100 < now_ms() - alive_ms OR every_s * 100 < now_ms() - alive_ms)
+                WHERE grace_s > 0 AND grace_s * 100 < now_ms() - alive_ms
+                    OR every_s * 100 < now_ms() - alive_ms)
             FROM hub";
         let (stored, now, is_due): (Timestamp, Timestamp, bool) = sql.query_one(select, &[])?;
         if is_due
@@ -131,7 +132,7 @@ fn is_outage(sql: &mut dyn Sql, gap_ms: i64) -> Result<bool, Error> {
     if !(MAX_GAP_MS..MAX_STALL_MS).contains(&gap_ms) {
         return Ok(gap_ms >= MAX_STALL_MS);
     }
-    let select = "SELECT EXISTS (SELECT 1 FROM monitor WHERE grace_s * 1000 < $1)";
+    let select = "SELECT EXISTS (SELECT 1 FROM monitor WHERE grace_s > 0 AND grace_s * 1000 < $1)";
     sql.query_one(select, &[&(2 * gap_ms)])
 }
 

@@ -16,9 +16,10 @@ use crate::paging::delivery::commands::providers;
 use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::{DeliveryTable, Destination, Purpose};
 use crate::paging::hub_message::{HubMessage, alert_item};
+use crate::paging::monitors;
 use crate::paging::oncall::forecast::{Forecast, Observations};
 use crate::paging::oncall::policy::Policy;
-use crate::paging::time::{DAY_MS, Zone};
+use crate::paging::time::{DAY_MS, Zone, certificate_notice};
 use crate::publish::submission::PublishFuture;
 use crate::schedules::scheduler::Rejection;
 use hubbub_auth::digest;
@@ -61,9 +62,6 @@ pub(crate) const REDUNDANCY_KEY: &str = "redundancy";
 const DISK_KEY: &str = "disk";
 /// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
 const LOW_DISK_BYTES: u64 = 2 << 30;
-/// A certificate expires soon during the last sixth of its lifetime, or this long before its end if
-/// that is shorter. ACME clients renew it when a third is left.
-const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 86_400);
 
 /// The severity of a problem.
 #[derive(Clone, Copy)]
@@ -167,6 +165,7 @@ impl Inspection<'_> {
             self.coverage_gaps(sql)?,
             self.unpaged_alerts(sql)?,
             exhausted_quotas(sql)?,
+            unmonitored_devices(sql)?,
             self.failing_watchdog(sql)?,
             self.low_disk(unresolved),
             self.expiring_certificate(),
@@ -388,7 +387,7 @@ impl Inspection<'_> {
         let lifetime = validity.end.duration_since(validity.start).ok()?;
         let end = validity.end.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         let end = Timestamp::EPOCH + end;
-        let notice_ms = CERTIFICATE_NOTICE.min(lifetime / 6).as_millis() as i64;
+        let notice_ms = certificate_notice(lifetime).as_millis() as i64;
         let (state, consequence) = match end.ms_since(self.now) {
             ..=0 => ("has expired", Consequence::Lost(MAX_PRIORITY)),
             remaining_ms if remaining_ms < notice_ms => {
@@ -535,6 +534,23 @@ fn lost_redundancy(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
         "This alert ends when that is back. If it is gone for good, resolve this alert.",
         &Vec::from_iter(lines),
         members.collect(),
+    ))
+}
+
+fn unmonitored_devices(sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+    let mut lines = Vec::new();
+    let mut members = Vec::new();
+    for (pattern, device) in monitors::patterns::overflowing(sql)? {
+        lines.push(format!("{pattern}, which has left out {device}"));
+        members.push(Affected::new(&pattern, Consequence::Minor));
+    }
+    Ok(Problem::group(
+        "monitor-quota",
+        "Some devices are not monitored",
+        "The owners of these monitors have too many devices, so new ones are not covered:",
+        "Exclude or forget some devices, under \"Monitors\".",
+        &lines,
+        members,
     ))
 }
 

@@ -1,77 +1,140 @@
-//! Tells monitors about the messages of devices on non-durable channels.
+//! Tells monitors about the readings on non-durable channels, and about the checks of probes.
 //!
-//! Like those messages, their times are saved in the background, for all monitors together. They
-//! are also saved before a deadline is judged.
+//! Readings are judged as they arrive. Like the messages themselves, the results are saved in the
+//! background, for all monitors together. They are saved at once when a verdict changes, and before
+//! a deadline is judged.
 
-use super::state;
+use super::readings::Readings;
+use super::record::{self, Source};
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
-use crate::paging::state::LastMessage;
+use crate::paging::state::LastReading;
+use futures::channel::oneshot;
+use hubbub_broker::{Item, TurnContext};
 use hubbub_net::rt;
 use hubbub_shared::clock;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_MONITORS;
 use hubbub_store::Urgency;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// The longest time for which a message goes unrecorded.
+/// The longest time for which a reading goes unrecorded.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
-/// A message that follows this much silence is recorded at once. A crash then sets no deadline back
+/// A reading that follows this much silence is recorded at once. A crash then sets no deadline back
 /// by more than that.
 const QUIET_PERIOD: Duration = Duration::from_secs(15);
+/// The number of channels that one transaction saves, which takes a few milliseconds.
+const MAX_SAVED_CHANNELS: usize = 500;
 
-/// Saves the times. Never returns.
+type Unsaved = BTreeMap<Arc<str>, Readings>;
+
+/// Saves the readings, and answers [`Server::save_activity`]. Never returns.
 pub(crate) async fn keep_saving(server: Arc<Server>) {
+    let activity = &server.paging.activity;
+    // The readings that a failure has left unsaved. They must precede the later ones.
+    let mut backlog = Unsaved::new();
     loop {
-        let urgent = server.paging.activity.urgent.listen();
-        // If this fails, the times remain unsaved.
-        let _ = server.save_activity().await;
+        let urgent = activity.urgent.listen();
+        let waiters = mem::take(&mut *activity.waiters.lock());
+        let mut result = save(&server, &mut backlog).await;
+        if result.is_ok() {
+            backlog = mem::take(&mut *activity.unsaved.lock());
+            result = save(&server, &mut backlog).await;
+        }
+        for waiter in waiters {
+            let _ = waiter.send(result.clone());
+        }
+        let is_recent = |last: &LastReading| clock::since(last.at) < QUIET_PERIOD;
+        activity.recent.lock().retain(|_, last| is_recent(last));
         rt::timeout_at(rt::next_tick(SAVE_INTERVAL), urgent).await;
     }
 }
 
+/// Passes readings to their monitors, and removes those that are committed. Fails with `storage`.
+async fn save(server: &Server, unsaved: &mut Unsaved) -> Result<()> {
+    while !unsaved.is_empty() {
+        let first = unsaved.iter().take(MAX_SAVED_CHANNELS);
+        let batch = BTreeMap::from_iter(first.map(|(name, it)| (name.to_string(), it.clone())));
+        let count = batch.len();
+        let cache = server.effects.monitors.clone();
+        let write = server.store.transact_without_fsync(move |sql| {
+            // Otherwise a full disk would make every device look dead.
+            sql.set_urgency(Urgency::Critical)?;
+            let mut wakeups = Wakeups::default();
+            record::readings(sql.lock_hub()?, &cache, &batch, &mut wakeups)?;
+            Ok(wakeups)
+        });
+        server.delivery.wake(write.await?);
+        for _ in 0..count {
+            unsaved.pop_first();
+        }
+    }
+    Ok(())
+}
+
 impl Server {
-    /// Notes that a device has published to a monitored channel.
-    pub(crate) fn record_activity(&self, channel: &Arc<str>, at: Instant) {
+    /// Judges the messages that were delivered on a monitored channel without a commit.
+    pub(crate) fn record_activity(
+        &self,
+        channel: &Arc<str>,
+        source: Source,
+        items: &[Item<'_>],
+        turn: &mut TurnContext,
+    ) {
+        let definitions = self.effects.monitors.get(channel);
+        let own = definitions.own.as_deref();
+        let mut items = items.iter().filter(|it| source.is_reading(it)).peekable();
+        if items.peek().is_none() || own.is_some_and(|own| own.is_probe()) {
+            return;
+        }
+        let own = own.into_iter().flat_map(|own| own.conditions());
+        let conditions = Vec::from_iter(own.chain(definitions.inherited(channel)));
+
         let activity = &self.paging.activity;
-        let message = LastMessage {
-            at,
-            is_saved: false,
+        let mut last = LastReading {
+            at: turn.now.instant,
+            faults: 0,
         };
-        let previous = activity.by_channel.lock().insert(channel.clone(), message);
+        let mut unsaved = activity.unsaved.lock();
+        let readings = unsaved.entry(channel.clone()).or_default();
+        let is_sign_of_life = source != Source::Will;
+        if conditions.is_empty() {
+            readings.count(None, is_sign_of_life, turn.now);
+        } else {
+            for item in items {
+                let text = item.payload.to_text();
+                let faults = readings.judge(&conditions, &text, is_sign_of_life, turn.now);
+                last.faults = last.faults.max(faults);
+            }
+            turn.charge_elapsed();
+        }
+        drop(unsaved);
+
+        let previous = activity.recent.lock().insert(channel.clone(), last);
+        let is_news = previous.is_none_or(|previous| previous.faults != last.faults);
         // A peer may judge the deadline, and no outage excuses the times that a crash would lose.
-        if previous.is_none() || self.broker.is_draining() || !self.cluster.peers.all().is_empty() {
+        if is_news || self.broker.is_draining() || !self.cluster.peers.all().is_empty() {
             activity.urgent.notify(1);
         }
     }
 
-    /// Passes the unsaved times to their monitors. Fails with `storage`.
-    pub(crate) async fn save_activity(&self) -> Result<()> {
-        let by_channel = &self.paging.activity.by_channel;
-        let mut unsaved = HashMap::new();
-        by_channel.lock().retain(|channel, last| {
-            if !last.is_saved {
-                unsaved.insert(channel.to_string(), last.at);
-            }
-            !last.is_saved || clock::since(last.at) < QUIET_PERIOD
-        });
-        if unsaved.is_empty() {
-            return Ok(());
-        }
+    /// Returns `true` if so many channels have had readings recently that further ones must wait
+    /// for their commit. A pattern can match any number of channels.
+    pub(crate) fn has_activity_backlog(&self) -> bool {
+        let activity = &self.paging.activity;
+        let recent = activity.recent.lock().len();
+        recent.max(activity.unsaved.lock().len()) > MAX_MONITORS
+    }
 
-        let times = unsaved.clone();
-        let write = self.store.transact_without_fsync(move |sql| {
-            // Otherwise a full disk would make every device look dead.
-            sql.set_urgency(Urgency::Critical)?;
-            let sql = sql.lock_hub()?;
-            let mut wakeups = Wakeups::default();
-            state::record_activity(sql, &times, &mut wakeups)?;
-            Ok(wakeups)
-        });
-        self.delivery.wake(write.await?);
-        for (channel, last) in by_channel.lock().iter_mut() {
-            last.is_saved |= unsaved.get(&**channel) == Some(&last.at);
-        }
-        Ok(())
+    /// Waits until the readings so far are saved. Fails with `storage`.
+    pub(crate) async fn save_activity(&self) -> Result<()> {
+        let (sender, saved) = oneshot::channel();
+        self.paging.activity.waiters.lock().push(sender);
+        self.paging.activity.urgent.notify(1);
+        let stopped = |_| ProtocolError::new(Code::Storage, "the server is stopping");
+        saved.await.map_err(stopped)?
     }
 }

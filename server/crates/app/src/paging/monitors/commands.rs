@@ -1,46 +1,37 @@
-//! The `monitor` and `monitors` commands.
+//! The `monitor` command.
 
-use super::cron::CronSchedule;
-use super::db::{self, Monitor, Run, TIMER_QUEUE};
-use super::state;
+use super::db::{self, Criteria, Monitor, Scope, TIMER_QUEUE, Verdicts};
+use super::list::Describer;
+use super::preview::Preview;
+use super::{options, state};
 use crate::accounts::ownership::{already_owned, outranks};
 use crate::channels::durable::make_persistent;
 use crate::channels::lookup;
 use crate::context::usage::{self, StoredResource, StoredUsage};
-use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern};
+use crate::context::{OwnedCall, Result, SqlResult};
 use crate::interop::translate::TOPICS;
-use crate::paging::health::liveness;
 use crate::paging::oncall::coverage::Coverage;
-use crate::paging::time::Zone;
-use crate::paging::{alerts, arguments, lists};
+use crate::paging::{alerts, arguments};
 use hubbub_auth::{AccessControl, new_ping_key};
 use hubbub_broker::quota::exceeded;
 use hubbub_broker::{Login, Principal};
 use hubbub_net::rt;
-use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
-use hubbub_shared::names::{Pattern, is_topic};
+use hubbub_shared::Timestamp;
+use hubbub_shared::message::alert::HEARTBEAT_KEY;
+use hubbub_shared::names::{Pattern, is_system_channel, is_topic};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::command::Command;
-use hubbub_shared::protocol::delivery::{
-    MonitorInfo, MonitorKind, MonitorReply, MonitorsReply, RunInfo,
-};
+use hubbub_shared::protocol::delivery::MonitorReply;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
+use hubbub_shared::protocol::limits::{
+    MAX_MONITORS, MAX_MONITORS_PER_TENANT, MAX_PATTERN_MONITORS, MAX_PATTERN_MONITORS_PER_TENANT,
+    MAX_PROBES,
+};
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{HubLock, Transaction};
+use hubbub_store::messages::channels;
+use hubbub_store::{HubLock, Sql};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::net::Ipv4Addr;
-use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The defaults of healthchecks.io, in seconds.
-const DEFAULT_EVERY_S: u64 = 86_400;
-const DEFAULT_GRACE_S: u64 = 3_600;
-
-/// How long `monitors` waits until the latest activity is saved.
-const MAX_SAVE_WAIT: Duration = Duration::from_millis(500);
 
 /// The characters that are escaped in a URL's path segment (RFC 3986, section 2.3).
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -50,62 +41,28 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 pub(crate) async fn monitor(call: Arc<OwnedCall>) -> Result<Reply> {
-    let actions = ["add", "regenerate", "delete"];
-    match call.command().choice("action", &actions)? {
-        Some("add") => add(call).await,
+    let actions = ["add", "regenerate", "delete", "forget"];
+    let action = call.command().choice("action", &actions)?;
+    let is_dry_run = arguments::dry_run(&call.command(), action == Some("add"))?;
+    match action {
+        Some("add") => add(call, is_dry_run).await,
         Some("regenerate") => regenerate(call).await,
+        Some("forget") => forget(call).await,
         _ => delete(call).await,
     }
 }
 
-/// Lists the monitors of the channels that the caller may read.
-pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
-    let mut patterns = Vec::new();
-    match call.command().text("match")? {
-        Some(text) if text.contains('/') => {
-            patterns.extend(Pattern::parse(&text));
-            patterns.push(TOPICS.pattern(&text)?);
-        }
-        _ => patterns.extend(optional_pattern(&call.command(), "match")?),
-    }
-    let has_runs = patterns.last().is_some_and(|it| !it.has_wildcards());
-
-    // If this fails or takes long, the list lacks the latest messages of devices.
-    rt::timeout_at(clock::now() + MAX_SAVE_WAIT, call.server.save_activity()).await;
-    let visibility = call.visibility();
-    let max_bytes = lists::max_bytes(&call.caller)?;
-    let read = call.query(move |sql, _| {
-        let channels: Vec<String> = db::channels(sql)?
-            .into_iter()
-            .filter(|name| patterns.is_empty() || patterns.iter().any(|p| p.matches(name)))
-            .filter(|name| visibility.includes(SubjectKind::Channel, name))
-            .take(lists::READ_ROWS)
-            .collect();
-        let outages = liveness::outages(sql)?;
-        let now = hubbub_store::now(sql)?;
-        let mut listed = db::load(sql, &channels)?;
-        listed.sort_by_cached_key(|monitor| (!monitor.is_down, monitor.channel.clone()));
-
-        let describe = |monitor| describe(monitor, &outages, has_runs, now);
-        let mut monitors = listed.into_iter().map(describe).collect();
-        let truncated = lists::truncate(&mut monitors, max_bytes);
-        Ok(MonitorsReply {
-            monitors,
-            truncated,
-        })
-    });
-    read.await.map(Reply::Monitors)
-}
-
-/// Returns `monitor` with a new ping key, which the caller creates.
-fn with_new_key(call: &OwnedCall, monitor: Monitor) -> Result<Monitor> {
+/// Makes the caller the owner of `monitor`, and replaces its ping key.
+fn take_ownership(call: &OwnedCall, monitor: &mut Monitor) -> Result<()> {
     let principal = call.caller.principal();
-    Ok(Monitor {
-        ping_key: new_ping_key()?,
-        owner: Some(principal.without_credential()),
-        token: principal.token().map(str::to_owned),
-        ..monitor
-    })
+    monitor.ping_key = if monitor.scope == Scope::Pattern || monitor.is_probe() {
+        String::new()
+    } else {
+        new_ping_key()?
+    };
+    monitor.owner = Some(principal.without_credential());
+    monitor.token = principal.token().map(str::to_owned);
+    Ok(())
 }
 
 /// Checks that the caller is an admin or has created the monitor. If `is_change` and the caller is
@@ -161,53 +118,111 @@ pub(crate) fn check_reuse(
     ))
 }
 
-async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
-    let OwnedCall { server, caller, .. } = &*call;
-    let kind = call.command().choice("kind", &["ping", "activity"])?;
-    let name = call.command().required("channel")?.into_owned();
-    if name.contains("://") || kind.is_none() && looks_like_host(&name) {
-        return Err(ProtocolError::bad_argument(
-            "a monitor does not check a web address; it waits for a job or a device to report, and \
-             opens an alert if that is late. Name a channel, such as backups, and let your job \
-             request the ping URL that you get. If you do mean a channel or an MQTT topic, add \
-             --kind ping or --kind activity",
-        ));
+async fn add(call: Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
+    let requested = parse_request(&call).await?;
+    let preview = match &requested.criteria.probe {
+        Some(_) if is_dry_run => Some(Preview::check(&call, &requested).await?),
+        Some(_) => None,
+        None => Preview::latest(&call, &requested).await?,
+    };
+    if is_dry_run {
+        let read = call.query(move |sql, call| preview_reply(sql, call, requested, preview));
+        return Ok(Reply::Monitor(Box::new(read.await?)));
     }
-    let channel = match kind {
-        Some("ping") => arguments::channel(&call.command())?,
-        _ => monitored_channel(&call).await?,
-    };
-    let counts_activity = kind.map(|kind| kind == "activity");
-    call.authorize(Permission::Write, &channel)?;
-    server.check_private_owner(caller, &channel)?;
-    let requested = Monitor {
-        channel,
-        tenant: call.tenant(),
-        counts_activity: counts_activity.unwrap_or(is_topic(&name)),
-        ..parse_schedule(&call.command())?
-    };
-    let requested = with_new_key(&call, requested)?;
 
-    let requested = match requested.cron {
-        Some(_) => rt::unblock(move || resolve_cron(requested)).await?,
-        None => requested,
-    };
-    let channels = vec![requested.channel.clone()];
+    let channels = locked_channels(&requested.channel);
     let write = call.transact_channels(channels, move |sql, call| {
-        write(call.lock_hub(sql)?, call, &requested, counts_activity)
+        let (sql, access) = call.lock_hub_with_access(sql)?;
+        authorize(call, &access, &requested)?;
+        write(sql, call, &requested, preview.as_ref())
     });
     let (reply, is_change) = write.await?;
     if is_change {
         let change = if reply.created { "added" } else { "set" };
         call.audit(&format!("monitor/{}", reply.monitor.channel), change);
-    }
-
-    server.store.queue(TIMER_QUEUE).wake_consumers();
-    // Messages count as signs of life only on servers that know of the monitor.
-    if is_change {
-        server.channel_sync.propagate().await?;
+        announce(&call).await?;
     }
     Ok(Reply::Monitor(Box::new(reply)))
+}
+
+/// Waits until all servers know of a committed change, because only then do they judge messages by it.
+async fn announce(call: &OwnedCall) -> Result<()> {
+    call.server.store.queue(TIMER_QUEUE).wake_consumers();
+    call.server.channel_sync.propagate().await
+}
+
+/// Returns the channels that a change to the monitor of a channel or a pattern must lock.
+fn locked_channels(name: &str) -> Vec<String> {
+    let channel = Pattern::parse(name).ok().and_then(|it| it.to_channel());
+    Vec::from_iter(channel.map(|channel| channel.to_string()))
+}
+
+/// Returns the monitor that `monitor add` asks for, if the caller may add it.
+async fn parse_request(call: &Arc<OwnedCall>) -> Result<Monitor> {
+    let command = call.command();
+    let kind = command.choice("kind", &["ping", "activity"])?;
+    let name = command.required("channel")?;
+    let is_plain = ["kind", "probe"].iter().all(|name| !command.has(name));
+    if name.contains("://") || is_plain && looks_like_host(&name) {
+        return Err(ProtocolError::bad_argument(
+            "to check an address, name a channel for it and add a probe, as in monitor add \
+             web.shop --probe https://shop.example.org. If you do mean a channel or an MQTT topic, \
+             add --kind ping or --kind activity",
+        ));
+    }
+    let channel = match kind {
+        Some("ping") => Pattern::parse(&arguments::channel(&command)?)?,
+        _ => monitored_channel(call).await?,
+    };
+    call.authorize(Permission::Write, channel.as_str())?;
+    let mut previous = None;
+    if command.has("probe") {
+        call.require_admin("adding a probe")?;
+        previous = load(call, channel.as_str()).await?;
+    }
+
+    let previous = previous.and_then(|monitor| monitor.criteria.probe);
+    let mut requested = options::parse(&command, &channel, previous.as_ref())?;
+    authorize(call, &call.server.access, &requested)?;
+    call.server
+        .check_private_owner(&call.caller, channel.as_str())?;
+    if let Some(Err(invalid)) = requested
+        .criteria
+        .probe
+        .as_ref()
+        .map(|it| it.check_allowed())
+    {
+        return Err(ProtocolError::new(Code::NotAllowed, invalid.0));
+    }
+    requested.tenant = call.tenant();
+    take_ownership(call, &mut requested)?;
+    match requested.cron {
+        Some(_) => rt::unblock(move || options::resolve_cron(requested)).await,
+        None => Ok(requested),
+    }
+}
+
+/// Checks that the caller may add a monitor. It opens alerts, so that needs `write`. Conditions and
+/// patterns reveal readings, so they also need `read`. Fails with `not-allowed`.
+fn authorize(call: &OwnedCall, access: &AccessControl, requested: &Monitor) -> Result<()> {
+    let mut permissions = vec![Permission::Write];
+    if requested.scope == Scope::Pattern || requested.conditions().next().is_some() {
+        permissions.push(Permission::Read);
+    }
+    for permission in permissions {
+        let channel = &requested.channel;
+        access.authorize(
+            call.login(),
+            None,
+            permission,
+            SubjectKind::Channel,
+            channel,
+        )?;
+    }
+    if requested.is_probe() {
+        access.require_admin(call.login(), "adding a probe")?;
+    }
+    Ok(())
 }
 
 /// Returns `true` if `name` is more likely a web address without its scheme than a channel or a topic.
@@ -224,108 +239,192 @@ fn looks_like_host(name: &str) -> bool {
     }
 }
 
-/// Returns a monitor with the schedule and priority of `monitor add`. A cron expression is not
-/// validated yet.
-fn parse_schedule(command: &Command<'_>) -> Result<Monitor> {
-    let second = Duration::from_secs(1);
-    let every_s = arguments::seconds(command, "every", second)?;
-    let cron = command.text("cron")?;
-    let tz = command.text("tz")?;
-    if every_s.is_some() && cron.is_some() || cron.is_none() && tz.is_some() {
-        return Err(ProtocolError::bad_argument(
-            "give either an interval, as in every=1d, or a cron expression with an optional time \
-             zone, as in cron=\"30 2 * * *\" tz=Europe/Berlin",
-        ));
-    }
-
-    Ok(Monitor {
-        every_s: every_s.or(cron.is_none().then_some(DEFAULT_EVERY_S)),
-        cron: cron.map(|cron| cron.split_whitespace().collect::<Vec<_>>().join(" ")),
-        tz: tz.map(Into::into),
-        grace_s: arguments::seconds(command, "grace", second)?
-            .unwrap_or(every_s.map_or(DEFAULT_GRACE_S, |every_s| every_s.min(DEFAULT_GRACE_S))),
-        priority: arguments::priority(command)?.unwrap_or(DEFAULT_ALERT_PRIORITY),
-        ..Monitor::default()
-    })
-}
-
-/// Validates a monitor's cron expression, and normalizes its time zone. This can block.
-fn resolve_cron(mut monitor: Monitor) -> Result<Monitor> {
-    let zone = Zone::get(monitor.tz.as_deref())?;
-    monitor.tz = Some(zone.name().to_owned());
-    let expression = monitor.cron.as_deref().unwrap_or_default();
-    CronSchedule::validate(expression, zone, clock::timestamp())?;
-    Ok(monitor)
-}
-
-/// Creates a monitor, or replaces the schedule of the channel's existing one. Without
-/// `counts_activity`, an existing monitor keeps its kind. Also returns whether anything has changed.
+/// Creates a monitor, or replaces the options of an existing one. Also returns whether anything has
+/// changed.
 fn write(
     sql: &mut dyn HubLock,
     call: &OwnedCall,
     requested: &Monitor,
-    counts_activity: Option<bool>,
+    preview: Option<&Preview>,
 ) -> SqlResult<(MonitorReply, bool)> {
     let server = &call.server;
     let channel = &requested.channel;
-    let tenant = call.tenant();
-    call.authorize(Permission::Write, channel)?;
     // A hub without monitors writes no liveness stamps. Write one now, so that the new monitor does
     // not mistake that gap for an outage.
     let now = server.delivery.liveness.stamp(sql, false)?;
-    let existing = db::get(sql, channel)?;
+    let patterns = server.effects.monitors.current_patterns(sql)?;
+    let mut stored = db::find(sql, channel)?;
+    if let Some(stored) = &mut stored {
+        patterns.apply(stored, now);
+    }
+    let existing = stored.as_ref().filter(|it| it.scope.is_explicit());
 
-    let monitor = if let Some(existing) = &existing {
-        check_reuse(&server.access, call.login(), existing)?;
-        // Adding the same monitor again, as configuration management does, must not reset its clock.
-        let is_same_schedule = (&existing.every_s, &existing.cron, &existing.tz)
-            == (&requested.every_s, &requested.cron, &requested.tz);
-        let mut monitor = Monitor {
-            counts_activity: counts_activity.unwrap_or(existing.counts_activity),
-            every_s: requested.every_s,
-            cron: requested.cron.clone(),
-            tz: requested.tz.clone(),
-            grace_s: requested.grace_s,
-            priority: requested.priority,
-            ..existing.clone()
-        };
-        if !is_same_schedule {
-            monitor.armed_at = now;
-        }
-        check_owner(call, existing, monitor != *existing)?;
-        monitor
-    } else {
-        let StoredUsage { total, own } =
-            usage::get(sql, StoredResource::Monitors(requested.tenant))?;
-        if !tenant.may_add(own, MAX_MONITORS_PER_TENANT, total, MAX_MONITORS) {
-            return Err(exceeded("monitors").into());
-        }
+    let mut monitor = match &stored {
+        Some(stored) => with_options(call, stored, requested, now)?,
         // The new monitor takes over the alert of a deleted one, so that a monitor resolves it.
-        Monitor {
+        None => Monitor {
             created_at: now,
             armed_at: now,
             is_down: alerts::db::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some(),
             ..requested.clone()
-        }
+        },
     };
-
-    let is_team = server.effects.is_team_channel(channel);
-    let needs_durable = !monitor.counts_activity;
-    make_persistent(sql, &server.broker, channel, tenant, is_team, needs_durable)?;
-    match existing {
-        Some(_) => db::update(sql, &monitor)?,
-        None => db::create(sql, &monitor)?,
+    patterns.apply(&mut monitor, now);
+    let is_change = existing != Some(&monitor);
+    if let Some(existing) = existing {
+        check_reuse(&server.access, call.login(), existing)?;
+        check_owner(call, existing, is_change)?;
     }
-    state::set_timer(sql, &monitor, now)?;
-    let is_change = existing.as_ref() != Some(&monitor);
-    Ok((reply(sql, call, monitor, existing.is_none())?, is_change))
+    check_quota(sql, call, &monitor, existing)?;
+
+    if monitor.scope == Scope::Channel {
+        let is_team = server.effects.is_team_channel(channel);
+        let needs_durable = !monitor.counts_activity;
+        make_persistent(
+            sql,
+            &server.broker,
+            channel,
+            call.tenant(),
+            is_team,
+            needs_durable,
+        )?;
+        if is_change && let Some(preview) = preview {
+            preview.apply(&mut monitor, now);
+        }
+    }
+    if is_change {
+        store(sql, &monitor, existing.is_none(), now)?;
+    }
+
+    let created = existing.is_none();
+    // A pattern judges each device from its next reading, so these verdicts are only shown.
+    if monitor.scope == Scope::Pattern
+        && let Some(preview) = preview
+    {
+        preview.apply(&mut monitor, now);
+    }
+    Ok((reply(sql, call, monitor, created, preview)?, is_change))
+}
+
+/// Returns a `stored` row with the `requested` options. It keeps its state, and its kind unless the
+/// request determines that.
+fn with_options(
+    call: &OwnedCall,
+    stored: &Monitor,
+    requested: &Monitor,
+    now: Timestamp,
+) -> Result<Monitor> {
+    let mut monitor = Monitor {
+        scope: requested.scope,
+        criteria: requested.criteria.clone(),
+        inherits_schedule: requested.inherits_schedule,
+        priority: requested.priority,
+        ..stored.clone()
+    };
+    if call.command().has("kind") || !requested.own_rules().is_empty() {
+        monitor.counts_activity = requested.counts_activity;
+    }
+    if !monitor.inherits_schedule {
+        monitor.set_schedule(requested, now);
+    }
+    if !stored.scope.is_explicit() {
+        monitor.tenant = requested.tenant;
+    }
+    if !stored.scope.is_explicit() || stored.is_probe() != requested.is_probe() {
+        take_ownership(call, &mut monitor)?;
+    }
+    if stored.criteria != monitor.criteria {
+        monitor.verdicts.unusable = None;
+    }
+    Ok(monitor)
+}
+
+/// Fails with `too-many` if there is no room for a monitor in place of the `existing` one.
+fn check_quota(
+    sql: &mut dyn Sql,
+    call: &OwnedCall,
+    monitor: &Monitor,
+    existing: Option<&Monitor>,
+) -> SqlResult<()> {
+    let tenant = call.tenant();
+    let is_new_probe = monitor.is_probe() && !existing.is_some_and(Monitor::is_probe);
+    // Only admins add probes, so the cache is exact enough.
+    if is_new_probe && call.server.effects.monitors.probes().len() >= MAX_PROBES {
+        let message = format!("the hub has reached its limit of {MAX_PROBES} probes");
+        return Err(ProtocolError::new(Code::TooMany, message).into());
+    }
+    if existing.is_some() {
+        return Ok(());
+    }
+    let StoredUsage { total, own } = usage::get(sql, StoredResource::Monitors(tenant))?;
+    if !tenant.may_add(own, MAX_MONITORS_PER_TENANT, total, MAX_MONITORS) {
+        return Err(exceeded("monitors").into());
+    }
+    if monitor.scope == Scope::Pattern {
+        let all = db::patterns(sql)?;
+        let own = all.iter().filter(|it| it.tenant == tenant).count();
+        if !tenant.may_add(
+            own,
+            MAX_PATTERN_MONITORS_PER_TENANT,
+            all.len(),
+            MAX_PATTERN_MONITORS,
+        ) {
+            return Err(exceeded("monitors of patterns").into());
+        }
+    }
+    Ok(())
+}
+
+/// Stores a monitor that is new or has changed, and sets the timers that it affects.
+fn store(sql: &mut dyn HubLock, monitor: &Monitor, is_new: bool, now: Timestamp) -> SqlResult<()> {
+    if is_new {
+        // The row of a pattern's device is charged to another tenant.
+        db::delete(sql, &monitor.channel)?;
+        db::create(sql, monitor)?;
+    } else {
+        db::update(sql, monitor)?;
+        sql.request_scrub();
+    }
+    db::update_definition(sql, monitor)?;
+    if monitor.scope == Scope::Pattern {
+        return db::expedite_timers(sql, &Pattern::parse(&monitor.channel)?);
+    }
+    if is_new {
+        channels::set_monitored(sql, &monitor.channel, true)?;
+    }
+    state::set_timer(sql, monitor, now)
+}
+
+/// Returns the reply to a dry run.
+fn preview_reply(
+    sql: &mut dyn Sql,
+    call: &OwnedCall,
+    mut monitor: Monitor,
+    preview: Option<Preview>,
+) -> SqlResult<MonitorReply> {
+    let existing = db::get(sql, &monitor.channel)?;
+    if let Some(existing) = &existing {
+        check_reuse(&call.server.access, call.login(), existing)?;
+        check_owner(call, existing, true)?;
+    }
+    let now = hubbub_store::now(sql)?;
+    monitor.created_at = now;
+    monitor.armed_at = now;
+    monitor.ping_key.clear();
+    monitor.rules = monitor.own_rules();
+    if let Some(preview) = &preview {
+        preview.apply(&mut monitor, now);
+        monitor.is_passing = true;
+    }
+    reply(sql, call, monitor, existing.is_none(), preview.as_ref())
 }
 
 fn reply(
-    sql: &mut dyn Transaction,
+    sql: &mut dyn Sql,
     call: &OwnedCall,
     monitor: Monitor,
     created: bool,
+    preview: Option<&Preview>,
 ) -> SqlResult<MonitorReply> {
     let server = &call.server;
     let access = &server.access;
@@ -336,120 +435,163 @@ fn reply(
     } else {
         &monitor.ping_key
     };
-    let hub_url = server.delivery.sender.hub_url();
-    let slug = utf8_percent_encode(&monitor.channel, RESERVED);
+    let mut ping_url = String::new();
+    if !monitor.ping_key.is_empty() {
+        let slug = utf8_percent_encode(&monitor.channel, RESERVED);
+        ping_url = format!("{}/v1/ping/{key}/{slug}", server.delivery.sender.hub_url());
+    }
     let table = server.delivery.table();
-    let paged = Coverage::new(&table, access).paged(&monitor.channel, monitor.priority, now);
+    let channel = preview.map_or(&monitor.channel, |preview| &preview.reading.channel);
+    let paged = Coverage::new(&table, access).paged(channel, monitor.priority, now);
+    let mut info = Describer::new(sql, call)?.describe(sql, monitor, false)?;
+    // The verdicts of the patterns that cover the channel quote its readings.
+    if let Some(info) = info
+        .as_mut()
+        .filter(|it| !call.may(Permission::Read, &it.channel))
+    {
+        info.conditions.clear();
+        info.problem = None;
+    }
     Ok(MonitorReply {
         created,
-        ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),
+        ping_url,
+        reading: preview.map(|preview| preview.reading.clone()),
         targets: paged.len() as u64,
-        monitor: describe(monitor, &liveness::outages(sql)?, false, now),
+        monitor: info.expect("a monitor that somebody has added is not forgotten"),
     })
 }
 
 /// Replaces a monitor's ping URL. The caller becomes the monitor's owner.
 async fn regenerate(call: Arc<OwnedCall>) -> Result<Reply> {
-    let channel = monitored_channel(&call).await?;
+    let channel = monitored_channel(&call).await?.to_string();
     call.authorize(Permission::Write, &channel)?;
     let write = call.transact(move |sql, call| {
         let sql = call.lock_hub(sql)?;
-        let monitor = with_new_key(call, find_own(sql, call, &channel)?)?;
-        db::set_ping_key(sql, &monitor)?;
-        reply(sql, call, monitor, false)
+        let mut monitor = find_own(sql, call, &channel)?;
+        take_ownership(call, &mut monitor)?;
+        db::update_definition(sql, &monitor)?;
+        reply(sql, call, monitor, false, None)
     });
     let reply = write.await?;
     let object = format!("monitor/{}", reply.monitor.channel);
     call.audit(&object, "new ping URL");
+    announce(&call).await?;
     Ok(Reply::Monitor(Box::new(reply)))
 }
 
-/// Deletes a monitor. Its alert, if it has one, stays until somebody resolves it.
+/// Deletes a monitor. The alerts of its rules are resolved. That for a missed deadline or a failed
+/// job stays until somebody resolves it.
 async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
-    let channel = monitored_channel(&call).await?;
+    let channel = monitored_channel(&call).await?.to_string();
     call.authorize(Permission::Write, &channel)?;
 
     let summary = format!("deleted the monitor of {channel}");
     let object = format!("monitor/{channel}");
-    let delete = call.transact_channels(vec![channel.clone()], move |sql, call| {
+    let delete = call.transact_channels(locked_channels(&channel), move |sql, call| {
         let sql = call.lock_hub(sql)?;
         let monitor = find_own(sql, call, &channel)?;
         db::delete(sql, &channel)?;
-        Ok(monitor.is_down)
+        if monitor.scope == Scope::Pattern {
+            db::expedite_timers(sql, &Pattern::parse(&channel)?)?;
+            return Ok(false);
+        }
+        leave_to_patterns(sql, call, monitor)
     });
-    let was_down = delete.await?;
+    let keeps_alert = delete.await?;
     call.audit(&object, "deleted");
-    let warning = was_down.then(|| "its alert stays until somebody resolves it".to_owned());
+    announce(&call).await?;
+    let warning = keeps_alert.then(|| "its alert stays until somebody resolves it".to_owned());
     Ok(Reply::Done(Done::new(summary).with_warning(warning)))
 }
 
-/// Returns the channel that a `monitor` command names. Fails with `bad-channel` if a topic is invalid
-/// or has wildcards.
+/// Stores what outlives the deleted monitor of a channel: its state for the patterns that cover it,
+/// and the alerts that remain to be resolved. Returns `true` if an alert is left to people.
+fn leave_to_patterns(sql: &mut dyn HubLock, call: &OwnedCall, old: Monitor) -> SqlResult<bool> {
+    let now = hubbub_store::now(sql)?;
+    let mut device = Monitor {
+        scope: if old.counts_activity && !old.is_probe() || !old.verdicts.rules.is_empty() {
+            Scope::Device
+        } else {
+            Scope::Forgotten
+        },
+        criteria: Criteria::default(),
+        counts_activity: true,
+        inherits_schedule: true,
+        failure: None,
+        verdicts: Verdicts {
+            rules: old.verdicts.rules.clone(),
+            ..Verdicts::default()
+        },
+        ..old
+    };
+    let patterns = call.server.effects.monitors.current_patterns(sql)?;
+    patterns.apply(&mut device, now);
+    let keeps_alert = device.is_down && !device.has_schedule();
+    device.is_down &= !keeps_alert;
+    if device.scope == Scope::Device || device.is_alerting() {
+        db::create(sql, &device)?;
+        state::set_timer(sql, &device, now)?;
+    }
+    Ok(keeps_alert)
+}
+
+/// Makes the patterns drop a device until its next reading, and resolves its alerts.
+async fn forget(call: Arc<OwnedCall>) -> Result<Reply> {
+    let channel = monitored_channel(&call).await?.to_string();
+    call.authorize(Permission::Write, &channel)?;
+    call.authorize(Permission::Read, &channel)?;
+
+    let summary = format!("forgot {channel} until it reports again");
+    let object = format!("monitor/{channel}");
+    let forget = call.transact(move |sql, call| {
+        let sql = call.lock_hub(sql)?;
+        let device = db::find(sql, &channel)?.filter(|it| it.scope == Scope::Device);
+        let mut device = device.ok_or_else(|| {
+            let message = format!("{channel} is not a device that only a pattern covers");
+            ProtocolError::bad_argument(message)
+        })?;
+        let patterns = call.server.effects.monitors.current_patterns(sql)?;
+        for pattern in patterns.covering(&channel) {
+            check_owner(call, pattern, true)?;
+        }
+        device.scope = Scope::Forgotten;
+        db::update(sql, &device)?;
+        db::set_timer(sql, &device, None)
+    });
+    forget.await?;
+    call.audit(&object, "forgotten");
+    call.server.store.queue(TIMER_QUEUE).wake_consumers();
+    Ok(Reply::Done(Done::new(summary)))
+}
+
+/// Returns the channel or the pattern that a `monitor` command names. Fails with `bad-channel` if it
+/// is invalid.
 ///
 /// A name with a slash is an MQTT topic, unless the channel with that very name has a monitor, or
 /// exists while the topic has no monitor.
-async fn monitored_channel(call: &Arc<OwnedCall>) -> Result<String> {
+async fn monitored_channel(call: &Arc<OwnedCall>) -> Result<Pattern> {
     let text = call.command().required("channel")?.into_owned();
-    let literal = arguments::ordinary_channel(&text);
-    if !is_topic(&text) {
-        return literal;
-    }
-    if let Ok(name) = &literal
+    if is_topic(&text)
+        && let Ok(name) = &arguments::ordinary_channel(&text)
         && call.may(Permission::Write, name)
     {
-        if has_monitor(call, name).await? {
-            return literal;
-        }
-        if lookup::exists(call, &Pattern::parse(name)?).await
-            && !has_monitor(call, &TOPICS.channel(&text)).await?
+        let literal = Pattern::parse(name)?;
+        if load(call, name).await?.is_some()
+            || lookup::exists(call, &literal).await
+                && load(call, &TOPICS.channel(&text)).await?.is_none()
         {
-            return literal;
+            return Ok(literal);
         }
     }
-    if TOPICS.pattern(&text)?.has_wildcards() {
-        let message = "a monitor watches one MQTT topic, so the topic cannot contain + or #";
-        return Err(ProtocolError::new(Code::BadChannel, message));
+    let pattern = options::parse_pattern(&text)?;
+    if is_system_channel(pattern.as_str()) {
+        let message = "channels that start with $ are reserved, and have no alerts or monitors";
+        return Err(ProtocolError::new(Code::NotAllowed, message));
     }
-    arguments::ordinary_channel(&TOPICS.channel(&text))
+    Ok(pattern)
 }
 
-async fn has_monitor(call: &Arc<OwnedCall>, channel: &str) -> Result<bool> {
+async fn load(call: &Arc<OwnedCall>, channel: &str) -> Result<Option<Monitor>> {
     let channel = channel.to_owned();
-    let monitor = call.query(move |sql, _| db::get(sql, &channel)).await?;
-    Ok(monitor.is_some())
-}
-
-fn describe(
-    mut monitor: Monitor,
-    outages: &[Range<Timestamp>],
-    has_runs: bool,
-    now: Timestamp,
-) -> MonitorInfo {
-    // Show a run that an outage excuses as such, before the monitor's timer has stored that.
-    state::excuse(&mut monitor, outages);
-    let describe_run = |run: &Run| RunInfo {
-        at: format_time(run.at),
-        status: run.status,
-        duration_ms: run.duration_ms,
-    };
-    let runs = if has_runs { &monitor.runs[..] } else { &[] };
-    MonitorInfo {
-        channel: monitor.channel.clone(),
-        kind: if monitor.counts_activity {
-            MonitorKind::Activity
-        } else {
-            MonitorKind::Ping
-        },
-        state: state::state(&monitor, now),
-        every_s: monitor.every_s,
-        cron: monitor.cron.clone(),
-        tz: monitor.tz.clone(),
-        grace_s: monitor.grace_s,
-        priority: monitor.priority,
-        owner: monitor.owner.as_ref().and_then(lists::owner_name),
-        last_success_at: monitor.success_at.map(format_time),
-        deadline: state::deadline(&monitor).map(format_time),
-        created_at: format_time(monitor.created_at),
-        runs: runs.iter().rev().map(describe_run).collect(),
-    }
+    call.query(move |sql, _| db::get(sql, &channel)).await
 }

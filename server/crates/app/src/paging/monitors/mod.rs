@@ -1,9 +1,20 @@
-//! Monitors, which open an alert when a job stops pinging or a device stops publishing.
+//! Monitors, which open an alert when a job or a device does not report in time, a reading breaks a
+//! condition, or an address does not answer.
 
 pub(crate) mod activity;
+pub(crate) mod cache;
 pub(crate) mod commands;
+mod condition;
 mod cron;
 pub mod db;
+pub(crate) mod list;
+mod options;
+pub(crate) mod patterns;
 pub(crate) mod pings;
+mod preview;
+pub(crate) mod probes;
+pub(crate) mod readings;
+pub(crate) mod record;
+mod rules;
 pub(crate) mod state;
 mod timers;

@@ -5,7 +5,7 @@
 
 use super::commands::check_reuse;
 use super::db::{self, Monitor};
-use super::state::Source;
+use super::record::Source;
 use crate::accounts::db::acl::SecretName;
 use crate::channels::team::CHAT_AGENTS;
 use crate::context::{Caller, Result, Server};
@@ -84,8 +84,8 @@ impl Server {
     /// of `tenant`.
     ///
     /// # Errors
-    /// `storage` if the database cannot be read. `not-allowed` if `creator`, who would otherwise
-    /// create the monitor, is an admin and its owner is not.
+    /// `storage` if the database cannot be read. `not-allowed` if the monitor takes no pings, or if
+    /// `creator`, who would otherwise create the monitor, is an admin and its owner is not.
     pub async fn monitor_owner(
         &self,
         channel: &str,
@@ -95,6 +95,10 @@ impl Server {
         let Some(monitor) = self.load_monitor(channel, tenant).await? else {
             return Ok(None);
         };
+        if monitor.ping_key.is_empty() {
+            let message = "the monitor of a probe or a pattern takes no pings";
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
         check_reuse(&self.access, creator, &monitor)?;
         require_owner(&monitor).map(Some)
     }
@@ -111,7 +115,8 @@ impl Server {
         // The secret includes the channel, so that a valid key with a mistyped channel is not
         // reported as a revoked ping URL.
         let secret = format!("{key}/{channel}");
-        let Some(monitor) = monitor.filter(|it| constant_time_eq(&it.ping_key, key)) else {
+        let is_match = |it: &Monitor| !key.is_empty() && constant_time_eq(&it.ping_key, key);
+        let Some(monitor) = monitor.filter(is_match) else {
             self.accounts.acl.record_rejection(&secret);
             return Ok(None);
         };

@@ -1,28 +1,26 @@
 //! The state machine of a monitor.
 //!
-//! The transaction that commits a message on a monitored channel also records it in the monitor's
-//! row. Other messages are recorded later, by [`super::activity`]. A success does not move the
-//! monitor's timer. When the timer fires, [`catch_up`] accounts for outages and clock corrections,
-//! and [`next_step`] decides whether to open the alert, resolve it or keep waiting.
+//! A success does not move the monitor's timer. When the timer fires, [`catch_up`] accounts for
+//! outages and clock corrections, and [`next_step`] decides whether to open an alert, resolve one or
+//! keep waiting. Each rule has a state machine of its own, in [`super::rules`].
 
 use super::cron::CronSchedule;
-use super::db::{self, Monitor, Run, TIMER_QUEUE};
+use super::db::{self, Monitor, Run, Scope, TIMER_QUEUE};
 use crate::paging::delivery::Wakeups;
 use crate::paging::time::Zone;
 use hubbub_broker::Item;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::alert::{HEARTBEAT, RUN_ID};
+use hubbub_shared::message::alert::{HEARTBEAT, HEARTBEAT_KEY, RUN_ID};
 use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
 use hubbub_shared::protocol::limits::{
     MAX_CONCURRENT_RUNS, MAX_FINISHED_RUNS, MAX_SHORT_TEXT_BYTES,
 };
-use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{Error, HubLock, Transaction};
-use std::collections::HashMap;
+use hubbub_store::{Error, HubLock};
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How far ahead the timer of a monitor is set if it has no deadline.
 const IDLE: Duration = Duration::from_secs(86_400);
@@ -32,105 +30,73 @@ const MAX_JITTER_MS: i64 = 60_000;
 /// exponential backoff makes the pause about as long as the outage.
 const MAX_BACKOFF_MS: i64 = 120_000;
 
-/// The origin of a message, which decides whether a monitor counts it as a heartbeat.
+/// How long after its due time a probe's check may be recorded.
+const PROBE_DELAY_MS: i64 = 30_000;
+
+/// What a message tells a monitor about its sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
-    /// A ping URL.
-    Ping,
-    /// A device or a program that is running now.
-    Program,
-    /// A person, or the hub on somebody's behalf, as with a schedule or an MQTT will.
-    Other,
+pub(super) enum Signal {
+    /// A job has started.
+    Start,
+    /// A job has succeeded.
+    Success,
+    /// A job has failed.
+    Failure,
+    /// A device or a program has published.
+    Activity,
 }
 
 /// The next action of a monitor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Open the alert, with this text.
+    /// Open the alert for a missed deadline or a failed job, with this text.
     Open(String),
+    /// Resolve that alert.
     Resolve,
+    /// Open the alert of the rule with this key.
+    OpenRule(String),
+    /// Resolve the alert of the rule with this key.
+    ResolveRule(String),
+    /// Resolve the alert with this key, because its rule or schedule no longer applies.
+    Retire(String),
     /// Nothing until this time.
     Wait(Timestamp),
 }
 
-/// Records a monitored channel's new messages, other than those of alerts.
-pub(crate) fn record_messages<'a>(
-    sql: &mut dyn Transaction,
-    channel: &str,
-    source: Source,
-    items: impl Iterator<Item = &'a Item<'a>>,
-    wakeups: &mut Wakeups,
-) -> Result<(), Error> {
-    let sql = sql.lock_hub()?;
-    let Some(mut monitor) = db::get(sql, channel)? else {
-        return Ok(());
-    };
-
-    let now = hubbub_store::now(sql)?;
-    let mut is_urgent = false;
-    for item in items {
-        is_urgent |= record(&mut monitor, source, item, now);
+/// Records that a device has published `at` an earlier time. Returns `true` if the monitor may have
+/// to act before its timer fires.
+pub(super) fn record_activity(monitor: &mut Monitor, at: Timestamp, now: Timestamp) -> bool {
+    // Skip a message that a later one has overtaken, such as a failure. Times in the future are from
+    // a clock that was ahead.
+    let last_run_at = monitor.runs.last().map(|run| run.at);
+    let last = monitor.success_at.max(last_run_at);
+    if last.is_some_and(|last| at < last && last <= now) {
+        return false;
     }
-    db::update(sql, &monitor)?;
-    if is_urgent {
-        wake(sql, &monitor, wakeups)?;
-    }
-    Ok(())
+    record(monitor, Signal::Activity, &Item::new(Payload::Text("")), at)
 }
 
-/// Records when devices last published, by channel.
-pub(super) fn record_activity(
-    sql: &mut dyn HubLock,
-    times: &HashMap<String, Instant>,
-    wakeups: &mut Wakeups,
-) -> Result<(), Error> {
-    let now = hubbub_store::now(sql)?;
-    let reading = Item::new(Payload::Text(""));
-    let mut steady = Vec::new();
-    for mut monitor in db::load(sql, &Vec::from_iter(times.keys().cloned()))? {
-        let at = now - clock::since(times[&monitor.channel]);
-        // Skip a message that a later one has overtaken, such as a failure. Times in the future
-        // are from a clock that was ahead.
-        let last_run_at = monitor.runs.last().map(|run| run.at);
-        if monitor
-            .success_at
-            .max(last_run_at)
-            .is_some_and(|last| at < last && last <= now)
-        {
-            continue;
-        }
-
-        let mut previous = monitor.clone();
-        if record(&mut monitor, Source::Program, &reading, at) {
-            wake(sql, &monitor, wakeups)?;
-        }
-        previous.success_at = monitor.success_at;
-        if monitor == previous {
-            steady.push(monitor);
-        } else {
-            db::update(sql, &monitor)?;
-        }
-    }
-    steady.retain(|monitor| monitor.counts_activity);
-    db::update_success(sql, &steady)
-}
-
-/// Restarts the clock of a monitor whose alert was resolved by hand, so that the next missed
-/// deadline opens it again.
+/// Takes note that the alert with this key was resolved by hand, if it is the monitor's. The next
+/// missed deadline or bad reading opens it again.
 pub(crate) fn rearm(
     sql: &mut dyn HubLock,
-    channel: &str,
+    monitor: &mut Monitor,
+    key: &str,
     now: Timestamp,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    let Some(mut monitor) = db::get(sql, channel)?.filter(|monitor| monitor.is_down) else {
+    if key == HEARTBEAT_KEY && monitor.is_down {
+        monitor.is_down = false;
+        monitor.armed_at = now;
+        time_out_runs(monitor, now);
+    } else if let Some(state) = monitor.verdicts.rules.get_mut(key).filter(|it| it.is_open) {
+        state.is_open = false;
+        state.verdict.take_if(|verdict| !verdict.holds);
+    } else {
         return Ok(());
-    };
-    monitor.is_down = false;
-    monitor.armed_at = now;
-    time_out_runs(&mut monitor, now);
-    db::update(sql, &monitor)?;
-    wake(sql, &monitor, wakeups)
+    }
+    db::update(sql, monitor)?;
+    wake(sql, monitor, wakeups)
 }
 
 /// Corrects the times that a clock that was ahead has left in the future, and excuses an overdue run
@@ -149,6 +115,10 @@ pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<Timestamp>], now:
     }
     for run in &mut monitor.runs {
         run.at = run.at.min(now);
+    }
+    monitor.verdicts.failed_at = monitor.verdicts.failed_at.min(now);
+    for state in monitor.verdicts.rules.values_mut() {
+        state.since = state.since.min(now);
     }
 
     if deadline(monitor).is_some_and(|at| at <= now) {
@@ -207,18 +177,52 @@ fn until_reconnected(monitor: &Monitor, outage: &Range<Timestamp>) -> Range<Time
 
 /// Decides what a monitor must do at `now`.
 pub(crate) fn next_step(monitor: &Monitor, now: Timestamp) -> Step {
+    match (next_schedule_step(monitor, now), next_rule_step(monitor)) {
+        (Step::Wait(_), Some((due_at, step))) if due_at <= now => step,
+        (Step::Wait(until), Some((due_at, _))) => Step::Wait(until.min(due_at)),
+        (step, _) => step,
+    }
+}
+
+/// Decides what to do about the alert for a missed deadline or a failed job.
+fn next_schedule_step(monitor: &Monitor, now: Timestamp) -> Step {
+    let deadline = deadline(monitor);
     if let Some(failure) = &monitor.failure {
-        return Step::Open(failure_alert_text(failure));
+        return match deadline {
+            Some(deadline) if now < deadline => Step::Wait(deadline),
+            _ => Step::Open(failure_alert_text(failure)),
+        };
     }
     if monitor.is_down && monitor.is_passing {
         return Step::Resolve;
     }
+    let has_failed = monitor.runs.last().map(|run| run.status) == Some(RunStatus::Failure);
+    if monitor.is_down
+        && !monitor.has_schedule()
+        && !(has_failed && monitor.scope == Scope::Channel)
+    {
+        return Step::Retire(HEARTBEAT_KEY.to_owned());
+    }
 
-    match deadline(monitor) {
+    match deadline {
         None => Step::Wait(now + IDLE),
         Some(deadline) if now < deadline => Step::Wait(deadline),
         Some(deadline) => Step::Open(overdue_text(monitor, deadline)),
     }
+}
+
+/// Returns the earliest step of any rule, with its due time.
+pub(super) fn next_rule_step(monitor: &Monitor) -> Option<(Timestamp, Step)> {
+    let steps = monitor.verdicts.rules.iter().filter_map(|(key, state)| {
+        let Some(rule) = monitor.rules.iter().find(|rule| rule.key() == key) else {
+            return Some((Timestamp::EPOCH, Step::Retire(key.clone())));
+        };
+        match state.opens_at(rule, monitor.is_probe()) {
+            Some(due_at) => Some((due_at, Step::OpenRule(key.clone()))),
+            None => Some((state.resolves_at(rule)?, Step::ResolveRule(key.clone()))),
+        }
+    });
+    steps.min_by_key(|(due_at, _)| *due_at)
 }
 
 /// Returns the text of the alert for a missed deadline. It gives a duration instead of a time,
@@ -228,7 +232,15 @@ fn overdue_text(monitor: &Monitor, deadline: Timestamp) -> String {
         let ms = deadline.ms_since(at).unsigned_abs();
         approximate_duration(Duration::from_millis(ms))
     };
+    if let Some(unusable) = &monitor.verdicts.unusable {
+        let since = since(monitor.success_at.unwrap_or(monitor.created_at));
+        return format!("No usable reading for over {since}. {unusable}");
+    }
     match (started_at(monitor), monitor.success_at) {
+        (_, at) if monitor.is_probe() => format!(
+            "The hub has not checked the address for over {}",
+            since(at.unwrap_or(monitor.created_at))
+        ),
         (Some(at), _) => format!("The job has not finished after {}", since(at)),
         (None, Some(at)) => format!("No heartbeat for over {}", since(at)),
         (None, None) => format!(
@@ -268,15 +280,15 @@ pub(crate) fn failure_alert_text(failure: &str) -> String {
     }
 }
 
-/// Sets a monitor's timer to the time of its next step.
+/// Sets a monitor's timer to the time of its next step, or of its deletion.
 pub(crate) fn set_timer(
     sql: &mut dyn HubLock,
     monitor: &Monitor,
     now: Timestamp,
 ) -> Result<(), Error> {
     let due_at = match next_step(monitor, now) {
-        Step::Wait(until) => Some(until),
-        Step::Open(_) | Step::Resolve => None,
+        Step::Wait(until) if monitor.scope != Scope::Forgotten => Some(until),
+        _ => None,
     };
     db::set_timer(sql, monitor, due_at)
 }
@@ -296,24 +308,43 @@ pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now: Timestamp) {
             monitor.is_down = true;
         }
         Step::Resolve => monitor.is_down = false,
+        Step::Retire(key) if key == HEARTBEAT_KEY => monitor.is_down = false,
+        Step::Retire(key) => drop(monitor.verdicts.rules.remove(key)),
+        Step::OpenRule(key) | Step::ResolveRule(key) => {
+            let state = monitor.verdicts.rules.entry(key.clone()).or_default();
+            state.is_open = matches!(step, Step::OpenRule(_));
+            state.unreported = None;
+        }
         Step::Wait(_) => {}
     }
 }
 
-/// Returns when a monitor opens its alert unless a message arrives, or `None` while it is down.
+/// Returns when a monitor opens its alert for a missed deadline or a failed job, unless a message
+/// arrives. Returns `None` while that alert is unresolved, and if silence is no fault.
 pub(crate) fn deadline(monitor: &Monitor) -> Option<Timestamp> {
-    let times = [expected_at(monitor), started_at(monitor)];
-    let earliest = times.into_iter().flatten().min()?;
-    (!monitor.is_down).then(|| earliest.add_ms(grace_ms(monitor)))
+    if monitor.is_down {
+        return None;
+    }
+    if monitor.failure.is_some() {
+        return Some(monitor.verdicts.failed_at + Duration::from_secs(monitor.criteria.for_s));
+    }
+    let expected_at = expected_at(monitor)?;
+    let earliest = started_at(monitor).map_or(expected_at, |at| at.min(expected_at));
+    Some(earliest.add_ms(grace_ms(monitor)))
 }
 
-/// Returns the state that lists show.
+/// Returns the state that lists show for a monitor's schedule.
 pub(crate) fn state(monitor: &Monitor, now: Timestamp) -> MonitorState {
+    let delay_ms = if monitor.is_probe() {
+        PROBE_DELAY_MS
+    } else {
+        0
+    };
     if monitor.is_down {
         MonitorState::Down
     } else if started_at(monitor).is_some() {
         MonitorState::Running
-    } else if expected_at(monitor).is_some_and(|at| at <= now) {
+    } else if expected_at(monitor).is_some_and(|at| at.add_ms(delay_ms) <= now) {
         MonitorState::Late
     } else if monitor.is_passing {
         MonitorState::Up
@@ -360,7 +391,12 @@ fn early_run(monitor: &Monitor, now: Timestamp) -> Option<Timestamp> {
 }
 
 /// Applies one message. Returns `true` if the monitor may have to act before its timer fires.
-fn record(monitor: &mut Monitor, source: Source, item: &Item<'_>, now: Timestamp) -> bool {
+pub(super) fn record(
+    monitor: &mut Monitor,
+    signal: Signal,
+    item: &Item<'_>,
+    now: Timestamp,
+) -> bool {
     let headers = Headers::trusted(item.headers);
     let id = headers.get(RUN_ID);
     let id = id.as_deref();
@@ -368,38 +404,46 @@ fn record(monitor: &mut Monitor, source: Source, item: &Item<'_>, now: Timestamp
         time_out_runs(monitor, now);
     }
 
-    match (headers.get(HEARTBEAT).as_deref(), source) {
-        // A failure counts from any source, because its publisher could also open the alert
-        // directly.
-        (Some("fail"), _) => {
+    match signal {
+        Signal::Failure => {
             finish_run(monitor, id, RunStatus::Failure, now);
-            monitor.failure = reported_failure(item);
-            monitor.is_passing = false;
+            fail(monitor, reported_failure(item).unwrap_or_default(), now);
             return true;
         }
-        (Some("start"), Source::Ping) => {
+        Signal::Start => {
             start_run(monitor, id, now);
             return true;
         }
-        (Some("success"), Source::Ping) => finish_run(monitor, id, RunStatus::Success, now),
-        (Some("success") | None, Source::Program) if monitor.counts_activity => {
+        Signal::Success => finish_run(monitor, id, RunStatus::Success, now),
+        Signal::Activity if monitor.counts_activity => {
             // Record only the first of consecutive successes, which would otherwise push the missed
             // runs out of the history.
             if monitor.runs.last().map(|run| run.status) != Some(RunStatus::Success) {
                 add_run(monitor, now, RunStatus::Success, None);
             }
         }
-        _ => return false,
+        Signal::Activity => return false,
     }
 
+    let is_tolerated = monitor.failure.is_some() && deadline(monitor) > Some(now);
+    if is_tolerated {
+        monitor.failure = None;
+    }
     // A search of the schedule can be slow, so do it only once for a batch of a device's messages.
-    let is_same_batch = source == Source::Program && monitor.success_at == Some(now);
+    let is_same_batch = signal == Signal::Activity && monitor.success_at == Some(now);
     if !is_same_batch && let Some(due_at) = early_run(monitor, now) {
         monitor.armed_at = due_at;
     }
     monitor.success_at = Some(now);
     monitor.is_passing = true;
-    monitor.excused_at.take().is_some() || monitor.is_down
+    monitor.excused_at.take().is_some() || monitor.is_down || is_tolerated
+}
+
+fn fail(monitor: &mut Monitor, description: String, now: Timestamp) {
+    if monitor.failure.replace(description).is_none() {
+        monitor.verdicts.failed_at = now;
+    }
+    monitor.is_passing = false;
 }
 
 fn running(monitor: &Monitor) -> impl Iterator<Item = &Run> {
@@ -420,10 +464,8 @@ fn start_run(monitor: &mut Monitor, id: Option<&str>, now: Timestamp) {
     if running(monitor).count() < MAX_CONCURRENT_RUNS {
         add_run(monitor, now, RunStatus::Running, id);
     } else {
-        monitor.failure = Some(format!(
-            "more than {MAX_CONCURRENT_RUNS} runs are in progress"
-        ));
-        monitor.is_passing = false;
+        let description = format!("more than {MAX_CONCURRENT_RUNS} runs are in progress");
+        fail(monitor, description, now);
     }
 }
 
@@ -469,7 +511,12 @@ fn add_run(monitor: &mut Monitor, at: Timestamp, status: RunStatus, id: Option<&
     oldest.take(excess).for_each(drop);
 }
 
-fn wake(sql: &mut dyn HubLock, monitor: &Monitor, wakeups: &mut Wakeups) -> Result<(), Error> {
+/// Makes a monitor's timer due.
+pub(super) fn wake(
+    sql: &mut dyn HubLock,
+    monitor: &Monitor,
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
     wakeups.add_queue(TIMER_QUEUE);
     db::set_timer(sql, monitor, None)
 }
@@ -502,7 +549,12 @@ mod tests {
             headers: Some(&headers),
             ..Item::new(Payload::Text("exit status 3"))
         };
-        record(monitor, Source::Ping, &item, at(at_s));
+        let signal = match signal {
+            "start" => Signal::Start,
+            "success" => Signal::Success,
+            _ => Signal::Failure,
+        };
+        record(monitor, signal, &item, at(at_s));
     }
 
     fn step(monitor: &mut Monitor, at_s: i64) -> Step {
@@ -514,7 +566,6 @@ mod tests {
     #[test]
     fn job_that_never_ran_opens_once_and_resolves_on_success() {
         let mut monitor = monitor();
-        ping(&mut monitor, "log", 50);
         assert_eq!(step(&mut monitor, 109), Step::Wait(at(110)));
         assert!(matches!(step(&mut monitor, 110), Step::Open(_)));
         assert!(matches!(step(&mut monitor, 500), Step::Wait(_)));
@@ -534,6 +585,21 @@ mod tests {
             Step::Open("The job failed: exit status 3".into())
         );
         assert_eq!(step(&mut monitor, 5), Step::Resolve);
+    }
+
+    #[test]
+    fn failures_are_tolerated_from_the_first() {
+        let mut monitor = monitor();
+        monitor.criteria.for_s = 250;
+        ping(&mut monitor, "fail", 100);
+        ping(&mut monitor, "success", 200);
+        assert_eq!(step(&mut monitor, 200), Step::Wait(at(310)));
+
+        for at_s in [300, 400, 500] {
+            ping(&mut monitor, "fail", at_s);
+            assert_eq!(step(&mut monitor, at_s), Step::Wait(at(550)));
+        }
+        assert!(matches!(step(&mut monitor, 550), Step::Open(_)));
     }
 
     #[test]

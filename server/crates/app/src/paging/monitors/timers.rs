@@ -1,21 +1,27 @@
 //! Handles the due timers of monitors.
 
-use super::db::{self, Monitor};
+use super::cache::MonitorCache;
+use super::db::{self, Monitor, Scope};
+use super::patterns::PatternMonitors;
 use super::state::{self, Step};
 use crate::context::{Result, Server, SqlResult};
 use crate::paging::health::liveness;
 use crate::paging::hub_message::HubMessage;
 use hubbub_shared::Timestamp;
-use hubbub_shared::message::alert::{self as header, AlertState};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::message::alert::{self as header, AlertState, HEARTBEAT_KEY};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::ClientName;
 use hubbub_store::queue::{self, Job};
 use hubbub_store::{HubLock, Urgency};
+use percent_encoding::percent_decode_str;
 use std::sync::Arc;
 use std::time::Duration;
 
 const LOOKAHEAD: Duration = Duration::from_secs(60);
 const MAX_MOVED_TIMERS: usize = 64;
+/// The priority of a resolution, for which phones make no sound.
+const RESOLUTION_PRIORITY: u8 = 2;
 
 impl Server {
     /// Returns the messages that open or resolve the alerts of the monitors of `timers`, and sets
@@ -30,31 +36,39 @@ impl Server {
         }
         self.save_activity().await?;
         let delivery = self.delivery.clone();
+        let cache = self.effects.monitors.clone();
         let handle = self.store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
             let sql = sql.lock_hub()?;
             // An outage that has just ended must be known before any deadline is judged.
             let now = delivery.liveness.stamp(sql, false)?;
             let outages = liveness::outages(sql)?;
+            let patterns = cache.current_patterns(sql)?;
 
             let mut messages = Vec::new();
             for timer in &timers {
-                let Some(stored) = db::get(sql, timer.key.as_deref().unwrap_or_default())? else {
+                let Some(mut stored) = db::find(sql, timer.key.as_deref().unwrap_or_default())?
+                else {
                     queue::ack(sql, &[timer.lease])?;
                     continue;
                 };
                 let mut monitor = stored.clone();
+                patterns.apply(&mut monitor, now);
                 state::catch_up(&mut monitor, &outages, now);
+                stored.rules.clone_from(&monitor.rules);
                 if monitor != stored {
                     db::update(sql, &monitor)?;
                 }
                 match state::next_step(&monitor, now) {
+                    Step::Wait(_) if monitor.scope == Scope::Forgotten => {
+                        db::delete(sql, &monitor.channel)?;
+                    }
                     Step::Wait(until) => db::set_timer(sql, &monitor, Some(until))?,
-                    step => messages.push(monitor_message(&monitor, step)),
+                    step => messages.push(monitor_message(&cache, &monitor, step)),
                 }
             }
             if messages.is_empty() {
-                move_upcoming_timers(sql, now)?;
+                move_upcoming_timers(sql, &patterns, now)?;
             }
             Ok(messages)
         });
@@ -64,51 +78,91 @@ impl Server {
 
 /// Sets the timers that would fire within [`LOOKAHEAD`] to their monitors' current deadlines. Moving
 /// them one by one would cost two transactions each.
-fn move_upcoming_timers(sql: &mut dyn HubLock, now: Timestamp) -> SqlResult<()> {
-    for monitor in db::with_timer_in(sql, now..now + LOOKAHEAD, MAX_MOVED_TIMERS)? {
+fn move_upcoming_timers(
+    sql: &mut dyn HubLock,
+    patterns: &PatternMonitors,
+    now: Timestamp,
+) -> SqlResult<()> {
+    for mut monitor in db::with_timer_in(sql, now..now + LOOKAHEAD, MAX_MOVED_TIMERS)? {
+        patterns.apply(&mut monitor, now);
         state::set_timer(sql, &monitor, now)?;
     }
     Ok(())
 }
 
 /// Returns the message that carries out a monitor's `step`.
-fn monitor_message(monitor: &Monitor, step: Step) -> HubMessage {
-    let recovery = if monitor.counts_activity {
-        "Messages are arriving again"
-    } else {
-        "The job has reported a success"
-    };
-    let (state, condition, priority, text) = match &step {
-        Step::Open(text) => (AlertState::Open, "down", monitor.priority, text.clone()),
-        _ => (AlertState::Resolved, "up", 2, recovery.to_owned()),
-    };
-    let mut headers = Headers::default();
-    headers.set("title", &format!("{} is {condition}", monitor.channel));
-    headers.set("priority", &priority.to_string());
-    headers.set(header::STATE, state.as_str());
-    headers.set(header::KEY, header::HEARTBEAT_KEY);
-    if monitor.counts_activity {
-        headers.set(header::MONITOR, "true");
-    }
-
+fn monitor_message(cache: &Arc<MonitorCache>, monitor: &Monitor, step: Step) -> HubMessage {
+    let item = alert_item(monitor, &step);
+    // The text of a failure is the job's output, which must not appear to come from the hub.
+    let is_relayed = matches!(step, Step::Open(_)) && monitor.failure.is_some();
     let channel = monitor.channel.clone();
-    let item = ItemBuf::text(text, headers);
+    let cache = cache.clone();
     let mut message = HubMessage::new(&monitor.channel, item, move |sql| {
-        let Some(mut monitor) = db::get(sql, &channel)? else {
+        let Some(mut monitor) = db::find(sql, &channel)? else {
             return Ok(false);
         };
         let now = hubbub_store::now(sql)?;
+        cache.current_patterns(sql)?.apply(&mut monitor, now);
         let is_current = state::next_step(&monitor, now) == step;
         if is_current {
             state::complete(&mut monitor, &step, now);
-            db::update(sql, &monitor)?;
         }
+        db::update(sql, &monitor)?;
         state::set_timer(sql, &monitor, now)?;
         Ok(is_current)
     });
-    // The text of a failure is the job's output, which must not appear to come from the hub.
-    if monitor.failure.is_some() {
+    if is_relayed {
         message.from = ClientName::relay();
     }
     message
+}
+
+/// Composes the message with which a step opens or resolves an alert.
+fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
+    // The channel of an MQTT topic such as `Kitchen sink` is percent-encoded.
+    let name = escape_text(&percent_decode_str(&monitor.channel).decode_utf8_lossy());
+    let mut priority = monitor.priority;
+    let (key, (title, text)) = match step {
+        Step::Open(text) => (HEARTBEAT_KEY, (format!("{name} is down"), text.clone())),
+        Step::Resolve | Step::Wait(_) => {
+            let text = if monitor.counts_activity {
+                "Messages are arriving again"
+            } else {
+                "The job has reported a success"
+            };
+            (HEARTBEAT_KEY, (format!("{name} is up"), text.to_owned()))
+        }
+        Step::Retire(key) => {
+            let title = format!("{name}: no longer checked");
+            let text = "The monitor was changed, and no longer checks this";
+            (key.as_str(), (title, text.to_owned()))
+        }
+        Step::OpenRule(key) | Step::ResolveRule(key) => {
+            let rule = monitor.rules.iter().find(|rule| rule.key() == key);
+            let rule = rule.expect("a step names a rule of its monitor");
+            let state = &monitor.verdicts.rules[key];
+            let observation = state.unreported.as_ref().or(state.verdict.as_ref());
+            let observation = observation.expect("a rule acts only on a verdict");
+            let (title, mut text) = rule.describe(&name, observation);
+            if let Some(probe) = &monitor.criteria.probe {
+                text = format!("{text}\n{}", probe.public_address());
+            }
+            priority = rule.priority;
+            (key.as_str(), (title, text))
+        }
+    };
+
+    let (state, priority) = match step {
+        Step::Open(_) | Step::OpenRule(_) => (AlertState::Open, priority),
+        _ => (AlertState::Resolved, RESOLUTION_PRIORITY),
+    };
+    let mut headers = Headers::default();
+    headers.set("title", &title);
+    headers.set("priority", &priority.to_string());
+    headers.set(header::STATE, state.as_str());
+    headers.set(header::KEY, key);
+    if monitor.counts_activity || key != HEARTBEAT_KEY {
+        headers.set(header::MONITOR, "true");
+    }
+    ItemBuf::text(text, headers)
 }

@@ -1,0 +1,298 @@
+//! The `monitors` command, and the description of a monitor in replies.
+
+use super::db::{self, Monitor, Run, Scope};
+use super::patterns::PatternMonitors;
+use super::rules::{Rule, RuleState, RuleSubject};
+use super::state;
+use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern};
+use crate::interop::translate::TOPICS;
+use crate::paging::health::liveness;
+use crate::paging::lists;
+use hubbub_net::rt;
+use hubbub_shared::names::{Pattern, overlap};
+use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::delivery::{
+    ConditionInfo, MonitorInfo, MonitorKind, MonitorState, MonitorSubstate, MonitorsReply,
+    ProbeInfo, RunInfo,
+};
+use hubbub_shared::protocol::limits::MAX_MONITORS_PER_TENANT;
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::{Timestamp, clock};
+use hubbub_store::Sql;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long `monitors` waits until the latest activity is saved.
+const MAX_SAVE_WAIT: Duration = Duration::from_millis(500);
+/// The number of devices in the row of a pattern.
+const MAX_LISTED_DEVICES: usize = 20;
+
+/// Lists the monitors of the channels that the caller may read.
+pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
+    let mut filters = Vec::new();
+    match call.command().text("match")? {
+        Some(text) if text.contains('/') => {
+            filters.extend(Pattern::parse(&text));
+            filters.push(TOPICS.pattern(&text)?);
+        }
+        _ => filters.extend(optional_pattern(&call.command(), "match")?),
+    }
+
+    // If this fails or takes long, the list lacks the latest messages of devices.
+    rt::timeout_at(clock::now() + MAX_SAVE_WAIT, call.server.save_activity()).await;
+    let visibility = call.visibility();
+    let max_bytes = lists::max_bytes(&call.caller)?;
+    let read = call.query(move |sql, call| {
+        // A device without a monitor of its own is listed only if it is asked for by name.
+        let named = Vec::from_iter(filters.iter().map(Pattern::to_string));
+        let is_match = |name: &str| named.iter().any(|it| overlap(it, name) == Some(true));
+        let channels: Vec<String> = (named.iter().cloned())
+            .chain(db::channels(sql)?)
+            .filter(|name| named.is_empty() || is_match(name))
+            .filter(|name| visibility.includes(SubjectKind::Channel, name))
+            .take(named.len() + lists::READ_ROWS)
+            .collect();
+
+        let mut describer = Describer::new(sql, call)?;
+        let mut monitors = Vec::new();
+        for monitor in db::load(sql, &channels)? {
+            let is_named = named.contains(&monitor.channel);
+            monitors.extend(describer.describe(sql, monitor, is_named)?);
+        }
+        monitors.sort_by_cached_key(|it| (it.state != MonitorState::Down, it.channel.clone()));
+        let mut truncated = false;
+        for monitor in &mut monitors {
+            truncated |= lists::truncate(&mut monitor.devices, max_bytes / 2);
+        }
+        truncated |= lists::truncate(&mut monitors, max_bytes);
+        Ok(MonitorsReply {
+            monitors,
+            truncated,
+        })
+    });
+    read.await.map(Reply::Monitors)
+}
+
+/// Describes monitors for one caller.
+pub(super) struct Describer<'a> {
+    call: &'a OwnedCall,
+    patterns: Arc<PatternMonitors>,
+    outages: Vec<Range<Timestamp>>,
+    now: Timestamp,
+    /// How many more devices of patterns may be loaded. It bounds the cost of a list.
+    device_budget: usize,
+}
+
+impl<'a> Describer<'a> {
+    pub(super) fn new(sql: &mut dyn Sql, call: &'a OwnedCall) -> SqlResult<Describer<'a>> {
+        Ok(Describer {
+            call,
+            patterns: call.server.effects.monitors.current_patterns(sql)?,
+            outages: liveness::outages(sql)?,
+            now: hubbub_store::now(sql)?,
+            device_budget: 2 * MAX_MONITORS_PER_TENANT,
+        })
+    }
+
+    /// Describes a row, unless it is forgotten. If `is_detailed`, the description has a channel's
+    /// runs, or all devices of a pattern.
+    pub(super) fn describe(
+        &mut self,
+        sql: &mut dyn Sql,
+        mut monitor: Monitor,
+        is_detailed: bool,
+    ) -> SqlResult<Option<MonitorInfo>> {
+        let mut info = self.describe_row(&mut monitor);
+        if monitor.scope == Scope::Pattern {
+            self.add_devices(sql, &monitor, &mut info)?;
+            if !is_detailed {
+                info.devices.retain(|it| it.state != MonitorState::Up);
+                info.devices.truncate(MAX_LISTED_DEVICES);
+            }
+        } else if is_detailed && !monitor.is_probe() {
+            info.runs = monitor.runs.iter().rev().map(describe_run).collect();
+        }
+        Ok((monitor.scope != Scope::Forgotten).then_some(info))
+    }
+
+    /// Adds the devices to the description of a pattern, which takes the state of the worst.
+    fn add_devices(
+        &mut self,
+        sql: &mut dyn Sql,
+        pattern: &Monitor,
+        info: &mut MonitorInfo,
+    ) -> SqlResult<()> {
+        let visibility = self.call.visibility();
+        let mut channels = db::matching(sql, &Pattern::parse(&pattern.channel)?)?;
+        channels.retain(|channel| {
+            self.patterns.covers(pattern, channel)
+                && visibility.includes(SubjectKind::Channel, channel)
+        });
+        info.device_count = Some(channels.len() as u64);
+        channels.truncate(self.device_budget.max(MAX_LISTED_DEVICES));
+        self.device_budget = self.device_budget.saturating_sub(channels.len());
+
+        let mut unseen = Vec::from_iter(pattern.conditions());
+        for mut device in db::load(sql, &channels)? {
+            unseen.retain(|condition| !device.verdicts.rules.contains_key(&*condition.key));
+            info.devices.push(self.describe_row(&mut device));
+        }
+        let devices = &mut info.devices;
+        devices.sort_by_cached_key(|device| (severity_rank(device), device.channel.clone()));
+
+        let worst = devices.first();
+        info.state = worst.map_or(MonitorState::New, |device| device.state);
+        info.substate = worst.and_then(|device| device.substate);
+        info.problem = None;
+        if worst.is_some()
+            && let Some(condition) = unseen.first()
+        {
+            let text = &condition.text;
+            info.problem = Some(format!("No device has sent a value for {text}"));
+            if info.state == MonitorState::Up {
+                info.state = MonitorState::New;
+                info.substate = Some(MonitorSubstate::NoData);
+            }
+        }
+        Ok(())
+    }
+
+    fn describe_row(&self, monitor: &mut Monitor) -> MonitorInfo {
+        // Show the effect of patterns and outages, before the monitor's timer has stored it.
+        self.patterns.apply(monitor, self.now);
+        state::excuse(monitor, &self.outages);
+        let (state, substate, problem) = status(monitor, self.now);
+        let criteria = &monitor.criteria;
+        let pattern = match monitor.scope {
+            Scope::Device => self.patterns.covering(&monitor.channel).first().copied(),
+            _ => None,
+        };
+        let has_deadline = monitor.scope != Scope::Pattern && !monitor.is_probe();
+        let deadline = has_deadline.then(|| state::deadline(monitor)).flatten();
+        let rules = monitor.active_rules();
+        MonitorInfo {
+            channel: monitor.channel.clone(),
+            kind: if monitor.counts_activity {
+                MonitorKind::Activity
+            } else {
+                MonitorKind::Ping
+            },
+            state,
+            substate,
+            problem,
+            every_s: monitor.every_s,
+            cron: monitor.cron.clone(),
+            tz: monitor.tz.clone(),
+            grace_s: if monitor.is_probe() {
+                0
+            } else {
+                monitor.grace_s
+            },
+            inherits_schedule: monitor.inherits_schedule && monitor.has_schedule(),
+            for_s: (criteria.for_s > 0).then_some(criteria.for_s),
+            conditions: rules.filter_map(describe_condition).collect(),
+            probe: criteria.probe.as_ref().map(|probe| ProbeInfo {
+                address: if self.call.is_admin() {
+                    probe.address()
+                } else {
+                    probe.public_address()
+                },
+                headers: probe.header_names(),
+                insecure: probe.is_insecure(),
+            }),
+            pattern: pattern.map(|pattern| pattern.channel.clone()),
+            exclude: criteria.exclusions.iter().map(Pattern::to_string).collect(),
+            device_count: None,
+            devices: Vec::new(),
+            priority: monitor.priority,
+            owner: (pattern.unwrap_or(monitor).owner.as_ref()).and_then(lists::owner_name),
+            last_success_at: monitor.success_at.map(format_time),
+            deadline: deadline.map(format_time),
+            created_at: format_time(monitor.created_at),
+            runs: Vec::new(),
+        }
+    }
+}
+
+/// Combines the state of a monitor's schedule with those of its rules. Also returns the reason, if
+/// that is a reading.
+fn status(
+    monitor: &Monitor,
+    now: Timestamp,
+) -> (MonitorState, Option<MonitorSubstate>, Option<String>) {
+    let mut alerting = Vec::new();
+    let mut faults = Vec::new();
+    let mut unknown = None;
+    for (rule, state) in monitor.active_rules() {
+        if state.is_some_and(|state| state.is_open) {
+            alerting.push(rule);
+        }
+        match state.and_then(|state| state.verdict.as_ref()) {
+            Some(verdict) if !verdict.holds => faults.push(rule.describe("", verdict).1),
+            Some(_) => {}
+            None => unknown = unknown.or(Some(rule)),
+        }
+    }
+
+    let has_readings = monitor.reading_at.is_some() || !monitor.verdicts.rules.is_empty();
+    let no_data = match unknown.map(|rule| &rule.subject) {
+        Some(RuleSubject::Condition(condition)) if has_readings => {
+            Some(format!("Waiting for a value for {}", condition.text))
+        }
+        _ => None,
+    };
+    let no_data = monitor.verdicts.unusable.clone().or(no_data);
+    let is_pending = !faults.is_empty() || monitor.failure.is_some();
+    let (state, substate) = match state::state(monitor, now) {
+        MonitorState::Down => (MonitorState::Down, None),
+        _ if alerting.iter().any(|rule| !rule.is_warning) => (MonitorState::Down, None),
+        _ if !alerting.is_empty() => (MonitorState::Down, Some(MonitorSubstate::Warning)),
+        _ if is_pending => (MonitorState::Late, Some(MonitorSubstate::Pending)),
+        state @ (MonitorState::Late | MonitorState::Running) => (state, None),
+        _ if no_data.is_some() => (MonitorState::New, Some(MonitorSubstate::NoData)),
+        _ if unknown.is_some() => (MonitorState::New, None),
+        _ if has_readings && !monitor.has_schedule() => (MonitorState::Up, None),
+        state => (state, None),
+    };
+    let faults = (!faults.is_empty()).then(|| faults.join("; "));
+    (state, substate, faults.or(no_data))
+}
+
+/// Returns a key by which the devices that need the most attention sort first.
+fn severity_rank(device: &MonitorInfo) -> u8 {
+    match (device.state, device.substate) {
+        (MonitorState::Down, None) => 0,
+        (MonitorState::Down, Some(_)) => 1,
+        (MonitorState::Late, _) => 2,
+        (MonitorState::New, _) => 3,
+        (MonitorState::Up | MonitorState::Running, _) => 4,
+    }
+}
+
+fn describe_condition((rule, state): (&Rule, Option<&RuleState>)) -> Option<ConditionInfo> {
+    let RuleSubject::Condition(condition) = &rule.subject else {
+        return None;
+    };
+    let verdict = state.and_then(|state| state.verdict.as_ref());
+    let fault = state.and_then(RuleState::fault);
+    Some(ConditionInfo {
+        condition: condition.text.clone(),
+        field: condition.field.clone(),
+        operator: condition.operator.symbol().to_owned(),
+        limit: condition.limit.clone(),
+        is_warning: rule.is_warning,
+        key: condition.key.to_string(),
+        holds: verdict.map(|verdict| verdict.holds),
+        value: fault.map(|fault| fault.value.clone()),
+        pattern: rule.pattern.clone(),
+    })
+}
+
+fn describe_run(run: &Run) -> RunInfo {
+    RunInfo {
+        at: format_time(run.at),
+        status: run.status,
+        duration_ms: run.duration_ms,
+    }
+}

@@ -1,0 +1,91 @@
+//! The reading by which `monitor add` shows its verdict at once.
+
+use super::condition::Reading;
+use super::db::Monitor;
+use super::readings::Readings;
+use super::record;
+use crate::context::{OwnedCall, Result, format_time};
+use crate::history;
+use hubbub_broker::Now;
+use hubbub_shared::Timestamp;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::alert::{HEARTBEAT, STATE};
+use hubbub_shared::message::notification::TYPED;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::delivery::ReadingInfo;
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
+use std::sync::Arc;
+
+/// The number of the latest messages among which a usable reading is sought.
+const SEARCHED_MESSAGES: usize = 20;
+
+/// A reading, judged by the rules of a monitor that is being added.
+pub(super) struct Preview {
+    pub reading: ReadingInfo,
+    readings: Readings,
+}
+
+impl Preview {
+    /// Finds the latest reading for a monitor's conditions in the history, preferably one with a
+    /// usable value. Fails with `storage`.
+    pub(super) async fn latest(call: &OwnedCall, monitor: &Monitor) -> Result<Option<Preview>> {
+        let conditions = Vec::from_iter(monitor.conditions());
+        if conditions.is_empty() {
+            return Ok(None);
+        }
+        let pattern = Pattern::parse(&monitor.channel)?;
+        let mut messages = history::recent(call, &pattern, SEARCHED_MESSAGES).await?;
+        messages.retain(|it| {
+            [STATE, HEARTBEAT, TYPED].map(|name| it.headers.get(name)) == [None, None, None]
+        });
+
+        let text = |message: &Message| Payload::Json(message.data.get()).to_text().into_owned();
+        let usable = messages.iter().rfind(|message| {
+            let text = text(message);
+            let reading = Reading::new(&text);
+            conditions.iter().any(|it| it.judge(&reading).is_some())
+        });
+        let Some(message) = usable.or(messages.last()) else {
+            return Ok(None);
+        };
+        let mut data = text(message);
+        let mut readings = Readings::default();
+        readings.judge(&conditions, &data, false, Now::read());
+        data.truncate(data.floor_char_boundary(MAX_SHORT_TEXT_BYTES));
+        let reading = ReadingInfo {
+            channel: message.channel.clone(),
+            at: message.at.clone(),
+            data,
+        };
+        Ok(Some(Preview { reading, readings }))
+    }
+
+    /// Runs one check of a probe. Fails with `too-many` if the system cannot create a thread.
+    pub(super) async fn check(call: &OwnedCall, monitor: &Monitor) -> Result<Preview> {
+        let check = call.server.check(Arc::new(monitor.clone()));
+        let check = call.wait(check).await??;
+        let now = Now::read();
+        let mut readings = Readings::default();
+        check.add_to(&mut readings, now);
+        let reading = ReadingInfo {
+            channel: monitor.channel.clone(),
+            at: format_time(now.wall),
+            data: check.reading,
+        };
+        Ok(Preview { reading, readings })
+    }
+
+    /// Gives a verdict to each rule that has never had one, so that a bad value counts although it
+    /// has arrived before its monitor.
+    pub(super) fn apply(&self, monitor: &mut Monitor, now: Timestamp) {
+        let mut readings = self.readings.clone();
+        let states = &monitor.verdicts.rules;
+        if !states.is_empty() {
+            // The monitor knows its latest reading better than the history does.
+            readings.last_at = None;
+        }
+        readings.spans.retain(|key, _| !states.contains_key(&**key));
+        record::apply_verdicts(monitor, &readings, |_| now);
+    }
+}

@@ -1,0 +1,104 @@
+//! A bounded summary of the readings of one channel, from which its monitor is updated.
+
+use super::condition::{Condition, Observation, Reading};
+use hubbub_broker::Now;
+use hubbub_shared::names::quote;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The number of changes of one verdict that a summary holds. It is reached only while the database
+/// lags behind a flapping device.
+const MAX_SPANS: usize = 8;
+
+/// Consecutive readings with the same verdict.
+#[derive(Clone)]
+pub(crate) struct Span {
+    /// The observation of the last of them.
+    pub observation: Observation,
+    pub start: Now,
+    pub end: Now,
+}
+
+/// What some readings of one channel have shown.
+#[derive(Clone, Default)]
+pub(crate) struct Readings {
+    /// Whether they are the checks of the channel's probe, as opposed to published messages.
+    pub is_probe: bool,
+    /// The verdicts by the key of their rule, oldest first.
+    pub spans: BTreeMap<Arc<str>, Vec<Span>>,
+    /// When the last reading arrived.
+    pub last_at: Option<Now>,
+    /// When the last sign of life arrived. A will is a reading, but no sign of life.
+    pub alive_at: Option<Now>,
+    /// When the last sign of life with a usable value arrived.
+    pub usable_at: Option<Now>,
+    /// If the last reading had no usable value, a sentence that says so.
+    pub unusable: Option<String>,
+}
+
+impl Readings {
+    /// Judges a published payload. Returns the number of `conditions` that fail.
+    pub(crate) fn judge(
+        &mut self,
+        conditions: &[&Condition],
+        text: &str,
+        is_sign_of_life: bool,
+        at: Now,
+    ) -> usize {
+        let reading = Reading::new(text);
+        let mut faults = 0;
+        let mut is_usable = false;
+        for condition in conditions {
+            if let Some(observation) = condition.judge(&reading) {
+                is_usable = true;
+                faults += usize::from(!observation.holds);
+                self.observe(&condition.key, observation, at);
+            }
+        }
+        let unusable = (!is_usable)
+            .then(|| format!("The latest reading, {}, has no usable value", quote(text)));
+        self.count(unusable, is_sign_of_life, at);
+        faults
+    }
+
+    /// Notes that a reading has arrived, and why it is `unusable`.
+    pub(crate) fn count(&mut self, unusable: Option<String>, is_sign_of_life: bool, at: Now) {
+        self.last_at = Some(at);
+        if is_sign_of_life {
+            self.alive_at = Some(at);
+            if unusable.is_none() {
+                self.usable_at = Some(at);
+            }
+        }
+        self.unusable = unusable;
+    }
+
+    /// Adds an observation for the rule with this key.
+    pub(crate) fn observe(&mut self, key: &Arc<str>, observation: Observation, at: Now) {
+        let spans = self.spans.entry(key.clone()).or_default();
+        match spans.last_mut() {
+            Some(last) if last.observation.holds == observation.holds => {
+                last.observation = observation;
+                last.end = at;
+            }
+            _ => spans.push(Span {
+                observation,
+                start: at,
+                end: at,
+            }),
+        }
+        if spans.len() > MAX_SPANS {
+            drop_shortest_fault(spans);
+        }
+    }
+}
+
+/// Removes the shortest fault that has ended, with the good span before it. Any alert that it
+/// would have opened is opened by a longer one.
+fn drop_shortest_fault(spans: &mut Vec<Span>) {
+    let faults = (1..spans.len() - 1).filter(|index| !spans[*index].observation.holds);
+    let length = |index: &usize| spans[index + 1].start.instant - spans[*index].start.instant;
+    if let Some(index) = faults.min_by_key(length) {
+        spans.drain(index - 1..=index);
+    }
+}
