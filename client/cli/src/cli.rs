@@ -119,12 +119,14 @@ Example:
   hubbub policy set ops --channels 'ops.>' --step rotation:ops --step 10m=admins"
     )]
     Policy(policies::PolicyCommand),
-    /// Manage monitors that open an alert when a job or a device does not report in time
+    /// Watch jobs, devices and web sites, and open an alert when one fails
     #[command(
         subcommand,
         after_help = "\
 Examples:
   hubbub monitor add backups.db --every 1d --grace 1h
+  hubbub monitor add home/freezer/temp --expect '< -15'
+  hubbub monitor add web.shop --probe https://shop.example.org
   hubbub monitor delete backups.db"
     )]
     Monitor(monitors::MonitorCommand),
