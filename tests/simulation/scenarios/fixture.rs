@@ -2,7 +2,8 @@
 
 use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_shared::names::HUB_ALERTS;
-use hubbub_simulation::{Builder, Hub, Receiver, wait};
+use hubbub_simulation::{Builder, Hub, Receiver, SECOND, World, wait};
+use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::client::is_security_notice;
 use hubbub_tests::environment::receiver::{Request, Response};
 use hubbub_tests::{Client, Encoding};
@@ -238,6 +239,34 @@ impl Fixture {
     #[track_caller]
     pub(crate) fn alert(&mut self, channel: &str, key: &str) -> Value {
         self.run(&format!("alerts {channel} {key}"))["alerts"][0].clone()
+    }
+
+    /// Publishes a reading as a device does, and gives its monitor a moment to react.
+    #[track_caller]
+    pub(crate) fn reading(&self, world: &World, topic: &str, payload: &str) {
+        let mut device = Connect::default().connect_on(self.hub.socket());
+        assert!(device.publish(topic, payload, false) < 0x80);
+        device.disconnect();
+        world.advance(SECOND / 2);
+    }
+
+    /// Returns the channel and the key of each unresolved alert but the hub's own, sorted.
+    pub(crate) fn unresolved(&mut self) -> Vec<String> {
+        let list = self.run("alerts");
+        let alerts = list["alerts"].as_array().unwrap().iter();
+        let mut names: Vec<_> = alerts
+            .map(|alert| format!("{} {}", text(&alert["channel"]), text(&alert["key"])))
+            .filter(|name| !name.starts_with('$'))
+            .collect();
+        names.sort();
+        names
+    }
+
+    /// Returns the substate of a monitor, or else its state.
+    #[track_caller]
+    pub(crate) fn monitor_state(&mut self, channel: &str) -> String {
+        let monitor = self.monitor(channel);
+        text(monitor.get("substate").unwrap_or(&monitor["state"]))
     }
 
     /// Returns a channel's monitor, or null.
