@@ -101,18 +101,13 @@ fn probe_readings_are_not_unread_and_skip_ntfy_streams(world: &World) {
     let mut ann = f.account("ann", "role=member");
     let headers = json!({"heartbeat": "probe", "priority": "1"});
     ann.call("conversation add shop").ok();
+    f.run(&format!(
+        "monitor add shop probe={} every=10s",
+        Receiver.url("shop")
+    ));
     world.advance(SECOND);
-    f.publish("shop", "forged", headers.clone());
-    world.advance(3 * SECOND);
-
-    // Only an import can have the hub as its sender.
-    let at = &f.run("history shop")["messages"][0]["at"];
-    let reading = |seq| {
-        json!({"channel": "shop", "from": "$hub", "origin": "old", "seq": seq, "at": at,
-            "data": {"ok": true}, "headers": headers})
-    };
-    let import = json!({"op": "import", "messages": [reading(1), reading(2)]});
-    assert_eq!(f.operator.call_json(import).json()["added"], 2);
+    f.publish("shop", "forged", headers);
+    world.advance(25 * SECOND);
     f.publish("shop", "hello", json!({}));
 
     let list = ann.call("conversations shop").json().clone();

@@ -332,7 +332,8 @@ impl Server {
             &grant.channel
         };
 
-        let is_held_back = channel.is_monitored() && self.is_held_back(caller);
+        let is_held_back =
+            channel.is_monitored() && (self.is_held_back(caller) || self.has_probe(channel));
         let path = PublishPath::choose(channel, items, publisher.scope, is_held_back);
         let range = offset..offset + items.len();
         if path == PublishPath::Commit {
@@ -366,6 +367,12 @@ impl Server {
         client.is_some_and(|client| client.pending_commands() > 0)
             || !self.cluster.is_ready()
             || self.has_activity_backlog()
+    }
+
+    /// Returns `true` if a monitored channel has a probe. All messages but its readings are then
+    /// committed, so that those can be counted as unread without reading every row.
+    fn has_probe(&self, channel: &Channel) -> bool {
+        self.effects.monitors.is_probe(&channel.name)
     }
 
     /// Delivers a batch that needs no commit. Also returns the number of routes and consumer groups

@@ -14,6 +14,7 @@ use hubbub_broker::{
     Channel, DeliveryScope, Item, Now, PublishOutcome, Publisher, TurnContext, check_size,
 };
 use hubbub_shared::message::ItemBuf;
+use hubbub_shared::message::alert::is_probe_reading;
 use hubbub_shared::names::{ClientName, validate_channel_name};
 use hubbub_store::queue::{self, Lease};
 use std::sync::Arc;
@@ -103,7 +104,10 @@ impl Server {
             ..Publisher::named(message.from.as_str(), message.scope)
         };
         let items = [message.item];
-        let path = PublishPath::choose(channel, &items, message.scope, message.is_durable);
+        let is_reading = is_probe_reading(message.from.as_str(), items[0].headers);
+        let needs_commit =
+            message.is_durable || channel.is_monitored() && !is_reading && self.has_probe(channel);
+        let path = PublishPath::choose(channel, &items, message.scope, needs_commit);
         if path == PublishPath::Commit {
             let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
             let effects = BatchEffects::new(&self.effects, &batch, &items, message.source, || {

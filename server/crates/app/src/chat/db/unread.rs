@@ -125,8 +125,10 @@ pub(crate) fn count(
         unread.count += sql.query_one::<u64>(select, &[&uncounted, &marker.hlc, &marker.server])?;
     }
     if !probed.is_empty() {
+        // Beside a probe, all other messages are durable, which the primary key shows. `+ 0` keeps
+        // the planner from scanning the durable messages of all channels.
         let select = concat!(
-            "SELECT count(*) FROM message WHERE channel = ANY($1) ",
+            "SELECT count(*) FROM message WHERE channel = ANY($1) AND server + 0 = 0 ",
             and_is_unread!(),
             " AND NOT ",
             is_reading!()

@@ -84,13 +84,15 @@ impl Server {
         items: &[Item<'_>],
         turn: &mut TurnContext,
     ) {
-        let definitions = self.effects.monitors.get(channel);
-        let own = definitions.own.as_deref();
         let mut items = items.iter().filter(|it| source.is_reading(it)).peekable();
-        if items.peek().is_none() || own.is_some_and(|own| own.is_probe()) {
+        if items.peek().is_none() {
             return;
         }
-        let own = own.into_iter().flat_map(|own| own.conditions());
+        let definitions = self.effects.monitors.get(channel);
+        if definitions.own.as_ref().is_some_and(|own| own.is_probe()) {
+            return;
+        }
+        let own = definitions.own.iter().flat_map(|own| own.conditions());
         let conditions = Vec::from_iter(own.chain(definitions.inherited(channel)));
 
         let activity = &self.paging.activity;

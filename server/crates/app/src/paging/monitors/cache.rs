@@ -104,6 +104,15 @@ impl MonitorCache {
         probes.cloned().collect()
     }
 
+    /// Returns `true` if a channel's monitor is a probe.
+    pub(crate) fn is_probe(&self, channel: &str) -> bool {
+        let entries = self.entries.read();
+        entries
+            .channels
+            .get(channel)
+            .is_some_and(|it| it.is_probe())
+    }
+
     /// Returns the definitions that apply to a channel.
     pub(crate) fn get(&self, channel: &str) -> Definitions {
         let entries = self.entries.read();
