@@ -432,12 +432,12 @@ commands! {
         Read(Channel) + Scripts + SharedDatabase + RateLimited -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []
         AnyPermission + Scripts -> Silences, ReadOnly;
-    Monitor "monitor" [] "add|regenerate|delete|forget CHANNEL [every=TIME|cron=EXPR] \
-                          [expect=\"CONDITION and …\"] [probe=URL] [OPTION=VALUE…]"
-        "open an alert whenever a job or a device does not report in time, a reading breaks a \
-         condition such as expect=\"battery > 15\", or an address does not answer; add also takes \
-         a pattern, grace=, tz=, warn=, for=, priority=, kind=, exclude=, header=, insecure= and \
-         dry_run=; regenerate replaces the ping URL; forget drops a device of a pattern"
+    Monitor "monitor" [] "add|regenerate|delete|forget CHANNEL [OPTION=VALUE…]"
+        "open an alert if a job or a device does not report every= so often or at cron= times, if a \
+         reading breaks conditions such as expect=\"temp > 2 and temp < 8\", or if the address in \
+         probe= fails; add also takes a pattern, grace=, tz=, warn=, for=, priority=, kind=, \
+         exclude=, header=, insecure= and dry_run=; regenerate replaces the ping URL; forget drops \
+         a device of a pattern"
         [req("action", Choice(&["add", "regenerate", "delete", "forget"])), req("channel", Word),
          opt("every", Flag), opt("cron", Flag), opt("tz", Flag), opt("grace", Flag),
          opt("priority", Flag), opt("kind", Flag), opt("expect", Flag), opt("warn", Flag),

@@ -205,7 +205,7 @@ fn monitor_of_a_web_address_is_refused() {
     ] {
         let refused = add(address);
         let error = refused.failed(EXIT_REJECTED);
-        assert!(error.contains("waits for a job"), "{address}: {error}");
+        assert!(error.contains("--probe https://"), "{address}: {error}");
     }
     for name in [
         "backups.db",

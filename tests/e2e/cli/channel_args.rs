@@ -108,7 +108,7 @@ fn check_subcommands(spelling: impl Fn(&Hub, &str) -> String) {
             // There, a URL is more likely a site to be watched.
             url if url.starts_with("http") && line.starts_with("monitor add") => {
                 ann.call("monitor add home.door every=1d").ok();
-                output.contains("does not check a web address")
+                output.contains("--probe https://")
             }
             _ if line.starts_with("alerts escalate") => output.contains(expected),
             _ => finished.code == Some(0) && output.contains(&expected.replace("{}", "home.door")),

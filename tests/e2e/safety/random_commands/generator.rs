@@ -38,6 +38,7 @@ pub(super) fn valid_commands() -> Vec<Value> {
         json!({"op": "alert", "action": "ack", "channel": "lobby.a", "key": "disk"}),
         json!({"op": "silence", "channel": "lobby.silent", "for": "1h"}),
         json!({"op": "monitor", "action": "add", "channel": "lobby.b", "every": "1h"}),
+        json!({"op": "monitor", "action": "add", "channel": "lobby.*", "expect": ["t < 5"], "for": "1m"}),
     ]
 }
 

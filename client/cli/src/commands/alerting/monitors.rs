@@ -17,6 +17,8 @@ use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::{format_millis, format_seconds};
 use serde::Serialize;
 
+const PING_COMMAND: &str = "curl -fsS -m 30 --retry 7 --retry-all-errors -o /dev/null PING_URL/$?";
+
 #[derive(Debug, Subcommand, Serialize)]
 #[serde(tag = "action", rename_all = "lowercase")]
 pub(crate) enum MonitorCommand {
@@ -52,7 +54,7 @@ Examples:
   hubbub monitor add backups.db --cron '30 2 * * *' --tz Europe/Berlin
   ./backup.sh; curl -fsS -m 30 --retry 7 --retry-all-errors PING_URL/$?
   hubbub monitor add home/freezer/temp --every 10m --expect '< -15' --for 20m
-  hubbub monitor add 'zigbee2mqtt/+' --expect 'water_leak == false' --warn 'battery > 15'
+  hubbub monitor add 'zigbee2mqtt/+' --warn 'battery > 15'
   hubbub monitor add web.shop --probe https://shop.example.org
 
 A missed deadline, a reported failure, a bad reading or a failed check opens an alert in the \
@@ -228,9 +230,7 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, String)> {
     let monitor = &reply.monitor;
     let kind = match (&monitor.probe, monitor.kind) {
         (Some(probe), _) => format!("probe of {}", probe.address),
-        (None, MonitorKind::Ping) => "ping, as in YOUR_COMMAND; curl -fsS -m 30 --retry 7 \
-                                      --retry-all-errors -o /dev/null PING_URL/$?"
-            .to_owned(),
+        (None, MonitorKind::Ping) => format!("ping, as in YOUR_COMMAND; {PING_COMMAND}"),
         (None, MonitorKind::Activity) => {
             "activity: messages from devices and programs count".to_owned()
         }

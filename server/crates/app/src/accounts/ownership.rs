@@ -7,7 +7,7 @@ use super::db::acl::channel_owner;
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
 use crate::history::page::latest_cached;
 use crate::history::{LATEST, LatestQuery};
-use crate::paging::monitors::commands::check_reuse;
+use crate::paging::monitors::db::Monitor;
 use crate::paging::silences::commands::lift_command;
 use crate::paging::{monitors, silences};
 use hubbub_auth::{AccessControl, digest};
@@ -148,6 +148,24 @@ pub(crate) fn check_takeover(
         check_reuse(access, login, &monitor)?;
     }
     Ok(())
+}
+
+/// Fails with `not-allowed` if an admin asks for a new monitor, but `existing` belongs to a
+/// non-admin, who knows its ping URL and can change it.
+pub(crate) fn check_reuse(
+    access: &AccessControl,
+    login: Option<&Login>,
+    existing: &Monitor,
+) -> Result<()> {
+    let owner = existing.owner.clone().unwrap_or(Principal::Anonymous);
+    if !outranks(access, login, &owner) {
+        return Ok(());
+    }
+    Err(already_owned(
+        &format!("the monitor of {}", existing.channel),
+        &owner.to_string(),
+        "to take it over, use monitor regenerate first, which replaces its ping URL",
+    ))
 }
 
 impl Server {

@@ -4,7 +4,7 @@ use super::db::{self, Criteria, Monitor, Scope, TIMER_QUEUE, Verdicts};
 use super::list::Describer;
 use super::preview::Preview;
 use super::{options, state};
-use crate::accounts::ownership::{already_owned, outranks};
+use crate::accounts::ownership::check_reuse;
 use crate::channels::durable::make_persistent;
 use crate::channels::lookup;
 use crate::context::usage::{self, StoredResource, StoredUsage};
@@ -14,7 +14,6 @@ use crate::paging::oncall::coverage::Coverage;
 use crate::paging::{alerts, arguments};
 use hubbub_auth::{AccessControl, new_ping_key};
 use hubbub_broker::quota::exceeded;
-use hubbub_broker::{Login, Principal};
 use hubbub_net::rt;
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::HEARTBEAT_KEY;
@@ -98,24 +97,6 @@ fn find_own(sql: &mut dyn HubLock, call: &OwnedCall, channel: &str) -> SqlResult
     })?;
     check_owner(call, &monitor, true)?;
     Ok(monitor)
-}
-
-/// Fails with `not-allowed` if an admin asks for a new monitor, but `existing` belongs to a
-/// non-admin, who knows its ping URL and can change it.
-pub(crate) fn check_reuse(
-    access: &AccessControl,
-    login: Option<&Login>,
-    existing: &Monitor,
-) -> Result<()> {
-    let owner = existing.owner.clone().unwrap_or(Principal::Anonymous);
-    if !outranks(access, login, &owner) {
-        return Ok(());
-    }
-    Err(already_owned(
-        &format!("the monitor of {}", existing.channel),
-        &owner.to_string(),
-        "to take it over, use monitor regenerate first, which replaces its ping URL",
-    ))
 }
 
 async fn add(call: Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
@@ -249,6 +230,7 @@ fn write(
 ) -> SqlResult<(MonitorReply, bool)> {
     let server = &call.server;
     let channel = &requested.channel;
+    call.authorize(Permission::Write, channel)?;
     // A hub without monitors writes no liveness stamps. Write one now, so that the new monitor does
     // not mistake that gap for an outage.
     let now = server.delivery.liveness.stamp(sql, false)?;

@@ -2,6 +2,7 @@
 
 use crate::paging::alerts::key::normalize_key;
 use hubbub_shared::encoding::escape::needs_escape;
+use hubbub_shared::encoding::tree;
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{
@@ -114,7 +115,7 @@ impl<'a> Reading<'a> {
     fn field(&self, path: &str) -> Option<Cow<'_, str>> {
         let json = self.json.get_or_init(|| {
             let fits = self.text.len() <= MAX_READING_JSON_BYTES;
-            fits.then(|| serde_json::from_str(self.text).ok())?
+            fits.then(|| tree::parse(self.text.as_bytes()).ok())?
         });
         match look_up(json.as_ref()?, path)? {
             Value::String(text) => Some(text.into()),
@@ -163,7 +164,14 @@ impl Condition {
         while let Some(next) = rest
             && conditions.len() <= MAX_CONDITIONS
         {
-            let (condition, after) = Condition::split(next).map_err(|reason| {
+            let split = Condition::split(next).and_then(|(condition, after)| {
+                // What is stored must load as the same condition.
+                match Condition::try_from(condition.text.clone()) {
+                    Ok(loaded) if loaded == condition => Ok((condition, after)),
+                    _ => Err("its field needs quotes"),
+                }
+            });
+            let (condition, after) = split.map_err(|reason| {
                 ProtocolError::bad_argument(format!(
                     "{} is not a condition, because {reason}; write what should hold, such as \
                      '< -15', 'battery >= 20' or 'state == online'",
@@ -348,7 +356,6 @@ impl From<Condition> for String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
 
     fn parse(text: &str) -> Condition {
         let mut conditions = Condition::parse_all(text).expect(text);
@@ -451,7 +458,7 @@ mod tests {
             r#"{"air quality":"good and clean"}"#,
             &[
                 ("'air quality' == 'good and clean'", Some(true)),
-                (r#""air quality" contains d c"#, Some(false)),
+                (r#""air quality" contains d c"#, Some(true)),
                 (r#"contains '":"good'"#, Some(true)),
             ],
         );
@@ -481,6 +488,7 @@ mod tests {
             "a[0] > 1",
             "contains Terms and Conditions",
             "a == \u{1b}",
+            "contains!=a",
         ] {
             let error = Condition::parse_all(text).expect_err(text);
             assert!(error.message.contains("'< -15'"), "{error}");
@@ -493,17 +501,6 @@ mod tests {
         let large = format!(r#"{{"a":1,"b":"{}"}}"#, "x".repeat(MAX_READING_JSON_BYTES));
         for payload in [deep, large] {
             check(&payload, &[("a > 0", None), ("> 0", None)]);
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(2_000) })]
-
-        #[test]
-        fn stored_condition_loads_unchanged(text in r#"([aé1.'" ]|contains){0,4}(==|<|!=| contains )([aé1'" ]| and ){0,5}"#) {
-            for condition in Condition::parse_all(&text).unwrap_or_default() {
-                prop_assert_eq!(Condition::try_from(condition.text.clone()), Ok(condition));
-            }
         }
     }
 }

@@ -3,10 +3,10 @@
 //!
 //! A ping is an ordinary message. The monitor changes when that message is committed.
 
-use super::commands::check_reuse;
 use super::db::{self, Monitor};
 use super::record::Source;
 use crate::accounts::db::acl::SecretName;
+use crate::accounts::ownership::check_reuse;
 use crate::channels::team::CHAT_AGENTS;
 use crate::context::{Caller, Result, Server};
 use crate::publish::submission::PublishFuture;

@@ -119,7 +119,7 @@ fn monitor_message(cache: &Arc<MonitorCache>, monitor: &Monitor, step: Step) -> 
 
 /// Composes the message with which a step opens or resolves an alert.
 fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
-    // The channel of an MQTT topic such as `Kitchen sink` is percent-encoded.
+    // Some characters of an MQTT topic, such as a dot, are percent-encoded in its channel.
     let name = escape_text(&percent_decode_str(&monitor.channel).decode_utf8_lossy());
     let mut priority = monitor.priority;
     let (key, (title, text)) = match step {
