@@ -107,7 +107,8 @@ impl RunningCheck<'_> {
         };
         Ok(ProbeTransport {
             stream,
-            buffers: LazyBuffers::new(INPUT_BYTES, OUTPUT_BYTES),
+            buffers: LazyBuffers::new(1, OUTPUT_BYTES),
+            has_answered: false,
             is_tls,
         })
     }
@@ -167,7 +168,9 @@ impl<T: Read + Write + Send + Sync> ByteStream for T {}
 /// A connection for one request. It ignores ureq's timeouts, because its stream has a deadline.
 struct ProbeTransport {
     stream: Box<dyn ByteStream>,
+    /// Has room only for the request, and later only for the response.
     buffers: LazyBuffers,
+    has_answered: bool,
     is_tls: bool,
 }
 
@@ -188,7 +191,17 @@ impl Transport for ProbeTransport {
     }
 
     fn await_input(&mut self, _: NextTimeout) -> Result<bool, ureq::Error> {
-        let len = self.stream.read(self.buffers.input_append_buf())?;
+        let len = if self.has_answered {
+            self.stream.read(self.buffers.input_append_buf())?
+        } else {
+            // The buffer is allocated on first use, so a server that hangs holds none.
+            self.buffers = LazyBuffers::new(INPUT_BYTES, 1);
+            let mut first = [0];
+            let len = self.stream.read(&mut first)?;
+            self.buffers.input_append_buf()[0] = first[0];
+            self.has_answered = true;
+            len
+        };
         self.buffers.input_appended(len);
         Ok(len > 0)
     }
