@@ -2,8 +2,9 @@
 
 use crate::tls::authority::Authority;
 use hubbub_tests::environment::blackbox::Blackbox;
+use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::process::third_party::program;
-use hubbub_tests::{Client, ClosedPort, Network, Program, hub, hubbub, wait};
+use hubbub_tests::{Client, ClosedPort, Network, Program, hub, wait};
 use rcgen::date_time_ymd;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
@@ -75,7 +76,11 @@ fn verdicts_agree_with_blackbox_exporter() {
                 case.address
             );
             let insecure = case.insecure.then_some("--insecure");
-            hubbub(&hub, command.split(' ').chain(insecure)).ok();
+            let mut cli = hubbub_command();
+            cli.env("HUBBUB_TOKEN", hub.token())
+                .args(["--server", &hub.addr().to_string()])
+                .args(command.split(' ').chain(insecure));
+            Program::start(cli).finish().ok();
         }
 
         for (index, (case, scrape)) in cases.iter().zip(scrapes).enumerate() {
@@ -127,12 +132,12 @@ fn http_cases(closed: SocketAddr) -> Vec<Case> {
     let paths = [
         ("status/200", Up),
         ("status/204", Up),
-        ("status/304", Down("304")),
-        ("status/401", Down("401")),
-        ("status/404", Down("404")),
-        ("status/502", Down("502")),
+        ("status/304", Down("status 304")),
+        ("status/401", Down("status 401")),
+        ("status/404", Down("status 404")),
+        ("status/502", Down("status 502")),
         ("redirect/redirect/status/200", Up),
-        ("redirect/status/503", Down("503")),
+        ("redirect/status/503", Down("status 503")),
         ("loop", Down("redirects form a loop")),
         ("late", Up),
         ("silent", Down(TIMEOUT)),
