@@ -220,6 +220,17 @@ impl Run<'_> {
             let target = Target::Below((exporter * 100.0).round() / 100.0);
             report.check(&format!("{phase}: server {name}"), hub, unit, target);
         }
+        for (name, process) in [
+            ("blackbox_exporter", self.exporter.process()),
+            ("server", self.hub.process()),
+        ] {
+            let anonymous = mebibytes(process.rss().saturating_sub(process.file_rss()));
+            report.add(
+                &format!("{phase}: {name} RSS without code"),
+                anonymous,
+                "MiB",
+            );
+        }
         Ok(after)
     }
 
