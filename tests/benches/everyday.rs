@@ -51,7 +51,7 @@ struct Options {
 /// The server of a row.
 #[derive(Clone, Copy)]
 enum Subject {
-    /// The hub, with a monitor of this period for each sensor, or else for one job.
+    /// The hub, with a monitor of these options for each sensor, or else for one job.
     Hub(Option<&'static str>),
     Mosquitto,
     Ntfy,
@@ -59,11 +59,11 @@ enum Subject {
 
 /// Each row's title, its server, whether it has sensors, and its target for writes: in MB per day
 /// without sensors, and otherwise in kB per reading.
-const ROWS: [(&str, Subject, bool, Option<f64>); 9] = [
+const ROWS: [(&str, Subject, bool, Option<f64>); 10] = [
     ("Idle: Hubbub", Subject::Hub(None), false, Some(20.0)),
     (
         "Idle: Hubbub, a daily monitor",
-        Subject::Hub(Some("1d")),
+        Subject::Hub(Some("every=1d")),
         false,
         Some(20.0),
     ),
@@ -72,13 +72,21 @@ const ROWS: [(&str, Subject, bool, Option<f64>); 9] = [
     ("Sensors: Hubbub", Subject::Hub(None), true, Some(2.0)),
     (
         "Sensors: Hubbub, monitors of 5 min",
-        Subject::Hub(Some("5m")),
+        Subject::Hub(Some("every=5m")),
+        true,
+        Some(2.5),
+    ),
+    (
+        "Sensors: Hubbub, monitors of 5 min with two conditions",
+        Subject::Hub(Some(
+            r#"every=5m expect="temperature < 100" warn="battery > 5""#,
+        )),
         true,
         Some(2.5),
     ),
     (
         "Sensors: Hubbub, monitors of 10 s",
-        Subject::Hub(Some("10s")),
+        Subject::Hub(Some("every=10s")),
         true,
         Some(2.5),
     ),
@@ -254,14 +262,10 @@ fn measure_hub(monitor: Option<&str>, has_sensors: bool, duration: Duration) -> 
     }
     match (monitor, has_sensors) {
         (None, _) => {}
-        (Some(every), false) => drop(
-            operator
-                .call(&format!("monitor add job every={every}"))
-                .ok(),
-        ),
-        (Some(every), true) => {
+        (Some(options), false) => drop(operator.call(&format!("monitor add job {options}")).ok()),
+        (Some(options), true) => {
             for sensor in 0..SENSORS {
-                let add = format!("monitor add sensors/{sensor} every={every}");
+                let add = format!("monitor add sensors/{sensor} {options}");
                 operator.call(&add).ok();
             }
         }

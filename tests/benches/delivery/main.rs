@@ -81,7 +81,7 @@ enum Scenario {
     /// The cost of HTTPS probes beside blackbox_exporter, which tests/system/install installs; their
     /// lateness while half of the targets hang.
     Probes,
-    /// The cost of publishing to channels without routes.
+    /// The cost of publishing to channels without routes and monitors.
     Publish,
 }
 

@@ -1,4 +1,4 @@
-//! What routes cost the publishers that do not use them.
+//! The cost of routes and of monitors of patterns for the publishers that do not use them.
 
 use crate::{Options, Server};
 use anyhow::{Context, Result};
@@ -94,6 +94,16 @@ fn start_variants(backend: Backend, before: Option<&Path>) -> Result<Vec<Variant
     }
     operator.add_contact("ann", UNUSED_URL)?;
     variants.push(routed);
+
+    let monitored = Variant::new("100 monitors of other patterns", Server::start(backend)?)?;
+    let mut operator = Connection::open(&monitored.server.hub)?;
+    for index in 0..100 {
+        operator.call(json!({
+            "op": "monitor", "action": "add", "channel": format!("sensors.*.floor{index}"),
+            "expect": "temperature < 30",
+        }))?;
+    }
+    variants.push(monitored);
     Ok(variants)
 }
 
