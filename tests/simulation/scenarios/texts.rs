@@ -25,11 +25,12 @@ const JARGON: &str = r"\$[a-z]|\d{4}-\d\d-\d\dT|hubbub [a-z]|webpush|(rotation|p
 
 #[test]
 fn texts_match_the_snapshot() {
-    let scenes: [fn(&World, &mut Transcript); 9] = [
+    let scenes: [fn(&World, &mut Transcript); 10] = [
         messages,
         alerts,
         responses,
         monitors,
+        conditions,
         on_call,
         accounts,
         hub_health,
@@ -319,6 +320,33 @@ fn monitors(world: &World, transcript: &mut Transcript) {
     discard(world);
     world.fast_forward(DAY);
     transcript.record(world, "A day after its acknowledgment");
+}
+
+fn conditions(world: &World, transcript: &mut Transcript) {
+    let mut f = start(world, &[]);
+    f.run("policy set default repeat=1d person:ann");
+    let mut bridge = f.account("bridge", "can=publish=zigbee2mqtt.>");
+    discard(world);
+    f.run(r#"monitor add zigbee2mqtt/+ expect="water_leak == false" warn="battery > 15""#);
+    for (reading, heading) in [
+        (r#"{"water_leak":true}"#, "A reading breaks a condition"),
+        (r#"{"water_leak":false}"#, "The next one is good"),
+        (r#"{"battery":9}"#, "A reading causes a warning"),
+    ] {
+        let publish = format!(r#"publish "zigbee2mqtt.Kitchen sink" {reading}"#);
+        bridge.call(&publish).ok();
+        transcript.record(world, heading);
+    }
+    f.run("monitor delete zigbee2mqtt/+");
+    transcript.record(world, "Its monitor is deleted");
+
+    Receiver.respond("shop", Response::Refuse);
+    let url = Receiver.url("shop");
+    f.run(&format!("monitor add web.shop probe={url} for=0s"));
+    transcript.record(world, "A probe fails");
+    Receiver.respond("shop", Response::OK);
+    world.advance(MINUTE);
+    transcript.record(world, "Its next check succeeds");
 }
 
 fn on_call(world: &World, transcript: &mut Transcript) {
