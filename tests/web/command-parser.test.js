@@ -2,7 +2,11 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { describeMissingArgument, parseCommand } from "../../server/web/core/command-parser.js";
+import {
+  containsSecret,
+  describeMissingArgument,
+  parseCommand,
+} from "../../server/web/core/command-parser.js";
 
 const spec = (name, usage, args, ...aliases) => ({
   name,
@@ -64,7 +68,7 @@ const SPECS = [
   spec(
     "monitor",
     "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]",
-    "action channel every cron tz grace priority",
+    "action channel every cron tz grace priority expect warn for probe header insecure",
   ),
 ];
 
@@ -170,6 +174,22 @@ test("same name is an option in one command and positional in another", () => {
     channel: "db",
     cron: "30 2 * * *",
   });
+});
+
+test("conditions of a monitor are collected, and its headers are secret", () => {
+  const line =
+    'monitor add shop probe=https://a.example expect="ms < 500" expect=status==200 for=5m insecure=true';
+  assertParses(line, {
+    op: "monitor",
+    action: "add",
+    channel: "shop",
+    probe: "https://a.example",
+    expect: ["ms < 500", "status==200"],
+    for: "5m",
+    insecure: true,
+  });
+  assert.ok(containsSecret('/monitor add shop header="Authorization: Bearer x"'));
+  assert.ok(!containsSecret("/monitor add db every=1d"));
 });
 
 test("keyword arguments are optional", () => {

@@ -28,11 +28,28 @@ const OPTIONS = [
   "for",
   "key",
 ];
+/** Options that collect their values in an array. */
+const REPEATABLE_OPTIONS = ["expect", "warn", "header", "exclude"];
 /** Replaces {@link OPTIONS} for commands whose options are positional arguments elsewhere. */
 const OPTIONS_BY_COMMAND = new Map([
   ["alert", ["key", "for", "title", "priority", "note"]],
   ["alerts", ["state", "alert_id"]],
-  ["monitor", ["every", "cron", "tz", "grace", "priority", "kind"]],
+  [
+    "monitor",
+    [
+      "every",
+      "cron",
+      "tz",
+      "grace",
+      "priority",
+      "kind",
+      "for",
+      "probe",
+      "insecure",
+      "dry_run",
+      ...REPEATABLE_OPTIONS,
+    ],
+  ],
   ["invite", ["uses", "expires", "channels"]],
   ["profile", ["account"]],
   ["route", ["priority", "hours", "tz"]],
@@ -45,7 +62,7 @@ const OPTIONS_BY_COMMAND = new Map([
   ["report", ["month", "from", "to", "tz"]],
   ["silence", ["from", "hours", "tz"]],
 ]);
-const BOOLEAN_ARGUMENTS = ["ack", "dry_run", "immediately"];
+const BOOLEAN_ARGUMENTS = ["ack", "dry_run", "immediately", "insecure"];
 const NUMERIC_ARGUMENTS = ["alert_id", "limit", "in_flight", "attempts", "deadline_ms"];
 /** Commands that apply to the current channel unless the user names another one with `#`. */
 const CHANNEL_COMMANDS = ["who", "members", "topic", "history"];
@@ -83,7 +100,7 @@ export const escapeCommand = (text) => text.replace(/^\/(?!me \s*\S)/, "//");
  * @param {string} text
  */
 export const containsSecret = (text) =>
-  /^[ \t]*\/(account|auth|calendar|contact|invite|login|operator|password|policy|provider|qr|route|signup|token|totp)\b/im.test(
+  /^[ \t]*\/(account|auth|calendar|contact|invite|login|operator|password|policy|provider|qr|route|signup|token|totp|monitor\b.*\b(header|probe))\b/im.test(
     text,
   );
 
@@ -155,8 +172,11 @@ function parseArguments(text, spec) {
   const tryOption = (word) => {
     const [, name = "", value = ""] = /^([a-z_]+)=(.*)$/.exec(word) ?? [];
     const isOption = optionsOf(spec).includes(name) && spec.arguments.includes(name);
-    if (isOption) args[name] = parseValue(name, unquote(value));
-    return isOption;
+    if (!isOption) return false;
+    const earlier = Array.isArray(args[name]) ? args[name] : [];
+    const isRepeatable = REPEATABLE_OPTIONS.includes(name);
+    args[name] = isRepeatable ? [...earlier, unquote(value)] : parseValue(name, unquote(value));
+    return true;
   };
   const consumeOptions = () => {
     while (tryOption(firstWord(rest))) rest = rest.slice(firstWord(rest).length + 1);

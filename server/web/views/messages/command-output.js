@@ -21,16 +21,38 @@ const COLUMNS_BY_LIST = new Map([
   ["alerts", ["id", "state", "channel", "key", "title", "text", "count", "opened_at", "acked_by"]],
   [
     "monitors",
-    ["channel", "state", "kind", "every", "cron", "grace", "last_success_at", "deadline"],
+    [
+      "channel",
+      "state",
+      "problem",
+      "probe",
+      "device_count",
+      "every",
+      "cron",
+      "last_success_at",
+      "deadline",
+    ],
   ],
+  ["devices", ["channel", "state", "problem", "last_success_at"]],
+  ["conditions", ["condition", "is_warning", "holds", "value", "pattern"]],
   ["contacts", ["id", "person", "state", "target", "label", "after", "last_success_at"]],
   ["routes", ["id", "state", "source", "target", "waiting", "last_success_at", "last_error"]],
 ]);
 /** The keys under which a reply nests the record that the command changed. */
 const NESTED_RECORDS = ["alert", "contact", "monitor", "policy", "rotation", "route"];
 /** The lists within a record that get tables of their own. */
-const NESTED_LISTS = ["events", "deliveries", "skipped", "runs", "steps", "shifts", "overrides"];
-const INTERVAL_KEY = /^(every|grace|after|repeat)_s$/;
+const NESTED_LISTS = [
+  "events",
+  "deliveries",
+  "skipped",
+  "runs",
+  "steps",
+  "shifts",
+  "overrides",
+  "conditions",
+  "devices",
+];
+const INTERVAL_KEY = /^(every|grace|after|repeat|for)_s$/;
 const UUID = /^[\da-f]{8}-[\da-f-]{27}$/;
 const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;
 
@@ -69,6 +91,16 @@ const flattenSteps = (steps) =>
       methods: methods.map(({ kind }) => kind),
     })),
   );
+
+/**
+ * Gives a monitor its most specific state, and only the address of its probe.
+ * @param {Record<string, unknown>} monitor
+ */
+const flattenMonitor = ({ substate, probe, ...monitor }) => ({
+  ...monitor,
+  state: substate ?? monitor.state,
+  ...(isObject(probe) && { probe: probe.address }),
+});
 
 /**
  * Returns the label and the text of a field in a reply.
@@ -130,9 +162,11 @@ function renderList(key, records) {
   if (["policies", "rotations"].includes(key) && records.length > 1)
     return records.slice(0, MAX_ROWS).flatMap((record) => renderList(key, [record]));
 
-  const rows = key === "steps" ? flattenSteps(records) : records;
+  const hasMonitors = key === "monitors" || key === "devices";
+  let rows = key === "steps" ? flattenSteps(records) : records;
+  if (hasMonitors) rows = records.map(flattenMonitor);
   const details = NESTED_LISTS.flatMap((name) => {
-    const list = records[0]?.[name];
+    const list = hasMonitors && records.length > 1 ? null : records[0]?.[name];
     return isRecordList(list) ? renderList(name, list) : [];
   });
   return [renderTable(rows, key), ...details];
@@ -147,7 +181,9 @@ export function renderCommandOutput({ result, error }) {
   /** @type {[string, string][]} */
   const pairs = [];
   const entries = Object.entries(result ?? {}).flatMap(([key, value]) =>
-    NESTED_RECORDS.includes(key) && isObject(value) ? Object.entries(value) : [[key, value]],
+    NESTED_RECORDS.includes(key) && isObject(value)
+      ? Object.entries(key === "monitor" ? flattenMonitor(value) : value)
+      : [[key, value]],
   );
   for (const [key, value] of entries) {
     if (key === "warning") {
@@ -161,6 +197,10 @@ export function renderCommandOutput({ result, error }) {
     }
     if (key === "remark") {
       tables.push(h("p", { class: "remark" }, formatValue(value)));
+      continue;
+    }
+    if (key === "reading" && isObject(value)) {
+      pairs.push(formatField(key, value.data));
       continue;
     }
     if (key === "link") {
