@@ -69,6 +69,14 @@ test("messages are ordered by ID and deduplicated", () => {
   assert.equal(conversation.lastId, id(3));
 });
 
+test("only the hub's probe readings are neither listed nor unread", () => {
+  const { conversation, receive } = setUp("ops");
+  const headers = { heartbeat: "probe" };
+  receive(message(1, { from: "$hub", headers }), message(2, { headers }), message(3));
+  assert.deepEqual(contents(conversation), ["text 2", "text 3"]);
+  assert.equal(conversation.unreadCount, 2);
+});
+
 test("message is routed to matching subscription", () => {
   const { model, receive } = setUp("ops", "builds.*");
   receive(

@@ -102,6 +102,7 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {boolean} [isJoined] Whether subscribing and counting have finished at least once.
  * @property {boolean} [isLoaded] Whether an empty `items` means that there are no messages.
  * @property {boolean} [hasStorageNotice] Whether a storage error has already been displayed.
+ * @property {boolean} [hasChecks] Whether it has had readings of a probe. Only its chart shows them.
  * @property {boolean} [isExpanded] Whether long messages are expanded by default.
  * @property {boolean} [isUnopened] Whether the user has yet to open this direct conversation.
  */
@@ -688,11 +689,16 @@ export class Conversations {
   }
 
   /**
-   * Inserts a message. Returns `false` if a later one has superseded it, or it is a removal.
+   * Inserts a message. Returns `false` if a later one has superseded it, or it is a removal or the
+   * reading of a probe.
    * @param {Conversation} conversation
    * @param {Message} message
    */
   #addMessage(conversation, message) {
+    if (message.headers.isCheck) {
+      conversation.hasChecks = true;
+      return false;
+    }
     if (message.headers.sequence && !this.#supersede(conversation, message)) return false;
     insert(conversation, message);
     if (this.bots.size > MAX_TABLE_ENTRIES) this.bots.clear();

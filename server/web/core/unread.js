@@ -67,7 +67,10 @@ export const isNews = (conversation, message) =>
  * @param {Message} message
  */
 const isCountable = (conversation, message) =>
-  !message.isPending && !message.headers.deletedBy && !isSentToOther(conversation, message);
+  !message.isPending &&
+  !message.headers.deletedBy &&
+  !message.headers.isCheck &&
+  !isSentToOther(conversation, message);
 
 /**
  * @param {Conversation} conversation

@@ -25,6 +25,7 @@ import { singleLine, truncate } from "./text.js";
  * @property {AlertHeader | null} alert
  * @property {boolean} isTyped Whether a person has typed the message in a chat client.
  * @property {boolean} isHeartbeat Whether the message is a ping to a monitor.
+ * @property {boolean} isCheck Whether the message is the reading of one of the hub's probes.
  */
 /** @typedef {"open" | "acked" | "resolved"} AlertState */
 /**
@@ -258,10 +259,10 @@ function describeBinary(base64, format) {
 
 /**
  * Returns a message's bounded payload and parsed headers, with defaults. Never throws.
- * @param {{ data?: unknown, headers?: Readonly<Record<string, unknown>> }} message
+ * @param {{ from?: string, data?: unknown, headers?: Readonly<Record<string, unknown>> }} message
  * @returns {{ data: unknown, headers: MessageHeaders }}
  */
-export function sanitize({ data, headers }) {
+export function sanitize({ from = "", data, headers }) {
   /** @param {string} name */
   const header = (name) => stringOrEmpty(headers?.[name]);
   const base64 = header("encoding") === "base64" ? stringOrEmpty(data) : "";
@@ -293,6 +294,8 @@ export function sanitize({ data, headers }) {
       alert,
       isTyped: Boolean(header("typed")),
       isHeartbeat: Boolean(header("heartbeat")),
+      // Only the hub has such a name, so no writer can hide a message with this header.
+      isCheck: header("heartbeat") === "probe" && from.startsWith("$"),
     },
   };
 }

@@ -19,6 +19,8 @@ import { isPageable } from "../unread.js";
  */
 
 const PAGE_SIZE = 100;
+/** The readings of a probe are not displayed, so few messages of such a page are. */
+const PROBE_PAGE_SIZE = 2000;
 /** How many messages are loaded from a hub that cannot provide the newest page. */
 const UNPAGED_LIMIT = 1000;
 /** How many conversations are loaded before the user opens them. */
@@ -221,9 +223,17 @@ export class HistoryController {
    * @param {Conversation} conversation
    * @param {Partial<Commands["history"]["args"]>} args
    */
-  #fetch({ channel }, args) {
-    const { request } = this.#connection;
-    return request("history", { channel: `#${channel}`, limit: PAGE_SIZE, ...args });
+  #fetch({ channel = "", hasChecks }, args) {
+    return this.fetchMessages(channel, { limit: hasChecks ? PROBE_PAGE_SIZE : PAGE_SIZE, ...args });
+  }
+
+  /**
+   * Returns a page of the history of a channel or pattern, without adding it to a conversation.
+   * @param {string} channel
+   * @param {Omit<Commands["history"]["args"], "channel">} args
+   */
+  fetchMessages(channel, args) {
+    return this.#connection.request("history", { channel: `#${channel}`, ...args });
   }
 
   /**

@@ -76,6 +76,9 @@ export function renderEmptyState(state, actions) {
       ];
     default: {
       if (!acceptsScripts(current.key)) return [renderIntro("No messages yet", "")];
+      if (current.hasChecks) {
+        return [renderIntro("No alerts or messages", "The hub's checks appear only in the chart.")];
+      }
       const readers = current.isPrivate
         ? `Only the members of ${name} and the hub's admins can read this channel. `
         : "";

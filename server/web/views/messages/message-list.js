@@ -424,7 +424,7 @@ export class MessageList {
     if (this.#isFollowing && distanceToEnd > END_TOLERANCE_PX) {
       this.#lastId = items.at(-1)?.id;
       this.#renderWindow();
-    } else if (!this.#isFollowing && distanceToEnd < PRELOAD_DISTANCE_PX) {
+    } else if ((!this.#isFollowing || this.#hasNewerPage) && distanceToEnd < PRELOAD_DISTANCE_PX) {
       this.#extendForwards();
     }
     if (distanceToStart < PRELOAD_DISTANCE_PX) this.#extendBackwards();
