@@ -15,7 +15,7 @@ import threading
 import time
 
 from playwright.sync_api import expect, sync_playwright
-from support import auditor, click, commander, expect_online, fake_push_subscription, go_to, log_in, pick
+from support import auditor, click, commander, expect_online, fake_push_subscription, go_to, import_readings, log_in, pick
 
 HUB, OPERATOR_TOKEN = sys.argv[1:3]
 command, audit = commander(HUB, OPERATOR_TOKEN), auditor(*sys.argv[3:])
@@ -82,7 +82,7 @@ def monitor_is_added_pinged_and_deleted(page):
     go_to(page, "Monitors")
     page.get_by_role("textbox", name="Channel").fill("https://example.org/health")
     click(page, "Add monitor")
-    expect(page.locator("#delivery").get_by_role("alert")).to_contain_text("A monitor does not check websites")
+    expect(page.locator("#delivery").get_by_role("alert")).to_contain_text("That looks like a web address")
     audit(page, "monitor-of-web-site")
     page.get_by_role("textbox", name="Channel").fill("backups")
     page.get_by_label("Time of day").fill("02:30")
@@ -110,13 +110,29 @@ def monitor_is_added_pinged_and_deleted(page):
     expect(page.get_by_text("No monitors yet")).to_be_visible()
 
     command("monitor", action="add", channel="home.cellar.temp", kind="activity", every="1h")
-    page.get_by_role("radio", name="Activity").check()
-    page.get_by_role("textbox", name="Channel or MQTT topic").fill("example.org/health")
-    click(page, "Add monitor")
-    expect(page.locator("#delivery").get_by_role("alert")).to_contain_text("A monitor does not check websites")
-    page.get_by_role("textbox", name="Channel or MQTT topic").fill("home/cellar/temp")
+    page.get_by_role("radio", name="A device").check()
+    pick(page, "Device", "home/cellar/temp")
     click(page, "Add monitor")
     expect(page.locator("#delivery").get_by_role("alert")).to_have_text("The channel home.cellar.temp already has a monitor.")
+
+
+def chart_leads_to_condition_and_alert(page):
+    import_readings(command, "freezer", [(age, '{"battery": 90, "temp": "-18"}') for age in (180, 120, 60)])
+    page.goto(f"{HUB}/?preview#freezer")
+    page.get_by_role("link", name="Alert me when…").click()
+    page.get_by_role("textbox", name="Value").fill("-15")
+    expect(page.locator(".verdicts .good")).to_contain_text("Alerts when temp is above -15")
+    click(page, "Add monitor")
+    expect(page.locator(".chart:visible .legend")).to_contain_text("Alerts when it is above -15")
+    command("publish", channel="freezer", data='{"temp": -9.5}')
+    page.get_by_role("link", name="View alert").click()
+    plot = page.get_by_role("slider", name="Readings of freezer")
+    expect(plot).to_have_attribute("aria-valuetext", re.compile("^-9.5, "))
+    plot.press("ArrowLeft")
+    expect(plot).to_have_attribute("aria-valuetext", re.compile("^-18, "))
+    expect(page.locator(".chart:visible .legend")).to_contain_text("1 alert")
+    audit(page, "alert-with-chart")
+    command("monitor", action="delete", channel="freezer")
 
 
 def paged_reader_acknowledges_in_banner(page):
@@ -383,6 +399,7 @@ with sync_playwright() as playwright:
         duplicate_does_not_reopen_acknowledged_alert,
         alert_is_resolved_and_shows_timeline,
         monitor_is_added_pinged_and_deleted,
+        chart_leads_to_condition_and_alert,
         paged_reader_acknowledges_in_banner,
         responses_apply_to_the_alerts_shown,
         card_shows_current_state_and_reporter,

@@ -21,6 +21,7 @@ const STORED = {
     theme: "dark",
     notify: true,
     showMembers: false,
+    hidesCharts: true,
     stayLoggedIn: true,
     lastAccount: "ann",
     hidesSetup: true,

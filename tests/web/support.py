@@ -7,8 +7,11 @@ import json
 import os
 import queue
 import socketserver
+import string
 import threading
+import time
 import urllib.request
+from datetime import datetime, timezone
 
 from playwright.sync_api import expect
 
@@ -94,6 +97,19 @@ def commander(hub, operator_token):
             return json.load(response)
 
     return command
+
+
+def import_readings(command, channel, readings, sender="sensor", **headers):
+    """Adds past messages to a channel. Each reading is its age in seconds and its payload, oldest first."""
+    digits = string.digits + string.ascii_uppercase + string.ascii_lowercase
+    now, messages = time.time(), []
+    for seq, (age, data) in enumerate(readings, 1):
+        ms = int((now - age) * 1000)
+        message_id = "".join(digits[ms // 62**power % 62] for power in range(6, -1, -1)) + "00001"
+        at = datetime.fromtimestamp(ms / 1000, timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        messages.append({"id": message_id, "channel": channel, "from": sender, "origin": "past-1", "seq": seq, "at": at, "data": data, "headers": headers})
+    for start in range(0, len(messages), 500):
+        command("import", messages=messages[start : start + 500])
 
 
 def auditor(axe_path, screenshot_directory=None):

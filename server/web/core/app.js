@@ -40,7 +40,7 @@ import { Store } from "./store.js";
  * @property {Pick<NavigationController,
  *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "openMessage" | "leave"
  *   | "toggleExpanded" | "markSeen" | "markAllRead" | "resume">} navigation
- * @property {Pick<HistoryController, "open" | "showLatest" | "loadPage">} history
+ * @property {Pick<HistoryController, "open" | "showLatest" | "loadPage" | "fetchMessages">} history
  * @property {InboxController} inbox
  * @property {Pick<SearchController, "find" | "loadOlder">} search
  * @property {Pick<SyncController, "setNotify" | "toggleMute">} sync

@@ -210,6 +210,14 @@ export function pageFromQuery(search) {
 /** @param {number} id */
 export const alertUrl = (id) => `/?alerts=${id}`;
 
+/**
+ * Returns the URL of a channel's monitor or, with a field, of the form that adds a condition on it.
+ * @param {string} channel
+ * @param {string} [field]
+ */
+export const monitorUrl = (channel, field) =>
+  `/?${new URLSearchParams({ monitors: channel, ...(field !== undefined && { field }) })}`;
+
 /** @param {string} tab */
 export const adminUrl = (tab) => `/?admin=${tab}`;
 

@@ -87,8 +87,10 @@
  */
 /**
  * `older` and `until` are the cursors of the adjacent pages.
- * @typedef {{ messages: StoredMessage[], older?: string, until?: string, expired?: boolean }
- * } HistoryReply
+ * @typedef {{
+ *   messages: StoredMessage[], older?: string, until?: string, expired?: boolean,
+ *   truncated?: boolean
+ * }} HistoryReply
  */
 /**
  * @typedef {object} CommandSpec
@@ -386,6 +388,28 @@
  * @property {string} [last_success_at]
  * @property {string} [deadline]
  * @property {RunInfo[]} [runs]
+ * @property {"no-data" | "pending" | "warning"} [substate] Is displayed instead of `state`.
+ * @property {string} [problem] Why the monitor is not up, for people.
+ * @property {number} [for_s] How long a fault must last before its alert opens.
+ * @property {ConditionInfo[]} [conditions]
+ * @property {{ address: string, headers?: string[], insecure?: boolean }} [probe] `headers` are names.
+ * @property {string} [pattern] The pattern that covers a device without a monitor of its own.
+ * @property {boolean} [inherits_schedule] Whether the schedule is that of a pattern.
+ * @property {number} [device_count] Only a pattern has it.
+ * @property {MonitorInfo[]} [devices] Those that need attention, or all if the pattern was requested.
+ * @property {string[]} [exclude]
+ */
+/**
+ * @typedef {object} ConditionInfo
+ * @property {string} condition What should hold, in the hub's syntax.
+ * @property {string} [field]
+ * @property {string} operator
+ * @property {string} limit
+ * @property {boolean} [is_warning]
+ * @property {string} key The key of its alert.
+ * @property {boolean} [holds] Absent until there is a verdict.
+ * @property {string} [value] The value that gave the verdict.
+ * @property {string} [pattern] The pattern that the condition comes from, if it is not the monitor's own.
  */
 /**
  * @typedef {object} RunInfo
@@ -394,8 +418,10 @@
  * @property {number} [duration_ms]
  */
 /**
- * @typedef {{ monitor: MonitorInfo, created: boolean, ping_url: string, targets: number }
- * } MonitorReply
+ * @typedef {{
+ *   monitor: MonitorInfo, created: boolean, ping_url?: string, targets: number,
+ *   reading?: { channel: string, at: string, data: string }
+ * }} MonitorReply
  */
 
 // Commands
@@ -430,7 +456,8 @@
 /**
  * @typedef {{
  *   channel?: string, kind?: string, every?: string, cron?: string, tz?: string, grace?: string,
- *   priority?: string
+ *   priority?: string, for?: string, expect?: string[], warn?: string[], exclude?: string[],
+ *   probe?: string, header?: string[], insecure?: boolean, dry_run?: boolean
  * }} MonitorArgs
  */
 /** @typedef {{ priority?: string, hours?: string, tz?: string }} ConditionArgs */
@@ -484,7 +511,7 @@
  *   { alert: AlertInfo, duplicate?: boolean }
  * >} alert
  * @property {Command<
- *   { state?: "resolved", alert_id?: number, match?: string, key?: string },
+ *   { state?: "resolved" | "all", alert_id?: number, match?: string, key?: string },
  *   { alerts: AlertInfo[], truncated?: boolean }
  * >} alerts
  * @property {Command<Partial<Rule>>} allow
@@ -507,14 +534,16 @@
  * @property {Command<{ channel: string }>} delete
  * @property {Command<NoArgs>} drain
  * @property {Command<{ channel: string, message_id: string, data: string }>} edit
- * @property {Command<MonitorArgs & { action: "add" | "regenerate" | "delete" }, MonitorReply>
- * } monitor
+ * @property {Command<
+ *   MonitorArgs & { action: "add" | "regenerate" | "delete" | "forget" }, MonitorReply
+ * >} monitor
  * @property {Command<{ match?: string }, { monitors: MonitorInfo[], truncated?: boolean }>
  * } monitors
  * @property {Command<Credentials & { client: string, ids: boolean }, HelloResult>} hello
  * @property {Command<NoArgs, { commands: CommandSpec[] }>} help
  * @property {Command<
- *   { channel: string, limit: number, before?: string, after?: string }, HistoryReply
+ *   { channel: string, limit: number, since?: string, before?: string, after?: string },
+ *   HistoryReply
  * >} history
  * @property {Command<InviteArgs & { action: "create" | "delete" }, InviteInfo>} invite
  * @property {Command<NoArgs, { invites: InviteInfo[] }>} invites

@@ -34,7 +34,7 @@ export function findEvidence({ delivery, device, people, setup, user }) {
     ),
     mail: setup?.mail?.state === "ok" ? setup.mail : undefined,
     colleague: colleagues({ people, user })[0],
-    monitor: delivery.monitors.items.find((monitor) => monitor.last_success_at),
+    monitor: delivery.monitors.items.find((it) => it.last_success_at || it.device_count),
     message: setup?.message,
   };
 }

@@ -8,6 +8,7 @@
  * @property {string} theme "light", "dark", or empty to follow the system.
  * @property {boolean} notify Whether to show desktop notifications.
  * @property {boolean} showMembers
+ * @property {boolean} hidesCharts Whether channels omit the chart of their readings.
  * @property {boolean} stayLoggedIn
  * @property {string} lastAccount Prefills the login form.
  * @property {boolean} hidesSetup Whether the sidebar omits the unfinished checklist.
@@ -57,6 +58,7 @@ export function loadSnapshot() {
       theme: "",
       notify: false,
       showMembers: true,
+      hidesCharts: false,
       stayLoggedIn: false,
       lastAccount: "",
       hidesSetup: false,

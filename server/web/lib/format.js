@@ -18,6 +18,7 @@ const SHORT_DATE = new Intl.DateTimeFormat(LOCALE, {
 });
 const LIST = new Intl.ListFormat(LOCALE);
 const NUMBER = new Intl.NumberFormat(LOCALE, { maximumFractionDigits: 1 });
+const READING = new Intl.NumberFormat(LOCALE, { maximumSignificantDigits: 7 });
 
 const SECOND = { seconds: 1, symbol: "s", threshold: 0 };
 const DURATION_UNITS = [
@@ -122,6 +123,13 @@ export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1)
  * @param {number} value
  */
 export const formatNumber = (value) => NUMBER.format(value);
+
+/**
+ * Formats a device's reading without losing its precision: "-17.94" or "0.0032".
+ * @param {number} value
+ */
+export const formatReading = (value) =>
+  Math.abs(value) < 1e12 ? READING.format(value || 0) : value.toExponential(3);
 
 /**
  * Formats a measurement, with a decimal place only below 10.

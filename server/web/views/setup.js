@@ -247,10 +247,16 @@ class Checklist {
       title: "Add a first monitor",
       text: monitor?.last_success_at
         ? `${monitor.channel} reported ${formatMoment(monitor.last_success_at)}.`
-        : "Be paged when a cron job fails or a sensor falls silent.",
+        : "Be paged when a cron job fails, a freezer is warm or a site is down.",
       outcome: monitor && "Done",
       control: buttonLink(first ? "Monitors" : "New monitor", "/?monitors"),
-      details: [first && !monitor && waiting(`Waiting for the first ping of ${first.channel}.`)],
+      details: [
+        first &&
+          !monitor &&
+          waiting(
+            `Waiting for the first ${first.kind === "ping" ? "ping" : "reading"} of ${first.channel}.`,
+          ),
+      ],
     };
   }
 

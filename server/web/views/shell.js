@@ -19,6 +19,7 @@ import { formatNumber, formatTime, localizeTimes } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
 import { h, renderTree } from "../lib/tree.js";
 import { ChannelBrowser } from "./channels/browser.js";
+import { ChannelChart } from "./channels/chart.js";
 import { ChannelDialog } from "./channels/dialog.js";
 import { RetainedValue } from "./channels/retained-value.js";
 import { createScriptDialog } from "./channels/script-dialog.js";
@@ -60,6 +61,7 @@ export class Shell {
   #deliveryPane;
   #pagingBanners;
   #retainedValue;
+  #chart;
   #scriptDialog;
   #notificationLevel;
   #isRenderScheduled = false;
@@ -80,6 +82,7 @@ export class Shell {
     this.channelDialog = new ChannelDialog(context);
     this.channelBrowser = new ChannelBrowser(context, () => this.channelDialog.openNew());
     this.#retainedValue = new RetainedValue(context);
+    this.#chart = new ChannelChart(context);
     this.#scriptDialog = createScriptDialog(context);
     this.signupForm = new SignupForm(context);
     this.switcher = new Switcher(context, this);
@@ -158,6 +161,7 @@ export class Shell {
     this.channelBrowser.render();
     this.channelDialog.render();
     this.#retainedValue.render();
+    this.#chart.render();
     this.#scriptDialog.render();
     this.signupForm.render();
     this.#renderHeader();
@@ -175,7 +179,8 @@ export class Shell {
     renderTree(heading, [kind, h("bdi", {}, name)]);
     heading.title = name;
 
-    let hint = key && isLoaded && !items.length ? "No messages yet" : "";
+    let hint =
+      key && isLoaded && !items.length && !this.#state.current.hasChecks ? "No messages yet" : "";
     if (kindOf(key) === "direct") hint = `Direct conversation with ${key}`;
     if (key === NOTICES_KEY) hint = "Notices from the hub, only for you";
     if (key === HEALTH_CHANNEL) hint = "Alerts about the hub itself";

@@ -115,12 +115,11 @@ function renderTrouble({ delivery: { problems, onCall, policies, monitors, conta
     const unused = [...onCall.items, ...policies.items].filter((it) => it.unused);
     return render([...unused, ...groupProblems(problems.items)], "high", "to fix");
   }
-  if (page === "monitors")
-    return render(
-      monitors.items.filter(({ state }) => state === "down"),
-      "max",
-      "down",
-    );
+  if (page === "monitors") {
+    const failing = monitors.items.filter(({ state }) => state === "down");
+    const down = failing.filter(({ substate }) => substate !== "warning");
+    return render(down, "max", "down") || render(failing, "high", "warning");
+  }
   return (
     page === "contacts" &&
     render(

@@ -22,7 +22,7 @@ const PAGES = [
   { label: "All channels", hint: "browse and join", url: "/?channels" },
   { label: "Alerts", hint: "acknowledge, resolve, silence", url: "/?alerts" },
   { label: "On call", hint: "rotations, escalation policies", url: "/?oncall" },
-  { label: "Monitors", hint: "watch jobs and devices", url: "/?monitors" },
+  { label: "Monitors", hint: "watch jobs, devices and sites", url: "/?monitors" },
   { label: "How I am reached", hint: "devices, e-mail, phone", url: "/?contacts" },
   { label: "Set-up", hint: "first steps", url: "/?setup" },
 ];

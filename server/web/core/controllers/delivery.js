@@ -404,6 +404,14 @@ export class DeliveryController {
   }
 
   /**
+   * Returns the newest alerts of a channel, including resolved ones.
+   * @param {string} channel
+   */
+  async fetchAlertsOf(channel) {
+    return (await this.#connection.request("alerts", { match: channel, state: "all" })).alerts;
+  }
+
+  /**
    * Returns the report of a period, whose days are those of the browser's time zone.
    * @param {ReportPeriod} period
    */
@@ -433,12 +441,27 @@ export class DeliveryController {
   }
 
   /**
-   * Returns the latest runs of a monitor, newest first.
+   * Returns the monitor of a channel or pattern, with its latest runs or all of its devices.
    * @param {string} channel
    */
-  async fetchRuns(channel) {
-    const monitors = await this.fetchMonitors(channel);
-    return monitors.find((monitor) => monitor.channel === channel)?.runs ?? [];
+  async fetchMonitor(channel) {
+    return (await this.fetchMonitors(channel)).find((monitor) => monitor.channel === channel);
+  }
+
+  /**
+   * Returns the verdict that a monitor would have, without adding it. A probe checks its address.
+   * @param {MonitorArgs} monitor
+   */
+  tryMonitor(monitor) {
+    return this.#connection.request("monitor", { ...monitor, action: "add", dry_run: true });
+  }
+
+  /**
+   * Drops a device from the patterns that cover it, until its next reading.
+   * @param {string} channel
+   */
+  async forgetDevice(channel) {
+    await this.#execute("monitor", { action: "forget", channel });
   }
 
   /**
@@ -446,7 +469,7 @@ export class DeliveryController {
    * @param {string} channel
    */
   async regeneratePingUrl(channel) {
-    return (await this.#execute("monitor", { action: "regenerate", channel })).ping_url;
+    return (await this.#execute("monitor", { action: "regenerate", channel })).ping_url ?? "";
   }
 
   /** @param {string} channel */

@@ -1,24 +1,27 @@
 // The page of one alert, with its actions and its timeline.
 
 /** @import { Actions, ReadonlyState } from "../../core/app.js" */
+/** @import { MonitorInfo } from "../../core/protocol.js" */
 /** @import { Alert } from "./alerts.js" */
 /** @import { Step } from "./descriptions.js" */
 /** @import { Page } from "./pane.js" */
 /** @import { RecordAction } from "./record-list.js" */
 
-import { alertUrl } from "../../core/names.js";
+import { hasOpened } from "../../core/monitors.js";
+import { alertUrl, monitorUrl } from "../../core/names.js";
 import { displayName, fullName } from "../../core/people.js";
 import { parseTags } from "../../lib/emoji.js";
 import { formatDate, formatDateTime, formatExactTime, pluralize } from "../../lib/format.js";
 import { MAX_PAYLOAD_LENGTH, sanitize } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
 import { createElement, h } from "../../lib/tree.js";
+import { Chart } from "../chart.js";
 import { form, hint, inline, input, submitButton } from "../controls.js";
 import { HINTS } from "../hints.js";
 import { renderActionButtons } from "../messages/action-buttons.js";
 import { renderAttachment, renderIcon } from "../messages/attachment.js";
 import { renderClickLink, renderTags, renderText } from "../messages/message.js";
-import { Task } from "../requests.js";
+import { Query, Task } from "../requests.js";
 import { badgeOf, emojiOf, headingOf, renderPriority } from "./alerts.js";
 import { describePaging, PRIORITY_OPTIONS, timelineOf } from "./descriptions.js";
 import { channelLink, renderBadge, renderFacts, renderSection, timedFact } from "./parts.js";
@@ -174,11 +177,36 @@ function renderStep({ at, text, badge, detail, note, error }, previous) {
 }
 
 /** @type {Page} */
-export function alertPage({ state, actions: { delivery } }) {
+export function alertPage(context, redraw) {
+  const { state } = context;
+  const { delivery } = context.actions;
+  /** @type {Query<MonitorInfo | undefined>} */
+  const monitorQuery = new Query(redraw);
+  /** @type {Chart | undefined} */
+  let chart;
   const summary = new RecordList();
   const details = new AlertDetails();
   const notes = new NoteForm();
   const back = h("nav", { class: "tabs" }, h("a", { href: "/?alerts" }, "All alerts"));
+
+  /**
+   * Returns the monitor that has opened an alert, if any.
+   * @param {Alert} alert
+   */
+  function monitorOf(alert) {
+    const inputs = [alert.state, state.connection.isOnline];
+    const { value } = monitorQuery.follow(inputs, () => delivery.fetchMonitor(alert.channel));
+    return value && hasOpened(value, alert) ? value : undefined;
+  }
+
+  /** @param {Alert} alert */
+  function renderChart(alert) {
+    const monitor = monitorOf(alert);
+    if (monitor?.kind !== "activity") return null;
+    chart ??= new Chart(context, redraw, alert.channel);
+    const element = chart.render(monitor, alert);
+    return element && renderSection("Readings", null, element);
+  }
 
   /** @param {Alert} alert */
   const describe = (alert) => ({
@@ -187,7 +215,10 @@ export function alertPage({ state, actions: { delivery } }) {
     content: [
       h("p", { class: "title" }, emojiOf(alert) + headingOf(alert), renderPriority(alert)),
       details.render(state, alert),
-      renderFacts(...factsOf(state, alert)),
+      renderFacts(
+        ...factsOf(state, alert),
+        monitorOf(alert) && h("a", { href: monitorUrl(alert.channel) }, "Monitor"),
+      ),
       !alert.mine && alert.state === "open" && hint(HINTS.alert.notYours),
     ],
     actions: actionsFor(alert, delivery, notes),
@@ -211,7 +242,11 @@ export function alertPage({ state, actions: { delivery } }) {
         "somebody did."
       : "No notification has been sent about this alert.";
     return {
-      content: [top, renderSection("Timeline", null, timeline, h("p", { class: "note" }, text))],
+      content: [
+        top,
+        renderChart(alert),
+        renderSection("Timeline", null, timeline, h("p", { class: "note" }, text)),
+      ],
     };
   };
 }

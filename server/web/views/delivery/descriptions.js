@@ -186,15 +186,18 @@ export function timelineOf(state, alert) {
 const zoneSuffix = (zone = "UTC") => (zone === localZone() ? "" : ` (${zone})`);
 
 /**
- * Describes a monitor's schedule: "Daily at 02:30".
+ * Describes what a monitor watches, and how often: "Daily at 02:30".
  * @param {DeepReadonly<MonitorInfo>} monitor
  */
-export function describeSchedule({ kind, every_s = 0, cron, tz }) {
+export function describeSchedule({ kind, every_s, cron, tz, probe, device_count }) {
   const { day, time } = parseSimpleCron(cron ?? "") ?? {};
   const days = day ? `${WEEKDAYS[Number(day)]}s` : "daily";
   const times = (time ? `${days} at ${time}` : `cron ${cron}`) + zoneSuffix(tz);
-  const schedule = cron ? times : `every ${formatInterval(every_s)}`;
-  return kind === "activity" ? `Activity, ${schedule}` : capitalize(schedule);
+  const schedule = cron ? times : every_s && `every ${formatInterval(every_s)}`;
+  const devices = device_count === undefined ? "Device" : pluralize(device_count, "device");
+  const subject = probe?.address ?? devices;
+  if (kind === "ping") return capitalize(schedule || "");
+  return schedule ? `${subject}, ${schedule}` : subject;
 }
 
 /** @param {number} lowest */

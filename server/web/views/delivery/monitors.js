@@ -2,11 +2,19 @@
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { AlertInfo, MonitorInfo, OncallReply, RunInfo } from "../../core/protocol.js" */
+/** @import { Monitor } from "../../core/monitors.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Page } from "./pane.js" */
 
-import { alertUrl } from "../../core/names.js";
-import { displayName, findPerson, isOwnAccount } from "../../core/people.js";
+import {
+  argumentsOf,
+  describeCondition,
+  hasOpened,
+  isOwner,
+  mayEdit,
+} from "../../core/monitors.js";
+import { alertUrl, channelKey, monitorUrl, previewUrl, urlOf } from "../../core/names.js";
+import { displayName } from "../../core/people.js";
 import {
   capitalize,
   formatDate,
@@ -20,6 +28,7 @@ import {
 } from "../../lib/format.js";
 import { h, icon } from "../../lib/tree.js";
 import { CURL } from "../channels/senders.js";
+import { Chart } from "../chart.js";
 import {
   button,
   buttonLink,
@@ -35,26 +44,29 @@ import {
 } from "../controls.js";
 import { HINTS } from "../hints.js";
 import { freshness, Query, Task } from "../requests.js";
+import { headingOf } from "./alerts.js";
+import { renderVerdicts } from "./conditions.js";
 import { describePaging, describeSchedule } from "./descriptions.js";
-import { argumentsOf, MonitorForm, renderCoverage } from "./monitor-form.js";
+import { MonitorForm, renderCoverage } from "./monitor-form.js";
 import { SilenceForm } from "./silences.js";
-
-/** @typedef {DeepReadonly<MonitorInfo>} Monitor */
 
 /** Each row fetches its own runs. */
 const ROWS_PER_PAGE = 25;
 const SHOWN_RUNS = 30;
 const OUTPUT_LINES = 6;
-/** The key of the alert that a monitor opens. */
-const ALERT_KEY = "heartbeat";
+/** How many devices that need attention a folded pattern names. */
+const NAMED_DEVICES = 3;
 
-/** @type {Record<MonitorInfo["state"], { label: string, tone: string, sign: string }>} */
+/** @type {Record<MonitorInfo["state"] | NonNullable<MonitorInfo["substate"]>, { label: string, tone: string, sign: string }>} */
 const STATES = {
   new: { label: "New", tone: "soft", sign: "ring" },
   up: { label: "Up", tone: "good", sign: "check" },
   running: { label: "Running", tone: "soft", sign: "play" },
   late: { label: "Late", tone: "warn", sign: "high" },
   down: { label: "Down", tone: "bad", sign: "max" },
+  "no-data": { label: "No data", tone: "soft", sign: "ring" },
+  pending: { label: "Pending", tone: "warn", sign: "clock" },
+  warning: { label: "Warning", tone: "warn", sign: "high" },
 };
 /** @type {Record<RunInfo["status"], string>} */
 const RUN_LABELS = {
@@ -73,6 +85,37 @@ const LEGEND = [
   ["running", "Running"],
   ["excused", "Excused: the hub was down"],
 ];
+
+/** @param {Monitor} monitor */
+const stateOf = ({ state, substate }) => STATES[substate ?? state];
+
+/**
+ * Whether a monitor only awaits reports, so that its runs tell everything about it.
+ * @param {Monitor} monitor
+ */
+const isHeartbeat = ({ conditions, probe, device_count }) =>
+  !conditions?.length && !probe && device_count === undefined;
+
+/**
+ * Says what is wrong with a monitor or its devices, or else what it watches for.
+ * @param {Monitor} monitor
+ */
+function renderSummary(monitor) {
+  const { problem, probe, conditions = [], devices = [], last_success_at } = monitor;
+  const troubled = devices.filter(({ state }) => state !== "up");
+  const lines = troubled.slice(0, NAMED_DEVICES).map((device) => {
+    const { label, tone } = stateOf(device);
+    return h("span", { class: tone }, `${device.channel}: ${device.problem ?? label}`);
+  });
+  if (troubled.length > lines.length) lines.push(soft("and more"));
+  if (!lines.length && problem) lines.push(h("span", { class: stateOf(monitor).tone }, problem));
+  if (lines.length) return lines;
+  return [
+    ...conditions.map((it) => soft(describeCondition(it, Boolean(probe)))),
+    last_success_at &&
+      small(`Last ${probe ? "answer" : "reading"} ${formatMoment(last_success_at)}`),
+  ];
+}
 
 /** @param {RunInfo} run */
 function describeDuration({ duration_ms: ms }) {
@@ -101,7 +144,7 @@ function drawRun(status, x, successHeight = 12) {
   return h("path", { class: status, d: shapes[status] });
 }
 
-/** @param {RunInfo[]} all Newest first. */
+/** @param {readonly RunInfo[]} all Newest first. */
 function drawRuns(all) {
   const runs = all.slice(0, SHOWN_RUNS);
   const longest = Math.max(1, ...runs.map((run) => run.duration_ms ?? 0));
@@ -146,7 +189,7 @@ function renderNext({ state, deadline, grace_s }) {
   return [text, small(`Deadline ${isSameDay ? formatTime(deadline) : formatMoment(deadline)}`)];
 }
 
-/** One monitor, which unfolds to its alert, its ping URL and its actions. */
+/** One monitor, which unfolds to its alerts, its chart or devices, its ping URL and its actions. */
 class MonitorRow {
   isOpen = false;
   pingUrl = "";
@@ -158,12 +201,15 @@ class MonitorRow {
   /** @type {MonitorForm | null} */
   #form = null;
   #showsRuns = false;
-  /** @type {Query<RunInfo[]>} */
-  #runs;
+  #deviceLimit = ROWS_PER_PAGE;
+  /** @type {Chart | undefined} */
+  #chart;
+  /** @type {Query<MonitorInfo | undefined>} With the runs, values and devices that the list omits. */
+  #details;
   /** @type {Query<OncallReply | null>} */
   #coverage;
-  /** @type {Query<AlertInfo | undefined>} */
-  #alert;
+  /** @type {Query<(AlertInfo | undefined)[]>} */
+  #alerts;
 
   /**
    * @param {ViewContext} context
@@ -173,22 +219,31 @@ class MonitorRow {
     this.#context = context;
     this.#redraw = redraw;
     this.#silenceForm = new SilenceForm(context, redraw);
-    this.#runs = new Query(redraw);
+    this.#details = new Query(redraw);
     this.#coverage = new Query(redraw);
-    this.#alert = new Query(redraw);
+    this.#alerts = new Query(redraw);
   }
 
   /** @param {Monitor} monitor */
   render(monitor) {
     const { state, actions } = this.#context;
     const { channel } = monitor;
-    const { label, tone, sign } = STATES[monitor.state];
-    // A monitor that is down looks the same after another failure.
-    const inputs = [
-      monitor,
-      monitor.state === "down" ? freshness(state) : state.connection.isOnline,
-    ];
-    const runs = this.#runs.follow(inputs, () => actions.delivery.fetchRuns(channel)).value;
+    const { label, tone, sign } = stateOf(monitor);
+    if (this.isOpen || isHeartbeat(monitor)) {
+      // A monitor that is down looks the same after another failure, and so does a new value.
+      const looksCurrent = monitor.state !== "down" && isHeartbeat(monitor);
+      const inputs = [monitor, looksCurrent ? state.connection.isOnline : freshness(state)];
+      this.#details.follow(inputs, () => actions.delivery.fetchMonitor(channel));
+    }
+    const details = this.#details.value;
+    const runs = details && (details.runs ?? []);
+    const columns = isHeartbeat(monitor)
+      ? [
+          runs ? drawRuns(runs) : h("span", { class: "runs" }),
+          h("span", {}, ...renderLast(monitor, runs?.[0])),
+          h("span", {}, ...renderNext(monitor)),
+        ]
+      : [h("span", { class: "wide" }, ...renderSummary(monitor))];
     /** @param {Event} event */
     const onclick = (event) => {
       event.preventDefault();
@@ -206,9 +261,7 @@ class MonitorRow {
           "span",
           { class: "val monitor-columns" },
           h("span", {}, h("span", { class: "name" }, channel), small(describeSchedule(monitor))),
-          runs ? drawRuns(runs) : h("span", { class: "runs" }),
-          h("span", {}, ...renderLast(monitor, runs?.[0])),
-          h("span", {}, ...renderNext(monitor)),
+          ...columns,
           icon("forward", "", "fold"),
         ),
       ),
@@ -216,7 +269,8 @@ class MonitorRow {
         h(
           "div",
           { class: "form" },
-          h("div", { class: "form" }, ...this.#renderAlert(monitor)),
+          h("div", { class: "form" }, ...this.#renderAlerts(monitor)),
+          h("div", { class: "form" }, ...this.#renderReadings(details ?? monitor)),
           h("div", { class: "form" }, ...this.#renderPingUrl(monitor)),
           this.#showsRuns && this.#renderRuns(runs ?? []),
           this.#renderActions(monitor),
@@ -225,19 +279,43 @@ class MonitorRow {
   }
 
   /** @param {Monitor} monitor */
-  #renderAlert({ channel, priority }) {
+  #renderAlerts(monitor) {
     const { state, actions } = this.#context;
+    const { channel, priority, device_count } = monitor;
+    if (device_count !== undefined) return [];
     const { unresolved, silences } = state.delivery;
-    const listed = unresolved.items.find((it) => it.channel === channel && it.key === ALERT_KEY);
-    if (!listed) {
+    const listed = unresolved.items.filter((alert) => hasOpened(monitor, alert));
+    if (!listed.length) {
       this.#coverage.follow([priority, silences.items, freshness(state)], () =>
         actions.oncall.fetchCoverage(channel, String(priority)),
       );
       return [line("Alert", h("p", {}, renderCoverage(state, this.#coverage)))];
     }
 
-    const { value } = this.#alert.follow(listed, () => actions.delivery.fetchAlert(listed.id));
-    const { opened_at, acked_by, acked_at = "", text, deliveries = [] } = value ?? listed;
+    const { value } = this.#alerts.follow(listed, () =>
+      Promise.all(listed.map(({ id }) => actions.delivery.fetchAlert(id))),
+    );
+    const alerts = listed.map((alert) => value?.find((it) => it?.id === alert.id) ?? alert);
+    const text = (isHeartbeat(monitor) && alerts[0]?.text) || "";
+    const lines = text.trimEnd().split("\n");
+    return [
+      line("Alert", ...alerts.map((alert) => this.#renderAlert(alert, alerts.length > 1))),
+      text &&
+        line(
+          "Last report",
+          h("pre", { class: "output" }, lines.slice(-OUTPUT_LINES).join("\n")),
+          lines.length > OUTPUT_LINES && hint(HINTS.monitor.output(OUTPUT_LINES)),
+        ),
+    ];
+  }
+
+  /**
+   * @param {DeepReadonly<AlertInfo>} alert
+   * @param {boolean} showsTitle
+   */
+  #renderAlert(alert, showsTitle) {
+    const { state } = this.#context;
+    const { opened_at, acked_by, acked_at = "", deliveries = [] } = alert;
     const paged = deliveries.flatMap(({ person, policy, state: outcome }) =>
       person && policy && ["accepted", "bundled"].includes(outcome)
         ? displayName(state, person)
@@ -245,26 +323,89 @@ class MonitorRow {
     );
     const progress = acked_by
       ? `${displayName(state, acked_by)} acknowledged ${formatMoment(acked_at)}`
-      : describePaging(state, listed);
+      : describePaging(state, alert);
     const summary = h(
       "p",
       {},
-      h("b", {}, `Open since ${formatMoment(opened_at)}. `),
+      h("b", {}, showsTitle && `${headingOf(alert)}. `, `Open since ${formatMoment(opened_at)}. `),
       paged.length > 0 && `Paged ${formatList([...new Set(paged)])}. `,
       progress && `${progress}.`,
     );
-    const lines = text.trimEnd().split("\n");
+    return h(
+      "div",
+      { class: "problem down" },
+      summary,
+      buttonLink("View alert", alertUrl(alert.id)),
+    );
+  }
+
+  /** @param {Monitor} monitor */
+  #renderReadings(monitor) {
+    const { channel, kind, conditions, for_s, device_count } = monitor;
+    if (kind === "ping") return [];
+    const delay = for_s && hint(HINTS.monitor.delay(formatInterval(for_s)));
+    const verdicts =
+      !!conditions?.length && line("Conditions", renderVerdicts(monitor), delay || null);
+    if (device_count !== undefined) return [verdicts, ...this.#renderDevices(monitor)];
+    this.#chart ??= new Chart(this.#context, this.#redraw, channel);
+    const chart = this.#chart.render(monitor);
+    return [verdicts, chart && line("Readings", chart)];
+  }
+
+  /** @param {Monitor} monitor The monitor of a pattern. */
+  #renderDevices(monitor) {
+    const { state, actions } = this.#context;
+    const { devices = [], exclude = [] } = monitor;
+    const mayChange = mayEdit(state, monitor);
+    /**
+     * @param {string} label
+     * @param {string} name
+     * @param {() => Promise<unknown>} run
+     */
+    const action = (label, name, run) => {
+      const onclick = () => this.#task.run(async () => void (await run()));
+      return mayChange && button(label, onclick, "bare", { "aria-label": `${label} ${name}` });
+    };
+    /** @param {string[]} names */
+    const setExcluded = (names) => () =>
+      actions.delivery.addMonitor({ ...argumentsOf(monitor), exclude: names });
+    const sorted = devices.toSorted((a, b) => Number(a.state === "up") - Number(b.state === "up"));
+    const rows = sorted.slice(0, this.#deviceLimit).map((device) => {
+      const { channel, problem, pattern } = device;
+      const { label, tone, sign } = stateOf(device);
+      return h(
+        "li",
+        { key: channel },
+        icon(sign, label, tone),
+        h(
+          "p",
+          {},
+          h("a", { href: monitorUrl(channel) }, channel),
+          " ",
+          soft(problem ?? (device.state !== "up" && label)),
+        ),
+        pattern && action("Forget", channel, () => actions.delivery.forgetDevice(channel)),
+        action("Exclude", channel, setExcluded([...exclude, channel])),
+      );
+    });
+    const excluded = exclude.map((name) => {
+      const include = setExcluded(exclude.filter((other) => other !== name));
+      return h("li", { key: name }, h("p", {}, name), action("Include", name, include));
+    });
+    const showMore = () => {
+      this.#deviceLimit += 4 * ROWS_PER_PAGE;
+    };
     return [
       line(
-        "Alert",
-        h("div", { class: "problem down" }, summary, buttonLink("View alert", alertUrl(listed.id))),
+        "Devices",
+        rows.length
+          ? h("ul", { class: "devices" }, ...rows)
+          : h("p", {}, "Each device appears here with its next reading."),
+        devices.length > rows.length &&
+          textButton(`${formatNumber(devices.length - rows.length)} more`, showMore),
+        mayChange && rows.length > 0 && hint(HINTS.monitor.forget),
       ),
-      text &&
-        line(
-          "Last report",
-          h("pre", { class: "output" }, lines.slice(-OUTPUT_LINES).join("\n")),
-          lines.length > OUTPUT_LINES && hint(HINTS.monitor.output(OUTPUT_LINES)),
-        ),
+      excluded.length > 0 && line("Excluded", h("ul", { class: "devices" }, ...excluded)),
     ];
   }
 
@@ -306,10 +447,12 @@ class MonitorRow {
   /** @param {Monitor} monitor */
   #renderActions(monitor) {
     const { state, actions } = this.#context;
-    const { channel, owner } = monitor;
-    const isOwner = owner ? isOwnAccount(state, owner) : !state.user.account;
-    // An admin may delete a member's monitor, but must not rely on a URL that the member knows.
-    const mayEdit = isOwner || (state.isAdmin && (!owner || findPerson(state, owner)?.admin));
+    const { channel, owner, probe, pattern, device_count } = monitor;
+    const isOwn = isOwner(state, monitor);
+    // A device that only a pattern covers has no monitor to change.
+    const mayChange = !pattern && mayEdit(state, monitor);
+    const mayDelete = !pattern && (isOwn || state.isAdmin);
+    const hasPingUrl = !probe && !pattern && device_count === undefined;
     const edit = () => {
       this.#form = new MonitorForm(this.#context, this.#redraw, monitor);
     };
@@ -318,7 +461,7 @@ class MonitorRow {
     };
     const showUrl = () =>
       this.#task.run(async () => {
-        this.pingUrl = (await actions.delivery.addMonitor(argumentsOf(monitor))).ping_url;
+        this.pingUrl = (await actions.delivery.addMonitor(argumentsOf(monitor))).ping_url ?? "";
       });
     const replaceUrl = () =>
       this.#task.ask(
@@ -338,7 +481,10 @@ class MonitorRow {
       this.#task.ask(
         {
           question: "Delete this monitor?",
-          consequence: "Its ping URL stops working.",
+          consequence:
+            monitor.kind === "ping"
+              ? "Its ping URL stops working."
+              : "The readings stay in the history.",
           answer: "Delete",
         },
         () => actions.delivery.deleteMonitor(channel),
@@ -346,17 +492,27 @@ class MonitorRow {
     return line(
       null,
       inline(
-        mayEdit && button("Edit", edit),
+        mayChange && button("Edit", edit),
         button("Silence…", () => this.#silenceForm.open(channel)),
-        button(this.#showsRuns ? "Hide runs" : "All runs", toggleRuns),
-        mayEdit && !this.pingUrl && button("Show ping URL", showUrl),
-        (isOwner || state.isAdmin) && button("Replace ping URL", replaceUrl),
+        monitor.kind !== "ping" &&
+          buttonLink(
+            "Messages",
+            device_count === undefined
+              ? previewUrl(channelKey(channel))
+              : urlOf(channelKey(channel)),
+          ),
+        isHeartbeat(monitor) && button(this.#showsRuns ? "Hide runs" : "All runs", toggleRuns),
+        hasPingUrl && mayChange && !this.pingUrl && button("Show ping URL", showUrl),
+        hasPingUrl &&
+          mayDelete &&
+          (isHeartbeat(monitor) || !mayChange || this.pingUrl) &&
+          button("Replace ping URL", replaceUrl),
         h(
           "span",
           { class: "push soft" },
-          owner && !isOwner && `Owned by ${displayName(state, owner)}`,
+          owner && !isOwn && `Owned by ${displayName(state, owner)}`,
         ),
-        (isOwner || state.isAdmin) && button("Delete", remove, "bare"),
+        mayDelete && button("Delete", remove, "bare"),
       ),
       this.#task.render(),
       this.#form?.render(close),
@@ -365,9 +521,50 @@ class MonitorRow {
   }
 }
 
+/**
+ * The page of one channel's monitor. If the URL names a field, it is the form that adds a condition.
+ * @type {Page}
+ */
+function monitorPage(context, redraw) {
+  const { state, actions } = context;
+  const { monitors: channel = "", field } = state.query;
+  const row = Object.assign(new MonitorRow(context, redraw), { isOpen: true });
+  /** @type {Query<{ monitor?: MonitorInfo }>} */
+  const query = new Query(redraw);
+  /** @type {MonitorForm | undefined} */
+  let form;
+  /** @param {{ monitor: Monitor }} [reply] */
+  const close = (reply) =>
+    reply ? actions.navigation.navigate(monitorUrl(reply.monitor.channel)) : history.back();
+
+  /** @param {Monitor} [monitor] */
+  function renderContent(monitor) {
+    if (field === undefined)
+      return monitor ? row.render(monitor) : line(null, soft(`${channel} has no monitor.`));
+    const saved = monitor?.pattern ? undefined : monitor;
+    form ??= new MonitorForm(context, redraw, saved, { channel, field });
+    return section({ title: saved ? `Monitor of ${channel}` : "New monitor" }, form.render(close));
+  }
+
+  return () => {
+    const { value, error } = query.follow(
+      [state.delivery.monitors.items, freshness(state)],
+      async () => ({
+        monitor: await actions.delivery.fetchMonitor(channel),
+      }),
+    );
+    const note = line(null, listingNote({ isLoaded: false, error }));
+    return {
+      controls: [buttonLink("All monitors", "/?monitors")],
+      content: [h("div", { class: "sheet" }, value || form ? renderContent(value?.monitor) : note)],
+    };
+  };
+}
+
 /** @type {Page} */
 export function monitorsPage(context, redraw) {
   const { state } = context;
+  if (state.query.monitors) return monitorPage(context, redraw);
   /** @type {Map<string, MonitorRow>} */
   const rows = new Map();
   /** @type {MonitorForm | null} */
@@ -384,17 +581,19 @@ export function monitorsPage(context, redraw) {
   const open = () => {
     form = new MonitorForm(context, redraw);
   };
-  /** @param {{ monitor: Monitor, ping_url: string }} [reply] */
+  /** @param {{ monitor: Monitor, ping_url?: string }} [reply] */
   const close = (reply) => {
     form = null;
     if (!reply) return;
     rows.delete(reply.monitor.channel);
-    Object.assign(rowOf(reply.monitor.channel), { isOpen: true, pingUrl: reply.ping_url });
+    const pingUrl = reply.monitor.kind === "ping" ? reply.ping_url : "";
+    Object.assign(rowOf(reply.monitor.channel), { isOpen: true, pingUrl });
   };
 
   /** @param {readonly Monitor[]} items */
   function renderList(items) {
     const shown = items.filter(({ channel }, index) => index < limit || rows.get(channel)?.isOpen);
+    const hasRuns = shown.some(isHeartbeat);
     const titles = ["Monitor", `Last ${SHOWN_RUNS} runs, newest at the right`, "Last", "Next"];
     const columns = h(
       "div",
@@ -411,11 +610,11 @@ export function monitorsPage(context, redraw) {
     return h(
       "section",
       { "aria-label": "All monitors" },
-      h("div", { class: "line", "aria-hidden": "true" }, columns),
+      hasRuns && h("div", { class: "line", "aria-hidden": "true" }, columns),
       h("div", {}, ...shown.map((monitor) => rowOf(monitor.channel).render(monitor))),
       items.length > shown.length &&
         line(null, textButton(`${formatNumber(items.length - shown.length)} more`, showMore)),
-      h("ul", { class: "foot legend" }, ...legend),
+      hasRuns && h("ul", { class: "foot legend" }, ...legend),
     );
   }
 
@@ -425,13 +624,12 @@ export function monitorsPage(context, redraw) {
     const isEmpty = isLoaded && !items.length;
     if (isEmpty && !wasEmpty && !form) open();
     wasEmpty = isEmpty;
-    const trouble = ["down", "late"].flatMap((name) => {
-      const count = items.filter((monitor) => monitor.state === name).length;
+    const trouble = ["down", "warning", "pending", "late"].flatMap((name) => {
+      const count = items.filter((monitor) => (monitor.substate ?? monitor.state) === name).length;
       return count ? `${formatNumber(count)} ${name}` : [];
     });
     const total = `${isTruncated ? "More than " : ""}${pluralize(items.length, "monitor")}`;
-    const empty =
-      "No monitors yet. A monitor opens an alert when a job, such as a backup, does not report in time.";
+    const empty = "No monitors yet.";
     const note = listingNote(monitors) || (isEmpty && soft(empty));
     return {
       topic: isLoaded && [total, trouble.join(", ")].filter(Boolean).join(": "),
