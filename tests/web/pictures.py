@@ -10,10 +10,12 @@ import base64
 import fcntl
 import html
 import http.server
+import math
 import os
 import re
 import select
 import shutil
+import sqlite3
 import ssl
 import struct
 import subprocess
@@ -27,7 +29,7 @@ from pathlib import Path
 
 import pyte
 from playwright.sync_api import expect, sync_playwright
-from support import click, commander, connect_script, expect_online, fake_push_subscription, go_to, log_in, pick
+from support import click, commander, connect_script, expect_online, fake_push_subscription, go_to, import_readings, log_in, pick
 
 BINARIES = Path(sys.argv[1]).resolve()
 IMAGES = Path(__file__).resolve().parents[2] / "docs/images"
@@ -296,6 +298,36 @@ def show_chat_tasks():
     carols_phone.context.close()
 
 
+def freezer_temperature(age):
+    """The compressor cycles, until the door is left ajar three hours ago."""
+    warming = 12.4 * (1 - math.exp(min(0, age - 3 * 3600) / 6000))
+    return round(-19 + warming + math.sin(age / 800) * 0.8 * (1 - warming / 12), 1)
+
+
+def show_monitors(command, tokens, page):
+    command("monitor", action="add", channel="web.hub", probe=f"https://{HOST}/v1/health", warn="ms < 2000")
+    command("monitor", action="add", channel="zigbee2mqtt/+", expect="water_leak == false", warn="battery >= 15")
+    for name, battery in (("bath", 84), ("cellar", 9), ("kitchen", 97)):
+        command("publish", channel=f"zigbee2mqtt.{name}", data={"battery": battery, "water_leak": False})
+    freezer, ages = "home.freezer.temp", range(26 * 3600, 0, -300)
+    import_readings(command, freezer, [(age, str(freezer_temperature(age))) for age in ages])
+    command("monitor", tokens["bob"], action="add", channel=freezer, every="10m", expect="<= -15")
+    command("publish", channel=freezer, data=str(freezer_temperature(0)))
+
+    go_to(page, "Monitors")
+    expect(page.locator(".page:visible")).to_contain_text("should be")
+    # The hub cannot open an alert in the past.
+    warm_for = max(age for age in ages if freezer_temperature(age) > -15)
+    with sqlite3.connect("data/hubbub.db") as database:
+        database.execute("UPDATE alert SET opened_ms = opened_ms - ? WHERE channel = ?", (warm_for * 1000, freezer))
+    page.set_viewport_size({"width": 1240, "height": 600})
+    save("monitors", window(capture(page)))
+    page.set_viewport_size({"width": 1160, "height": 600})
+    page.goto(f"{HUB}/?monitors={freezer}")
+    expect(page.locator(".chart .legend")).to_contain_text("1 alert")
+    save("chart", window(capture(page)))
+
+
 def show_paging(command, tokens):
     command("rotation", action="set", name="ops", people=["ann", "bob", "carol"], every="1w", **{"from": "Mon 09:00"})
     command("policy", action="set", name="ops", channels=["ops", "backups.>"], steps=["rotation:ops", "10m=person:bob"])
@@ -319,9 +351,7 @@ def show_paging(command, tokens):
     for alert in command("alerts")["alerts"]:
         if alert["state"] == "open":
             command("alert", tokens["ann"], action="ack", channel=alert["channel"], key=alert["key"])
-    go_to(bob, "Monitors")
-    expect(bob.locator(".page:visible")).to_contain_text("certificates")
-    save("monitors", window(capture(bob)))
+    show_monitors(command, tokens, bob)
 
     ann = open_device("ann", {"width": 1040, "height": 900})
     log_in(ann, f"{HUB}/?oncall", "ann")
@@ -334,12 +364,14 @@ def show_paging(command, tokens):
 
 
 if "IN_NAMESPACE" not in os.environ:
-    os.execvpe("unshare", ["unshare", "--map-root-user", "--net", sys.executable, *sys.argv], os.environ | {"IN_NAMESPACE": "1"})
+    os.execvpe("unshare", ["unshare", "--map-root-user", "--net", "--mount", sys.executable, *sys.argv], os.environ | {"IN_NAMESPACE": "1"})
 
 with tempfile.TemporaryDirectory() as directory, sync_playwright() as playwright:
     os.chdir(directory)
     Path("fonts.conf").write_text(FONTS)
+    Path("hosts").write_text(f"127.0.0.1 localhost {HOST}\n")
     for line in (
+        "mount --bind hosts /etc/hosts",
         "ip link set lo up",
         f"ip address add {PUSH_ADDRESS}/32 dev lo",
         f"openssl req -x509 -newkey rsa:2048 -nodes -days 90 -keyout key.pem -out cert.pem -subj /CN={HOST}"
