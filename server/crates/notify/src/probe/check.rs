@@ -3,9 +3,10 @@
 use super::Probe;
 use super::error::CheckError;
 use super::socket::{self, DeadlineStream};
-use crate::Sender;
+use crate::address::is_public;
 use crate::tls::server_name;
 use crate::transport::{TransportOptions, tls_config};
+use crate::{Network, Sender};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_tls::{ServerVerifier, Verification};
 use rustls::client::Resumption;
@@ -92,6 +93,7 @@ impl Sender {
             timeout,
             deadline: start + timeout,
             redirected_to: None,
+            network: Network::Any,
             outcome: CheckOutcome::default(),
         };
         let error = check.run().err().map(|error| match &check.redirected_to {
@@ -113,6 +115,8 @@ pub(super) struct RunningCheck<'a> {
     pub(super) wants_body: bool,
     pub(super) timeout: Duration,
     deadline: Instant,
+    /// The addresses that the next connection may use.
+    network: Network,
     /// The origin of the current request, unless it is that of the probe.
     pub(super) redirected_to: Option<String>,
     pub(super) outcome: CheckOutcome,
@@ -144,8 +148,9 @@ impl RunningCheck<'_> {
         }
     }
 
-    pub(super) fn connect(&self, url: &Url) -> Result<DeadlineStream, CheckError> {
-        DeadlineStream::connect(&resolve(url)?, self.deadline).map_err(|it| self.classify(it))
+    pub(super) fn connect(&mut self, url: &Url) -> Result<DeadlineStream, CheckError> {
+        let addresses = allowed_addresses(resolve(url)?, &mut self.network)?;
+        DeadlineStream::connect(&addresses, self.deadline).map_err(|it| self.classify(it))
     }
 
     /// Connects to the host of `url`, and requires a certificate for the host `name`.
@@ -191,10 +196,45 @@ impl RunningCheck<'_> {
     }
 }
 
+/// Returns the `addresses` that are in `network`. If any of them is public, restricts `network` for
+/// the later connections, so that a site cannot redirect the hub into its own network.
+fn allowed_addresses(
+    mut addresses: Vec<SocketAddr>,
+    network: &mut Network,
+) -> Result<Vec<SocketAddr>, CheckError> {
+    if *network == Network::Public {
+        addresses.retain(|address| is_public(address.ip()));
+        if addresses.is_empty() {
+            return Err(CheckError::PrivateRedirect);
+        }
+    }
+    if addresses.iter().any(|address| is_public(address.ip())) {
+        *network = Network::Public;
+    }
+    Ok(addresses)
+}
+
 /// Resolves the host on this thread. A second thread could be abandoned at the deadline, but would
 /// double the threads of all checks, and pile up while the name server is down.
 fn resolve(url: &Url) -> Result<Vec<SocketAddr>, CheckError> {
     // Of the schemes whose port the URL parser does not know, `tcp` has one and `ping` needs none.
     url.socket_addrs(|| Some(DEFAULT_TLS_PORT))
         .map_err(|_| CheckError::Unresolved(url.host_str().unwrap_or_default().to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_never_returns_from_public_addresses_to_private_ones() {
+        let [private, public] = [[10, 0, 0, 1], [8, 8, 8, 8]].map(|ip| SocketAddr::from((ip, 80)));
+        let mut network = Network::Any;
+        let mut hop =
+            |addresses: &[SocketAddr]| allowed_addresses(addresses.into(), &mut network).ok();
+        assert_eq!(hop(&[private]), Some(vec![private]));
+        assert_eq!(hop(&[private, public]), Some(vec![private, public]));
+        assert_eq!(hop(&[private, public]), Some(vec![public]));
+        assert_eq!(hop(&[private]), None);
+    }
 }

@@ -51,6 +51,8 @@ pub(super) enum CheckError {
     RedirectLoop(usize),
     #[error("A redirect leads to an invalid address")]
     InvalidRedirect,
+    #[error("A public site redirects to a private address")]
+    PrivateRedirect,
     #[error("The response is cut off")]
     Truncated,
     #[error("The response is not complete within {} seconds", .0.as_secs_f32())]
