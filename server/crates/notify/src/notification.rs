@@ -459,7 +459,8 @@ impl BodyText {
 
 /// Appends the channel to a headline, unless that begins with it, as in `backup is down`.
 fn with_channel(headline: &str, channel: &str) -> String {
-    if headline.starts_with(&format!("{channel} ")) {
+    let rest = headline.strip_prefix(channel);
+    if rest.is_some_and(|rest| rest.starts_with(' ') || rest.starts_with(": ")) {
         headline.to_owned()
     } else {
         format!("{headline} ({channel})")

@@ -43,6 +43,8 @@ export class PagingBanners {
 
     const { alert_id: id, channel, summary } = page;
     const more = pages.length - 1;
+    // The title of a monitor's alert starts with its channel.
+    const needsChannel = channel && !summary.startsWith(`${channel}: `);
     const shown = pages.map((it) => ({ id: it.alert_id, channel: it.channel }));
     const acknowledge = () => this.#task.run(() => this.#delivery.respond("ack", shown));
     const dismiss = button("Dismiss", () => this.#delivery.dismissPages());
@@ -54,7 +56,7 @@ export class PagingBanners {
       h(
         "p",
         { role: "alert" },
-        h("b", {}, channel ? `You are paged for ${channelTitle(channel)}: ` : "You are paged: "),
+        h("b", {}, needsChannel ? `You are paged for ${channelTitle(channel)}: ` : "You are paged: "),
         h("a", { href: alertUrl(id) }, singleLine(summary)),
         more > 0 && h("a", { href: "/?alerts" }, `and ${pluralize(more, "more alert")}`),
       ),
