@@ -572,8 +572,7 @@ impl ChannelManager {
     /// changed, the cost is linear in the number of channels.
     pub fn set_monitored_patterns(&self, patterns: impl IntoIterator<Item = Pattern>) {
         let patterns = patterns.into_iter().collect();
-        let changed = self.metadata.set_monitored_patterns(patterns);
-        if changed.is_empty() {
+        if !self.metadata.set_monitored_patterns(patterns) {
             return;
         }
         let channels = Vec::from_iter(self.by_name.iter().map(|entry| entry.value().clone()));

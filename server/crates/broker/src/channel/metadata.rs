@@ -120,20 +120,19 @@ impl MetadataCache {
         is_monitored
     }
 
-    /// Replaces the patterns that have a monitor. Returns those that were added or removed.
-    pub(crate) fn set_monitored_patterns(&self, patterns: BTreeSet<Pattern>) -> Vec<Pattern> {
+    /// Replaces the patterns that have a monitor. Returns `true` if they have changed.
+    pub(crate) fn set_monitored_patterns(&self, patterns: BTreeSet<Pattern>) -> bool {
         let entries = &mut *self.0.write();
-        let changed = Vec::from_iter(entries.monitored.symmetric_difference(&patterns).cloned());
-        for pattern in &changed {
-            if patterns.contains(pattern) {
-                let node = MonitoredPattern(pattern.clone());
-                entries.monitored_tree.insert(node);
-            } else {
-                entries.monitored_tree.remove(pattern);
-            }
+        if entries.monitored == patterns {
+            return false;
+        }
+        entries.monitored_tree = PatternTree::default();
+        for pattern in &patterns {
+            let node = MonitoredPattern(pattern.clone());
+            entries.monitored_tree.insert(node);
         }
         entries.monitored = patterns;
-        changed
+        true
     }
 
     pub fn permanent_count(&self) -> usize {
