@@ -62,11 +62,12 @@ macro_rules! select_ends {
             first!("oldest", "origin", "ASC"),
             first!("next", "seq", "ASC", and_is_unread!()),
             first!("next", "origin", "ASC", and_is_unread!()),
-            "EXISTS (SELECT 1 FROM (SELECT sender, headers FROM message
+            "CASE WHEN is_durable AND monitored = 0 THEN false
+                ELSE EXISTS (SELECT 1 FROM (SELECT sender, headers FROM message
                 WHERE message.channel = channel.id ORDER BY hlc DESC, server DESC LIMIT 16) AS latest
                 WHERE ",
             is_reading!(),
-            ") AS has_probe, id, messages, write_behind_hlc, revision
+            ") END AS has_probe, id, messages, write_behind_hlc, revision
             FROM channel WHERE ",
             $condition
         )
