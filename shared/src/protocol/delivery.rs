@@ -732,6 +732,9 @@ pub struct MonitorReply {
     /// The latest reading, if the monitor has conditions. With `dry_run`, that of a probe's check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reading: Option<ReadingInfo>,
+    /// Why that reading does not count, if it does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// The number of targets that the monitor's alert would page now, in all steps of its policy.
     pub targets: u64,
 }

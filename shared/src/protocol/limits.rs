@@ -347,8 +347,12 @@ pub const MAX_MONITORS: usize = 50_000;
 pub const MAX_MONITORS_PER_TENANT: usize = 10_000;
 /// The maximum number of monitors of patterns in a hub.
 pub const MAX_PATTERN_MONITORS: usize = 1_000;
-/// The maximum number of monitors of patterns of a non-admin account or an address.
-pub const MAX_PATTERN_MONITORS_PER_TENANT: usize = 20;
+/// The maximum number of conditions on all patterns of a non-admin account or an address. A pattern
+/// without any counts as one.
+pub const MAX_PATTERN_CONDITIONS_PER_TENANT: usize = 20;
+/// The number of monitors and devices of a non-admin account or an address beyond which it gets no
+/// further devices of patterns, or monitors with conditions. Each of them can have many alerts.
+pub const MAX_DEVICES_PER_TENANT: usize = 1_000;
 /// The maximum number of channels and patterns that the monitor of a pattern excludes.
 pub const MAX_EXCLUSIONS: usize = 100;
 /// The maximum number of probes in a hub.

@@ -194,14 +194,14 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     };
     assert_eq!(storage.sql(select), ["111"], "undo the new migration here");
     storage.sql("DROP INDEX monitor_pattern");
-    storage.sql("ALTER TABLE monitor_activity DROP COLUMN latest_ms");
+    storage.sql("ALTER TABLE monitor_activity DROP COLUMN activity_hlc");
     for column in [
         "scope",
         "criteria",
         "inherits_schedule",
         "verdicts",
         "is_alerting",
-        "reading_ms",
+        "judged_hlc",
         "left_out",
     ] {
         storage.sql(&format!("ALTER TABLE monitor DROP COLUMN {column}"));

@@ -10,9 +10,9 @@ ALTER TABLE monitor ADD COLUMN verdicts TEXT NOT NULL DEFAULT '{}';
 -- Whether any of the monitor's alerts is unresolved.
 ALTER TABLE monitor ADD COLUMN is_alerting BOOLEAN NOT NULL DEFAULT false;
 UPDATE monitor SET is_alerting = is_down;
--- When the latest recorded reading arrived, on the clock of the server that received it.
-ALTER TABLE monitor ADD COLUMN reading_ms BIGINT;
-ALTER TABLE monitor_activity ADD COLUMN latest_ms BIGINT;
+-- Every condition has been judged by the reading with this ID, or by a later one.
+ALTER TABLE monitor ADD COLUMN judged_hlc BIGINT NOT NULL DEFAULT 0;
+ALTER TABLE monitor_activity ADD COLUMN activity_hlc BIGINT;
 -- For a pattern, a channel that it has not covered for lack of quota.
 ALTER TABLE monitor ADD COLUMN left_out TEXT;
 

@@ -274,6 +274,7 @@ pub(super) fn monitor(reply: &MonitorReply, rows: &mut RowWriter<'_>) -> String 
     if let Some(reading) = &reply.reading {
         rows.row(&format!("latest reading: {}", reading.data));
     }
+    rows.warning(reply.warning.as_deref());
     if reply.targets == 0 {
         rows.row("warning: its alert would page nobody; see oncall");
     }

@@ -17,6 +17,7 @@ simulate!(
     changing_a_condition_resolves_its_alert,
     alert_that_is_resolved_by_hand_reopens_with_the_next_bad_reading,
     late_reading_does_not_replace_a_newer_verdict,
+    commit_that_overtakes_a_reading_replaces_only_its_own_fields,
     good_readings_do_not_rewrite_the_monitor,
     conditions_need_read,
     mistakes_are_refused,
@@ -141,8 +142,9 @@ fn restart_neither_hides_a_fault_nor_pages_twice(world: &World) {
 fn will_is_a_reading_but_chat_is_not(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let mut ann = f.account("ann", "role=member");
-    ann.call(r#"monitor add plug/status expect="== online""#)
-        .ok();
+    ann.call("publish plug.status I plugged it in").ok();
+    let added = ann.call(r#"monitor add plug/status expect="== online""#);
+    assert!(added.json()["warning"].is_string());
     ann.call("publish plug.status is it online?").ok();
     world.advance(3 * SECOND);
     assert_eq!(f.monitor_state("plug.status"), "new");
@@ -237,11 +239,27 @@ fn late_reading_does_not_replace_a_newer_verdict(world: &World) {
     assert_eq!(world.sql(count), ["2"]);
 }
 
+fn commit_that_overtakes_a_reading_replaces_only_its_own_fields(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("create durable keep=1d");
+    f.run(r#"monitor add sink expect="leak == false and battery > 15" for=1s"#);
+    let mut bridge = f.hub.client(Encoding::Text);
+    for (committed, state) in [(r#"{"leak":false}"#, "up"), (r#"{"battery":89}"#, "down")] {
+        f.reading(world, "sink", r#"{"leak":false,"battery":90}"#);
+        // While a connection waits for a commit, its readings are committed too.
+        bridge.send(&format!(
+            "publish sink {{\"leak\":true}}\npublish durable 1\npublish sink {committed}"
+        ));
+        world.advance(5 * SECOND);
+        assert_eq!(f.monitor_state("sink"), state);
+    }
+}
+
 fn good_readings_do_not_rewrite_the_monitor(world: &World) {
     let mut f = Fixture::start(world.hub());
     f.run(r#"monitor add fridge expect="< 5" every=1h"#);
     f.reading(world, "fridge", "1");
-    let row = || world.sql("SELECT verdicts || success_ms || reading_ms FROM monitor");
+    let row = || world.sql("SELECT verdicts || success_ms || judged_hlc FROM monitor");
     let first = row();
     for reading in ["2", "3", "4"] {
         f.reading(world, "fridge", reading);

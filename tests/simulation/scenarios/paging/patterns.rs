@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, NOTHING, text};
 use hubbub_shared::protocol::limits::MAX_MONITORS_PER_TENANT;
-use hubbub_simulation::{SECOND, World, simulate};
+use hubbub_simulation::{Receiver, SECOND, World, simulate};
 use serde_json::json;
 
 simulate!(
@@ -11,6 +11,9 @@ simulate!(
     owner_can_exclude_and_forget_devices,
     private_channels_are_not_covered,
     admins_learn_of_a_device_that_is_left_out,
+    pattern_changes_neither_the_reports_nor_the_kind_of_other_monitors,
+    device_without_a_usable_value_is_not_up,
+    member_has_few_conditions_on_patterns_and_admins_learn_of_them,
 );
 
 const ZIGBEE: &str = r#"monitor add z2m/+ expect="leak == false" warn="battery > 15""#;
@@ -138,14 +141,17 @@ fn private_channels_are_not_covered(world: &World) {
 fn admins_learn_of_a_device_that_is_left_out(world: &World) {
     let mut f = Fixture::start(world.hub());
     f.run(ZIGBEE);
-    // This leaves room for one device.
-    let used = MAX_MONITORS_PER_TENANT - 1;
+    f.run(r#"monitor add other.* expect="leak == false""#);
+    f.reading(world, "z2m/first", r#"{"leak":false}"#);
+    // This uses up the quota of the first pattern, but not that of the second.
     world.sql(&format!(
-        "UPDATE quota_usage SET used = {used} WHERE resource = 'monitors'"
+        "UPDATE quota_usage SET used = {MAX_MONITORS_PER_TENANT}
+        WHERE tenant = (SELECT tenant FROM monitor WHERE channel = 'z2m.first')"
     ));
-    for topic in ["z2m/first", "z2m/second"] {
-        f.reading(world, topic, r#"{"leak":false}"#);
+    for topic in ["z2m/second", "other/first"] {
+        f.reading(world, topic, r#"{"leak":true}"#);
     }
+    assert_eq!(f.unresolved(), ["other.first leak-is-false"]);
     world.advance(6 * SECOND);
     let alert = f.alert("$sys.alerts", "monitor-quota");
     assert!(alert.to_string().contains("left out z2m.second"), "{alert}");
@@ -153,4 +159,55 @@ fn admins_learn_of_a_device_that_is_left_out(world: &World) {
     f.run("monitor forget z2m/first");
     world.advance(6 * SECOND);
     assert_eq!(f.alert("$sys.alerts", "monitor-quota")["state"], "resolved");
+}
+
+fn pattern_changes_neither_the_reports_nor_the_kind_of_other_monitors(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run(r#"monitor add z2m.> warn="battery > 15" expect="contains e" every=1h"#);
+    f.run("monitor add z2m/chatty every=2s");
+    f.run(r#"monitor add z2m/broken every=2s expect="temp < 5""#);
+    for topic in ["z2m/chatty", "z2m/broken", "z2m/job"] {
+        f.reading(world, topic, r#"{"battery":90}"#);
+    }
+    for _ in 0..8 {
+        f.reading(world, "z2m/chatty", r#"{"temp":1}"#);
+        f.reading(world, "z2m/broken", r#"{"temp":"unavailable"}"#);
+    }
+    assert_eq!(f.unresolved(), ["z2m.broken heartbeat"]);
+    assert_eq!(
+        f.run("monitor add z2m.job every=1d")["monitor"]["kind"],
+        "ping"
+    );
+
+    f.run(&format!(
+        "monitor add z2m.site probe={}",
+        Receiver.url("site")
+    ));
+    world.advance(SECOND);
+    f.run("monitor delete z2m.site");
+    assert!(f.monitor("z2m.site").is_null());
+}
+
+fn device_without_a_usable_value_is_not_up(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run(r#"monitor add freezer.* expect="< -15""#);
+    f.run(ZIGBEE);
+    f.reading(world, "freezer/a", "unavailable");
+    f.reading(world, "z2m/lamp", r#"{"state":"ON"}"#);
+    assert_eq!(f.monitor_state("freezer.a"), "no-data");
+    assert_eq!(f.monitor("z2m.*")["device_count"], 0);
+}
+
+fn member_has_few_conditions_on_patterns_and_admins_learn_of_them(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut bob = f.account("bob", "role=member");
+    let ten = Vec::from_iter((0..10).map(|limit| format!("> {limit}"))).join(" and ");
+    for pattern in ["a.*", "b.*", "a.*"] {
+        bob.call(&format!(r#"monitor add {pattern} expect="{ten}""#))
+            .ok();
+    }
+    assert_eq!(bob.call("monitor add c.* every=1h").code(), "too-many");
+
+    let reply = f.run("account delete bob").to_string();
+    assert!(reply.contains("the monitor of a.*"), "{reply}");
 }

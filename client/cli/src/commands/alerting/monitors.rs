@@ -263,7 +263,8 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, String)> {
         };
         lines.push((name, Some(format!("{}: {verdict}", condition.condition))));
     }
-    lines.push(("problem", monitor.problem.clone()));
+    lines.push(("details", monitor.problem.clone()));
+    lines.push(("note", reply.warning.clone()));
     // A device with conditions publishes its readings, and needs no ping URL.
     if !reply.ping_url.is_empty() && monitor.conditions.iter().all(|it| it.pattern.is_some()) {
         lines.push(("ping URL", Some(reply.ping_url.clone())));

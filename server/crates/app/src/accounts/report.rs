@@ -65,16 +65,25 @@ impl Report {
 
         if changes.affects_acl() && report.for_admins.is_empty() {
             let mut urls = Vec::new();
-            for (channel, owner, _) in monitors::db::owners(sql)? {
+            let mut others = Vec::new();
+            for monitor in monitors::db::owners(sql)? {
+                let owner = &monitor.owner;
                 // Members could otherwise flood the admins by leaving channels.
                 let is_own =
                     owner.account().is_some() && owner.account() == change.author.account();
-                if !is_own && change.loses(&owner, &[Permission::Write], &channel) {
-                    urls.push(describe_ping_url(&channel));
+                if !is_own && change.loses(owner, &[Permission::Write], &monitor.channel) {
+                    let list = if monitor.has_ping_url {
+                        &mut urls
+                    } else {
+                        &mut others
+                    };
+                    list.push(describe_monitor(&monitor));
                 }
             }
             let introduction = "somebody who has lost access to a channel still knows";
             add_clause(&mut report.for_admins, introduction, abbreviate(urls));
+            let introduction = "somebody who has lost access to its channels has added";
+            add_clause(&mut report.for_admins, introduction, abbreviate(others));
         }
         if change.is_by_admin() {
             report.warnings.extend(report.for_admins.clone());
@@ -331,9 +340,9 @@ fn added_by(
         }
     }
     let mut urls = Vec::new();
-    for (channel, by, with) in monitors::db::owners(sql)? {
-        if is_listed(&by, with.as_deref(), None) {
-            urls.push(describe_ping_url(&channel));
+    for monitor in monitors::db::owners(sql)? {
+        if is_listed(&monitor.owner, monitor.token.as_deref(), None) {
+            urls.push(describe_monitor(&monitor));
         }
     }
     let mut targets = Vec::new();
@@ -359,8 +368,13 @@ fn describe_entry(object: &str) -> String {
     }
 }
 
-fn describe_ping_url(channel: &str) -> String {
-    format!("the ping URL of {channel} (to replace it: hubbub monitor regenerate {channel})")
+fn describe_monitor(monitor: &monitors::db::MonitorOwner) -> String {
+    let channel = &monitor.channel;
+    if monitor.has_ping_url {
+        format!("the ping URL of {channel} (to replace it: hubbub monitor regenerate {channel})")
+    } else {
+        format!("the monitor of {channel} (hubbub monitor delete '{channel}')")
+    }
 }
 
 fn describe_destination(destination: &Destination) -> String {

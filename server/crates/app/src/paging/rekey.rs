@@ -152,7 +152,8 @@ fn shared_secrets(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
             secrets.push(format!("the headers of the probe {}", monitor.channel));
         }
     }
-    for (channel, ..) in monitors::db::owners(draft.sql)? {
+    let owners = monitors::db::owners(draft.sql)?.into_iter();
+    for channel in owners.filter(|it| it.has_ping_url).map(|it| it.channel) {
         secrets.push(format!(
             "the ping URL of {channel} (hubbub monitor regenerate {channel})"
         ));

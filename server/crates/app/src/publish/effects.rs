@@ -275,18 +275,18 @@ impl BatchEffects {
             return Ok(false);
         }
 
-        // The monitor has decided whether its channel is durable.
+        // A monitor has decided whether its channel is durable. A pattern leaves that as it is.
         let state = transaction.channel_state(channel)?;
-        if state.is_monitored || state.is_durable {
+        if state.is_monitored
+            || state.is_durable
+            || monitors::db::find(transaction, channel)?.is_some()
+        {
             return Ok(true);
         }
         let tenant = author.tenant.unwrap_or_default();
         let is_team = self.context.is_team_channel(channel);
-        // The readings of a pattern's device stay write-behind.
-        let needs_durable = monitors::db::find(transaction, channel)?.is_none();
         self.new_settings =
-            make_persistent(transaction, broker, channel, tenant, is_team, needs_durable)?
-                .map(Box::new);
+            make_persistent(transaction, broker, channel, tenant, is_team, true)?.map(Box::new);
         Ok(true)
     }
 
@@ -379,7 +379,7 @@ impl BatchEffects {
                 &self.context.monitors,
                 channel,
                 self.source,
-                &Vec::from_iter(messages.iter().map(|(_, item)| item)),
+                messages,
                 &mut self.wakeups,
             )?;
         }

@@ -346,7 +346,8 @@ impl Server {
         let (published, queue_count) =
             self.deliver_and_route(channel, &mut publisher, items, turn)?;
         if channel.is_monitored() && publisher.scope != DeliveryScope::Transient {
-            self.record_activity(&channel.name, self.source_of(caller), items, turn);
+            let source = self.source_of(caller);
+            self.record_activity(&channel.name, source, items, published.first_id, turn);
         }
         self.note_chat(caller, channel, published, turn.now);
         if queue_count == 0 {

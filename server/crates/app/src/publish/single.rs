@@ -121,7 +121,13 @@ impl Server {
         let (published, queue_count) =
             self.deliver_and_route(channel, &mut publisher, &items, turn)?;
         if channel.is_monitored() {
-            self.record_activity(&channel.name, message.source, &items, turn);
+            self.record_activity(
+                &channel.name,
+                message.source,
+                &items,
+                published.first_id,
+                turn,
+            );
         }
         if queue_count == 0 {
             return Ok(self.ack_job(Some(published), message.job));

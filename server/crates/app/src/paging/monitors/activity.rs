@@ -4,7 +4,7 @@
 //! background, for all monitors together. They are saved at once when a verdict changes, and before
 //! a deadline is judged.
 
-use super::readings::Readings;
+use super::readings::{Arrival, Readings};
 use super::record::{self, Source};
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
@@ -13,6 +13,7 @@ use futures::channel::oneshot;
 use hubbub_broker::{Item, TurnContext};
 use hubbub_net::rt;
 use hubbub_shared::clock;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_MONITORS;
 use hubbub_store::Urgency;
@@ -82,6 +83,7 @@ impl Server {
         channel: &Arc<str>,
         source: Source,
         items: &[Item<'_>],
+        first_id: MessageId,
         turn: &mut TurnContext,
     ) {
         let mut items = items.iter().filter(|it| source.is_reading(it)).peekable();
@@ -102,13 +104,17 @@ impl Server {
         };
         let mut unsaved = activity.unsaved.lock();
         let readings = unsaved.entry(channel.clone()).or_default();
-        let is_sign_of_life = source != Source::Will;
-        if conditions.is_empty() {
-            readings.count(None, is_sign_of_life, turn.now);
-        } else {
+        if source != Source::Will {
+            readings.alive_at = Some(last.at);
+        }
+        if !conditions.is_empty() {
+            let at = Arrival {
+                instant: last.at,
+                hlc: first_id.hlc,
+            };
             for item in items {
                 let text = item.payload.to_text();
-                let faults = readings.judge(&conditions, &text, is_sign_of_life, turn.now);
+                let faults = readings.judge(&conditions, &text, at);
                 last.faults = last.faults.max(faults);
             }
             turn.charge_elapsed();

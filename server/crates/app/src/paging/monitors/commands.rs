@@ -22,8 +22,8 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::delivery::MonitorReply;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_MONITORS, MAX_MONITORS_PER_TENANT, MAX_PATTERN_MONITORS, MAX_PATTERN_MONITORS_PER_TENANT,
-    MAX_PROBES,
+    MAX_DEVICES_PER_TENANT, MAX_MONITORS, MAX_MONITORS_PER_TENANT,
+    MAX_PATTERN_CONDITIONS_PER_TENANT, MAX_PATTERN_MONITORS, MAX_PROBES,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::messages::channels;
@@ -270,7 +270,7 @@ fn write(
             is_team,
             needs_durable,
         )?;
-        if is_change && let Some(preview) = preview {
+        if is_change && let Some(preview) = preview.filter(|it| it.warning.is_none()) {
             preview.apply(&mut monitor, now);
         }
     }
@@ -279,10 +279,8 @@ fn write(
     }
 
     let created = existing.is_none();
-    // A pattern judges each device from its next reading, so these verdicts are only shown.
-    if monitor.scope == Scope::Pattern
-        && let Some(preview) = preview
-    {
+    // The verdicts that do not count are shown all the same.
+    if let Some(preview) = preview {
         preview.apply(&mut monitor, now);
     }
     Ok((reply(sql, call, monitor, created, preview)?, is_change))
@@ -303,16 +301,17 @@ fn with_options(
         priority: requested.priority,
         ..stored.clone()
     };
-    if call.command().has("kind") || !requested.own_rules().is_empty() {
+    let is_new = !stored.scope.is_explicit();
+    if is_new || call.command().has("kind") || !requested.own_rules().is_empty() {
         monitor.counts_activity = requested.counts_activity;
     }
     if !monitor.inherits_schedule {
         monitor.set_schedule(requested, now);
     }
-    if !stored.scope.is_explicit() {
+    if is_new {
         monitor.tenant = requested.tenant;
     }
-    if !stored.scope.is_explicit() || stored.is_probe() != requested.is_probe() {
+    if is_new || stored.is_probe() != requested.is_probe() {
         take_ownership(call, &mut monitor)?;
     }
     if stored.criteria != monitor.criteria {
@@ -335,23 +334,27 @@ fn check_quota(
         let message = format!("the hub has reached its limit of {MAX_PROBES} probes");
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
-    if existing.is_some() {
-        return Ok(());
-    }
     let StoredUsage { total, own } = usage::get(sql, StoredResource::Monitors(tenant))?;
-    if !tenant.may_add(own, MAX_MONITORS_PER_TENANT, total, MAX_MONITORS) {
+    if existing.is_none() && !tenant.may_add(own, MAX_MONITORS_PER_TENANT, total, MAX_MONITORS) {
         return Err(exceeded("monitors").into());
     }
+    let had_conditions = existing.is_some_and(|it| it.conditions().next().is_some());
+    let gets_conditions = !had_conditions && monitor.conditions().next().is_some();
+    if gets_conditions && tenant.is_limited() && own > MAX_DEVICES_PER_TENANT {
+        return Err(exceeded("monitors with conditions").into());
+    }
+
     if monitor.scope == Scope::Pattern {
-        let all = db::patterns(sql)?;
-        let own = all.iter().filter(|it| it.tenant == tenant).count();
-        if !tenant.may_add(
-            own,
-            MAX_PATTERN_MONITORS_PER_TENANT,
-            all.len(),
-            MAX_PATTERN_MONITORS,
-        ) {
-            return Err(exceeded("monitors of patterns").into());
+        let mut others = db::patterns(sql)?;
+        others.retain(|other| other.channel != monitor.channel);
+        let own = others.iter().filter(|other| other.tenant == tenant);
+        let conditions = own
+            .chain([monitor])
+            .map(|it| it.conditions().count().max(1));
+        let before = conditions.sum::<usize>() - 1;
+        let max_own = MAX_PATTERN_CONDITIONS_PER_TENANT;
+        if !tenant.may_add(before, max_own, others.len(), MAX_PATTERN_MONITORS) {
+            return Err(exceeded("conditions on patterns").into());
         }
     }
     Ok(())
@@ -404,7 +407,7 @@ fn preview_reply(
 fn reply(
     sql: &mut dyn Sql,
     call: &OwnedCall,
-    monitor: Monitor,
+    mut monitor: Monitor,
     created: bool,
     preview: Option<&Preview>,
 ) -> SqlResult<MonitorReply> {
@@ -425,21 +428,17 @@ fn reply(
     let table = server.delivery.table();
     let channel = preview.map_or(&monitor.channel, |preview| &preview.reading.channel);
     let paged = Coverage::new(&table, access).paged(channel, monitor.priority, now);
-    let mut info = Describer::new(sql, call)?.describe(sql, monitor, false)?;
-    // The verdicts of the patterns that cover the channel quote its readings.
-    if let Some(info) = info
-        .as_mut()
-        .filter(|it| !call.may(Permission::Read, &it.channel))
-    {
-        info.conditions.clear();
-        info.problem = None;
+    // The verdicts of the patterns that cover the channel reveal its readings.
+    if !call.may(Permission::Read, &monitor.channel) {
+        monitor.verdicts = Verdicts::default();
     }
     Ok(MonitorReply {
         created,
         ping_url,
         reading: preview.map(|preview| preview.reading.clone()),
         targets: paged.len() as u64,
-        monitor: info.expect("a monitor that somebody has added is not forgotten"),
+        warning: preview.and_then(|preview| preview.warning.clone()),
+        monitor: Describer::new(sql, call)?.describe(sql, monitor, false)?,
     })
 }
 
@@ -450,6 +449,7 @@ async fn regenerate(call: Arc<OwnedCall>) -> Result<Reply> {
     let write = call.transact(move |sql, call| {
         let sql = call.lock_hub(sql)?;
         let mut monitor = find_own(sql, call, &channel)?;
+        monitor.rules = monitor.own_rules();
         take_ownership(call, &mut monitor)?;
         db::update_definition(sql, &monitor)?;
         reply(sql, call, monitor, false, None)
@@ -490,8 +490,10 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
 /// and the alerts that remain to be resolved. Returns `true` if an alert is left to people.
 fn leave_to_patterns(sql: &mut dyn HubLock, call: &OwnedCall, old: Monitor) -> SqlResult<bool> {
     let now = hubbub_store::now(sql)?;
+    // The readings of a probe end with it, and the pings of a job never were any.
+    let has_device = !old.is_probe() && (old.counts_activity || !old.verdicts.rules.is_empty());
     let mut device = Monitor {
-        scope: if old.counts_activity && !old.is_probe() || !old.verdicts.rules.is_empty() {
+        scope: if has_device {
             Scope::Device
         } else {
             Scope::Forgotten
@@ -510,7 +512,7 @@ fn leave_to_patterns(sql: &mut dyn HubLock, call: &OwnedCall, old: Monitor) -> S
     patterns.apply(&mut device, now);
     let keeps_alert = device.is_down && !device.has_schedule();
     device.is_down &= !keeps_alert;
-    if device.scope == Scope::Device || device.is_alerting() {
+    if !device.is_obsolete() || device.is_alerting() {
         db::create(sql, &device)?;
         state::set_timer(sql, &device, now)?;
     }

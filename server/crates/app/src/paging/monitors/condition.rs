@@ -245,6 +245,10 @@ impl Condition {
     /// Judges a reading. Returns `None` if it has no usable value: the field is missing, or is not a
     /// number although the limit is one.
     pub(crate) fn judge(&self, reading: &Reading<'_>) -> Option<Observation> {
+        // An empty message only clears an MQTT topic.
+        if reading.text.is_empty() {
+            return None;
+        }
         self.judge_field(reading, self.field.as_deref())
     }
 
@@ -264,8 +268,8 @@ impl Condition {
                 value: String::new(),
             });
         }
-        // An empty message only clears an MQTT topic, and a JSON document is compared by its fields.
-        if field.is_none() && (value.is_empty() || value.starts_with(['{', '['])) {
+        // A JSON document is compared by its fields.
+        if field.is_none() && value.starts_with(['{', '[']) {
             return None;
         }
 
@@ -439,6 +443,7 @@ mod tests {
     #[test]
     fn esphome() {
         check("-17.5\n", &[("< -15", Some(true)), ("!= 0", Some(true))]);
+        check("", &[("contains ON", None)]);
         check("ON", &[("== OFF", Some(false))]);
         check("offline", &[("== online", Some(false))]);
         for payload in ["nan", "NaN", "-inf", "unavailable", "None", ""] {

@@ -5,6 +5,7 @@ use super::condition::Condition;
 use super::rules::{Rule, RuleState, RuleSubject, WARNING_PRIORITY};
 use hubbub_notify::probe::Probe;
 use hubbub_shared::Timestamp;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::RunStatus;
@@ -70,8 +71,8 @@ pub struct Monitor {
     /// The latest runs, oldest first.
     pub runs: Vec<Run>,
     pub(crate) verdicts: Verdicts,
-    /// When the latest recorded reading arrived, on the clock of the server that received it.
-    pub reading_at: Option<Timestamp>,
+    /// Every rule has been judged by the reading with this ID, or by a later one.
+    pub judged_hlc: Hlc,
     /// The monitor's own rules and those of patterns. They are not stored, but set by
     /// [`super::patterns::PatternMonitors::apply`].
     pub(crate) rules: Vec<Rule>,
@@ -199,16 +200,26 @@ impl Monitor {
             is_warning,
             for_s: self.criteria.for_s,
             pattern: None,
+            is_probed: self.is_probe(),
+            is_scheduled: !self.inherits_schedule,
         }
     }
 
     /// Returns the rules that apply, each with its state. Those of a pattern apply once the device
     /// has sent their field.
     pub(crate) fn active_rules(&self) -> impl Iterator<Item = (&Rule, Option<&RuleState>)> {
-        let rules = self.rules.iter();
-        rules
-            .map(|rule| (rule, self.verdicts.rules.get(rule.key())))
-            .filter(|(rule, state)| rule.pattern.is_none() || state.is_some())
+        self.rules.iter().filter_map(|rule| {
+            let state = self.verdicts.rules.get(rule.key());
+            // Every device sends the whole reading.
+            let needs_no_field = self.scope == Scope::Device
+                && rule.condition().is_some_and(|it| it.field.is_none());
+            (rule.pattern.is_none() || state.is_some() || needs_no_field).then_some((rule, state))
+        })
+    }
+
+    /// Returns `true` if only patterns have covered the channel, and none of them checks it now.
+    pub(crate) fn is_obsolete(&self) -> bool {
+        !self.scope.is_explicit() && !self.has_schedule() && self.active_rules().next().is_none()
     }
 }
 
@@ -231,7 +242,7 @@ macro_rules! select {
             "SELECT channel, owner, tenant, ping_key, every_s, cron, tz, grace_s, priority,
                 created_ms, armed_ms, coalesce(at_ms, success_ms) AS success_ms, excused_ms,
                 failure, is_passing, is_down, counts_activity, runs, token, scope, criteria,
-                inherits_schedule, verdicts, coalesce(latest_ms, reading_ms) AS reading_ms
+                inherits_schedule, verdicts, coalesce(activity_hlc, judged_hlc) AS judged_hlc
             FROM monitor LEFT JOIN monitor_activity USING (channel) WHERE ",
             $condition
         )
@@ -306,7 +317,7 @@ pub fn update(sql: &mut dyn HubLock, monitor: &Monitor) -> Result<(), Error> {
     let update = "UPDATE monitor SET every_s = $2, cron = $3, tz = $4, grace_s = $5, priority = $6,
             armed_ms = $7, success_ms = $8, excused_ms = $9, failure = $10, is_passing = $11,
             is_down = $12, counts_activity = $13, runs = $14, scope = $15, inherits_schedule = $16,
-            verdicts = $17, is_alerting = $18, reading_ms = $19
+            verdicts = $17, is_alerting = $18, judged_hlc = $19
         WHERE channel = $1";
     sql.execute(
         update,
@@ -329,23 +340,23 @@ pub fn update(sql: &mut dyn HubLock, monitor: &Monitor) -> Result<(), Error> {
             &monitor.inherits_schedule,
             &to_json(&monitor.verdicts),
             &monitor.is_alerting(),
-            &monitor.reading_at,
+            &monitor.judged_hlc,
         ],
     )?;
     let delete = "DELETE FROM monitor_activity WHERE channel = $1";
     sql.execute(delete, &[&monitor.channel]).map(drop)
 }
 
-/// Stores only [`Monitor::success_at`] and [`Monitor::reading_at`], which writes far less than
+/// Stores only [`Monitor::success_at`] and [`Monitor::judged_hlc`], which writes far less than
 /// [`update`].
 pub fn update_times(sql: &mut dyn HubLock, monitors: &[Monitor]) -> Result<(), Error> {
-    let upsert = "INSERT INTO monitor_activity (channel, at_ms, latest_ms) VALUES ($1, $2, $3)
-        ON CONFLICT (channel) DO UPDATE SET at_ms = $2, latest_ms = $3";
+    let upsert = "INSERT INTO monitor_activity (channel, at_ms, activity_hlc) VALUES ($1, $2, $3)
+        ON CONFLICT (channel) DO UPDATE SET at_ms = $2, activity_hlc = $3";
     let rows = monitors.iter().map(|it| {
         vec![
             it.channel.to_param(),
             it.success_at.to_param(),
-            it.reading_at.to_param(),
+            it.judged_hlc.to_param(),
         ]
     });
     sql.execute_many(upsert, &rows.collect::<Vec<_>>())
@@ -370,16 +381,16 @@ fn announce(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
     feed::record(sql, FEED, Some(to_json(&channel))).map(drop)
 }
 
-/// Records that a pattern has left out a channel for lack of quota, unless one is recorded already.
-/// `None` clears the record.
-pub fn set_left_out(
-    sql: &mut dyn HubLock,
-    pattern: &str,
-    channel: Option<&str>,
-) -> Result<(), Error> {
-    let update = "UPDATE monitor SET left_out = $2 WHERE channel = $1 AND (left_out IS NULL) = $3";
-    sql.execute(update, &[&pattern, &channel, &channel.is_some()])
-        .map(drop)
+/// Records a channel that a pattern has left out for lack of quota, unless one is recorded already.
+pub fn set_left_out(sql: &mut dyn HubLock, pattern: &str, channel: &str) -> Result<(), Error> {
+    let update = "UPDATE monitor SET left_out = $2 WHERE channel = $1 AND left_out IS NULL";
+    sql.execute(update, &[&pattern, &channel]).map(drop)
+}
+
+/// Reverts [`set_left_out`].
+pub fn clear_left_out(sql: &mut dyn HubLock, pattern: &str) -> Result<(), Error> {
+    let update = "UPDATE monitor SET left_out = NULL WHERE channel = $1 AND left_out IS NOT NULL";
+    sql.execute(update, &[&pattern]).map(drop)
 }
 
 /// Returns each pattern that has left out a channel, with its tenant and that channel.
@@ -447,10 +458,27 @@ pub fn delete(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
     announce(sql, channel)
 }
 
-/// Returns the channel, [`Monitor::owner`] and [`Monitor::token`] of every monitor with a ping URL.
-pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, Principal, Option<String>)>, Error> {
-    let select = "SELECT channel, owner, token FROM monitor WHERE ping_key <> '' ORDER BY channel";
-    sql.query(select, &[])
+/// Who has added a monitor.
+pub struct MonitorOwner {
+    pub channel: String,
+    pub owner: Principal,
+    /// See [`Monitor::token`].
+    pub token: Option<String>,
+    pub has_ping_url: bool,
+}
+
+/// Returns the owners of the monitors that somebody has added.
+pub fn owners(sql: &mut dyn Sql) -> Result<Vec<MonitorOwner>, Error> {
+    let select = "SELECT channel, owner, token, ping_key <> '' FROM monitor
+        WHERE scope IN ('channel', 'pattern') ORDER BY channel";
+    let rows = sql.query(select, &[])?.into_iter();
+    let owners = rows.map(|(channel, owner, token, has_ping_url)| MonitorOwner {
+        channel,
+        owner,
+        token,
+        has_ping_url,
+    });
+    Ok(owners.collect())
 }
 
 /// Gives the monitors of `owner` to `new_owner`.
@@ -494,7 +522,7 @@ impl FromRow for Monitor {
             )?,
             inherits_schedule: row.take("inherits_schedule")?,
             verdicts: from_json(&row.take::<String>("verdicts")?)?,
-            reading_at: row.take("reading_ms")?,
+            judged_hlc: row.take("judged_hlc")?,
             rules: Vec::new(),
         })
     }

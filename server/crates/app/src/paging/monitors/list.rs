@@ -2,7 +2,7 @@
 
 use super::db::{self, Monitor, Run, Scope};
 use super::patterns::PatternMonitors;
-use super::rules::{Rule, RuleState, RuleSubject};
+use super::rules::{Rule, RuleState};
 use super::state;
 use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern};
 use crate::interop::translate::TOPICS;
@@ -56,9 +56,9 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
 
         let mut describer = Describer::new(sql, call)?;
         let mut monitors = Vec::new();
-        for monitor in db::load(sql, &channels)? {
+        for monitor in describer.load(sql, &channels)? {
             let is_named = named.contains(&monitor.channel);
-            monitors.extend(describer.describe(sql, monitor, is_named)?);
+            monitors.push(describer.describe(sql, monitor, is_named)?);
         }
         monitors.sort_by_cached_key(|it| (it.state != MonitorState::Down, it.channel.clone()));
         let mut truncated = false;
@@ -95,14 +95,24 @@ impl<'a> Describer<'a> {
         })
     }
 
-    /// Describes a row, unless it is forgotten. If `is_detailed`, the description has a channel's
+    /// Loads the rows of `channels` that are not obsolete.
+    fn load(&self, sql: &mut dyn Sql, channels: &[String]) -> SqlResult<Vec<Monitor>> {
+        let mut monitors = db::load(sql, channels)?;
+        monitors.retain_mut(|monitor| {
+            self.patterns.apply(monitor, self.now);
+            !monitor.is_obsolete()
+        });
+        Ok(monitors)
+    }
+
+    /// Describes a monitor that has its rules. If `is_detailed`, the description has a channel's
     /// runs, or all devices of a pattern.
     pub(super) fn describe(
         &mut self,
         sql: &mut dyn Sql,
         mut monitor: Monitor,
         is_detailed: bool,
-    ) -> SqlResult<Option<MonitorInfo>> {
+    ) -> SqlResult<MonitorInfo> {
         let mut info = self.describe_row(&mut monitor);
         if monitor.scope == Scope::Pattern {
             self.add_devices(sql, &monitor, &mut info)?;
@@ -113,7 +123,7 @@ impl<'a> Describer<'a> {
         } else if is_detailed && !monitor.is_probe() {
             info.runs = monitor.runs.iter().rev().map(describe_run).collect();
         }
-        Ok((monitor.scope != Scope::Forgotten).then_some(info))
+        Ok(info)
     }
 
     /// Adds the devices to the description of a pattern, which takes the state of the worst.
@@ -134,7 +144,7 @@ impl<'a> Describer<'a> {
         self.device_budget = self.device_budget.saturating_sub(channels.len());
 
         let mut unseen = Vec::from_iter(pattern.conditions());
-        for mut device in db::load(sql, &channels)? {
+        for mut device in self.load(sql, &channels)? {
             unseen.retain(|condition| !device.verdicts.rules.contains_key(&*condition.key));
             info.devices.push(self.describe_row(&mut device));
         }
@@ -145,11 +155,14 @@ impl<'a> Describer<'a> {
         info.state = worst.map_or(MonitorState::New, |device| device.state);
         info.substate = worst.and_then(|device| device.substate);
         info.problem = None;
-        if worst.is_some()
-            && let Some(condition) = unseen.first()
-        {
+        if worst.is_none() {
+            info.problem = Some("Each device is covered from its next reading".to_owned());
+        }
+        if let Some(condition) = unseen.first() {
             let text = &condition.text;
-            info.problem = Some(format!("No device has sent a value for {text}"));
+            info.problem = Some(format!(
+                "Waiting for the next reading with a value for {text}"
+            ));
             if info.state == MonitorState::Up {
                 info.state = MonitorState::New;
                 info.substate = Some(MonitorSubstate::NoData);
@@ -159,10 +172,13 @@ impl<'a> Describer<'a> {
     }
 
     fn describe_row(&self, monitor: &mut Monitor) -> MonitorInfo {
-        // Show the effect of patterns and outages, before the monitor's timer has stored it.
-        self.patterns.apply(monitor, self.now);
+        // Show a run that an outage excuses as such, before the monitor's timer has stored that.
         state::excuse(monitor, &self.outages);
-        let (state, substate, problem) = status(monitor, self.now);
+        let Status {
+            state,
+            substate,
+            problem,
+        } = status(monitor, self.now);
         let criteria = &monitor.criteria;
         let pattern = match monitor.scope {
             Scope::Device => self.patterns.covering(&monitor.channel).first().copied(),
@@ -215,12 +231,15 @@ impl<'a> Describer<'a> {
     }
 }
 
-/// Combines the state of a monitor's schedule with those of its rules. Also returns the reason, if
-/// that is a reading.
-fn status(
-    monitor: &Monitor,
-    now: Timestamp,
-) -> (MonitorState, Option<MonitorSubstate>, Option<String>) {
+/// See the fields of [`MonitorInfo`].
+struct Status {
+    state: MonitorState,
+    substate: Option<MonitorSubstate>,
+    problem: Option<String>,
+}
+
+/// Combines the state of a monitor's schedule with those of its rules.
+fn status(monitor: &Monitor, now: Timestamp) -> Status {
     let mut alerting = Vec::new();
     let mut faults = Vec::new();
     let mut unknown = None;
@@ -235,9 +254,9 @@ fn status(
         }
     }
 
-    let has_readings = monitor.reading_at.is_some() || !monitor.verdicts.rules.is_empty();
-    let no_data = match unknown.map(|rule| &rule.subject) {
-        Some(RuleSubject::Condition(condition)) if has_readings => {
+    let has_readings = !monitor.verdicts.rules.is_empty();
+    let no_data = match unknown.and_then(Rule::condition) {
+        Some(condition) if has_readings => {
             Some(format!("Waiting for a value for {}", condition.text))
         }
         _ => None,
@@ -256,7 +275,11 @@ fn status(
         state => (state, None),
     };
     let faults = (!faults.is_empty()).then(|| faults.join("; "));
-    (state, substate, faults.or(no_data))
+    Status {
+        state,
+        substate,
+        problem: faults.or(no_data),
+    }
 }
 
 /// Returns a key by which the devices that need the most attention sort first.
@@ -271,9 +294,7 @@ fn severity_rank(device: &MonitorInfo) -> u8 {
 }
 
 fn describe_condition((rule, state): (&Rule, Option<&RuleState>)) -> Option<ConditionInfo> {
-    let RuleSubject::Condition(condition) = &rule.subject else {
-        return None;
-    };
+    let condition = rule.condition()?;
     let verdict = state.and_then(|state| state.verdict.as_ref());
     let fault = state.and_then(RuleState::fault);
     Some(ConditionInfo {

@@ -1,7 +1,7 @@
 //! The monitors of patterns, and their effect on the channels that they cover.
 //!
 //! A covered channel has a row in `monitor` like any other: its own monitor's, or one of
-//! [`Scope::Device`], which its first reading creates. Whoever loads a row calls
+//! [`Scope::Device`], which its first reading that a pattern checks creates. Whoever loads a row calls
 //! [`PatternMonitors::apply`], so changing a pattern need not rewrite them.
 
 use super::db::{self, Monitor, Scope};
@@ -10,11 +10,14 @@ use crate::context::usage::{self, StoredResource, StoredUsage};
 use crate::paging::alerts;
 use hubbub_broker::PrivateChannels;
 use hubbub_shared::Timestamp;
-use hubbub_shared::message::alert::HEARTBEAT_KEY;
+use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
 use hubbub_shared::names::Pattern;
-use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
-use hubbub_shared::tenant::Tenant;
+use hubbub_shared::protocol::limits::{
+    MAX_DEVICES_PER_TENANT, MAX_MONITORS, MAX_MONITORS_PER_TENANT,
+};
+use hubbub_shared::tenant::{Tenant, Tier};
 use hubbub_store::{Error, HubLock, Sql};
+use sha2::{Digest, Sha256};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -71,11 +74,24 @@ impl PatternMonitors {
             monitor.scope = Scope::Forgotten;
         }
 
+        let mut scheduler = None;
+        if monitor.inherits_schedule {
+            scheduler = covering.iter().copied().find(|it| it.has_schedule());
+            monitor.set_schedule(scheduler.unwrap_or(&Monitor::default()), now);
+        }
+        if let Some(scheduler) = scheduler
+            && monitor.scope == Scope::Device
+        {
+            monitor.priority = scheduler.priority;
+        }
+
         monitor.rules = monitor.own_rules();
-        for pattern in &covering {
+        for pattern in covering {
             for rule in pattern.own_rules() {
                 let rule = Rule {
                     pattern: Some(pattern.channel.clone()),
+                    is_probed: monitor.is_probe(),
+                    is_scheduled: scheduler.is_some_and(|it| it.channel == pattern.channel),
                     ..rule
                 };
                 add_rule(&mut monitor.rules, rule);
@@ -84,51 +100,45 @@ impl PatternMonitors {
         let rules = &monitor.rules;
         let states = &mut monitor.verdicts.rules;
         states.retain(|key, state| state.is_open || rules.iter().any(|rule| rule.key() == key));
-
-        if monitor.inherits_schedule {
-            let none = Monitor::default();
-            let source = covering.into_iter().find(|it| it.has_schedule());
-            let source = source.unwrap_or(&none);
-            monitor.set_schedule(source, now);
-            if monitor.scope != Scope::Channel && source.has_schedule() {
-                monitor.priority = source.priority;
-            }
-        }
     }
 
-    /// Stores a row for a channel that has sent its first reading, if a pattern covers it and its
-    /// owner has room.
+    /// Stores the row of a new device, if any pattern that covers it has room. Returns `false`
+    /// otherwise.
     pub(crate) fn add_device(
         &self,
         sql: &mut dyn HubLock,
-        channel: &str,
-        now: Timestamp,
-    ) -> Result<Option<Monitor>, Error> {
-        let covering = self.covering(channel);
+        device: &mut Monitor,
+    ) -> Result<bool, Error> {
+        let covering = self.covering(&device.channel);
         for pattern in &covering {
-            if !has_room(sql, pattern.tenant)? {
-                continue;
+            device.tenant = device_tenant(&pattern.channel, pattern.tenant);
+            if has_room(sql, &pattern.channel, pattern.tenant)? {
+                // The device takes over the alert of a deleted monitor, so that a monitor resolves it.
+                device.is_down = device.has_schedule()
+                    && alerts::db::unresolved(sql, &device.channel, HEARTBEAT_KEY)?.is_some();
+                db::create(sql, device)?;
+                db::clear_left_out(sql, &pattern.channel)?;
+                return Ok(true);
             }
-            let device = Monitor {
-                channel: channel.to_owned(),
-                scope: Scope::Device,
-                tenant: pattern.tenant,
-                counts_activity: true,
-                inherits_schedule: true,
-                priority: pattern.priority,
-                created_at: now,
-                armed_at: now,
-                is_down: alerts::db::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some(),
-                ..Monitor::default()
-            };
-            db::create(sql, &device)?;
-            db::set_left_out(sql, &pattern.channel, None)?;
-            return Ok(Some(device));
         }
         for pattern in covering {
-            db::set_left_out(sql, &pattern.channel, Some(channel))?;
+            db::set_left_out(sql, &pattern.channel, &device.channel)?;
         }
-        Ok(None)
+        Ok(false)
+    }
+}
+
+/// Returns the row of a channel that has no monitor of its own, before its first reading.
+pub(crate) fn new_device(channel: &str, now: Timestamp) -> Monitor {
+    Monitor {
+        channel: channel.to_owned(),
+        scope: Scope::Device,
+        counts_activity: true,
+        inherits_schedule: true,
+        priority: DEFAULT_ALERT_PRIORITY,
+        created_at: now,
+        armed_at: now,
+        ..Monitor::default()
     }
 }
 
@@ -140,22 +150,40 @@ fn add_rule(rules: &mut Vec<Rule>, new: Rule) {
     };
     rule.priority = rule.priority.max(new.priority);
     rule.is_warning &= new.is_warning;
+    rule.is_scheduled |= new.is_scheduled;
     rule.for_s = rule.for_s.min(new.for_s);
 }
 
-/// Returns `true` if a pattern of `tenant` may cover another device. Any publisher can add devices,
-/// so the limit also applies to admins.
-fn has_room(sql: &mut dyn Sql, tenant: Tenant) -> Result<bool, Error> {
+/// Returns the tenant that the devices of a pattern are charged to. Any publisher can add devices, so
+/// each pattern of an admin is a limited tenant of its own, and cannot crowd out the others.
+fn device_tenant(pattern: &str, owner: Tenant) -> Tenant {
+    if owner.is_limited() {
+        return owner;
+    }
+    let hash = Sha256::digest(pattern);
+    Tenant {
+        id: hash.iter().fold(0, |id, byte| id << 8 | u64::from(*byte)),
+        tier: Tier::Account,
+    }
+}
+
+/// Returns `true` if a pattern of `owner` may cover another device.
+fn has_room(sql: &mut dyn Sql, pattern: &str, owner: Tenant) -> Result<bool, Error> {
+    let tenant = device_tenant(pattern, owner);
     let StoredUsage { total, own } = usage::get(sql, StoredResource::Monitors(tenant))?;
-    Ok(own < MAX_MONITORS_PER_TENANT
-        && tenant.may_add(own, MAX_MONITORS_PER_TENANT, total, MAX_MONITORS))
+    let max_own = if owner.is_limited() {
+        MAX_DEVICES_PER_TENANT
+    } else {
+        MAX_MONITORS_PER_TENANT
+    };
+    Ok(tenant.may_add(own, max_own, total, MAX_MONITORS))
 }
 
 /// Returns each pattern that has had to leave out a device and still has no room, with that device.
 pub(crate) fn overflowing(sql: &mut dyn Sql) -> Result<Vec<(String, String)>, Error> {
     let mut overflowing = Vec::new();
     for (pattern, tenant, device) in db::left_out(sql)? {
-        if !has_room(sql, tenant)? {
+        if !has_room(sql, &pattern, tenant)? {
             overflowing.push((pattern, device));
         }
     }

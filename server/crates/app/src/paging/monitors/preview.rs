@@ -2,12 +2,11 @@
 
 use super::condition::Reading;
 use super::db::Monitor;
-use super::readings::Readings;
+use super::readings::{Arrival, Readings};
 use super::record;
 use crate::context::{OwnedCall, Result, format_time};
 use crate::history;
-use hubbub_broker::Now;
-use hubbub_shared::Timestamp;
+use hubbub_auth::records::Role;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{HEARTBEAT, STATE};
 use hubbub_shared::message::notification::TYPED;
@@ -15,6 +14,7 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::delivery::ReadingInfo;
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
+use hubbub_shared::{Timestamp, clock};
 use std::sync::Arc;
 
 /// The number of the latest messages among which a usable reading is sought.
@@ -23,6 +23,9 @@ const SEARCHED_MESSAGES: usize = 20;
 /// A reading, judged by the rules of a monitor that is being added.
 pub(super) struct Preview {
     pub reading: ReadingInfo,
+    /// Set if the reading is from a person's account. The history does not show whether a monitor
+    /// would have counted it.
+    pub warning: Option<String>,
     readings: Readings,
 }
 
@@ -51,29 +54,54 @@ impl Preview {
         };
         let mut data = text(message);
         let mut readings = Readings::default();
-        readings.judge(&conditions, &data, false, Now::read());
+        // A later reading that is still unsaved must not seem late.
+        let at = Arrival {
+            instant: clock::now(),
+            hlc: message.id.unwrap_or_default().hlc,
+        };
+        readings.judge(&conditions, &data, at);
         data.truncate(data.floor_char_boundary(MAX_SHORT_TEXT_BYTES));
         let reading = ReadingInfo {
             channel: message.channel.clone(),
             at: message.at.clone(),
             data,
         };
-        Ok(Some(Preview { reading, readings }))
+        let role = call
+            .server
+            .access
+            .cache()
+            .account(&message.from)
+            .map(|it| it.role);
+        let warning = matches!(role, Some(Role::Member | Role::Admin)).then(|| {
+            format!(
+                "the messages of a person such as {} count only over MQTT, NATS or mail, or with a \
+                 restricted token, so the monitor waits for the next reading",
+                message.from
+            )
+        });
+        Ok(Some(Preview {
+            reading,
+            warning,
+            readings,
+        }))
     }
 
     /// Runs one check of a probe. Fails with `too-many` if the system cannot create a thread.
     pub(super) async fn check(call: &OwnedCall, monitor: &Monitor) -> Result<Preview> {
         let check = call.server.check(Arc::new(monitor.clone()));
         let check = call.wait(check).await??;
-        let now = Now::read();
         let mut readings = Readings::default();
-        check.add_to(&mut readings, now);
+        check.add_to(&mut readings, Arrival::now());
         let reading = ReadingInfo {
             channel: monitor.channel.clone(),
-            at: format_time(now.wall),
+            at: format_time(clock::timestamp()),
             data: check.reading,
         };
-        Ok(Preview { reading, readings })
+        Ok(Preview {
+            reading,
+            warning: None,
+            readings,
+        })
     }
 
     /// Gives a verdict to each rule that has never had one, so that a bad value counts although it
@@ -83,7 +111,7 @@ impl Preview {
         let states = &monitor.verdicts.rules;
         if !states.is_empty() {
             // The monitor knows its latest reading better than the history does.
-            readings.last_at = None;
+            readings.unusable.clone_from(&monitor.verdicts.unusable);
         }
         readings.spans.retain(|key, _| !states.contains_key(&**key));
         record::apply_verdicts(monitor, &readings, |_| now);

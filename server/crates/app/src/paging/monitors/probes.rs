@@ -5,14 +5,14 @@
 
 use super::condition::{Condition, Observation, Reading};
 use super::db::Monitor;
-use super::readings::Readings;
+use super::readings::{Arrival, Readings};
 use super::rules::{CERTIFICATE_KEY, PROBE_KEY};
 use crate::context::{Result, Server};
 use crate::paging::time::certificate_notice;
 use crate::publish::single::SingleMessage;
 use futures::future::{AbortHandle, FutureExt, abortable};
 use hubbub_auth::digest;
-use hubbub_broker::{Item, Now};
+use hubbub_broker::Item;
 use hubbub_net::rt;
 use hubbub_notify::probe::CheckOutcome;
 use hubbub_shared::encoding::Payload;
@@ -57,12 +57,13 @@ pub(super) struct JudgedCheck {
 
 impl JudgedCheck {
     /// Adds the check to the readings of its channel.
-    pub(super) fn add_to(&self, readings: &mut Readings, at: Now) {
+    pub(super) fn add_to(&self, readings: &mut Readings, at: Arrival) {
         readings.is_probe = true;
         for (key, observation) in &self.observations {
             readings.observe(key, observation.clone(), at);
         }
-        readings.count(self.unusable.clone(), true, at);
+        readings.alive_at = Some(at.instant);
+        readings.unusable.clone_from(&self.unusable);
     }
 
     /// Returns the keys of the rules that the check breaks.
@@ -131,7 +132,7 @@ async fn repeat(server: Arc<Server>, monitor: Arc<Monitor>, mut due_at: Instant)
     loop {
         rt::sleep(due_at.saturating_duration_since(clock::now())).await;
         // After a pause of the process, the missed checks are skipped.
-        let at = Now::read();
+        let at = Arrival::now();
         if clock::since(due_at) > Duration::from_secs(1) {
             due_at = at.instant;
         }
@@ -164,7 +165,7 @@ impl Server {
         let check = rt::unblock_alone("probe", move || {
             let probe = monitor.criteria.probe.as_ref();
             let probe = probe.expect("the caller passes a probe");
-            let wants_body = monitor.conditions().any(|it| body_path(it).is_some());
+            let wants_body = monitor.conditions().any(is_about_body);
             let outcome = delivery.sender.check(probe, wants_body);
             judge(&monitor, outcome, clock::timestamp())
         });
@@ -174,7 +175,7 @@ impl Server {
 
     /// Publishes a check's reading, and passes it to the channel's monitor. The conditions of
     /// patterns see only that reading, because the body may be secret.
-    async fn publish_check(&self, channel: &str, check: &mut JudgedCheck, at: Now) {
+    async fn publish_check(&self, channel: &str, check: &mut JudgedCheck, at: Arrival) {
         if check.is_ok {
             let reading = Reading::new(&check.reading);
             let definitions = self.effects.monitors.get(channel);
@@ -210,12 +211,10 @@ impl Server {
     }
 }
 
-/// Returns `Some` if a condition is about the body, with the path of a field in it, if it names one.
-fn body_path(condition: &Condition) -> Option<Option<&str>> {
-    match condition.field.as_deref() {
-        None | Some("body") => Some(None),
-        Some(field) => field.strip_prefix("body.").map(Some),
-    }
+/// Returns `true` if a condition is about the body or one of its fields.
+fn is_about_body(condition: &Condition) -> bool {
+    let field = condition.field.as_deref();
+    field.is_none_or(|field| field == "body" || field.starts_with("body."))
 }
 
 /// Fails with `bad-argument` if a monitor is a probe, and a condition names a field that its checks
@@ -228,7 +227,7 @@ pub(super) fn check_fields(monitor: &Monitor) -> Result<()> {
         let is_known = match condition.field.as_deref() {
             Some("ok" | "ms" | "cert_days") => true,
             Some("status") => probe.is_http(),
-            _ => probe.is_http() && body_path(condition).is_some(),
+            _ => probe.is_http() && is_about_body(condition),
         };
         if !is_known {
             return Err(ProtocolError::bad_argument(format!(
@@ -275,9 +274,11 @@ fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedChec
     let body = String::from_utf8_lossy(&outcome.body);
     let body = Reading::new(&body);
     for condition in monitor.conditions() {
-        let observation = match body_path(condition) {
-            Some(path) => condition.judge_field(&body, path),
-            None => condition.judge(&fields),
+        let observation = if is_about_body(condition) {
+            let field = condition.field.as_deref();
+            condition.judge_field(&body, field.and_then(|it| it.strip_prefix("body.")))
+        } else {
+            condition.judge(&fields)
         };
         match observation {
             Some(observation) => check

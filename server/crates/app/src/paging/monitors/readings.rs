@@ -1,22 +1,42 @@
 //! A bounded summary of the readings of one channel, from which its monitor is updated.
 
 use super::condition::{Condition, Observation, Reading};
-use hubbub_broker::Now;
+use hubbub_shared::clock;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::names::quote;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The number of changes of one verdict that a summary holds. It is reached only while the database
 /// lags behind a flapping device.
 const MAX_SPANS: usize = 8;
+
+/// When a reading arrived.
+#[derive(Clone, Copy)]
+pub(crate) struct Arrival {
+    pub instant: Instant,
+    /// Orders the reading among those that other servers or a commit have recorded.
+    pub hlc: Hlc,
+}
+
+impl Arrival {
+    /// Returns the arrival of a reading that has no message ID.
+    pub(crate) fn now() -> Arrival {
+        Arrival {
+            instant: clock::now(),
+            hlc: Hlc::at(clock::timestamp()),
+        }
+    }
+}
 
 /// Consecutive readings with the same verdict.
 #[derive(Clone)]
 pub(crate) struct Span {
     /// The observation of the last of them.
     pub observation: Observation,
-    pub start: Now,
-    pub end: Now,
+    pub start: Instant,
+    pub end: Arrival,
 }
 
 /// What some readings of one channel have shown.
@@ -26,25 +46,15 @@ pub(crate) struct Readings {
     pub is_probe: bool,
     /// The verdicts by the key of their rule, oldest first.
     pub spans: BTreeMap<Arc<str>, Vec<Span>>,
-    /// When the last reading arrived.
-    pub last_at: Option<Now>,
     /// When the last sign of life arrived. A will is a reading, but no sign of life.
-    pub alive_at: Option<Now>,
-    /// When the last sign of life with a usable value arrived.
-    pub usable_at: Option<Now>,
+    pub alive_at: Option<Instant>,
     /// If the last reading had no usable value, a sentence that says so.
     pub unusable: Option<String>,
 }
 
 impl Readings {
     /// Judges a published payload. Returns the number of `conditions` that fail.
-    pub(crate) fn judge(
-        &mut self,
-        conditions: &[&Condition],
-        text: &str,
-        is_sign_of_life: bool,
-        at: Now,
-    ) -> usize {
+    pub(crate) fn judge(&mut self, conditions: &[&Condition], text: &str, at: Arrival) -> usize {
         let reading = Reading::new(text);
         let mut faults = 0;
         let mut is_usable = false;
@@ -55,26 +65,23 @@ impl Readings {
                 self.observe(&condition.key, observation, at);
             }
         }
-        let unusable = (!is_usable)
-            .then(|| format!("The latest reading, {}, has no usable value", quote(text)));
-        self.count(unusable, is_sign_of_life, at);
+        self.unusable = match conditions.first().map(|condition| &condition.field) {
+            Some(Some(field)) if !is_usable => Some(format!(
+                "The latest reading has no usable value for {field}"
+            )),
+            Some(None) if !is_usable => Some(format!("The latest reading is {}", quote(text))),
+            _ => None,
+        };
         faults
     }
 
-    /// Notes that a reading has arrived, and why it is `unusable`.
-    pub(crate) fn count(&mut self, unusable: Option<String>, is_sign_of_life: bool, at: Now) {
-        self.last_at = Some(at);
-        if is_sign_of_life {
-            self.alive_at = Some(at);
-            if unusable.is_none() {
-                self.usable_at = Some(at);
-            }
-        }
-        self.unusable = unusable;
+    /// Returns the last reading that had a usable value for the rule with this key.
+    pub(crate) fn last_usable(&self, key: &str) -> Option<Arrival> {
+        Some(self.spans.get(key)?.last()?.end)
     }
 
     /// Adds an observation for the rule with this key.
-    pub(crate) fn observe(&mut self, key: &Arc<str>, observation: Observation, at: Now) {
+    pub(crate) fn observe(&mut self, key: &Arc<str>, observation: Observation, at: Arrival) {
         let spans = self.spans.entry(key.clone()).or_default();
         match spans.last_mut() {
             Some(last) if last.observation.holds == observation.holds => {
@@ -83,7 +90,7 @@ impl Readings {
             }
             _ => spans.push(Span {
                 observation,
-                start: at,
+                start: at.instant,
                 end: at,
             }),
         }
@@ -97,7 +104,7 @@ impl Readings {
 /// would have opened is opened by a longer one.
 fn drop_shortest_fault(spans: &mut Vec<Span>) {
     let faults = (1..spans.len() - 1).filter(|index| !spans[*index].observation.holds);
-    let length = |index: &usize| spans[index + 1].start.instant - spans[*index].start.instant;
+    let length = |index: &usize| spans[index + 1].start - spans[*index].start;
     if let Some(index) = faults.min_by_key(length) {
         spans.drain(index - 1..=index);
     }

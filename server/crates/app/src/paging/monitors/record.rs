@@ -5,17 +5,20 @@
 
 use super::cache::MonitorCache;
 use super::db::{self, Monitor, Scope};
-use super::patterns::PatternMonitors;
-use super::readings::Readings;
-use super::rules::{PROBE_KEY, RuleSubject};
+use super::patterns::{PatternMonitors, new_device};
+use super::readings::{Arrival, Readings};
+use super::rules::{PROBE_KEY, Rule};
 use super::state::{self, Signal};
 use crate::paging::delivery::Wakeups;
-use hubbub_broker::{Item, Now};
+use crate::queues::job::Envelope;
+use hubbub_broker::Item;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::HEARTBEAT;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Error, HubLock, Transaction};
 use std::collections::{BTreeMap, HashMap};
+use std::time::Instant;
 
 /// The origin of a message, which decides whether a monitor counts it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,37 +47,40 @@ pub(crate) fn messages(
     cache: &MonitorCache,
     channel: &str,
     source: Source,
-    items: &[&Item<'_>],
+    messages: &[(Envelope, Item<'_>)],
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
     let sql = sql.lock_hub()?;
     let stored = db::find(sql, channel)?;
-    if stored.is_none() && !items.iter().any(|item| source.is_reading(item)) {
+    let has_readings = messages.iter().any(|(_, item)| source.is_reading(item));
+    if stored.as_ref().map_or(!has_readings, Monitor::is_probe) {
         return Ok(());
     }
     let now = hubbub_store::now(sql)?;
     let patterns = cache.current_patterns(sql)?;
-    let Some(mut change) = Change::begin(sql, &patterns, channel, stored, now)? else {
-        return Ok(());
-    };
-    if change.monitor.is_probe() {
-        return Ok(());
-    }
+    let mut change = Change::new(&patterns, channel, stored, now);
 
     let rules = change.monitor.rules.clone();
-    let conditions = rules.iter().filter_map(|rule| match &rule.subject {
-        RuleSubject::Condition(condition) => Some(condition),
-        RuleSubject::Probe | RuleSubject::Certificate => None,
-    });
-    let conditions = Vec::from_iter(conditions);
-    for item in items {
+    let conditions = Vec::from_iter(rules.iter().filter_map(Rule::condition));
+    for (envelope, item) in messages {
         let monitor = &mut change.monitor;
         let is_judged = source != Source::Ping || monitor.counts_activity;
-        if is_judged && !conditions.is_empty() && source.is_reading(item) {
+        if is_judged && source.is_reading(item) {
+            let at = Arrival {
+                instant: clock::now(),
+                hlc: envelope.id.hlc,
+            };
             let mut readings = Readings::default();
-            let text = item.payload.to_text();
-            readings.judge(&conditions, &text, source != Source::Will, Now::read());
-            if apply_verdicts(monitor, &readings, |_| now).is_none() {
+            readings.judge(&conditions, &item.payload.to_text(), at);
+            readings.alive_at = Some(at.instant);
+            apply_verdicts(monitor, &readings, |_| now);
+            // The row is written anyway, so it can also tell which rules an earlier reading that is
+            // still unsaved must leave alone.
+            for key in readings.spans.keys() {
+                let state = monitor.verdicts.rules.entry(key.to_string());
+                state.and_modify(|state| state.hlc = at.hlc);
+            }
+            if last_report(monitor, &readings).is_none() {
                 continue;
             }
         }
@@ -90,7 +96,7 @@ pub(crate) fn messages(
         };
         change.is_urgent |= state::record(monitor, signal, item, now);
     }
-    change.store(sql, wakeups)
+    change.store(sql, &patterns, wakeups)
 }
 
 /// Records the readings that were not committed, by channel.
@@ -107,51 +113,45 @@ pub(super) fn readings(
         .collect();
     let now = hubbub_store::now(sql)?;
     let instant = clock::now();
-    let to_database_time = |at: Now| now - instant.saturating_duration_since(at.instant);
+    let to_database_time = |at: Instant| now - instant.saturating_duration_since(at);
 
     let mut steady = Vec::new();
     for (channel, readings) in by_channel {
-        let row = stored.remove(channel);
-        let Some(mut change) = Change::begin(sql, &patterns, channel, row, now)? else {
-            continue;
-        };
+        let mut change = Change::new(&patterns, channel, stored.remove(channel), now);
         let monitor = &mut change.monitor;
         if monitor.is_probe() != readings.is_probe {
             continue;
         }
-        if let Some(at) = apply_verdicts(monitor, readings, to_database_time) {
+        apply_verdicts(monitor, readings, to_database_time);
+        if let Some(at) = last_report(monitor, readings) {
             change.is_urgent |= state::record_activity(monitor, to_database_time(at), now);
         }
         if change.is_steady() {
             steady.push(change.monitor);
         } else {
-            change.store(sql, wakeups)?;
+            change.store(sql, &patterns, wakeups)?;
         }
     }
     db::update_times(sql, &steady)
 }
 
-/// Applies readings to a monitor's rules. Returns when the last sign of life arrived, unless it
-/// lacks the value that a rule needs.
+/// Applies readings to a monitor's rules.
 pub(super) fn apply_verdicts(
     monitor: &mut Monitor,
     readings: &Readings,
-    to_database_time: impl Fn(Now) -> Timestamp,
-) -> Option<Now> {
-    // Another server, or a commit, may have recorded a later reading first. A time in the future is
-    // from a clock that was ahead.
-    let recorded_at = monitor.reading_at.filter(|at| *at <= clock::timestamp());
-    let is_late = |at: Now| Some(at.wall) < recorded_at;
-
+    to_database_time: impl Fn(Instant) -> Timestamp,
+) {
+    let judged_hlc = unless_ahead(monitor.judged_hlc);
     let states = &mut monitor.verdicts.rules;
     for rule in &monitor.rules {
         for span in readings.spans.get(rule.key()).into_iter().flatten() {
             let state = states.entry(rule.key().to_owned()).or_default();
-            if is_late(span.end) {
+            // Another server, or a commit, may have recorded a later reading first.
+            if span.end.hlc < judged_hlc.max(unless_ahead(state.hlc)) && state.verdict.is_some() {
                 state.observe_late(rule, span);
             } else {
-                let times = [span.start, span.end].map(&to_database_time);
-                state.observe(rule, span, times, readings.is_probe);
+                let period = to_database_time(span.start)..to_database_time(span.end.instant);
+                state.observe(rule, span, period);
             }
         }
     }
@@ -160,70 +160,104 @@ pub(super) fn apply_verdicts(
         states.retain(|key, state| key == PROBE_KEY || state.is_open || state.unreported.is_some());
     }
 
-    let needs_value = monitor.active_rules().next().is_some();
-    if let Some(at) = readings.last_at.filter(|at| !is_late(*at)) {
-        let unusable = &mut monitor.verdicts.unusable;
-        // The first description is kept, so that further unusable readings write nothing.
-        if !needs_value || unusable.is_some() != readings.unusable.is_some() {
-            *unusable = needs_value.then(|| readings.unusable.clone()).flatten();
-        }
-        monitor.reading_at = Some(at.wall);
+    let latest = monitor
+        .active_rules()
+        .map(|(rule, _)| readings.last_usable(rule.key()));
+    let complete_hlc = latest.map(|at| at.map_or(Hlc::ZERO, |at| at.hlc)).min();
+    monitor.judged_hlc = judged_hlc.max(complete_hlc.unwrap_or_default());
+
+    let needs_value = monitor.conditions().count() + required_rules(monitor).count() > 0;
+    let unusable = needs_value.then_some(readings.unusable.as_ref()).flatten();
+    // The first description is kept, so that further unusable readings write nothing.
+    if monitor.verdicts.unusable.is_some() != unusable.is_some() {
+        monitor.verdicts.unusable = unusable.cloned();
     }
-    if needs_value {
-        readings.usable_at
+}
+
+/// Returns zero in place of an ID from a clock that is or was ahead of this server's.
+fn unless_ahead(hlc: Hlc) -> Hlc {
+    if hlc.timestamp() > clock::timestamp() {
+        Hlc::ZERO
     } else {
-        readings.alive_at
+        hlc
     }
+}
+
+/// Returns the rules for one of which a reading should have a usable value.
+fn required_rules(monitor: &Monitor) -> impl Iterator<Item = &Rule> {
+    let rules = monitor.active_rules().map(|(rule, _)| rule);
+    rules.filter(|rule| rule.is_scheduled || !monitor.has_schedule())
+}
+
+/// Returns when the last sign of life arrived that had a value for any of the [`required_rules`].
+/// That of a probe must have one for all of its conditions.
+fn last_report(monitor: &Monitor, readings: &Readings) -> Option<Instant> {
+    let alive_at = readings.alive_at?;
+    if readings.is_probe && readings.unusable.is_some() {
+        return None;
+    }
+    let usable =
+        required_rules(monitor).map(|rule| Some(readings.last_usable(rule.key())?.instant));
+    let usable_at = usable.max().unwrap_or(Some(alive_at))?;
+    Some(usable_at.min(alive_at))
 }
 
 /// A monitor that is being changed, with the row that it had before.
 struct Change {
-    stored: Monitor,
+    /// `None` for a channel that has no row yet.
+    stored: Option<Monitor>,
     monitor: Monitor,
     /// Whether the monitor may have to act before its timer fires.
     is_urgent: bool,
 }
 
 impl Change {
-    /// Applies the patterns to a channel's `stored` row. If there is none, it is created, provided
-    /// that a pattern covers the channel.
-    fn begin(
-        sql: &mut dyn HubLock,
+    /// Applies the patterns to a channel's `stored` row, or else to that of a new device.
+    fn new(
         patterns: &PatternMonitors,
         channel: &str,
-        stored: Option<Monitor>,
+        mut stored: Option<Monitor>,
         now: Timestamp,
-    ) -> Result<Option<Change>, Error> {
-        let is_new = stored.is_none();
-        let stored = match stored {
-            None => patterns.add_device(sql, channel, now)?,
-            stored => stored,
-        };
-        let Some(mut stored) = stored else {
-            return Ok(None);
-        };
-        let mut monitor = stored.clone();
+    ) -> Change {
+        let mut monitor = stored.clone().unwrap_or_else(|| new_device(channel, now));
         patterns.apply(&mut monitor, now);
-        stored.rules.clone_from(&monitor.rules);
-        Ok(Some(Change {
-            is_urgent: is_new || monitor != stored,
+        if let Some(stored) = &mut stored {
+            stored.rules.clone_from(&monitor.rules);
+        }
+        Change {
+            is_urgent: stored.as_ref() != Some(&monitor),
             stored,
             monitor,
-        }))
+        }
     }
 
     /// Returns `true` if nothing has changed but what [`db::update_times`] stores.
-    fn is_steady(&mut self) -> bool {
-        self.stored.success_at = self.monitor.success_at;
-        self.stored.reading_at = self.monitor.reading_at;
-        !self.is_urgent && self.monitor.success_at.is_some() && self.monitor == self.stored
+    fn is_steady(&self) -> bool {
+        let expected = self.stored.clone().map(|stored| Monitor {
+            success_at: self.monitor.success_at,
+            judged_hlc: self.monitor.judged_hlc,
+            ..stored
+        });
+        !self.is_urgent
+            && self.monitor.success_at.is_some()
+            && expected.as_ref() == Some(&self.monitor)
     }
 
-    fn store(self, sql: &mut dyn HubLock, wakeups: &mut Wakeups) -> Result<(), Error> {
-        db::update(sql, &self.monitor)?;
-        let next = |monitor| state::next_rule_step(monitor).map(|(at, _)| at);
-        if self.is_urgent || next(&self.monitor) != next(&self.stored) {
-            state::wake(sql, &self.monitor, wakeups)?;
+    fn store(
+        mut self,
+        sql: &mut dyn HubLock,
+        patterns: &PatternMonitors,
+        wakeups: &mut Wakeups,
+    ) -> Result<(), Error> {
+        let monitor = &mut self.monitor;
+        if let Some(stored) = &self.stored {
+            db::update(sql, monitor)?;
+            self.is_urgent |= state::next_rule_step(monitor) != state::next_rule_step(stored);
+        } else if monitor.is_obsolete() || !patterns.add_device(sql, monitor)? {
+            return Ok(());
+        }
+        if self.is_urgent {
+            state::wake(sql, monitor, wakeups)?;
         }
         Ok(())
     }

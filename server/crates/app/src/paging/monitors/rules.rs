@@ -5,8 +5,10 @@
 use super::condition::{Condition, Observation};
 use super::readings::Span;
 use hubbub_shared::Timestamp;
+use hubbub_shared::message::id::Hlc;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// The key of the alert for a failed check of a probe.
 pub(crate) const PROBE_KEY: &str = "probe";
@@ -30,6 +32,12 @@ pub(crate) struct Rule {
     pub for_s: u64,
     /// The pattern from whose monitor the rule comes, unless the channel's own has it.
     pub pattern: Option<String>,
+    /// Whether the readings are a probe's checks. A fault then lasts only as far as they show. A
+    /// device's lasts until its next reading, because many report only changes.
+    pub is_probed: bool,
+    /// Whether it comes from the monitor that has set the channel's schedule. Only such rules decide
+    /// whether a reading is a report.
+    pub is_scheduled: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -48,6 +56,13 @@ impl Rule {
             RuleSubject::Condition(condition) => &condition.key,
             RuleSubject::Probe => PROBE_KEY,
             RuleSubject::Certificate => CERTIFICATE_KEY,
+        }
+    }
+
+    pub(crate) fn condition(&self) -> Option<&Condition> {
+        match &self.subject {
+            RuleSubject::Condition(condition) => Some(condition),
+            RuleSubject::Probe | RuleSubject::Certificate => None,
         }
     }
 
@@ -99,6 +114,8 @@ pub(crate) struct RuleState {
     /// When the verdict last changed.
     #[serde(rename = "since_ms")]
     pub since: Timestamp,
+    /// The ID of the latest reading that is known to have had a value for the rule.
+    pub hlc: Hlc,
     /// A fault that has lasted long enough, but has not opened the alert yet. It may have ended.
     pub unreported: Option<Observation>,
     /// Whether the rule has opened its alert, and the alert is unresolved.
@@ -111,28 +128,21 @@ impl RuleState {
         self.verdict.as_ref().filter(|verdict| !verdict.holds)
     }
 
-    /// Applies a span that lasted from `start` to `end` on the database's clock.
-    ///
-    /// A device's fault lasts until its next reading, because many report only changes. A probe's
-    /// lasts only as far as failed checks show.
-    pub(crate) fn observe(
-        &mut self,
-        rule: &Rule,
-        span: &Span,
-        [start, end]: [Timestamp; 2],
-        is_probe: bool,
-    ) {
+    /// Applies a span that lasted for `period` on the database's clock.
+    pub(crate) fn observe(&mut self, rule: &Rule, span: &Span, period: Range<Timestamp>) {
         let observation = &span.observation;
         if self.verdict.as_ref().map(|it| it.holds) != Some(observation.holds) {
-            if !is_probe && start.ms_since(self.since).max(0) >= rule.for_ms() {
+            if !rule.is_probed && period.start.ms_since(self.since).max(0) >= rule.for_ms() {
                 self.report();
             }
-            self.since = start;
+            self.since = period.start;
+            self.hlc = span.end.hlc;
             self.verdict = Some(observation.clone());
         }
         if !observation.holds {
             self.verdict = Some(observation.clone());
-            if is_probe && end.ms_since(self.since) + PROBE_JITTER_MS >= rule.for_ms() {
+            let lasted_ms = period.end.ms_since(self.since) + PROBE_JITTER_MS;
+            if rule.is_probed && lasted_ms >= rule.for_ms() {
                 self.report();
             }
         }
@@ -154,11 +164,11 @@ impl RuleState {
     }
 
     /// Returns when the alert opens unless a reading arrives.
-    pub(crate) fn opens_at(&self, rule: &Rule, is_probe: bool) -> Option<Timestamp> {
+    pub(crate) fn opens_at(&self, rule: &Rule) -> Option<Timestamp> {
         if self.unreported.is_some() {
             return Some(Timestamp::EPOCH);
         }
-        let is_pending = !is_probe && !self.is_open && self.fault().is_some();
+        let is_pending = !rule.is_probed && !self.is_open && self.fault().is_some();
         is_pending.then(|| self.since.add_ms(rule.for_ms()))
     }
 

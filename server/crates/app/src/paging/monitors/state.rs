@@ -196,11 +196,7 @@ fn next_schedule_step(monitor: &Monitor, now: Timestamp) -> Step {
     if monitor.is_down && monitor.is_passing {
         return Step::Resolve;
     }
-    let has_failed = monitor.runs.last().map(|run| run.status) == Some(RunStatus::Failure);
-    if monitor.is_down
-        && !monitor.has_schedule()
-        && !(has_failed && monitor.scope == Scope::Channel)
-    {
+    if monitor.is_down && !may_be_down(monitor) {
         return Step::Retire(HEARTBEAT_KEY.to_owned());
     }
 
@@ -211,13 +207,20 @@ fn next_schedule_step(monitor: &Monitor, now: Timestamp) -> Step {
     }
 }
 
+/// Returns `false` if a monitor no longer has a reason for the alert with [`HEARTBEAT_KEY`]: a
+/// schedule, or a failure that its channel has reported.
+fn may_be_down(monitor: &Monitor) -> bool {
+    let has_failed = monitor.runs.last().map(|run| run.status) == Some(RunStatus::Failure);
+    monitor.has_schedule() || has_failed && monitor.scope == Scope::Channel
+}
+
 /// Returns the earliest step of any rule, with its due time.
 pub(super) fn next_rule_step(monitor: &Monitor) -> Option<(Timestamp, Step)> {
     let steps = monitor.verdicts.rules.iter().filter_map(|(key, state)| {
         let Some(rule) = monitor.rules.iter().find(|rule| rule.key() == key) else {
             return Some((Timestamp::EPOCH, Step::Retire(key.clone())));
         };
-        match state.opens_at(rule, monitor.is_probe()) {
+        match state.opens_at(rule) {
             Some(due_at) => Some((due_at, Step::OpenRule(key.clone()))),
             None => Some((state.resolves_at(rule)?, Step::ResolveRule(key.clone()))),
         }
@@ -287,7 +290,7 @@ pub(crate) fn set_timer(
     now: Timestamp,
 ) -> Result<(), Error> {
     let due_at = match next_step(monitor, now) {
-        Step::Wait(until) if monitor.scope != Scope::Forgotten => Some(until),
+        Step::Wait(until) if !monitor.is_obsolete() => Some(until),
         _ => None,
     };
     db::set_timer(sql, monitor, due_at)
@@ -309,7 +312,9 @@ pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now: Timestamp) {
         }
         Step::Resolve => monitor.is_down = false,
         Step::Retire(key) if key == HEARTBEAT_KEY => monitor.is_down = false,
-        Step::Retire(key) => drop(monitor.verdicts.rules.remove(key)),
+        Step::Retire(key) => {
+            monitor.verdicts.rules.remove(key);
+        }
         Step::OpenRule(key) | Step::ResolveRule(key) => {
             let state = monitor.verdicts.rules.entry(key.clone()).or_default();
             state.is_open = matches!(step, Step::OpenRule(_));

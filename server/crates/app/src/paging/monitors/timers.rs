@@ -1,7 +1,7 @@
 //! Handles the due timers of monitors.
 
 use super::cache::MonitorCache;
-use super::db::{self, Monitor, Scope};
+use super::db::{self, Monitor};
 use super::patterns::PatternMonitors;
 use super::state::{self, Step};
 use crate::context::{Result, Server, SqlResult};
@@ -60,7 +60,7 @@ impl Server {
                     db::update(sql, &monitor)?;
                 }
                 match state::next_step(&monitor, now) {
-                    Step::Wait(_) if monitor.scope == Scope::Forgotten => {
+                    Step::Wait(_) if monitor.is_obsolete() => {
                         db::delete(sql, &monitor.channel)?;
                     }
                     Step::Wait(until) => db::set_timer(sql, &monitor, Some(until))?,
@@ -124,7 +124,12 @@ fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
     let mut priority = monitor.priority;
     let (key, (title, text)) = match step {
         Step::Open(text) => (HEARTBEAT_KEY, (format!("{name} is down"), text.clone())),
-        Step::Resolve | Step::Wait(_) => {
+        Step::Wait(_) => unreachable!("waiting publishes nothing"),
+        Step::Resolve if monitor.is_probe() => {
+            let text = "Checks have a result again".to_owned();
+            (HEARTBEAT_KEY, (format!("{name} is checked again"), text))
+        }
+        Step::Resolve => {
             let text = if monitor.counts_activity {
                 "Messages are arriving again"
             } else {
