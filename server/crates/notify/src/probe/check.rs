@@ -149,8 +149,14 @@ impl RunningCheck<'_> {
     }
 
     pub(super) fn connect(&mut self, url: &Url) -> Result<DeadlineStream, CheckError> {
-        let addresses = allowed_addresses(resolve(url)?, &mut self.network)?;
-        DeadlineStream::connect(&addresses, self.deadline).map_err(|it| self.classify(it))
+        let addresses = allowed_addresses(resolve(url)?, self.network)?;
+        let stream = DeadlineStream::connect(&addresses, self.deadline);
+        let stream = stream.map_err(|it| self.classify(it))?;
+        // A public site must not redirect the hub into the hub's own network.
+        if !stream.is_private() {
+            self.network = Network::Public;
+        }
+        Ok(stream)
     }
 
     /// Connects to the host of `url`, and requires a certificate for the host `name`.
@@ -196,20 +202,14 @@ impl RunningCheck<'_> {
     }
 }
 
-/// Returns the `addresses` that are in `network`. If any of them is public, restricts `network` for
-/// the later connections, so that a site cannot redirect the hub into its own network.
+/// Returns the `addresses` that are in `network`, or fails if there are none.
 fn allowed_addresses(
     mut addresses: Vec<SocketAddr>,
-    network: &mut Network,
+    network: Network,
 ) -> Result<Vec<SocketAddr>, CheckError> {
-    if *network == Network::Public {
-        addresses.retain(|address| is_public(address.ip()));
-        if addresses.is_empty() {
-            return Err(CheckError::PrivateRedirect);
-        }
-    }
-    if addresses.iter().any(|address| is_public(address.ip())) {
-        *network = Network::Public;
+    addresses.retain(|address| network == Network::Any || is_public(address.ip()));
+    if addresses.is_empty() {
+        return Err(CheckError::PrivateRedirect);
     }
     Ok(addresses)
 }
@@ -227,14 +227,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn check_never_returns_from_public_addresses_to_private_ones() {
+    fn only_public_addresses_follow_a_public_one() {
         let [private, public] = [[10, 0, 0, 1], [8, 8, 8, 8]].map(|ip| SocketAddr::from((ip, 80)));
-        let mut network = Network::Any;
-        let mut hop =
-            |addresses: &[SocketAddr]| allowed_addresses(addresses.into(), &mut network).ok();
-        assert_eq!(hop(&[private]), Some(vec![private]));
-        assert_eq!(hop(&[private, public]), Some(vec![private, public]));
-        assert_eq!(hop(&[private, public]), Some(vec![public]));
-        assert_eq!(hop(&[private]), None);
+        for (network, resolved, expected) in [
+            (
+                Network::Any,
+                vec![private, public],
+                Some(vec![private, public]),
+            ),
+            (Network::Public, vec![private, public], Some(vec![public])),
+            (Network::Public, vec![private], None),
+        ] {
+            assert_eq!(allowed_addresses(resolved, network).ok(), expected);
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Reaches a host that may have several addresses, before a deadline.
 
+use crate::address::is_public;
 use hubbub_shared::clock;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -43,6 +44,12 @@ impl DeadlineStream {
             deadline,
             received_bytes: 0,
         })
+    }
+
+    /// Returns `true` if the peer is known to have an address that is not public.
+    pub(super) fn is_private(&self) -> bool {
+        let peer = self.stream.peer_addr();
+        peer.is_ok_and(|address| !is_public(address.ip()))
     }
 }
 
