@@ -420,7 +420,7 @@
 /**
  * @typedef {{
  *   monitor: MonitorInfo, created: boolean, ping_url?: string, targets: number,
- *   reading?: { channel: string, at: string, data: string }
+ *   reading?: { channel: string, at: string, data: string }, warning?: string
  * }} MonitorReply
  */
 

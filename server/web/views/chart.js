@@ -214,14 +214,17 @@ export class Chart {
   }
 
   /**
-   * Returns the times of the alerts in a period, without those about other fields.
+   * Returns the times of the alerts in a period, without those about a device's other fields. Every
+   * alert of a probe is about the same address.
    * @param {string} field
    * @param {Period} period
    * @returns {Period[]}
    */
   #alertsIn(field, { start, end }) {
     return (this.#alerts.value ?? [])
-      .filter(({ key }) => (fieldOfAlert(this.#monitor, key) ?? field) === field)
+      .filter(
+        ({ key }) => this.#monitor?.probe || (fieldOfAlert(this.#monitor, key) ?? field) === field,
+      )
       .map(({ opened_at, resolved_at }) => ({
         start: Date.parse(opened_at),
         end: resolved_at ? Date.parse(resolved_at) : end,

@@ -56,7 +56,11 @@ export class PagingBanners {
       h(
         "p",
         { role: "alert" },
-        h("b", {}, needsChannel ? `You are paged for ${channelTitle(channel)}: ` : "You are paged: "),
+        h(
+          "b",
+          {},
+          needsChannel ? `You are paged for ${channelTitle(channel)}: ` : "You are paged: ",
+        ),
         h("a", { href: alertUrl(id) }, singleLine(summary)),
         more > 0 && h("a", { href: "/?alerts" }, `and ${pluralize(more, "more alert")}`),
       ),

@@ -109,7 +109,7 @@ function timingOf(subject, saved) {
  * Says what the hub would make of the latest reading, or of a check.
  * @param {MonitorReply} reply
  */
-function renderVerdict({ monitor, reading }) {
+function renderVerdict({ monitor, reading, warning }) {
   if (!reading) return soft("There is no reading to judge yet.");
   const fields = fieldsOf(reading.data);
   if (monitor.probe && fields.get("ok") !== "true") {
@@ -118,6 +118,7 @@ function renderVerdict({ monitor, reading }) {
   const faults = monitor.conditions?.filter(({ holds }) => holds === false) ?? [];
   let outcome = faults.every((it) => it.is_warning) ? "would warn" : "would open an alert";
   if (!faults.length) outcome = "would open no alert";
+  if (warning) outcome = "does not count";
   if (monitor.conditions?.every(({ holds }) => holds === undefined)) outcome = "cannot be judged";
   const source = reading.channel === monitor.channel ? "" : ` of ${reading.channel}`;
   const details = [
@@ -133,6 +134,7 @@ function renderVerdict({ monitor, reading }) {
     {},
     h("p", {}, summary),
     renderVerdicts(monitor, " (no such value in this reading)"),
+    warning && h("p", {}, status("warn", `Note that ${warning}.`)),
   );
 }
 
@@ -516,7 +518,11 @@ export class MonitorForm {
     const conditions = (level) =>
       this.#conditions
         .filter((it) => it.level === level && it.limit.trim())
-        .map((it) => formatCondition({ ...it, field: it.field.trim(), limit: it.limit.trim() }));
+        .map((it) => {
+          // Spaces around a text that the reading must contain are part of it.
+          const limit = it.operator === "contains" ? it.limit : it.limit.trim();
+          return formatCondition({ ...it, field: it.field.trim(), limit });
+        });
     const common = {
       channel: this.#name,
       priority,
