@@ -58,18 +58,18 @@ fn each_condition_has_its_own_alert(world: &World) {
     f.run(r#"monitor add sink expect="leak == false" warn="battery > 15" priority=5"#);
     f.reading(world, "sink", r#"{"leak":false,"battery":9}"#);
     assert_eq!(f.monitor_state("sink"), "warning");
-    assert_eq!(f.alert("sink", "battery-above-15")["priority"], 3);
-    f.run("alert ack sink battery-above-15");
+    assert_eq!(f.alert("sink", "battery-should-be-above-15")["priority"], 3);
+    f.run("alert ack sink battery-should-be-above-15");
 
     f.reading(world, "sink", r#"{"leak":true,"battery":8}"#);
-    let leak = f.alert("sink", "leak-is-false");
+    let leak = f.alert("sink", "leak-should-be-false");
     assert_eq!(
         (&leak["state"], &leak["priority"]),
         (&json!("open"), &json!(5))
     );
     assert_eq!(f.monitor_state("sink"), "down");
     f.reading(world, "sink", r#"{"leak":false}"#);
-    assert_eq!(f.unresolved(), ["sink battery-above-15"]);
+    assert_eq!(f.unresolved(), ["sink battery-should-be-above-15"]);
 }
 
 fn one_bad_reading_notifies_once(world: &World) {
@@ -115,7 +115,10 @@ fn unusable_readings_change_no_verdict_and_are_no_report(world: &World) {
         f.reading(world, "cellar", "unavailable");
         world.advance(4 * SECOND);
     }
-    assert_eq!(f.unresolved(), ["cellar below-5", "cellar heartbeat"]);
+    assert_eq!(
+        f.unresolved(),
+        ["cellar heartbeat", "cellar should-be-below-5"]
+    );
     f.reading(world, "cellar", "4");
     world.advance(2 * SECOND);
     assert_eq!(f.monitor_state("cellar"), "up");
@@ -136,7 +139,7 @@ fn restart_neither_hides_a_fault_nor_pages_twice(world: &World) {
         world.advance(22 * SECOND);
     }
     assert_eq!(f.sent(&hook).len(), 1);
-    assert_eq!(f.alert("tank", "above-10")["count"], 1);
+    assert_eq!(f.alert("tank", "should-be-above-10")["count"], 1);
 }
 
 fn will_is_a_reading_but_chat_is_not(world: &World) {
@@ -164,7 +167,7 @@ fn will_is_a_reading_but_chat_is_not(world: &World) {
     };
     drop(connect(&f));
     world.advance(SECOND);
-    assert_eq!(f.unresolved(), ["plug.status is-online"]);
+    assert_eq!(f.unresolved(), ["plug.status should-be-online"]);
 
     // The hub's own restart is not the device's fault.
     let _plug = connect(&f);
@@ -187,7 +190,7 @@ fn adding_judges_the_latest_reading(world: &World) {
 
     f.run(r#"monitor add sink expect="leak == false""#);
     world.advance(SECOND);
-    assert_eq!(f.unresolved(), ["sink leak-is-false"]);
+    assert_eq!(f.unresolved(), ["sink leak-should-be-false"]);
 }
 
 fn changing_a_condition_resolves_its_alert(world: &World) {
@@ -197,7 +200,10 @@ fn changing_a_condition_resolves_its_alert(world: &World) {
     world.advance(7 * SECOND);
     f.run(r#"monitor add fridge expect="< 5" every=5s grace=1s"#);
     world.advance(SECOND);
-    assert_eq!(f.unresolved(), ["fridge below-5", "fridge heartbeat"]);
+    assert_eq!(
+        f.unresolved(),
+        ["fridge heartbeat", "fridge should-be-below-5"]
+    );
 
     f.run(r#"monitor add fridge expect="< 8""#);
     world.advance(SECOND);
@@ -215,12 +221,12 @@ fn alert_that_is_resolved_by_hand_reopens_with_the_next_bad_reading(world: &Worl
     let mut f = Fixture::start(world.hub());
     f.run(r#"monitor add fridge expect="< 5""#);
     f.reading(world, "fridge", "6");
-    f.run("alert resolve fridge below-5");
+    f.run("alert resolve fridge should-be-below-5");
     world.advance(3 * SECOND);
     assert_eq!(f.monitor_state("fridge"), "no-data");
     f.reading(world, "fridge", "6");
     world.advance(2 * SECOND);
-    assert_eq!(f.unresolved(), ["fridge below-5"]);
+    assert_eq!(f.unresolved(), ["fridge should-be-below-5"]);
 }
 
 fn late_reading_does_not_replace_a_newer_verdict(world: &World) {

@@ -13,6 +13,7 @@ simulate!(
     admins_learn_of_a_device_that_is_left_out,
     pattern_changes_neither_the_reports_nor_the_kind_of_other_monitors,
     device_without_a_usable_value_is_not_up,
+    pattern_starts_from_the_latest_readings,
     member_has_few_conditions_on_patterns_and_admins_learn_of_them,
 );
 
@@ -25,7 +26,6 @@ fn conditions_apply_to_the_devices_that_send_their_field(world: &World) {
     beta.reading(world, "z2m/sink", r#"{"leak":false}"#);
     f.run(&format!("{ZIGBEE} every=20s grace=1s"));
     f.run("create z2m.durable keep=1d");
-    assert_eq!(f.monitor_state("z2m.*"), "new");
 
     f.reading(world, "z2m/lamp", r#"{"state":"ON"}"#);
     beta.reading(world, "z2m/sink", r#"{"leak":false}"#);
@@ -35,7 +35,10 @@ fn conditions_apply_to_the_devices_that_send_their_field(world: &World) {
     beta.reading(world, "z2m/sink", r#"{"leak":true,"battery":90}"#);
     f.reading(world, "z2m/durable", r#"{"battery":3}"#);
     f.reading(world, "z2m/bridge/state", r#"{"leak":true}"#);
-    let alerts = ["z2m.durable battery-above-15", "z2m.sink leak-is-false"];
+    let alerts = [
+        "z2m.durable battery-should-be-above-15",
+        "z2m.sink leak-should-be-false",
+    ];
     assert_eq!(f.unresolved(), alerts);
 
     let list = f.run("monitors");
@@ -74,8 +77,8 @@ fn own_monitor_replaces_only_the_schedule(world: &World) {
     world.advance(12 * SECOND);
     let alerts = [
         "z2m.fussy heartbeat",
-        "z2m.fussy leak-is-false",
-        "z2m.rare leak-is-false",
+        "z2m.fussy leak-should-be-false",
+        "z2m.rare leak-should-be-false",
     ];
     assert_eq!(f.unresolved(), alerts);
 
@@ -116,7 +119,7 @@ fn owner_can_exclude_and_forget_devices(world: &World) {
     assert_eq!(f.unresolved(), NOTHING);
     assert_eq!(f.monitor("z2m.*")["device_count"], 0);
     report_leaks();
-    assert_eq!(f.unresolved(), ["z2m.a leak-is-false"]);
+    assert_eq!(f.unresolved(), ["z2m.a leak-should-be-false"]);
 }
 
 fn private_channels_are_not_covered(world: &World) {
@@ -151,7 +154,7 @@ fn admins_learn_of_a_device_that_is_left_out(world: &World) {
     for topic in ["z2m/second", "other/first"] {
         f.reading(world, topic, r#"{"leak":true}"#);
     }
-    assert_eq!(f.unresolved(), ["other.first leak-is-false"]);
+    assert_eq!(f.unresolved(), ["other.first leak-should-be-false"]);
     world.advance(6 * SECOND);
     let alert = f.alert("$sys.alerts", "monitor-quota");
     assert!(alert.to_string().contains("left out z2m.second"), "{alert}");
@@ -210,4 +213,28 @@ fn member_has_few_conditions_on_patterns_and_admins_learn_of_them(world: &World)
 
     let reply = f.run("account delete bob").to_string();
     assert!(reply.contains("the monitor of a.*"), "{reply}");
+}
+
+fn pattern_starts_from_the_latest_readings(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let beta = Fixture::start(world.hub_named("beta"));
+    beta.reading(world, "z2m/wet", r#"{"leak":true}"#);
+    for topic in ["z2m/low", "z2m/gone"] {
+        f.reading(world, topic, r#"{"battery":12}"#);
+    }
+    f.reading(world, "z2m/lamp", r#"{"state":"ON"}"#);
+    world.advance(3 * SECOND);
+    let added = f.run(&format!("{ZIGBEE} every=1d"));
+    assert_eq!(added["monitor"]["device_count"], 3);
+    world.advance(SECOND);
+    assert_eq!(f.unresolved().len(), 3);
+
+    // Neither the message that clears its topic nor a new limit brings a device back.
+    f.run("monitor forget z2m/gone");
+    world.advance(SECOND);
+    f.reading(world, "z2m/gone", "");
+    f.run(r#"monitor add z2m/+ warn="battery > 20" every=1d"#);
+    world.advance(3 * SECOND);
+    assert_eq!(f.unresolved(), ["z2m.low battery-should-be-above-20"]);
+    assert_eq!(f.monitor("z2m.*")["device_count"], 2);
 }

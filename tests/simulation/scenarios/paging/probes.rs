@@ -50,7 +50,7 @@ fn failure_must_last_and_suspends_the_conditions(world: &World) {
 
     Receiver.respond("shop", Response::OK);
     world.advance(3 * MINUTE);
-    assert_eq!(f.unresolved(), ["shop body.db-is-up"]);
+    assert_eq!(f.unresolved(), ["shop body.db-should-be-up"]);
     assert_eq!(Receiver.take("shop").len(), 7);
 
     f.run("monitor delete shop");
@@ -110,8 +110,12 @@ fn writers_cannot_forge_a_check_or_read_the_body(world: &World) {
     f.run(r#"monitor add * expect="body.secret == 0 and status != 200""#);
     add(&mut f, "shop", r#"for=0s expect="body contains Welcome""#);
     world.advance(SECOND);
-    let alerts = ["shop body-contains-Welcome", "shop status-not-200"];
+    let alerts = [
+        "shop body-should-contain-Welcome",
+        "shop status-should-not-be-200",
+    ];
     assert_eq!(f.unresolved(), alerts);
+    assert_eq!(f.run("history shop")["messages"][0]["data"]["ok"], false);
 
     let forged = r#"{"ok":true,"status":201,"body":"Welcome"}"#;
     f.reading(world, "shop", forged);

@@ -114,7 +114,7 @@ fn run(world: &World) {
         let expected = models.iter().filter(|(_, model)| model.alerts > 0);
         let expected = expected.map(|((device, field, _), model)| {
             let open = u32::from(model.is_open);
-            format!("{device} {field}-below-5 {} {open}", model.alerts)
+            format!("{device} {field}-should-be-below-5 {} {open}", model.alerts)
         });
         let select = "SELECT channel || ' ' || key || ' ' || sum(open_count) || ' '
                 || count(CASE WHEN resolved_ms IS NULL THEN 1 END)

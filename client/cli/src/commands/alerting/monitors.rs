@@ -106,7 +106,7 @@ pub(crate) struct AddMonitorArgs {
     /// Send this secret header with the probe. A name alone keeps its value. Can be repeated
     #[arg(long, value_name = "NAME: VALUE", requires = "probe")]
     header: Vec<String>,
-    /// Accept any certificate from the probed address
+    /// Accept any certificate from the probed address, even an expired one
     #[arg(long, requires = "probe")]
     insecure: bool,
     /// Only show the verdict on the latest reading, or on one check
@@ -262,6 +262,17 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, String)> {
             "expect"
         };
         lines.push((name, Some(format!("{}: {verdict}", condition.condition))));
+    }
+    lines.push((
+        "devices",
+        monitor.device_count.map(|count| count.to_string()),
+    ));
+    for device in &monitor.devices {
+        let line = device
+            .problem
+            .as_ref()
+            .map(|it| format!("{}: {it}", device.channel));
+        lines.push(("device", line));
     }
     lines.push(("details", monitor.problem.clone()));
     lines.push(("note", reply.warning.clone()));

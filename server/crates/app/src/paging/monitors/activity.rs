@@ -107,7 +107,9 @@ impl Server {
         if source != Source::Will {
             readings.alive_at = Some(last.at);
         }
-        if !conditions.is_empty() {
+        if conditions.is_empty() {
+            readings.has_payload |= items.any(|item| !item.payload.is_empty());
+        } else {
             let at = Arrival {
                 instant: last.at,
                 hlc: first_id.hlc,

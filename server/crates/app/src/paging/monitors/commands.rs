@@ -2,7 +2,7 @@
 
 use super::db::{self, Criteria, Monitor, Scope, TIMER_QUEUE, Verdicts};
 use super::list::Describer;
-use super::preview::Preview;
+use super::preview::{Preview, judge_devices};
 use super::{options, state};
 use crate::accounts::ownership::check_reuse;
 use crate::channels::durable::make_persistent;
@@ -19,7 +19,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::HEARTBEAT_KEY;
 use hubbub_shared::names::{Pattern, is_system_channel, is_topic};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::delivery::MonitorReply;
+use hubbub_shared::protocol::delivery::{MonitorInfo, MonitorReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_DEVICES_PER_TENANT, MAX_MONITORS, MAX_MONITORS_PER_TENANT,
@@ -104,7 +104,7 @@ async fn add(call: Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
     let preview = match &requested.criteria.probe {
         Some(_) if is_dry_run => Some(Preview::check(&call, &requested).await?),
         Some(_) => None,
-        None => Preview::latest(&call, &requested).await?,
+        None => Preview::latest(&call, &requested, &requested.channel).await?,
     };
     if is_dry_run {
         let read = call.query(move |sql, call| preview_reply(sql, call, requested, preview));
@@ -112,16 +112,31 @@ async fn add(call: Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
     }
 
     let channels = locked_channels(&requested.channel);
+    let pattern = (requested.scope == Scope::Pattern).then(|| requested.clone());
     let write = call.transact_channels(channels, move |sql, call| {
         let (sql, access) = call.lock_hub_with_access(sql)?;
         authorize(call, &access, &requested)?;
         write(sql, call, &requested, preview.as_ref())
     });
-    let (reply, is_change) = write.await?;
+    let (mut reply, is_change) = write.await?;
     if is_change {
         let change = if reply.created { "added" } else { "set" };
         call.audit(&format!("monitor/{}", reply.monitor.channel), change);
         announce(&call).await?;
+    }
+    if is_change && let Some(pattern) = pattern {
+        judge_devices(&call, &pattern, reply.created).await?;
+        let describe =
+            call.query(move |sql, call| Describer::new(sql, call)?.describe(sql, pattern, false));
+        let current = describe.await?;
+        reply.monitor = MonitorInfo {
+            state: current.state,
+            substate: current.substate,
+            problem: current.problem,
+            device_count: current.device_count,
+            devices: current.devices,
+            ..reply.monitor
+        };
     }
     Ok(Reply::Monitor(Box::new(reply)))
 }
@@ -340,8 +355,12 @@ fn check_quota(
     }
     let had_conditions = existing.is_some_and(|it| it.conditions().next().is_some());
     let gets_conditions = !had_conditions && monitor.conditions().next().is_some();
-    if gets_conditions && tenant.is_limited() && own > MAX_DEVICES_PER_TENANT {
-        return Err(exceeded("monitors with conditions").into());
+    if tenant.is_limited() && own > MAX_DEVICES_PER_TENANT {
+        // The conditions of a pattern also apply to the monitors below it.
+        let has_pattern = db::patterns(sql)?.iter().any(|it| it.tenant == tenant);
+        if gets_conditions || has_pattern && existing.is_none() {
+            return Err(exceeded("monitors with conditions").into());
+        }
     }
 
     if monitor.scope == Scope::Pattern {

@@ -23,7 +23,7 @@ const MAX_VALUE_BYTES: usize = 64;
 pub(crate) struct Condition {
     /// The condition as it was written, with single spaces between its parts.
     pub text: String,
-    /// The key of the condition's alert, such as `battery-above-15`.
+    /// The key of the condition's alert, such as `battery-should-be-above-15`.
     pub key: Arc<str>,
     /// A dotted path into JSON, or `None` for the whole reading.
     pub field: Option<String>,
@@ -66,16 +66,16 @@ impl Operator {
         }
     }
 
-    /// Returns the operator's name in the keys of alerts, and its words after "should".
-    fn names(self) -> (&'static str, &'static str) {
+    /// Returns the words that follow "should".
+    fn words(self) -> &'static str {
         match self {
-            Operator::Equal => ("is", "be"),
-            Operator::NotEqual => ("not", "not be"),
-            Operator::AtMost => ("at-most", "be at most"),
-            Operator::AtLeast => ("at-least", "be at least"),
-            Operator::Below => ("below", "be below"),
-            Operator::Above => ("above", "be above"),
-            Operator::Contains => ("contains", "contain"),
+            Operator::Equal => "be",
+            Operator::NotEqual => "not be",
+            Operator::AtMost => "be at most",
+            Operator::AtLeast => "be at least",
+            Operator::Below => "be below",
+            Operator::Above => "be above",
+            Operator::Contains => "contain",
         }
     }
 
@@ -230,7 +230,10 @@ impl Condition {
         }
 
         let field = unquote(written_field);
-        let key = format!("{field}-{}-{limit}", operator.names().0);
+        let key = format!(
+            "{field}-should-{}-{limit}",
+            operator.words().replace(' ', "-")
+        );
         let text = format!("{written_field} {} {written_limit}", operator.symbol());
         let condition = Condition {
             text: text.trim_start().to_owned(),
@@ -323,7 +326,7 @@ impl Condition {
             Operator::Contains => fact,
             Operator::NotEqual => format!("{fact}, but should not be"),
             _ => {
-                let (_, words) = self.operator.names();
+                let words = self.operator.words();
                 format!("{fact}, but should {words} {}", display(&self.limit))
             }
         }

@@ -156,7 +156,7 @@ impl<'a> Describer<'a> {
         info.substate = worst.and_then(|device| device.substate);
         info.problem = None;
         if worst.is_none() {
-            info.problem = Some("Each device is covered from its next reading".to_owned());
+            info.problem = Some("Waiting for the next reading of a device".to_owned());
         }
         if let Some(condition) = unseen.first() {
             let text = &condition.text;
@@ -207,7 +207,9 @@ impl<'a> Describer<'a> {
             },
             inherits_schedule: monitor.inherits_schedule && monitor.has_schedule(),
             for_s: (criteria.for_s > 0).then_some(criteria.for_s),
-            conditions: rules.filter_map(describe_condition).collect(),
+            conditions: rules
+                .filter_map(|(rule, state)| describe_condition(monitor, rule, state))
+                .collect(),
             probe: criteria.probe.as_ref().map(|probe| ProbeInfo {
                 address: if self.call.is_admin() {
                     probe.address()
@@ -243,12 +245,14 @@ fn status(monitor: &Monitor, now: Timestamp) -> Status {
     let mut alerting = Vec::new();
     let mut faults = Vec::new();
     let mut unknown = None;
+    let mut is_recovering = false;
     for (rule, state) in monitor.active_rules() {
         if state.is_some_and(|state| state.is_open) {
             alerting.push(rule);
         }
         match state.and_then(|state| state.verdict.as_ref()) {
             Some(verdict) if !verdict.holds => faults.push(rule.describe("", verdict).1),
+            Some(_) if state.is_some_and(|state| state.is_open) => is_recovering = true,
             Some(_) => {}
             None => unknown = unknown.or(Some(rule)),
         }
@@ -274,11 +278,22 @@ fn status(monitor: &Monitor, now: Timestamp) -> Status {
         _ if has_readings && !monitor.has_schedule() => (MonitorState::Up, None),
         state => (state, None),
     };
-    let faults = (!faults.is_empty()).then(|| faults.join("; "));
+    if monitor.is_down && monitor.counts_activity && no_data.is_none() {
+        faults.insert(0, "It has stopped reporting".to_owned());
+    }
+    let problem = if !faults.is_empty() {
+        Some(faults.join("; "))
+    } else if is_recovering {
+        Some("It is good again, and the alert resolves if it stays so".to_owned())
+    } else if monitor.is_probe() && !has_readings {
+        Some("Waiting for the first check".to_owned())
+    } else {
+        no_data
+    };
     Status {
         state,
         substate,
-        problem: faults.or(no_data),
+        problem,
     }
 }
 
@@ -293,7 +308,11 @@ fn severity_rank(device: &MonitorInfo) -> u8 {
     }
 }
 
-fn describe_condition((rule, state): (&Rule, Option<&RuleState>)) -> Option<ConditionInfo> {
+fn describe_condition(
+    monitor: &Monitor,
+    rule: &Rule,
+    state: Option<&RuleState>,
+) -> Option<ConditionInfo> {
     let condition = rule.condition()?;
     let verdict = state.and_then(|state| state.verdict.as_ref());
     let fault = state.and_then(RuleState::fault);
@@ -302,7 +321,7 @@ fn describe_condition((rule, state): (&Rule, Option<&RuleState>)) -> Option<Cond
         field: condition.field.clone(),
         operator: condition.operator.symbol().to_owned(),
         limit: condition.limit.clone(),
-        is_warning: rule.is_warning,
+        is_warning: rule.is_warning || monitor.criteria.warn.contains(condition),
         key: condition.key.to_string(),
         holds: verdict.map(|verdict| verdict.holds),
         value: fault.map(|fault| fault.value.clone()),

@@ -1,7 +1,7 @@
 //! The reading by which `monitor add` shows its verdict at once.
 
 use super::condition::Reading;
-use super::db::Monitor;
+use super::db::{self, Monitor};
 use super::readings::{Arrival, Readings};
 use super::record;
 use crate::context::{OwnedCall, Result, format_time};
@@ -13,12 +13,19 @@ use hubbub_shared::message::notification::TYPED;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::delivery::ReadingInfo;
 use hubbub_shared::protocol::event::Message;
-use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
+use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SHORT_TEXT_BYTES};
 use hubbub_shared::{Timestamp, clock};
+use hubbub_store::messages::channels;
+use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The number of the latest messages among which a usable reading is sought.
 const SEARCHED_MESSAGES: usize = 20;
+
+/// For how long a pattern's monitor looks for the latest readings of its devices.
+const MAX_SEARCH_TIME: Duration = Duration::from_secs(5);
 
 /// A reading, judged by the rules of a monitor that is being added.
 pub(super) struct Preview {
@@ -30,14 +37,18 @@ pub(super) struct Preview {
 }
 
 impl Preview {
-    /// Finds the latest reading for a monitor's conditions in the history, preferably one with a
-    /// usable value. Fails with `storage`.
-    pub(super) async fn latest(call: &OwnedCall, monitor: &Monitor) -> Result<Option<Preview>> {
+    /// Finds the latest reading for a monitor's conditions in the history of a channel or a
+    /// pattern, preferably one with a usable value. Fails with `storage`.
+    pub(super) async fn latest(
+        call: &OwnedCall,
+        monitor: &Monitor,
+        channel: &str,
+    ) -> Result<Option<Preview>> {
         let conditions = Vec::from_iter(monitor.conditions());
         if conditions.is_empty() {
             return Ok(None);
         }
-        let pattern = Pattern::parse(&monitor.channel)?;
+        let pattern = Pattern::parse(channel)?;
         let mut messages = history::recent(call, &pattern, SEARCHED_MESSAGES).await?;
         messages.retain(|it| {
             [STATE, HEARTBEAT, TYPED].map(|name| it.headers.get(name)) == [None, None, None]
@@ -116,4 +127,53 @@ impl Preview {
         readings.spans.retain(|key, _| !states.contains_key(&**key));
         record::apply_verdicts(monitor, &readings, |_| now);
     }
+}
+
+/// Judges the latest reading of each device of a pattern's monitor, because a leak sensor may not
+/// report again for hours. Unless the monitor `is_new`, it adds no devices, which may have been
+/// forgotten. Fails with `storage`.
+pub(super) async fn judge_devices(
+    call: &Arc<OwnedCall>,
+    monitor: &Monitor,
+    is_new: bool,
+) -> Result<()> {
+    let server = &call.server;
+    let pattern = Pattern::parse(&monitor.channel)?;
+    let prefix = pattern.literal_prefix().to_owned();
+    let mut names = BTreeSet::new();
+    if is_new {
+        let cached = server
+            .broker
+            .channels
+            .list_from(Bound::Included(&prefix), MAX_LIST_ROWS);
+        names.extend(cached.iter().map(|channel| channel.name.to_string()));
+        let stored = call.query(move |sql, _| channels::with_messages(sql, &prefix, ""));
+        names.extend(stored.await?.into_iter().map(|channel| channel.name));
+    } else {
+        let pattern = pattern.clone();
+        names.extend(
+            call.query(move |sql, _| db::matching(sql, &pattern))
+                .await?,
+        );
+    }
+
+    let deadline = clock::now() + MAX_SEARCH_TIME;
+    for name in names
+        .iter()
+        .filter(|name| server.access.private.matches(&pattern, name))
+    {
+        if let Some(preview) = Preview::latest(call, monitor, name).await?
+            && preview.warning.is_none()
+            && preview.readings.unusable.is_none()
+        {
+            let mut unsaved = server.paging.activity.unsaved.lock();
+            unsaved
+                .entry(name.as_str().into())
+                .or_insert(preview.readings);
+        }
+        if clock::now() > deadline {
+            break;
+        }
+    }
+    server.save_activity().await
 }

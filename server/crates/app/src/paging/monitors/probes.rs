@@ -35,6 +35,7 @@ const START_SPACING: Duration = Duration::from_millis(4);
 /// The payload of a probe's reading.
 #[derive(Serialize)]
 struct ProbeReading {
+    /// Whether the check has succeeded, and no condition but a warning fails. It decides the uptime.
     ok: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -45,11 +46,18 @@ struct ProbeReading {
     cert_days: Option<i64>,
 }
 
+impl ProbeReading {
+    fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a reading serializes to JSON")
+    }
+}
+
 /// A finished check, judged by the probe's own rules.
 pub(super) struct JudgedCheck {
     /// A [`ProbeReading`] as JSON.
     pub reading: String,
-    is_ok: bool,
+    /// Whether the address has answered properly. Otherwise the conditions are suspended.
+    has_answered: bool,
     observations: Vec<(Arc<str>, Observation)>,
     /// If a condition has found no usable value, a sentence that says so.
     unusable: Option<String>,
@@ -176,7 +184,7 @@ impl Server {
     /// Publishes a check's reading, and passes it to the channel's monitor. The conditions of
     /// patterns see only that reading, because the body may be secret.
     async fn publish_check(&self, channel: &str, check: &mut JudgedCheck, at: Arrival) {
-        if check.is_ok {
+        if check.has_answered {
             let reading = Reading::new(&check.reading);
             let definitions = self.effects.monitors.get(channel);
             for condition in definitions.inherited(channel) {
@@ -246,7 +254,7 @@ fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedChec
         .error
         .or_else(|| status_error(monitor, outcome.status?));
     let certificate = outcome.certificate.as_ref();
-    let reading = ProbeReading {
+    let mut reading = ProbeReading {
         ok: error.is_none(),
         error: error.clone(),
         status: outcome.status,
@@ -254,12 +262,12 @@ fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedChec
         cert_days: certificate.map(|it| it.end.ms_since(now).div_euclid(86_400_000)),
     };
     let mut check = JudgedCheck {
-        reading: serde_json::to_string(&reading).expect("a reading serializes to JSON"),
-        is_ok: reading.ok,
+        reading: reading.to_json(),
+        has_answered: reading.ok,
         observations: vec![(PROBE_KEY.into(), observe_fault(error))],
         unusable: None,
     };
-    if !check.is_ok {
+    if !check.has_answered {
         return check;
     }
 
@@ -280,6 +288,12 @@ fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedChec
         } else {
             condition.judge(&fields)
         };
+        if let Some(fault) = observation.as_ref().filter(|it| !it.holds)
+            && monitor.criteria.expect.contains(condition)
+        {
+            reading.ok = false;
+            reading.error = Some(condition.describe_fault(fault));
+        }
         match observation {
             Some(observation) => check
                 .observations
@@ -290,6 +304,7 @@ fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedChec
             }
         }
     }
+    check.reading = reading.to_json();
     check
 }
 

@@ -48,6 +48,8 @@ pub(crate) struct Readings {
     pub spans: BTreeMap<Arc<str>, Vec<Span>>,
     /// When the last sign of life arrived. A will is a reading, but no sign of life.
     pub alive_at: Option<Instant>,
+    /// Whether any had a payload. An empty message, which clears an MQTT topic, adds no device.
+    pub has_payload: bool,
     /// If the last reading had no usable value, a sentence that says so.
     pub unusable: Option<String>,
 }
@@ -55,6 +57,7 @@ pub(crate) struct Readings {
 impl Readings {
     /// Judges a published payload. Returns the number of `conditions` that fail.
     pub(crate) fn judge(&mut self, conditions: &[&Condition], text: &str, at: Arrival) -> usize {
+        self.has_payload |= !text.is_empty();
         let reading = Reading::new(text);
         let mut faults = 0;
         let mut is_usable = false;

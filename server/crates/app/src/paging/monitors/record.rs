@@ -52,7 +52,8 @@ pub(crate) fn messages(
 ) -> Result<(), Error> {
     let sql = sql.lock_hub()?;
     let stored = db::find(sql, channel)?;
-    let has_readings = messages.iter().any(|(_, item)| source.is_reading(item));
+    let mut items = messages.iter().map(|(_, item)| item);
+    let has_readings = items.any(|item| source.is_reading(item) && !item.payload.is_empty());
     if stored.as_ref().map_or(!has_readings, Monitor::is_probe) {
         return Ok(());
     }
@@ -117,7 +118,11 @@ pub(super) fn readings(
 
     let mut steady = Vec::new();
     for (channel, readings) in by_channel {
-        let mut change = Change::new(&patterns, channel, stored.remove(channel), now);
+        let row = stored.remove(channel);
+        if row.is_none() && !readings.has_payload {
+            continue;
+        }
+        let mut change = Change::new(&patterns, channel, row, now);
         let monitor = &mut change.monitor;
         if monitor.is_probe() != readings.is_probe {
             continue;

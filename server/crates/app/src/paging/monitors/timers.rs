@@ -138,8 +138,8 @@ fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
             (HEARTBEAT_KEY, (format!("{name} is up"), text.to_owned()))
         }
         Step::Retire(key) => {
-            let title = format!("{name}: no longer checked");
-            let text = "The monitor was changed, and no longer checks this";
+            let title = format!("{name}: the monitor was changed or deleted");
+            let text = "This alert no longer applies";
             (key.as_str(), (title, text.to_owned()))
         }
         Step::OpenRule(key) | Step::ResolveRule(key) => {
