@@ -225,7 +225,8 @@ fn network_cases(lossy: &str, closed: SocketAddr) -> Vec<Case> {
     use Expected::{Down, Up, UpOnlyForHub};
 
     // The first is on the bridge's subnet, and there is no route to the second.
-    let (absent, unrouted) = ("198.18.0.99", "192.0.2.1");
+    let absent = "198.18.0.99";
+    let unrouted = "192.0.2.1";
     vec![
         case(format!("tcp://{closed}"), Down("connection is refused")),
         case(format!("tcp://{lossy}:22"), Down(TIMEOUT)),

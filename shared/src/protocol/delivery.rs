@@ -593,7 +593,7 @@ impl MonitorInfo {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ConditionInfo {
-    /// What should hold, such as `battery > 15`.
+    /// The condition in the syntax of `monitor add`, such as `battery > 15`.
     pub condition: String,
     /// The dotted path of the field. Absent if the condition is about the whole reading.
     #[serde(default, skip_serializing_if = "Option::is_none")]

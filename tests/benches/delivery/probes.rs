@@ -38,7 +38,8 @@ const PAGE_BYTES: usize = 10_000;
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 pub(crate) fn measure(options: &Options, backend: Backend, report: &mut Report) -> Result<()> {
-    let (count, seconds) = (options.probes, options.probe_seconds);
+    let count = options.probes;
+    let seconds = options.probe_seconds;
     report.section(backend, &format!("{count} HTTPS probes every {seconds} s"));
     let dir = tempfile::tempdir()?;
     let roots = dir.path().join("roots.pem");
@@ -76,7 +77,7 @@ struct Run<'a> {
     failed_scrapes: AtomicU32,
 }
 
-/// What the hub and the exporter have used and done so far.
+/// The cumulative resource usage and checks of the hub and the exporter.
 struct Usage {
     hub_cpu: Duration,
     hub_checks: u32,
@@ -281,7 +282,8 @@ impl Site {
         let shared = site.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (site, config) = (shared.clone(), config.clone());
+                let site = shared.clone();
+                let config = config.clone();
                 thread::spawn(move || site.serve(stream, config));
             }
         });

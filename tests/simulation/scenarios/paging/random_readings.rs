@@ -34,7 +34,7 @@ fn postgres() {
     }
 }
 
-/// What one rule must do on one device.
+/// The expected state of one rule on one device.
 #[derive(Default)]
 struct Model {
     is_bad: bool,

@@ -27,10 +27,10 @@ pub const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 const DEFAULT_TLS_PORT: u16 = 443;
 
-/// What one check has found.
+/// The result of one check.
 #[derive(Debug, Clone, Default)]
 pub struct CheckOutcome {
-    /// What failed, as a sentence without a final period. It contains no secret, and is the same
+    /// The cause of a failure, as a sentence without a period. It contains no secret, and is the same
     /// for each check that fails in this way. An HTTP status is never an error.
     pub error: Option<String>,
     /// The status of the response after redirects. It is also set if the body then fails.

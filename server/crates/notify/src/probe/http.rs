@@ -138,8 +138,10 @@ impl RunningCheck<'_> {
 
 /// Returns where a response from `url` redirects to, if it does (RFC 9110, section 15.4).
 fn redirect_target(url: &Url, response: &Response<Body>) -> Result<Option<Url>, CheckError> {
-    let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
-    let Some(location) = response.headers().get("location").filter(|_| is_redirect) else {
+    if !matches!(response.status().as_u16(), 301..=303 | 307 | 308) {
+        return Ok(None);
+    }
+    let Some(location) = response.headers().get("location") else {
         return Ok(None);
     };
     let target = url.join(&String::from_utf8_lossy(location.as_bytes()));

@@ -126,6 +126,7 @@ async fn add(call: Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
     }
     if is_change && let Some(pattern) = pattern {
         judge_devices(&call, &pattern, reply.created).await?;
+        // The reply keeps the verdicts of its preview, and gets the devices that were just judged.
         let describe =
             call.query(move |sql, call| Describer::new(sql, call)?.describe(sql, pattern, false));
         let current = describe.await?;
@@ -182,13 +183,9 @@ async fn parse_request(call: &Arc<OwnedCall>) -> Result<Monitor> {
     authorize(call, &call.server.access, &requested)?;
     call.server
         .check_private_owner(&call.caller, channel.as_str())?;
-    if let Some(Err(invalid)) = requested
-        .criteria
-        .probe
-        .as_ref()
-        .map(|it| it.check_allowed())
-    {
-        return Err(ProtocolError::new(Code::NotAllowed, invalid.0));
+    if let Some(probe) = &requested.criteria.probe {
+        let allowed = probe.check_allowed();
+        allowed.map_err(|invalid| ProtocolError::new(Code::NotAllowed, invalid.0))?;
     }
     requested.tenant = call.tenant();
     take_ownership(call, &mut requested)?;
@@ -289,11 +286,15 @@ fn write(
             preview.apply(&mut monitor, now);
         }
     }
+    let created = existing.is_none();
     if is_change {
-        store(sql, &monitor, existing.is_none(), now)?;
+        store(sql, &monitor, created, now)?;
+    }
+    // The headers of a replaced probe are secrets.
+    if existing.is_some_and(|it| it.is_probe() && it.criteria.probe != monitor.criteria.probe) {
+        sql.request_scrub();
     }
 
-    let created = existing.is_none();
     // The verdicts that do not count are shown all the same.
     if let Some(preview) = preview {
         preview.apply(&mut monitor, now);
@@ -387,7 +388,6 @@ fn store(sql: &mut dyn HubLock, monitor: &Monitor, is_new: bool, now: Timestamp)
         db::create(sql, monitor)?;
     } else {
         db::update(sql, monitor)?;
-        sql.request_scrub();
     }
     db::update_definition(sql, monitor)?;
     if monitor.scope == Scope::Pattern {

@@ -165,7 +165,7 @@ impl Condition {
             && conditions.len() <= MAX_CONDITIONS
         {
             let split = Condition::split(next).and_then(|(condition, after)| {
-                // What is stored must load as the same condition.
+                // The stored text must parse to the same condition, or the row would not load.
                 match Condition::try_from(condition.text.clone()) {
                     Ok(loaded) if loaded == condition => Ok((condition, after)),
                     _ => Err("its field needs quotes"),

@@ -92,7 +92,7 @@ pub(crate) enum Scope {
     Forgotten,
 }
 
-/// What a monitor checks besides its schedule.
+/// The options of a monitor besides its schedule.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Criteria {
@@ -106,7 +106,7 @@ pub(crate) struct Criteria {
     pub exclusions: Vec<Pattern>,
 }
 
-/// What a monitor has concluded from its readings.
+/// The state that a monitor derives from its readings.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Verdicts {
@@ -458,7 +458,7 @@ pub fn delete(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
     announce(sql, channel)
 }
 
-/// Who has added a monitor.
+/// The owner of a monitor.
 pub struct MonitorOwner {
     pub channel: String,
     pub owner: Principal,

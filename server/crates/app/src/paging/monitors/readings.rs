@@ -39,7 +39,7 @@ pub(crate) struct Span {
     pub end: Arrival,
 }
 
-/// What some readings of one channel have shown.
+/// A summary of consecutive readings of one channel.
 #[derive(Clone, Default)]
 pub(crate) struct Readings {
     /// Whether they are the checks of the channel's probe, as opposed to published messages.

@@ -33,7 +33,7 @@ const MAX_BACKOFF_MS: i64 = 120_000;
 /// How long after its due time a probe's check may be recorded.
 const PROBE_DELAY_MS: i64 = 30_000;
 
-/// What a message tells a monitor about its sender.
+/// The event that a message reports to a monitor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Signal {
     /// A job has started.
