@@ -481,7 +481,9 @@ fn json_request_body(description: &str) -> Value {
 fn argument_schema(arg: &Arg) -> Value {
     match arg.kind {
         ArgKind::Word => json!({"type": ["string", "number"]}),
-        ArgKind::Flag => json!({"type": ["string", "number", "boolean"]}),
+        ArgKind::Flag => {
+            json!({"type": ["string", "number", "boolean", "array"], "items": {"type": "string"}})
+        }
         ArgKind::RestOfLine => string(),
         ArgKind::Choice(words) => json!({"type": "string", "enum": words}),
         ArgKind::Words => json!({"type": ["string", "array"], "items": {"type": "string"}}),
