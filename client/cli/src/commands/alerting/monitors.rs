@@ -86,7 +86,7 @@ pub(crate) struct AddMonitorArgs {
     /// How late a message may be
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_argument)]
     grace: Option<String>,
-    /// What should hold for each reading: [FIELD] OPERATOR VALUE, with ==, !=, <, <=, >, >= or
+    /// A condition for each reading, such as '< -15' or 'battery > 15', with ==, !=, <, <=, >, >= or
     /// contains. Can be repeated
     #[arg(long, value_name = "CONDITION", group = "check")]
     expect: Vec<String>,

@@ -282,7 +282,7 @@ pub fn channels(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     sql.query(select, &[])
 }
 
-/// Returns the channels that match a pattern and have a row, in the order of [`channels`].
+/// Returns the channels that match a pattern and have a row, in the order of [`channels()`].
 pub fn matching(sql: &mut dyn Sql, pattern: &Pattern) -> Result<Vec<String>, Error> {
     let select = r#"SELECT channel FROM monitor
         WHERE scope <> 'pattern' AND channel COLLATE "C" >= $1 AND channel COLLATE "C" < $2
