@@ -50,6 +50,11 @@ pub(crate) fn messages(
     messages: &[(Envelope, Item<'_>)],
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
+    // A pattern may match a busy chat channel, whose messages need neither the lock nor a row.
+    let has_signal = |item: &Item<'_>| Headers::trusted(item.headers).get(HEARTBEAT).is_some();
+    if source == Source::Other && !messages.iter().any(|(_, item)| has_signal(item)) {
+        return Ok(());
+    }
     let sql = sql.lock_hub()?;
     let stored = db::find(sql, channel)?;
     let mut items = messages.iter().map(|(_, item)| item);
