@@ -1,4 +1,4 @@
-//! Who receives the readings of a monitored channel, and who the messages about its alerts.
+//! The delivery of a monitored channel's readings, and of the messages about its alerts.
 
 use crate::fixture::{Fixture, NOTHING, text};
 use hubbub_simulation::{HOUR, MINUTE, Receiver, SECOND, World, simulate};

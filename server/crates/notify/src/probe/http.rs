@@ -170,7 +170,7 @@ impl<T: Read + Write + Send + Sync> ByteStream for T {}
 /// A connection for one request. It ignores ureq's timeouts, because its stream has a deadline.
 struct ProbeTransport {
     stream: Box<dyn ByteStream>,
-    /// Has room only for the request, and later only for the response.
+    /// Only the output buffer is allocated at first, and only the input buffer once the answer starts.
     buffers: LazyBuffers,
     has_answered: bool,
     is_tls: bool,

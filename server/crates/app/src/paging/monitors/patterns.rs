@@ -1,8 +1,8 @@
 //! The monitors of patterns, and their effect on the channels that they cover.
 //!
 //! A covered channel has a row in `monitor` like any other: its own monitor's, or one of
-//! [`Scope::Device`], which its first reading that a pattern checks creates. Whoever loads a row calls
-//! [`PatternMonitors::apply`], so changing a pattern need not rewrite them.
+//! [`Scope::Device`], which is created once a pattern has something to check there. Each load of a row
+//! is followed by [`PatternMonitors::apply`], so changing a pattern need not rewrite the rows.
 
 use super::db::{self, Monitor, Scope};
 use super::rules::Rule;

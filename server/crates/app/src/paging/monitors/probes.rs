@@ -271,7 +271,7 @@ fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedChec
         return check;
     }
 
-    // Whoever accepts any certificate does not want to hear of its expiry.
+    // An insecure probe accepts an expired certificate, so it gives no warning either.
     let is_insecure = monitor.criteria.probe.iter().any(|it| it.is_insecure());
     let remaining = certificate.and_then(|validity| expires_soon(validity, now));
     let expiry = if is_insecure { None } else { remaining };
