@@ -4,6 +4,7 @@ use crate::names::{Pattern, fold_case, overlap, quote, validate_client_name};
 use crate::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 /// The prefix of an account's token.
@@ -21,6 +22,35 @@ pub const SECRET_ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 /// Returns `true` if `text` has the prefix and the length of an account's token.
 pub fn is_token(text: &str) -> bool {
     text.starts_with(TOKEN_PREFIX) && text.len() == SECRET_BYTES
+}
+
+/// The lengths of a token or a ping key that an admin supplies. The shortest holds 128 bits.
+const SUPPLIED_SECRET_BYTES: RangeInclusive<usize> = 22..=128;
+
+/// Returns `true` if `text` can be a token or a ping key: it is long enough to be secret, and needs
+/// no escapes in a URL.
+pub fn may_be_secret(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    SUPPLIED_SECRET_BYTES.contains(&text.len()) && text.bytes().all(is_plain)
+}
+
+/// Checks [`may_be_secret`]. The error is `bad-argument`. It calls `text` a `noun`, and does not
+/// quote it.
+pub fn validate_secret(text: &str, noun: &str) -> Result<(), ProtocolError> {
+    if may_be_secret(text) {
+        return Ok(());
+    }
+    let (min, max) = SUPPLIED_SECRET_BYTES.into_inner();
+    Err(ProtocolError::bad_argument(format!(
+        "a {noun} must be {min} to {max} random letters, digits, dashes and underscores, such as a \
+         UUID"
+    )))
+}
+
+/// Returns `true` if a ping key is a UUID with dashes. As at Healthchecks, such a key identifies its
+/// monitor, whereas any other is followed by the channel.
+pub fn is_uuid_key(key: &str) -> bool {
+    key.parse::<uuid::fmt::Hyphenated>().is_ok()
 }
 
 /// The subject that stands for the topics of UnifiedPush, spelled as in ntfy's access rules. It is

@@ -128,7 +128,7 @@ pub struct CommandSpec {
 }
 
 /// The maximum number of arguments of a command.
-pub const MAX_ARGS: usize = 16;
+pub const MAX_ARGS: usize = 17;
 
 const _: () = {
     let mut index = 0;
@@ -436,13 +436,13 @@ commands! {
         "open an alert if a job or a device does not report every= so often or at cron= times, if a \
          reading breaks conditions such as expect=\"temp > 2 and temp < 8\", or if the address in \
          probe= fails; add also takes a pattern, grace=, tz=, warn=, for=, priority=, kind=, \
-         exclude=, header=, insecure= and dry_run=; regenerate replaces the ping URL; forget drops \
+         exclude=, header=, insecure=, key= and dry_run=; regenerate replaces the ping URL; forget drops \
          a device of a pattern"
         [req("action", Choice(&["add", "regenerate", "delete", "forget"])), req("channel", Word),
          opt("every", Flag), opt("cron", Flag), opt("tz", Flag), opt("grace", Flag),
          opt("priority", Flag), opt("kind", Flag), opt("expect", Flag), opt("warn", Flag),
          opt("for", Flag), opt("exclude", Flag), opt("probe", Flag), opt("header", Flag),
-         opt("insecure", Flag), opt("dry_run", Flag)]
+         opt("insecure", Flag), opt("key", Flag), opt("dry_run", Flag)]
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Monitor | Done;
     Monitors "monitors" ["list monitors"] "[PATTERN]"
         "list monitors; with a channel or a monitored pattern, also show its latest runs or its devices"
@@ -510,9 +510,10 @@ commands! {
          opt("code", RestOfLine)] Public -> TotpSetup | RecoveryCodes | Done;
     Token "token" [] "create|delete|logout ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
         "create or delete an access token; can=write=builds.> restricts the token to that \
-         permission; logout ends the account's other sessions"
+         permission, and admins may supply its secret=; logout ends the account's other sessions"
         [req("action", Choice(&["create", "delete", "logout"])), req("of", Word),
-         opt("expires", Flag), opt("can", Flag), opt("label", RestOfLine)] Public -> Token | Done;
+         opt("expires", Flag), opt("can", Flag), opt("secret", Flag), opt("dry_run", JsonOnly),
+         opt("label", RestOfLine)] Public -> Token | Done;
     Rekey "rekey" [] "[dry_run=on]"
         "replace the hub's own keys after a backup has leaked, and list the secrets to replace by \
          hand; dry_run=on only previews"

@@ -726,6 +726,9 @@ pub struct MonitorReply {
     pub monitor: MonitorInfo,
     /// Whether the monitor is new. Otherwise, the options of an existing monitor were replaced.
     pub created: bool,
+    /// Whether the monitor already had these options and secrets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchanged: bool,
     /// The URL that reports a sign of life. It contains a secret that permits nothing else. It is
     /// empty for a probe and for a pattern.
     pub ping_url: String,

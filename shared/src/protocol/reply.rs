@@ -951,6 +951,12 @@ pub struct TokenReply {
     pub id: String,
     /// The account that the token authenticates.
     pub account: String,
+    /// The token's description.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub label: String,
+    /// The rules that restrict the token to a subset of its account's permissions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restrictions: Option<Vec<Rule>>,
     /// When the token expires (RFC 3339). This is earlier than requested if the token that created
     /// it expires first.
     #[serde(default, skip_serializing_if = "Option::is_none")]

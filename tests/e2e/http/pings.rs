@@ -156,3 +156,95 @@ fn key_is_rate_limited_and_outlasts_the_permission_of_its_author() {
         (hub.http(&request_line, &[], "").status == 200).then_some(())
     });
 }
+
+#[test]
+fn supplied_keys_work_on_the_paths_of_healthchecks() {
+    const UUID: &str = "6f1c0c0e-3f0a-4c57-9d53-1b1f6a7e2c44";
+    const PROJECT_KEY: &str = "fqOOd6-F4MMNuCEnzTU01w";
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    let added = operator.call(&format!("monitor add db every=1d key={UUID}"));
+    assert!(
+        added.json()["ping_url"]
+            .as_str()
+            .unwrap()
+            .ends_with(&format!("/ping/{UUID}"))
+    );
+    let refused = operator.call(&format!("monitor add web every=1d key={UUID}"));
+    assert_eq!(refused.code(), "name-taken");
+    let refused = operator.call("monitor add web every=1d key=short");
+    assert_eq!(refused.code(), "bad-argument");
+    for channel in ["web", "mail"] {
+        operator
+            .call(&format!("monitor add {channel} every=1d key={PROJECT_KEY}"))
+            .ok();
+    }
+
+    for (path, channel, signal) in [
+        (UUID.to_owned(), "db", "success"),
+        (format!("{UUID}/start"), "db", "start"),
+        (format!("{UUID}/"), "db", "success"),
+        (format!("{UUID}/3"), "db", "fail"),
+        (format!("{PROJECT_KEY}/web"), "web", "success"),
+        (format!("{PROJECT_KEY}/mail/log"), "mail", "log"),
+    ] {
+        assert_eq!(
+            hub.http(&format!("POST /ping/{path}"), &[], "").status,
+            200,
+            "{path}"
+        );
+        let ping = format!("GET /v1/history?channel={channel}");
+        let messages = as_operator(&hub, &ping)["messages"]
+            .as_array()
+            .unwrap()
+            .clone();
+        let mut signals = messages
+            .iter()
+            .filter_map(|it| it["headers"]["heartbeat"].as_str());
+        assert_eq!(signals.next_back(), Some(signal), "{path}");
+    }
+
+    for path in [
+        &UUID.replace('6', "7"),
+        &UUID[..30],
+        PROJECT_KEY,
+        &format!("{PROJECT_KEY}/db"),
+    ] {
+        assert_eq!(
+            hub.http(&format!("POST /ping/{path}"), &[], "").status,
+            404,
+            "{path}"
+        );
+    }
+    let refused = operator.call("history ping");
+    assert_eq!(refused.code(), "no-such-channel");
+}
+
+#[test]
+fn only_admins_supply_secrets() {
+    const SECRET: &str = "6f1c0c0e-3f0a-4c57-9d53-1b1f6a7e2c44";
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    operator.call("account add ann role=admin").ok();
+    operator
+        .call("account add bob role=member horse battery staple")
+        .ok();
+    let mut bob = hub.client(Encoding::Json);
+    bob.call("login bob horse battery staple").ok();
+    let refused = bob.call(&format!("monitor add db every=1d key={SECRET}"));
+    assert_eq!(refused.code(), "not-allowed");
+    let refused = bob.call(&format!("token create bob secret={SECRET}"));
+    assert_eq!(refused.code(), "not-allowed");
+
+    let refused = operator.call("token create bob secret=short");
+    assert_eq!(refused.code(), "bad-argument");
+    operator
+        .call(&format!("token create bob secret={SECRET}"))
+        .ok();
+    let refused = operator.call(&format!("token create ann secret={SECRET}"));
+    assert_eq!(refused.code(), "name-taken");
+    hub.client(Encoding::Json)
+        .call(&format!("login bob {SECRET}"))
+        .ok();
+    operator.call(&format!("token delete {SECRET}")).ok();
+}

@@ -189,23 +189,11 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     beta.operator().call("create orders keep=1d").ok();
     // Undoing the latest migration turns the running servers into those of an older release.
     let (select, update) = match storage.postgres_url() {
-        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 110"),
-        None => ("PRAGMA user_version", "PRAGMA user_version = 110"),
+        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 111"),
+        None => ("PRAGMA user_version", "PRAGMA user_version = 111"),
     };
-    assert_eq!(storage.sql(select), ["111"], "undo the new migration here");
-    storage.sql("DROP INDEX monitor_pattern");
-    storage.sql("ALTER TABLE monitor_activity DROP COLUMN activity_hlc");
-    for column in [
-        "scope",
-        "criteria",
-        "inherits_schedule",
-        "verdicts",
-        "is_alerting",
-        "judged_hlc",
-        "left_out",
-    ] {
-        storage.sql(&format!("ALTER TABLE monitor DROP COLUMN {column}"));
-    }
+    assert_eq!(storage.sql(select), ["112"], "undo the new migration here");
+    storage.sql("DROP INDEX monitor_ping_key");
     storage.sql(update);
 
     alpha.terminate();

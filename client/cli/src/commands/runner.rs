@@ -5,6 +5,7 @@ use hubbub_client::{Client, Error, Options};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_result, print_warning};
+use hubbub_console::prompt;
 use hubbub_shared::Op;
 use hubbub_shared::datetime::localize;
 use hubbub_shared::protocol::command::ArgKind;
@@ -147,6 +148,17 @@ fn with_options(op: Op, message: &str) -> String {
         _ => word.to_owned(),
     };
     Vec::from_iter(message.split(' ').map(rewrite)).join(" ")
+}
+
+/// Returns an optional secret `argument`, or a line of standard input if it is `-`.
+pub(crate) fn read_if_dash(
+    argument: Option<String>,
+    label: &str,
+) -> Result<Option<String>, Failure> {
+    match argument.as_deref() {
+        Some("-") => Ok(Some(prompt::read_secret(label)?.trim().to_owned())),
+        _ => Ok(argument),
+    }
 }
 
 /// Joins `words` into an optional argument, which is absent if there are none.

@@ -5,7 +5,9 @@
 
 use super::request::HttpRequest;
 use super::session::credentials::Credentials;
-use hubbub_shared::protocol::access::{PING_KEY_PREFIX, TOKEN_PREFIX, is_token};
+use hubbub_shared::protocol::access::{
+    PING_KEY_PREFIX, TOKEN_PREFIX, is_token, is_uuid_key, may_be_secret,
+};
 use std::borrow::Cow;
 
 /// The format of an inbound webhook.
@@ -44,10 +46,11 @@ pub(super) enum Endpoint<'r> {
         channel: Option<&'r str>,
         token: Option<&'r str>,
     },
-    /// `/v1/ping/TOKEN/CHANNEL[/SIGNAL]`.
+    /// `/v1/ping/TOKEN/CHANNEL[/SIGNAL]`, or the paths of Healthchecks: `/ping/KEY/CHANNEL[/SIGNAL]`
+    /// and `/ping/UUID[/SIGNAL]`.
     Ping {
         credential: PingCredential<'r>,
-        channel: &'r str,
+        channel: Option<&'r str>,
         signal: Option<&'r str>,
     },
     /// `/v1/ack/TOKEN`, or `/v1/ack/TOKEN/call` for the key that is pressed during a call.
@@ -72,6 +75,13 @@ impl<'r> Endpoint<'r> {
             && token.starts_with(TOKEN_PREFIX)
         {
             return Some(without_channel(WebhookFormat::Slack, Some(token)));
+        }
+        // With a shorter segment, this is a path of ntfy's for the channel `ping`.
+        if let ("ping", [key, rest @ ..]) = (&**prefix, rest)
+            && request.method != "OPTIONS"
+            && may_be_secret(key)
+        {
+            return Endpoint::parse_healthchecks(key, rest);
         }
         if prefix == "api" && request.method == "POST" {
             return Endpoint::parse_discord(rest);
@@ -134,7 +144,7 @@ impl<'r> Endpoint<'r> {
                 } else {
                     PingCredential::Token(secret)
                 },
-                channel,
+                channel: Some(channel),
                 signal: path.get(3).copied(),
             },
             ["ack", token] | ["ack", token, "call"] => Endpoint::Ack {
@@ -146,6 +156,22 @@ impl<'r> Endpoint<'r> {
             },
             _ => return None,
         })
+    }
+
+    /// Recognizes a ping URL of Healthchecks from its `key` and the segments after that.
+    fn parse_healthchecks(key: &'r str, path: &'r [Cow<'_, str>]) -> Option<Endpoint<'r>> {
+        let mut segments = path.iter().map(|segment| &**segment);
+        let channel = if is_uuid_key(key) {
+            None
+        } else {
+            segments.next()
+        };
+        let ping = Endpoint::Ping {
+            credential: PingCredential::Key(key),
+            channel,
+            signal: segments.next(),
+        };
+        segments.next().is_none().then_some(ping)
     }
 
     /// Recognizes Discord's own path, `/api/webhooks/ID/TOKEN`, from the segments after `api`. The

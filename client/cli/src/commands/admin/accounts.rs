@@ -3,7 +3,7 @@
 use crate::commands::admin::{access, security};
 use crate::commands::login::{confirm_password, create_machine_token, is_login_valid};
 use crate::commands::messaging::schedules::format_timestamp;
-use crate::commands::runner::{Runner, TokenUse, joined};
+use crate::commands::runner::{Runner, TokenUse, joined, read_if_dash};
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, Done, TokenReply};
 use hubbub_console::connect::Globals;
@@ -12,7 +12,7 @@ use hubbub_console::output::{print_notice, print_result, print_warning};
 use hubbub_console::{credentials, prompt};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::protocol::access::{Access, TOKEN_PREFIX, describe_change};
+use hubbub_shared::protocol::access::{Access, TOKEN_PREFIX, describe_change, may_be_secret};
 use serde_json::json;
 
 /// Manage accounts
@@ -315,6 +315,9 @@ pub(crate) struct CreateTokenArgs {
     /// Expiration time, or a duration such as 90d
     #[arg(long, value_name = "TIME")]
     expires: Option<String>,
+    /// Use this secret, such as a token of ntfy, or - to read it from standard input (admins only)
+    #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
+    secret: Option<String>,
 }
 
 /// Runs `hubbub token`.
@@ -324,7 +327,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
             // `of` identifies the token to delete.
             let params = json!({ "action": "delete", "of": id });
             // The argument may be the secret token itself, which must not be printed.
-            let label = if id.starts_with(TOKEN_PREFIX) {
+            let label = if id.starts_with(TOKEN_PREFIX) || may_be_secret(&id) {
                 "the token"
             } else {
                 &id
@@ -359,6 +362,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
         "label": args.label,
         "can": joined(&args.can, ","),
         "expires": args.expires,
+        "secret": read_if_dash(args.secret, "Token")?,
     });
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
     hub.print(Op::Token, params, |reply: &TokenReply, out| {

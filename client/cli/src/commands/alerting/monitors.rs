@@ -5,7 +5,7 @@ use super::{parse_duration_argument, parse_interval, time_cell};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::parse_priority;
 use crate::commands::messaging::schedules::format_timestamp;
-use crate::commands::runner::{Runner, TokenUse};
+use crate::commands::runner::{Runner, TokenUse, read_if_dash};
 use clap::{ArgGroup, Args, Subcommand};
 use hubbub_client::delivery::{MonitorInfo, MonitorKind, MonitorReply, MonitorsReply};
 use hubbub_console::connect::Globals;
@@ -109,6 +109,10 @@ pub(crate) struct AddMonitorArgs {
     /// Accept any certificate from the probed address, even an expired one
     #[arg(long, requires = "probe")]
     insecure: bool,
+    /// Use this ping key, such as a UUID of Healthchecks, or - to read it from standard input (admins
+    /// only)
+    #[arg(long, allow_hyphen_values = true)]
+    key: Option<String>,
     /// Only show the verdict on the latest reading, or on one check
     #[arg(long)]
     dry_run: bool,
@@ -137,7 +141,10 @@ pub(crate) struct MonitorsArgs {
 }
 
 /// Runs `hubbub monitor`.
-pub(crate) async fn monitor(globals: &Globals, command: MonitorCommand) -> Result<(), Failure> {
+pub(crate) async fn monitor(globals: &Globals, mut command: MonitorCommand) -> Result<(), Failure> {
+    if let MonitorCommand::Add(args) = &mut command {
+        args.key = read_if_dash(args.key.take(), "Ping key")?;
+    }
     let token_use = match command {
         MonitorCommand::List(_) => TokenUse::User,
         _ => TokenUse::Author,

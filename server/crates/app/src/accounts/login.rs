@@ -11,7 +11,7 @@ use hubbub_broker::{
 use hubbub_net::logging::audit;
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{ClientName, fold_case};
-use hubbub_shared::protocol::access::is_token;
+use hubbub_shared::protocol::access::may_be_secret;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::{HelloReply, Reply};
 use std::sync::Arc;
@@ -114,7 +114,7 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<Option<PendingLogin>> {
         // Tokens cannot be guessed, so failed attempts are not throttled.
-        let may_be_token = name.is_none() || is_token(secret);
+        let may_be_token = name.is_none() || may_be_secret(secret);
         if may_be_token && let Some(login) = self.authenticate_token(client, secret, turn.now) {
             if let (Some(name), Some(account)) = (name, login.account())
                 && !name.eq_ignore_ascii_case(account)

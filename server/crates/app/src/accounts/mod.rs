@@ -29,6 +29,7 @@ use self::commit::done;
 use self::db::acl::LastUse;
 use crate::context::task::BlockingTask;
 use crate::context::{OwnedCall, Result, Server, format_time, parse_time, short_text};
+use crate::paging::arguments;
 use futures::future::OptionFuture;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
 use hubbub_auth::rules::sort;
@@ -42,7 +43,8 @@ use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
 };
 use hubbub_shared::protocol::access::{
-    Access, Permission, Rule, Subject, SubjectKind, TOKEN_PREFIX, describe_change,
+    Access, Permission, Rule, Subject, SubjectKind, TOKEN_PREFIX, describe_change, may_be_secret,
+    validate_secret,
 };
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
@@ -337,14 +339,14 @@ pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
 pub(super) async fn token(call: Arc<OwnedCall>) -> Result<Reply> {
     // The argument `of` is the token for `delete`, and otherwise the account.
     let target = call.command().required("of")?.into_owned();
-    match call
-        .command()
-        .choice("action", &["create", "delete", "logout"])?
-    {
-        Some("create") => create_token(call, target).await,
+    let command = call.command();
+    let action = command.choice("action", &["create", "delete", "logout"])?;
+    let is_dry_run = arguments::dry_run(&command, action == Some("create"))?;
+    match action {
+        Some("create") => create_token(call, target, is_dry_run).await,
         Some("logout") => end_other_sessions(call, target).await,
         // A token can be identified by its secret instead of its id.
-        _ if target.starts_with(TOKEN_PREFIX) => {
+        _ if target.starts_with(TOKEN_PREFIX) || may_be_secret(&target) => {
             delete_token(call, token_id_and_hash(&target).0).await
         }
         _ => delete_token(call, target).await,
@@ -359,12 +361,22 @@ fn authorize_token_management(call: &OwnedCall, account: &str) -> Result<()> {
     call.require_admin("managing another account's tokens")
 }
 
-async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
+/// Returns the secret that an admin has supplied for a token, or else a new one.
+fn token_secret(call: &OwnedCall) -> Result<String> {
+    let Some(secret) = call.command().text("secret")? else {
+        return new_token();
+    };
+    call.require_admin("supplying the secret of a token")?;
+    validate_secret(&secret, "token")?;
+    Ok(secret.into_owned())
+}
+
+/// A dry run checks only the options, so that the account need not exist yet.
+async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> Result<Reply> {
     authorize_token_management(&call, &name)?;
     let server = &call.server;
     let command = &call.command();
     let now = clock::timestamp();
-    let account = find_account(&server.access.cache(), &name)?.clone();
     let principal = call.caller.principal();
     let own_token = server.access.cache().token_of(principal).cloned();
     // A leaked token must not be able to create others that survive its deletion.
@@ -379,13 +391,27 @@ async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
             "a token cannot be restricted to writing up*; use read=up*, or name one topic",
         ));
     }
-    let secret = new_token()?;
+    let label = short_text(command, "label", "a label")?.unwrap_or_default();
+    let expires_at = parse_expiry(command, "expires", now)?;
+    let secret = token_secret(&call)?;
     let (id, hash) = token_id_and_hash(&secret);
+    if is_dry_run {
+        return Ok(Reply::Token(TokenReply {
+            token: secret,
+            id,
+            account: name,
+            label,
+            restrictions,
+            expires_at: expires_at.map(format_time),
+        }));
+    }
+
+    let account = find_account(&server.access.cache(), &name)?.clone();
     let mut token = Token {
         account: account.name.clone(),
         hash,
-        label: short_text(command, "label", "a label")?.unwrap_or_default(),
-        expires_at: parse_expiry(command, "expires", now)?,
+        label,
+        expires_at,
         restrictions,
         serial: account.serial,
         issued_by: principal.clone(),
@@ -400,6 +426,8 @@ async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
         token: secret,
         id: id.clone(),
         account: account.name,
+        label: token.label.clone(),
+        restrictions: token.restrictions.clone(),
         expires_at: token.expires_at.map(format_time),
     });
 
@@ -407,6 +435,10 @@ async fn create_token(call: Arc<OwnedCall>, name: String) -> Result<Reply> {
     let commit = call.change_acl(move |call, cache, changes| {
         authorize_token_management(call, &name)?;
         find_account(cache, &name)?;
+        if let Some(Token { account, .. }) = cache.token(&id) {
+            let message = format!("{account} already has this token, with the id {id}");
+            return Err(ProtocolError::new(Code::NameTaken, message));
+        }
         add_token(cache, &id, token.clone(), changes)
     });
     with_token_quota(server, limited_namespace, commit).await?;

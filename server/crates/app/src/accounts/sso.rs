@@ -150,10 +150,13 @@ async fn log_in(
 
     let token = server.access.cache().token(&id).cloned();
     let revoked = || ProtocolError::new(Code::NotAllowed, "your token was revoked");
+    let token = token.ok_or_else(revoked)?;
     Ok(Reply::Token(TokenReply {
         token: secret,
         id,
-        account: token.ok_or_else(revoked)?.account,
+        account: token.account,
+        label: token.label,
+        restrictions: None,
         expires_at: Some(format_time(expires_at)),
     }))
 }

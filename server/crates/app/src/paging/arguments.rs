@@ -87,7 +87,7 @@ pub(super) fn filter(command: &Command<'_>, old: &Filter) -> Result<Filter> {
 
 /// Parses the `dry_run` argument. Fails with `bad-argument` if it is set, unless the action
 /// `is_supported`.
-pub(super) fn dry_run(command: &Command<'_>, is_supported: bool) -> Result<bool> {
+pub(crate) fn dry_run(command: &Command<'_>, is_supported: bool) -> Result<bool> {
     let is_dry_run = command.flag("dry_run")? == Some(true);
     if is_dry_run && !is_supported {
         return Err(ProtocolError::bad_argument("this action has no dry_run"));

@@ -14,6 +14,6 @@ pub(crate) mod state;
 pub(crate) mod tasks;
 mod time;
 
-mod arguments;
+pub(crate) mod arguments;
 pub(crate) mod change;
 mod lists;

@@ -13,7 +13,7 @@ use hubbub_shared::Op;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::{ItemBuf, alert};
 use hubbub_shared::names::{quote, validate_channel_name};
-use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::access::{Permission, is_uuid_key};
 use hubbub_shared::protocol::command::{Command, Value};
 use hyper::{StatusCode, header};
 
@@ -43,7 +43,8 @@ impl PingQuery {
     /// that a script has appended, as in `?create=1/3`, or left empty. If `is_failure` is set, such
     /// parts are ignored.
     fn parse(request: &HttpRequest<'_>, is_failure: bool) -> Result<PingQuery, HttpError> {
-        if request.has_trailing_slash && !is_failure {
+        // Healthchecks accepts the slash, so the URLs that were taken over from there may have it.
+        if request.has_trailing_slash && !is_failure && request.path[0] != "ping" {
             let message = "a ping URL must not end with a slash; is the exit status missing?";
             return Err(HttpError::bad_request(message));
         }
@@ -82,13 +83,21 @@ impl HttpSession {
     pub(super) async fn ping(
         &mut self,
         credential: PingCredential<'_>,
-        channel: &str,
+        channel: Option<&str>,
         signal: Option<&str>,
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Response, HttpError> {
         let server = self.shared.server.clone();
-        let channel = validate_channel_name(channel)?;
+        let tenant = self.client.tenant().id;
+        let channel = &match (channel, credential) {
+            (Some(channel), _) => validate_channel_name(channel)?.to_owned(),
+            (None, PingCredential::Key(key)) if is_uuid_key(key) => {
+                let found = self.wait_for(server.ping_channel(key, tenant)).await?;
+                found.ok_or_else(not_found)?
+            }
+            (None, _) => return Err(not_found()),
+        };
         let signal = parse_signal(signal)?;
         // A failure must be noticed even if its query is wrong or its output is incomplete.
         let is_failure = signal.is_failure();
@@ -99,7 +108,6 @@ impl HttpSession {
         }
         self.caller.add_hops(&mut headers);
 
-        let tenant = self.client.tenant().id;
         let mut status = StatusCode::OK;
         let mut owner = match credential {
             PingCredential::Key(key) => {

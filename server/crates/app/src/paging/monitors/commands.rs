@@ -18,7 +18,9 @@ use hubbub_net::rt;
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::HEARTBEAT_KEY;
 use hubbub_shared::names::{Pattern, is_system_channel, is_topic};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::{
+    PING_KEY_PREFIX, Permission, SubjectKind, is_uuid_key, validate_secret,
+};
 use hubbub_shared::protocol::delivery::{MonitorInfo, MonitorReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
@@ -39,9 +41,16 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
+/// The value of `dry_run` that checks the options, and neither readings nor a probe's address.
+const VALIDATE: &str = "validate";
+
 pub(crate) async fn monitor(call: Arc<OwnedCall>) -> Result<Reply> {
     let actions = ["add", "regenerate", "delete", "forget"];
     let action = call.command().choice("action", &actions)?;
+    let is_validation = matches!(call.command().text("dry_run"), Ok(Some(it)) if it == VALIDATE);
+    if is_validation && action == Some("add") {
+        return validate(call).await;
+    }
     let is_dry_run = arguments::dry_run(&call.command(), action == Some("add"))?;
     match action {
         Some("add") => add(call, is_dry_run).await,
@@ -61,6 +70,35 @@ fn take_ownership(call: &OwnedCall, monitor: &mut Monitor) -> Result<()> {
     };
     monitor.owner = Some(principal.without_credential());
     monitor.token = principal.token().map(str::to_owned);
+    Ok(())
+}
+
+/// Gives a requested monitor the ping key that an admin has supplied, if any.
+fn set_supplied_key(call: &OwnedCall, monitor: &mut Monitor) -> Result<()> {
+    let Some(key) = call.command().text("key")? else {
+        return Ok(());
+    };
+    call.require_admin("supplying a ping key")?;
+    validate_secret(&key, "ping key")?;
+    if monitor.ping_key.is_empty() {
+        let message = "the monitor of a probe or a pattern takes no pings; leave out the key";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    monitor.ping_key = key.into_owned();
+    Ok(())
+}
+
+/// Fails with `name-taken` if the ping key is a UUID that identifies another monitor.
+fn check_key_is_free(sql: &mut dyn Sql, monitor: &Monitor) -> SqlResult<()> {
+    if is_uuid_key(&monitor.ping_key)
+        && let Some(other) = db::channel_of_key(sql, &monitor.ping_key)?
+        && other != monitor.channel
+    {
+        let message = format!(
+            "this UUID is the ping key of {other}; to move it, use monitor delete {other} first"
+        );
+        return Err(ProtocolError::new(Code::NameTaken, message).into());
+    }
     Ok(())
 }
 
@@ -99,6 +137,33 @@ fn find_own(sql: &mut dyn HubLock, call: &OwnedCall, channel: &str) -> SqlResult
     Ok(monitor)
 }
 
+/// Replies like `monitor add`, without changing anything.
+async fn validate(call: Arc<OwnedCall>) -> Result<Reply> {
+    let mut monitor = parse_request(&call).await?;
+    let read = call.query(move |sql, call| {
+        let now = hubbub_store::now(sql)?;
+        let existing = db::get(sql, &monitor.channel)?;
+        if let Some(existing) = &existing {
+            monitor = with_options(call, existing, &monitor, now)?;
+            check_change(call, existing, monitor != *existing)?;
+        }
+        check_key_is_free(sql, &monitor)?;
+        let unchanged = existing.as_ref() == Some(&monitor);
+        monitor.rules = monitor.own_rules();
+        Ok(MonitorReply {
+            unchanged,
+            ..reply(sql, call, monitor, existing.is_none(), None)?
+        })
+    });
+    Ok(Reply::Monitor(Box::new(read.await?)))
+}
+
+/// Checks that the caller may add a monitor in place of an `existing` one. Fails with `not-allowed`.
+fn check_change(call: &OwnedCall, existing: &Monitor, is_change: bool) -> Result<()> {
+    check_reuse(&call.server.access, call.login(), existing)?;
+    check_owner(call, existing, is_change)
+}
+
 async fn add(call: Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
     let requested = parse_request(&call).await?;
     let preview = match &requested.criteria.probe {
@@ -118,7 +183,8 @@ async fn add(call: Arc<OwnedCall>, is_dry_run: bool) -> Result<Reply> {
         authorize(call, &access, &requested)?;
         write(sql, call, &requested, preview.as_ref())
     });
-    let (mut reply, is_change) = write.await?;
+    let mut reply = write.await?;
+    let is_change = !reply.unchanged;
     if is_change {
         let change = if reply.created { "added" } else { "set" };
         call.audit(&format!("monitor/{}", reply.monitor.channel), change);
@@ -189,6 +255,7 @@ async fn parse_request(call: &Arc<OwnedCall>) -> Result<Monitor> {
     }
     requested.tenant = call.tenant();
     take_ownership(call, &mut requested)?;
+    set_supplied_key(call, &mut requested)?;
     match requested.cron {
         Some(_) => rt::unblock(move || options::resolve_cron(requested)).await,
         None => Ok(requested),
@@ -232,14 +299,13 @@ fn looks_like_host(name: &str) -> bool {
     }
 }
 
-/// Creates a monitor, or replaces the options of an existing one. Also returns whether anything has
-/// changed.
+/// Creates a monitor, or replaces the options of an existing one.
 fn write(
     sql: &mut dyn HubLock,
     call: &OwnedCall,
     requested: &Monitor,
     preview: Option<&Preview>,
-) -> SqlResult<(MonitorReply, bool)> {
+) -> SqlResult<MonitorReply> {
     let server = &call.server;
     let channel = &requested.channel;
     call.authorize(Permission::Write, channel)?;
@@ -266,9 +332,9 @@ fn write(
     patterns.apply(&mut monitor, now);
     let is_change = existing != Some(&monitor);
     if let Some(existing) = existing {
-        check_reuse(&server.access, call.login(), existing)?;
-        check_owner(call, existing, is_change)?;
+        check_change(call, existing, is_change)?;
     }
+    check_key_is_free(sql, &monitor)?;
     check_quota(sql, call, &monitor, existing)?;
 
     if monitor.scope == Scope::Channel {
@@ -299,7 +365,10 @@ fn write(
     if let Some(preview) = preview {
         preview.apply(&mut monitor, now);
     }
-    Ok((reply(sql, call, monitor, created, preview)?, is_change))
+    Ok(MonitorReply {
+        unchanged: !is_change,
+        ..reply(sql, call, monitor, created, preview)?
+    })
 }
 
 /// Returns a `stored` row with the `requested` options. It keeps its state, and its kind unless the
@@ -327,8 +396,10 @@ fn with_options(
     if is_new {
         monitor.tenant = requested.tenant;
     }
-    if is_new || stored.is_probe() != requested.is_probe() {
+    let has_new_key = call.command().has("key") && stored.ping_key != requested.ping_key;
+    if is_new || has_new_key || stored.is_probe() != requested.is_probe() {
         take_ownership(call, &mut monitor)?;
+        monitor.ping_key.clone_from(&requested.ping_key);
     }
     if stored.criteria != monitor.criteria {
         monitor.verdicts.unusable = None;
@@ -408,8 +479,7 @@ fn preview_reply(
 ) -> SqlResult<MonitorReply> {
     let existing = db::get(sql, &monitor.channel)?;
     if let Some(existing) = &existing {
-        check_reuse(&call.server.access, call.login(), existing)?;
-        check_owner(call, existing, true)?;
+        check_change(call, existing, true)?;
     }
     let now = hubbub_store::now(sql)?;
     monitor.created_at = now;
@@ -433,17 +503,7 @@ fn reply(
     let server = &call.server;
     let access = &server.access;
     let now = hubbub_store::now(sql)?;
-    // The key outlives any token, so a restricted token must not obtain it.
-    let key = if access.is_restricted(call.login()) {
-        "TOKEN"
-    } else {
-        &monitor.ping_key
-    };
-    let mut ping_url = String::new();
-    if !monitor.ping_key.is_empty() {
-        let slug = utf8_percent_encode(&monitor.channel, RESERVED);
-        ping_url = format!("{}/v1/ping/{key}/{slug}", server.delivery.sender.hub_url());
-    }
+    let ping_url = ping_url(call, &monitor);
     let table = server.delivery.table();
     let channel = preview.map_or(&monitor.channel, |preview| &preview.reading.channel);
     let paged = Coverage::new(&table, access).paged(channel, monitor.priority, now);
@@ -453,12 +513,29 @@ fn reply(
     }
     Ok(MonitorReply {
         created,
+        unchanged: false,
         ping_url,
         reading: preview.map(|preview| preview.reading.clone()),
         targets: paged.len() as u64,
         warning: preview.and_then(|preview| preview.warning.clone()),
         monitor: Describer::new(sql, call)?.describe(sql, monitor, false)?,
     })
+}
+
+/// Returns a monitor's ping URL, or an empty string if it takes no pings.
+fn ping_url(call: &OwnedCall, monitor: &Monitor) -> String {
+    let hub = call.server.delivery.sender.hub_url();
+    let slug = utf8_percent_encode(&monitor.channel, RESERVED);
+    match &*monitor.ping_key {
+        "" => String::new(),
+        // The key outlives any token, so a restricted token must not obtain it.
+        _ if call.server.access.is_restricted(call.login()) => {
+            format!("{hub}/v1/ping/TOKEN/{slug}")
+        }
+        key if key.starts_with(PING_KEY_PREFIX) => format!("{hub}/v1/ping/{key}/{slug}"),
+        key if is_uuid_key(key) => format!("{hub}/ping/{key}"),
+        key => format!("{hub}/ping/{key}/{slug}"),
+    }
 }
 
 /// Replaces a monitor's ping URL. The caller becomes the monitor's owner.

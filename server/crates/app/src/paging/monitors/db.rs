@@ -259,6 +259,12 @@ pub fn find(sql: &mut dyn Sql, channel: &str) -> Result<Option<Monitor>, Error> 
     sql.query_opt(select!("channel = $1"), &[&channel])
 }
 
+/// Returns the channel of a monitor that has this ping key.
+pub fn channel_of_key(sql: &mut dyn Sql, key: &str) -> Result<Option<String>, Error> {
+    let select = "SELECT channel FROM monitor WHERE ping_key = $1 LIMIT 1";
+    sql.query_opt(select, &[&key])
+}
+
 /// Returns the rows of these channels and patterns, in no particular order.
 pub fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<Monitor>, Error> {
     sql.query(select!("channel = ANY($1)"), &[&channels])

@@ -17,6 +17,7 @@ use hubbub_shared::clock;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::Reader;
 
 /// How much of a job's output a ping publishes, in bytes. The rest is discarded.
 pub const MAX_PING_BYTES: usize = 10 << 10;
@@ -132,6 +133,14 @@ impl Server {
                 })
             });
         Ok(Some(owner))
+    }
+
+    /// Returns the channel of the monitor whose ping key is this UUID. Fails with `storage`.
+    pub async fn ping_channel(&self, uuid: &str, tenant: u64) -> Result<Option<String>> {
+        let uuid = uuid.to_owned();
+        self.require_shared_database()?;
+        let find = move |sql: &mut dyn Reader| db::channel_of_key(sql, &uuid);
+        self.store.query(tenant, find).await
     }
 
     /// Returns whether a caller's messages are those of a program or of a person.
