@@ -241,13 +241,13 @@ commands! {
     Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission + Scripts
         -> Servers, ReadOnly;
     Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels"
-        [opt("match", Word)] AnyPermission + Scripts -> Channels, ReadOnly;
+        [opt("match", Word), opt("configured", JsonOnly)] AnyPermission + Scripts -> Channels, ReadOnly;
     Lookup "lookup" [] "NAME" "show the channel that an MQTT topic such as home/door stands for"
         [req("name", Word)] AnyPermission + Scripts -> Lookup, ReadOnly;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
         "create a permanent channel; keep=30d makes it durable: each message is stored before it \
          is acknowledged, and retained for 30 days"
-        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)]
+        [req("channel", Word), opt("keep", Flag), opt("dry_run", JsonOnly), opt("topic", RestOfLine)]
         Write(Channel) + Scripts + SharedDatabase + RateLimited -> Create;
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
         [req("channel", Word), opt("topic", RestOfLine)]
@@ -349,7 +349,8 @@ commands! {
          notification, and retry sends the waiting ones now"
         [req("action", Choice(&["add", "delete", "test", "retry"])), opt("source", Word),
          opt("target", Word), opt("priority", Flag), opt("hours", Flag), opt("tz", Flag),
-         opt("route_id", JsonOnly)] Admin + SharedDatabase + RateLimited -> Route | Test | Done;
+         opt("route_id", JsonOnly), opt("dry_run", JsonOnly)]
+        Admin + SharedDatabase + RateLimited -> Route | Test | Done;
     Routes "routes" ["list routes"] "[PATTERN]"
         "list routes with their backlog, last success and last error; only admins see any"
         [opt("match", Word)] AnyPermission -> Routes, ReadOnly;
@@ -373,13 +374,14 @@ commands! {
         "list the providers of mail and phone notifications, without their secrets"
         [] Admin -> Providers, ReadOnly;
     Rotation "rotation" [] "set|override|cancel|delete NAME [OPTION=VALUE…] [PERSON…|ID]"
-        "let people take turns being on call; set takes every=1w, from=\"Mon 09:00\", tz=, hours= and \
-         immediately=on; override puts one person on call from= a time and for= a duration, with \
+        "let people take turns being on call; set takes every=1w, from=\"Mon 09:00\", tz=, hours=, \
+         start= and immediately=on; override puts one person on call from= a time and for= a duration, with \
          hours=off also outside the rotation's hours, and cancel removes an override; dry_run=on only \
          previews"
         [req("action", Choice(&["set", "override", "cancel", "delete"])), req("name", Word),
          opt("every", Flag), opt("from", Flag), opt("for", Flag), opt("tz", Flag),
-         opt("hours", Flag), opt("immediately", Flag), opt("dry_run", Flag), opt("people", Words)]
+         opt("hours", Flag), opt("start", Flag), opt("immediately", Flag), opt("dry_run", Flag),
+         opt("replace", JsonOnly), opt("people", Words)]
         AnyPermission + SharedDatabase + RateLimited -> Rotation | Done;
     Rotations "rotations" ["list rotations"] "[NAME] [from=TIME] [for=TIME]"
         "list rotations with their shifts, by default in the next two weeks"
@@ -392,7 +394,8 @@ commands! {
         [req("action", Choice(&["set", "delete", "test"])), req("name", Word),
          opt("channels", Flag), opt("repeat", Flag), opt("priority", Flag), opt("hours", Flag),
          opt("tz", Flag), opt("ack_timeout", Flag), opt("dry_run", Flag), opt("steps", Words),
-         opt("preview", JsonOnly)] Admin + SharedDatabase + RateLimited -> Policy | Test | Done;
+         opt("preview", JsonOnly), opt("replace", JsonOnly), opt("assume", JsonOnly)]
+        Admin + SharedDatabase + RateLimited -> Policy | Test | Done;
     Policies "policies" ["list policies"] "" "list the escalation policies" [] AnyPermission + Scripts
         -> Policies, ReadOnly;
     Oncall "oncall" [] "[CHANNEL] [priority=PRIORITY] [at=TIME]"
@@ -428,7 +431,7 @@ commands! {
          affected; from= plans a silence or, with off, cancels that one; with hours=, it recurs for \
          TIME, which may be forever"
         [req("channel", Word), opt("for", Word), opt("from", Flag), opt("hours", Flag), opt("tz", Flag),
-         opt("reason", RestOfLine)]
+         opt("dry_run", JsonOnly), opt("reason", RestOfLine)]
         Read(Channel) + Scripts + SharedDatabase + RateLimited -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []
         AnyPermission + Scripts -> Silences, ReadOnly;
@@ -446,7 +449,7 @@ commands! {
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Monitor | Done;
     Monitors "monitors" ["list monitors"] "[PATTERN]"
         "list monitors; with a channel or a monitored pattern, also show its latest runs or its devices"
-        [opt("match", Word)] AnyPermission + Scripts -> Monitors, ReadOnly;
+        [opt("match", Word), opt("after", JsonOnly)] AnyPermission + Scripts -> Monitors, ReadOnly;
     Request "request" ["call"] "SERVICE TEXT…"
         "send a request to a service and wait for the response"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly),
@@ -521,7 +524,8 @@ commands! {
     Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
         "set the access of an account, or of everyone, to a channel, service:NAME or person:NAME; \
          default removes the rule"
-        [req("who", Word), req("subject", Word), req("access", Word)] Admin -> Done;
+        [req("who", Word), req("subject", Word), req("access", Word), opt("dry_run", JsonOnly)]
+        Admin -> Done;
     Deny "deny" [] "WHO SUBJECT" "deny access; short for allow WHO SUBJECT none"
         [req("who", Word), req("subject", Word)] Admin -> Done;
     Kick "kick" [] "NAME [REASON…]" "disconnect a client on all servers, or with NAME@SERVER on one"

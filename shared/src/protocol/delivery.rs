@@ -23,6 +23,9 @@ pub struct RouteInfo {
     pub kind: String,
     /// The target, with its secret parts masked.
     pub target: String,
+    /// If the target has secret parts, a short hash that tells it from others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_id: Option<String>,
     /// The account that added the route. Absent if it was the operator, or has been deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub added_by: Option<String>,
@@ -746,7 +749,8 @@ pub struct MonitorReply {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MonitorsReply {
-    /// The monitors: first those that are down, then the others, each sorted by channel.
+    /// The monitors: first those that are down, then the others, each sorted by channel. With
+    /// `after`, those whose channels follow it, sorted by channel.
     pub monitors: Vec<MonitorInfo>,
     /// Whether the list was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

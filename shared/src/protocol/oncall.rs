@@ -85,6 +85,10 @@ pub struct RotationInfo {
     pub every_s: u64,
     /// The local time of the hand-overs, as `rotation set` takes it, such as `Mon 09:00`.
     pub from: String,
+    /// The local time of a hand-over to the first person, such as `2027-01-04T09:00`. With it,
+    /// `rotation set` gives another hub the same shifts.
+    #[serde(default)]
+    pub start: String,
     /// The IANA time zone.
     pub tz: String,
     /// The weekly hours outside of which nobody is on call, such as `Mon-Fri 08:00-20:00`.
@@ -222,6 +226,9 @@ pub struct RecipientInfo {
     /// An outside target, with its secret parts masked. Only admins see it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
+    /// If `target` has secret parts, a short hash that tells it from others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_id: Option<String>,
     /// How the recipient would be paged, in order.
     pub methods: Vec<MethodInfo>,
     /// Why no page would arrive.

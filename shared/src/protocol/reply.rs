@@ -175,9 +175,27 @@ pub struct CreateReply {
     /// Whether the channel existed before the command.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub existed: bool,
+    /// With `dry_run`, what the channel's settings would be.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<ChannelPreview>,
     /// Explains why the channel may retain less than was requested, or from whom it was taken over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+}
+
+/// The settings that `create` would give a channel.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ChannelPreview {
+    /// The channel's description; empty if it has none.
+    pub topic: String,
+    /// As in [`ChannelInfo::keep`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep: Option<String>,
+    /// Whether the retention would stay as it is.
+    pub keeps_retention: bool,
+    /// Whether the channel exists, and would retain less than before.
+    pub shortens_retention: bool,
 }
 
 /// The reply to commands that have no result. It is usually an empty object.
@@ -466,6 +484,9 @@ pub struct ChannelInfo {
     /// slashes, such as `30days/4.0MiB/10000msgs`.
     #[serde(default)]
     pub retention: String,
+    /// With `configured`, the retention as `create` takes it, unless the hub has chosen it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep: Option<String>,
     /// Whether only the channel's members and admins can read it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub private: bool,
@@ -825,6 +846,9 @@ pub struct AccountInfo {
     /// Whether a login with the password also needs a code.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub second_factor: bool,
+    /// Whether the account is a program's: a `user` without a way to log in or a contact method.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub program: bool,
 }
 
 /// How a token was obtained.
@@ -850,7 +874,7 @@ impl TokenKind {
 }
 
 /// An access token, without its secret.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenInfo {
     /// The token's id, for use with `token delete`.
@@ -895,6 +919,9 @@ pub struct RuleInfo {
     pub access: Access,
     /// A channel pattern, `service:NAME` or `person:NAME`.
     pub subject: String,
+    /// Whether nobody has set the rule, because it comes with a role or a hub without accounts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub implied: bool,
     /// The account that set the rule. Absent for the operator, and hidden from non-admins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,

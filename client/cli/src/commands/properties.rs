@@ -150,7 +150,7 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
         None if exists && args.topic.is_empty() => format!("{channel} already exists"),
         None if exists => format!("{channel} already exists; its topic was set"),
         None => format!("created {channel}"),
-        Some("none") => format!("{channel} has no retention setting of its own"),
+        Some("none" | "default") => format!("{channel} has no retention setting of its own"),
         Some(keep) => format!("{channel} is durable, with the retention {keep}"),
     };
     hub.print(Op::Create, params, |reply: &CreateReply, out| {

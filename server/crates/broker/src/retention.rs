@@ -3,7 +3,8 @@
 //! A retention is a duration or `forever`, optionally followed by a size limit: `30d`, `30d/1GiB`.
 //! A rule assigns a retention to the channels that match a pattern: `alerts.>=30d`.
 
-use bytesize::ByteSize;
+use bytesize::{ByteSize, GB, GIB, KIB, MB, MIB};
+use hubbub_shared::encoding::text::oncall::format_shift_length;
 use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::{Retention, duration};
@@ -64,14 +65,37 @@ pub fn format(Retention { seconds, bytes }: Retention) -> String {
     format!("{time}{bytes}").replace(' ', "")
 }
 
+/// Like [`format()`], but [`parse`] returns exactly the same retention.
+pub fn format_exact(Retention { seconds, bytes }: Retention) -> String {
+    let time = seconds.map_or("forever".into(), format_shift_length);
+    let Some(bytes) = bytes else {
+        return time;
+    };
+    let units = [
+        ("GiB", GIB),
+        ("GB", GB),
+        ("MiB", MIB),
+        ("MB", MB),
+        ("KiB", KIB),
+    ];
+    let unit = units.into_iter().find(|(_, it)| bytes.is_multiple_of(*it));
+    let (symbol, size) = unit.unwrap_or(("B", 1));
+    format!("{time}/{}{symbol}", bytes / size)
+}
+
+/// Returns the limits on the age and the size of non-durable channels.
+pub fn default_limits(limits: &Limits) -> Retention {
+    Retention {
+        seconds: Some(limits.history_age_s),
+        bytes: Some(limits.history_bytes),
+    }
+}
+
 /// Formats the retention of non-durable channels. Unlike other retentions, it includes a limit on
 /// the number of messages.
 pub fn format_default(limits: &Limits) -> String {
-    let retention = Retention {
-        seconds: Some(limits.history_age_s),
-        bytes: Some(limits.history_bytes),
-    };
-    format!("{}/{}msgs", format(retention), limits.history_messages)
+    let retention = format(default_limits(limits));
+    format!("{retention}/{}msgs", limits.history_messages)
 }
 
 /// Formats rules in the syntax that [`parse_rules`] accepts.

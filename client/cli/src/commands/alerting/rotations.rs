@@ -93,6 +93,10 @@ pub(crate) struct SetArgs {
     /// Put people on call only during these hours, such as 'Mon-Fri 8-20', or always with off
     #[arg(long)]
     hours: Option<String>,
+    /// Date on which the first person takes over, which may be in the past [default: now, or the
+    /// order continues after whoever is on call]
+    #[arg(long, value_name = "DATE")]
+    start: Option<String>,
     /// Apply the change now, starting again with the first person
     #[arg(long)]
     immediately: bool,

@@ -554,14 +554,15 @@ pub(super) async fn allow(call: Arc<OwnedCall>) -> Result<Reply> {
     } else {
         Some(access.parse()?)
     };
-    set_rule(call, access).await
+    let is_dry_run = arguments::dry_run(&call.command(), true)?;
+    set_rule(call, access, is_dry_run).await
 }
 
 pub(super) async fn deny(call: Arc<OwnedCall>) -> Result<Reply> {
-    set_rule(call, Some(Access::None)).await
+    set_rule(call, Some(Access::None), false).await
 }
 
-async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>) -> Result<Reply> {
+async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>, is_dry_run: bool) -> Result<Reply> {
     // `who` is the protocol's name for the grantee.
     let grantee = call.command().required("who")?.into_owned();
     let subject = call.command().required("subject")?.parse::<Subject>()?;
@@ -585,13 +586,16 @@ async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>) -> Result<Reply>
     let is_first_push_rule =
         subject.is_push_topics() && !call.server.access.cache().has_push_rule();
     let rule = (grantee.clone(), subject.clone());
-    let commit = call.change_acl(move |_, cache, changes| {
+    let plan = move |_: &OwnedCall, cache: &AclCache, changes: &mut AclChanges| {
         let (grantee, subject) = &rule;
         check_grantee(cache, grantee)?;
         changes.set_rule(grantee, subject, access);
         check_rule_count(cache, grantee, changes)
-    });
-    let consequences = commit.await?;
+    };
+    if is_dry_run {
+        return call.change_or_preview_acl(summary, plan).await;
+    }
+    let consequences = call.change_acl(plan).await?;
 
     // The check may evaluate the rules of every account.
     let check = rt::unblock(move || {
@@ -669,6 +673,9 @@ async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply>
     let access = call.server.access.clone();
     let list = move || build_list(&access, account.as_deref(), &last_used, authors.as_ref());
     let mut reply = call.wait(rt::unblock(list)).await?;
+    for account in &mut reply.accounts {
+        account.program = call.server.is_program(&account.name);
+    }
     for token in &mut reply.tokens {
         token.current = call.caller.principal().token() == Some(&token.id);
     }
@@ -698,6 +705,7 @@ fn build_list(
             password: account.password.is_some(),
             sso: account.oidc_id.is_some(),
             second_factor: account.has_second_factor,
+            program: false,
         });
     }
     for (id, token) in cache
@@ -740,6 +748,7 @@ fn build_list(
     for (grantee, rule) in access.list_rules(account) {
         reply.rules.push(RuleInfo {
             by: author(format!("rule/{}/{}", fold_case(&grantee), rule.subject)),
+            implied: cache.rule(&grantee, &rule.subject).is_none(),
             who: grantee,
             access: rule.access,
             subject: rule.subject.to_string(),

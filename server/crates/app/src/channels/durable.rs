@@ -72,12 +72,17 @@ pub(crate) fn make_persistent(
     } else if becomes_durable {
         // The channel counts toward the disk share of its creator, not of the alert's sender.
         metadata.disk_share = metadata.tenant.and_then(Tenant::disk_share).or(team_share);
-        let defaults = Limits::default();
-        metadata.retention = Some(Retention {
-            seconds: Some(limits.history_age_s.max(defaults.history_age_s)),
-            bytes: Some(limits.history_bytes.max(defaults.history_bytes)),
-        });
+        metadata.retention = Some(paging_retention(limits));
     }
     channels::put(sql, channel, &metadata)?;
     channels::get(sql, channel).map(Some)
+}
+
+/// Returns the retention of a channel that is durable only for the sake of alerts or a monitor.
+pub(super) fn paging_retention(limits: &Limits) -> Retention {
+    let defaults = Limits::default();
+    Retention {
+        seconds: Some(limits.history_age_s.max(defaults.history_age_s)),
+        bytes: Some(limits.history_bytes.max(defaults.history_bytes)),
+    }
 }

@@ -37,6 +37,9 @@ pub(super) const CHANNELS: Procedure<ListRequest<Option<String>>, ChannelsReply>
     Procedure::bulk("list-channels");
 
 pub(crate) async fn channels(call: Arc<OwnedCall>) -> Result<Reply> {
+    if call.command().flag("configured")? == Some(true) {
+        return super::settings::list(call).await.map(Reply::Channels);
+    }
     let server = &call.server;
     let pattern = optional_pattern(&call.command(), "match")?;
     let pattern_text = pattern.as_ref().map(Pattern::to_string);

@@ -3,6 +3,7 @@
 //! Each command is one transaction. Ownership and usage are checked inside the transaction, because
 //! the cache may be stale.
 
+use super::settings;
 use super::sync::ChannelChange;
 use super::team::{TEAM_RETENTION, UpdateCause};
 use crate::accounts::commit::done;
@@ -62,6 +63,7 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let retention = match call.command().text("keep")?.as_deref() {
         None => None,
         Some("none") => Some(None),
+        Some("default") => settings::default_retention(&call, name.clone()).await?,
         Some(time) => Some(Some(
             retention::parse(time).map_err(ProtocolError::bad_argument)?,
         )),
@@ -75,6 +77,10 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         must_exist: false,
         cause: server.update_cause(caller),
     };
+    if call.command().flag("dry_run")? == Some(true) {
+        let preview = settings::preview(&call, name, update);
+        return preview.await.map(Reply::Create);
+    }
     let is_in_memory = server.broker.channels.find(&name).is_some();
     let is_admin = call.is_admin();
     let requested = retention.flatten();
@@ -92,6 +98,7 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     Ok(Reply::Create(CreateReply {
         channel: name,
         existed: previous.is_used() || is_in_memory,
+        preview: None,
         warning,
     }))
 }

@@ -6,6 +6,7 @@ pub(crate) mod import;
 pub(crate) mod list;
 pub(crate) mod lookup;
 pub(crate) mod metadata;
+mod settings;
 pub(crate) mod sync;
 pub(crate) mod team;
 

@@ -220,6 +220,20 @@ impl TimeSpec {
         self.previous(LocalTime(local.0 + self.period_ms() / 2))
     }
 
+    /// Returns the time closest to `local` that is a multiple of `step_ms` away from an occurrence.
+    pub(crate) fn align(self, local: LocalTime, step_ms: i64) -> LocalTime {
+        let mut grid_ms = step_ms;
+        if !matches!(self, TimeSpec::Once(_)) {
+            // Euclid's algorithm for the greatest common divisor.
+            let mut rest_ms = self.period_ms();
+            while rest_ms > 0 {
+                (grid_ms, rest_ms) = (rest_ms, grid_ms % rest_ms);
+            }
+        }
+        let latest = local.0 + grid_ms / 2;
+        LocalTime(latest - (latest - self.previous(local).0).rem_euclid(grid_ms))
+    }
+
     /// Returns the first occurrence in a [`LocalTime::month`]. A date recurs on its day of the month,
     /// or on the last day of a month that is too short.
     pub(crate) fn in_month(self, month: i64) -> LocalTime {

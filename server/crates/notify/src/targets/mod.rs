@@ -244,6 +244,16 @@ impl Target {
         sha256_hex(&format!("{} {}", self.row.kind, self.notifier.identity()))
     }
 
+    /// Returns eight digits of the [fingerprint](Target::fingerprint) if the target may contain a
+    /// secret. Otherwise, its [masked](Target::masked) text is complete.
+    pub fn secret_id(&self) -> Option<String> {
+        let has_secret = match (self.row.kind, self.notifier.endpoint()) {
+            ("ntfy-ios", Some(url)) => url.authorization().is_some() || url.url().path() != "/",
+            (kind, endpoint) => endpoint.is_some() || kind == "pushover",
+        };
+        has_secret.then(|| self.fingerprint()[..8].to_owned())
+    }
+
     /// Returns the kind of [provider](crate::Provider) that the target needs, if any.
     pub fn provider(&self) -> Option<&'static str> {
         // A Telegram chat with a bot of its own does not need the hub's.

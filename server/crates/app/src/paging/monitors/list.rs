@@ -43,12 +43,18 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
     rt::timeout_at(clock::now() + MAX_SAVE_WAIT, call.server.save_activity()).await;
     let visibility = call.visibility();
     let max_bytes = lists::max_bytes(&call.caller)?;
+    let after = call.command().text("after")?.map(String::from);
     let read = call.query(move |sql, call| {
+        let mut all = db::channels(sql)?;
+        if let Some(after) = &after {
+            all.retain(|channel| channel > after);
+            all.sort_unstable();
+        }
         // A device without a monitor of its own is listed only if it is asked for by name.
         let named = Vec::from_iter(filters.iter().map(Pattern::to_string));
         let is_match = |name: &str| named.iter().any(|it| overlap(it, name) == Some(true));
         let channels: Vec<String> = (named.iter().cloned())
-            .chain(db::channels(sql)?)
+            .chain(all)
             .filter(|name| named.is_empty() || is_match(name))
             .filter(|name| visibility.includes(SubjectKind::Channel, name))
             .take(named.len() + lists::READ_ROWS)
@@ -60,7 +66,8 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
             let is_named = named.contains(&monitor.channel);
             monitors.push(describer.describe(sql, monitor, is_named)?);
         }
-        monitors.sort_by_cached_key(|it| (it.state != MonitorState::Down, it.channel.clone()));
+        let is_first = |it: &MonitorInfo| after.is_none() && it.state == MonitorState::Down;
+        monitors.sort_by_cached_key(|it| (!is_first(it), it.channel.clone()));
         let mut truncated = false;
         for monitor in &mut monitors {
             truncated |= lists::truncate(&mut monitor.devices, max_bytes / 2);

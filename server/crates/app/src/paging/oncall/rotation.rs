@@ -48,6 +48,9 @@ struct Version {
     /// turns.
     #[serde(default)]
     follows_calendar: bool,
+    /// Whether an admin has chosen `start`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_pinned: bool,
 }
 
 /// A period during which somebody is on call regardless of the schedule.
@@ -93,6 +96,38 @@ impl RotationSchedule {
 }
 
 impl Version {
+    /// Returns a version in which the first person's turn begins with the hand-over that is closest
+    /// to `start`. It applies from then, but not before `earliest`.
+    fn pinned(schedule: RotationSchedule, start: LocalTime, earliest: Timestamp) -> Version {
+        let start = match whole_months(schedule.every_s) {
+            Some(_) => start,
+            None => schedule.from.align(start, schedule.every_s as i64 * 1000),
+        };
+        let mut version = Version {
+            schedule,
+            applies_at: earliest,
+            start,
+            first: 0,
+            follows_calendar: true,
+            is_pinned: true,
+        };
+        version.start = version.hand_over(0);
+        version.applies_at = earliest.max(version.schedule.zone.to_timestamp(version.start));
+        // A turn that is over before the version applies counts all the same.
+        if version.has_hours_in(0) && !version.is_turn(0) {
+            version.first = 1 % version.schedule.people.len();
+        }
+        version
+    }
+
+    /// Returns `true` if a shift would be a turn if the version applied to all of it.
+    fn has_hours_in(&self, number: i64) -> bool {
+        let shift = self.hand_over(number)..self.hand_over(number + 1);
+        self.schedule
+            .hours
+            .is_none_or(|hours| hours.overlaps(shift))
+    }
+
     /// Returns `true` if the shifts would be different if they followed the calendar.
     fn is_outdated(&self) -> bool {
         let schedule = &self.schedule;
@@ -218,6 +253,7 @@ impl Rotation {
             start,
             first: 0,
             follows_calendar: true,
+            is_pinned: false,
         }];
     }
 
@@ -288,13 +324,67 @@ impl Rotation {
             _ => applies_at,
         };
 
-        self.versions.push(Version {
+        let version = Version {
             first: first % schedule.people.len(),
             schedule,
             applies_at,
             start,
             follows_calendar: true,
-        });
+            is_pinned: false,
+        };
+        self.push(version, now);
+    }
+
+    /// Like [`Rotation::edit`], but the turns are counted from the hand-over closest to `start`,
+    /// whoever is on call now. If `is_immediate`, this applies at once.
+    pub fn pin(
+        &mut self,
+        schedule: RotationSchedule,
+        start: LocalTime,
+        is_immediate: bool,
+        now: Timestamp,
+    ) {
+        let version = Version::pinned(schedule.clone(), start, Timestamp::MIN);
+        if !is_immediate && self.schedule().0 == &schedule && self.start() == version.start {
+            return;
+        }
+        self.versions.retain(|version| version.applies_at <= now);
+        match self.versions.last() {
+            Some(current) if !is_immediate => {
+                let next = current.shift_start(current.shift_number(now) + 1);
+                self.push(Version::pinned(schedule, start, next), now);
+            }
+            _ => self.versions = vec![version],
+        }
+    }
+
+    /// Returns a hand-over to the first person, from which [`Rotation::pin`] reproduces the latest
+    /// schedule. It changes only with an edit, and precedes that unless the schedule's date is later.
+    pub fn start(&self) -> LocalTime {
+        let mut versions = self.versions.iter().rev();
+        let latest = versions.next().expect("a rotation has a version");
+        if latest.is_pinned {
+            return latest.start;
+        }
+        let limit = match versions.next() {
+            Some(old) if latest.schedule.from != TimeSpec::Once(latest.start) => {
+                let number = old.shift_number(latest.applies_at.sub_ms(1));
+                latest.schedule.zone.to_local(old.shift_start(number))
+            }
+            _ => latest.hand_over(0),
+        };
+
+        let count = latest.schedule.people.len();
+        // The turns before shift 1, the latest first, from one of the first person's on.
+        let turns = (i64::MIN..=0).rev().filter(|it| latest.has_hours_in(*it));
+        let own = turns.skip((latest.first + latest.turns_before(1) + count - 1) % count);
+        let mut starts = own.step_by(count).map(|number| latest.hand_over(number));
+        starts.find(|start| *start <= limit).unwrap_or(latest.start)
+    }
+
+    /// Adds a version after the current one, and forgets those that are too old.
+    fn push(&mut self, version: Version, now: Timestamp) {
+        self.versions.push(version);
         while self.versions.len() > MAX_HISTORY || self.versions[1].applies_at < now - HISTORY {
             self.versions.remove(0);
         }
@@ -642,7 +732,67 @@ mod tests {
         assert_eq!(order(&rotation, now, 4), "a c a b");
     }
 
+    #[test]
+    fn start_moves_to_the_closest_hand_over() {
+        let now = at("2027-04-07T12:00");
+        let schedule = schedule("a b c", WEEK_S, "Tue 10:00");
+        let mut rotation = Rotation::new("ops".into(), schedule.clone(), now);
+        rotation.pin(
+            schedule,
+            LocalTime(at("2027-03-29T00:00").unix_ms()),
+            true,
+            now,
+        );
+        assert_eq!(
+            rotation.start(),
+            LocalTime(at("2027-03-30T10:00").unix_ms())
+        );
+        assert_eq!(order(&rotation, now, 3), "b c a");
+    }
+
+    fn any_schedule() -> impl Strategy<Value = RotationSchedule> {
+        let every_s = prop_oneof![
+            (1..400_u64).prop_map(|it| it * 3_600),
+            Just(WEEK_S),
+            Just(2_630_016)
+        ];
+        let from = "(Mon |Sat |2027-01-31T|)(09|17):00";
+        let hours = proptest::option::of("(Mon-Fri|Sun) (9-17|22-6)");
+        ("a( b)?( c)?( d)?", every_s, from, hours).prop_map(|(people, every_s, from, hours)| {
+            RotationSchedule {
+                hours: hours.and_then(|hours| Hours::parse(&hours).ok()),
+                ..schedule(&people, every_s, &from)
+            }
+        })
+    }
+
     proptest! {
+        #[test]
+        fn start_gives_any_rotation_the_same_shifts(
+            schedules in proptest::collection::vec((any_schedule(), 0..900_u64), 1..4),
+            other in any_schedule(),
+            is_new: bool,
+        ) {
+            let mut now = at("2027-04-07T12:00");
+            let mut original = Rotation::new("ops".into(), schedules[0].0.clone(), now);
+            for (schedule, hours_later) in schedules {
+                now = now + Duration::from_secs(hours_later * 3_600);
+                original.edit(schedule, now);
+            }
+            let mut copy = Rotation::new("ops".into(), other, now);
+            copy.pin(original.schedule().0.clone(), original.start(), is_new, now);
+            prop_assert_eq!(copy.start(), original.start());
+            prop_assert!(!is_new || copy.schedule().1 <= now, "a new rotation has not begun");
+
+            // The first shift after an edit may begin early.
+            let from = original.next_hand_over(original.schedule().1).max(copy.schedule().1);
+            let [expected, actual] = [&original, &copy].map(|it| {
+                let shifts = it.shifts(from..Timestamp::MAX).take(12);
+                Vec::from_iter(shifts.map(|shift| (shift.period.end, shift.person)))
+            });
+            prop_assert_eq!(actual, expected);
+        }
+
         #[test]
         fn each_shift_inside_the_hours_is_the_next_turn(
             every_h in 1..200_u64,

@@ -59,9 +59,10 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
         call.require_admin("a silence that recurs")?;
     }
 
-    let write = call.transact(move |sql, call| write(sql, call, &pattern));
+    let is_dry_run = arguments::dry_run(&call.command(), true)?;
+    let write = call.transact(move |sql, call| write(sql, call, &pattern, is_dry_run));
     let change = write.await?;
-    if !change.is_empty() {
+    if !change.is_empty() && !is_dry_run {
         notify(&call, &change).await;
     }
     Ok(reply(&call, &change))
@@ -129,7 +130,12 @@ pub(crate) fn lift_command(silence: &Silence) -> String {
 }
 
 /// Finds the silences that the command refers to, changes them and saves the result.
-fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlResult<Change> {
+fn write(
+    sql: &mut dyn Transaction,
+    call: &OwnedCall,
+    pattern: &Pattern,
+    is_dry_run: bool,
+) -> SqlResult<Change> {
     sql.set_urgency(Urgency::Critical)?;
     let (sql, access) = call.lock_hub_with_access(sql)?;
     // A silence requires more than the command table says, and ends when its author loses that.
@@ -159,7 +165,9 @@ fn write(sql: &mut dyn Transaction, call: &OwnedCall, pattern: &Pattern) -> SqlR
         check_not_covered(pattern, &change.others, now)?;
     }
 
-    change.save(sql)?;
+    if !is_dry_run {
+        change.save(sql)?;
+    }
     Ok(change)
 }
 

@@ -3,7 +3,9 @@
 use super::targets;
 use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern, text_reply};
 use crate::paging::change::{Draft, change, to_json};
-use crate::paging::delivery::db::destinations::{self, Definition, DestinationId};
+use crate::paging::delivery::db::destinations::{
+    self, Definition, DestinationId, StoredDestination,
+};
 use crate::paging::delivery::{DeliveryTable, Destination};
 use crate::paging::health::watchdog;
 use crate::paging::time::Filter;
@@ -22,8 +24,10 @@ use std::sync::Arc;
 pub(crate) async fn route(call: Arc<OwnedCall>) -> Result<Reply> {
     let actions = ["add", "delete", "test", "retry"];
     let table = call.server.delivery.table();
-    let reply = match call.command().choice("action", &actions)? {
-        Some("add") => Reply::Route(Box::new(change(&call, false, add).await?.value)),
+    let action = call.command().choice("action", &actions)?;
+    let is_dry_run = arguments::dry_run(&call.command(), action == Some("add"))?;
+    let reply = match action {
+        Some("add") => Reply::Route(Box::new(change(&call, is_dry_run, add).await?.value)),
         Some("delete") => change(&call, false, delete).await?.value,
         Some("test") => targets::test(&call, vec![find(&call, &table)?]).await?,
         _ => targets::retry(&call, &*find(&call, &table)?).await?,
@@ -48,7 +52,8 @@ pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
         let all = table.destinations();
         let listed = all.filter(|route| route.source().is_some_and(is_listed));
         let ids: Vec<_> = listed.map(|it| it.id).take(lists::READ_ROWS).collect();
-        let mut routes = describe(sql, &table, &ids)?;
+        let stored = destinations::load(sql, &ids)?;
+        let mut routes = describe(sql, &table, stored)?;
         let truncated = lists::truncate(&mut routes, max_bytes);
         Ok(RoutesReply { routes, truncated })
     });
@@ -88,10 +93,10 @@ fn find_by_address(
 fn describe(
     sql: &mut dyn Sql,
     table: &DeliveryTable,
-    ids: &[DestinationId],
+    routes: Vec<StoredDestination>,
 ) -> SqlResult<Vec<RouteInfo>> {
     let mut rows = Vec::new();
-    for stored in destinations::load(sql, ids)? {
+    for stored in routes {
         let Some(route) = table.get(stored.id) else {
             continue;
         };
@@ -99,6 +104,7 @@ fn describe(
             id: route.id as u64,
             kind: route.target.kind().to_owned(),
             target: route.target.masked(),
+            secret_id: route.target.secret_id(),
             added_by: lists::owner_name(&stored.definition.author),
             conditions: route.filter.conditions(),
             status: targets::status(sql, table, &stored)?,
@@ -122,7 +128,13 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
     let OwnedCall { server, caller, .. } = draft.call;
     let command = &draft.call.command();
     let source = parse_source(&command.required("source")?)?;
-    let text = command.required("target")?;
+    // The id of a route stands for its target, whose secret the caller may not know.
+    let text = match command.text("target")? {
+        None if command.has("route_id") => {
+            find(draft.call, &draft.table)?.definition.target.clone()
+        }
+        _ => command.required("target")?.into_owned(),
+    };
     check_route(draft.call, &source, &text)?;
     if targets::parse(&text)?.is_paid() {
         let message = "calls and text messages only page; add the number with contact add, or to a step of a policy";
@@ -136,12 +148,22 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
     let new = draft.define(&text, &target);
     let definition = Definition {
         source: Some(source.to_string()),
-        target: text.to_string(),
+        target: text.clone(),
         conditions: to_json(&filter),
         is_ended: false,
         ..old.as_ref().map_or(new, |old| old.definition.clone())
     };
-    let id = draft.put_destination(old.as_ref().map(|old| old.id), definition)?;
+    let id = draft.put_destination(old.as_ref().map(|old| old.id), definition.clone())?;
+    let stored = if draft.is_dry_run {
+        draft.new_secrets.clear();
+        vec![StoredDestination {
+            id,
+            definition,
+            ..StoredDestination::default()
+        }]
+    } else {
+        destinations::load(draft.sql, &[id])?
+    };
 
     let mut warnings = Vec::new();
     if let Some(owner) = server.outranked_private_owner(caller, source.as_str()) {
@@ -165,7 +187,7 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         }
     }
     Ok(RouteReply {
-        route: describe(draft.sql, &draft.table, &[id])?.swap_remove(0),
+        route: describe(draft.sql, &draft.table, stored)?.swap_remove(0),
         created: old.is_none(),
         secret: draft.new_secrets.pop().map(|(_, secret)| secret),
         warning: lists::warning(&warnings),

@@ -10,7 +10,7 @@ use super::policy::{Policy, Recipient};
 use super::rotation::{Rotation, Shift};
 use crate::context::{OwnedCall, Result, format_time, optional_pattern};
 use crate::paging::delivery::DeliveryTable;
-use crate::paging::time::{Filter, Zone};
+use crate::paging::time::{Filter, TimeSpec, Zone};
 use crate::paging::{arguments, lists};
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_broker::{AccountId, Login};
@@ -266,6 +266,7 @@ impl<'a> Viewer<'a> {
             people: schedule.people.iter().map(|it| self.name(it)).collect(),
             every_s: schedule.every_s,
             from: schedule.from.to_string(),
+            start: TimeSpec::Once(rotation.start()).to_string(),
             tz: schedule.zone.name().to_owned(),
             hours: schedule.hours.map(|hours| hours.to_string()),
             applies_at: (applies_at > self.now).then(|| format_time(applies_at)),
@@ -338,6 +339,7 @@ impl<'a> Viewer<'a> {
             recipient,
             person: reach.person.as_ref().map(|account| self.name(account)),
             target: target.map(|destination| destination.target.masked()),
+            secret_id: target.and_then(|destination| destination.target.secret_id()),
             methods: methods.collect(),
             obstacle: reach.obstacle,
             last_error: target.and_then(|it| self.observations.failing.get(&it.id)?.clone()),

@@ -1,7 +1,7 @@
 //! The `policy` command.
 
 use super::Viewer;
-use super::rotations::find_rotation;
+use super::rotations::{self, find_rotation};
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::change::{Draft, change, describe_changes};
 use crate::paging::delivery::commands::targets;
@@ -13,7 +13,7 @@ use crate::paging::oncall::validate_name;
 use crate::paging::time::{Zone, parse_next_time};
 use crate::paging::{arguments, lists};
 use hubbub_net::rt;
-use hubbub_shared::clock;
+use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, quote};
@@ -24,7 +24,9 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::PolicyReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::{Op, clock};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +41,9 @@ const NO_TIMEOUT: &str = "off";
 const REPEATS: RangeInclusive<Duration> = MIN_ALERT_REPEAT..=MAX_DELAY;
 /// The bounds of an acknowledgment timeout.
 const ACK_TIMEOUTS: RangeInclusive<Duration> = MIN_ALERT_REPEAT..=Duration::from_secs(30 * 86_400);
+
+/// The number of commands in `assume` that suffices to replace all rotations and policies.
+const MAX_ASSUMED: usize = 5 * MAX_POLICIES;
 
 /// The alert for which `policy set` shows whom the policy would page.
 #[derive(Default, Deserialize)]
@@ -55,7 +60,10 @@ pub(crate) async fn policy(call: Arc<OwnedCall>) -> Result<Reply> {
     let is_dry_run = arguments::dry_run(command, action != Some("test"))?;
     match action {
         Some("set") => set_and_describe(&call, is_dry_run).await,
-        Some("delete") => Ok(change(&call, is_dry_run, delete).await?.into_reply()),
+        Some("delete") => {
+            let deleted = change(&call, is_dry_run, |it| delete(it, &it.call.command()));
+            Ok(deleted.await?.into_reply())
+        }
         _ => test(&call).await,
     }
 }
@@ -77,7 +85,11 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
         }
         None => None,
     };
-    let changed = change(call, is_dry_run, set).await?;
+    let changed = change(call, is_dry_run, |draft| {
+        run_assumed(draft)?;
+        set(draft, &draft.call.command())
+    });
+    let changed = changed.await?;
 
     let name = command.required("name")?;
     let table = &changed.table;
@@ -102,6 +114,39 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
     })))
 }
 
+/// Runs the commands in the argument `assume` before a dry run, whose warning then describes the
+/// effect of them all.
+fn run_assumed(draft: &mut Draft<'_>) -> SqlResult<()> {
+    let Some(Value::Json(list)) = draft.call.command().value("assume") else {
+        return Ok(());
+    };
+    let invalid = || {
+        ProtocolError::bad_argument(
+            "assume needs dry_run, and an array of commands that set or delete rotations or policies",
+        )
+    };
+    let commands: Vec<&RawValue> = serde_json::from_str(list).map_err(|_| invalid())?;
+    if !draft.is_dry_run || commands.len() > MAX_ASSUMED {
+        return Err(invalid().into());
+    }
+    for text in commands {
+        let command = &json::parse(text.get()).map_err(|_| invalid())?;
+        if !matches!(command.spec.op, Op::Rotation | Op::Policy) {
+            return Err(invalid().into());
+        }
+        match (
+            command.spec.op,
+            command.choice("action", &["set", "delete"])?,
+        ) {
+            (Op::Rotation, Some("set")) => rotations::set(draft, command).map(drop)?,
+            (Op::Rotation, _) => rotations::delete(draft, command).map(drop)?,
+            (_, Some("set")) => set(draft, command).map(drop)?,
+            _ => delete(draft, command).map(drop)?,
+        }
+    }
+    Ok(())
+}
+
 fn find_policy<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Policy> {
     table.policies.get(name).ok_or_else(|| {
         ProtocolError::bad_argument(format!(
@@ -113,8 +158,7 @@ fn find_policy<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Policy> {
 
 /// Creates a policy, or changes the options that the command specifies. Returns the changes, and
 /// the secrets of new webhooks.
-fn set(draft: &mut Draft<'_>) -> SqlResult<(Vec<String>, Vec<String>)> {
-    let command = &draft.call.command();
+fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<(Vec<String>, Vec<String>)> {
     let name = command.required("name")?;
     let old = draft.table.policies.get(validate_name(&name)?).cloned();
     if old.is_none() && draft.table.policies.iter().count() >= MAX_POLICIES {
@@ -122,11 +166,14 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<(Vec<String>, Vec<String>)> {
             format!("the hub has reached its limit of {MAX_POLICIES} escalation policies");
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
-    let mut policy = old.clone().unwrap_or_else(|| Policy {
-        name: name.to_string(),
-        steps: Vec::new(),
-        ..Policy::default()
-    });
+    let mut policy = match &old {
+        Some(old) if command.flag("replace")? != Some(true) => old.clone(),
+        _ => Policy {
+            name: old.as_ref().map_or(&*name, |old| &old.name).to_owned(),
+            steps: Vec::new(),
+            ..Policy::default()
+        },
+    };
     parse_options(command, &mut policy)?;
 
     let mut parser = StepParser {
@@ -352,8 +399,8 @@ fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String);
 }
 
 /// Deletes a policy. The default policy is reset to paging the admins instead.
-fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
-    let name = draft.call.command().required("name")?;
+fn delete(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<Done> {
+    let name = command.required("name")?;
     if let Err(missing) = find_policy(&draft.table, &name) {
         return Ok(lists::nothing_deleted(missing));
     }

@@ -16,6 +16,7 @@ use hubbub_shared::duration::whole_months;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::encoding::text::oncall::{format_shift_length, unused_rotation};
 use hubbub_shared::names::quote;
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
 use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
@@ -41,11 +42,14 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     if matches!(action, Some("set" | "delete")) {
         call.require_admin("changing a rotation")?;
     }
-    let work = match action {
-        Some("set") => set,
+    let work: fn(&mut Draft<'_>) -> _ = match action {
+        Some("set") => |draft| set(draft, &draft.call.command()),
         Some("override") => add_override,
         Some("cancel") => cancel_override,
-        _ => return Ok(change(&call, is_dry_run, delete).await?.into_reply()),
+        _ => {
+            let deleted = change(&call, is_dry_run, |it| delete(it, &it.call.command()));
+            return Ok(deleted.await?.into_reply());
+        }
     };
 
     let changed = change(&call, is_dry_run, work).await?;
@@ -145,13 +149,17 @@ fn time_text(at: Timestamp) -> String {
 }
 
 /// Creates a rotation, or changes the people and the options that the command gives.
-fn set(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
+pub(super) fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<Vec<String>> {
     let call = draft.call;
     call.require_admin("changing a rotation")?;
-    let command = &call.command();
     let name = command.required("name")?;
     let old = draft.table.rotation(validate_name(&name)?);
-    let schedule = parse_schedule(call, old.map(|old| old.schedule().0))?;
+    let kept = match command.flag("replace")? {
+        Some(true) => None,
+        _ => old.map(|old| old.schedule().0),
+    };
+    let schedule = parse_schedule(call, command, kept)?;
+    let start = parse_start(command, &schedule.zone)?;
     let now = draft.now;
 
     let (rotation, changes) = match old {
@@ -159,10 +167,13 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
             let message = format!("the hub has reached its limit of {MAX_POLICIES} rotations");
             return Err(ProtocolError::new(Code::TooMany, message).into());
         }
-        None => (
-            Rotation::new(name.to_string(), schedule, now),
-            vec![format!("created rotation {name}")],
-        ),
+        None => {
+            let mut rotation = Rotation::new(name.to_string(), schedule.clone(), now);
+            if let Some(start) = start {
+                rotation.pin(schedule, start, true, now);
+            }
+            (rotation, vec![format!("created rotation {name}")])
+        }
         Some(old) => {
             let (latest, applies_at) = old.schedule();
             let mut changes = describe_changes(summarize(latest), summarize(&schedule));
@@ -170,24 +181,30 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
                 changes
                     .push("replaced deleted accounts with new ones of the same names".to_owned());
             }
-            let mut rotation = old.clone();
             for Override { id, person, .. } in old.overrides(now) {
                 let name = &person.name;
                 if latest.people.contains(person) && !schedule.people.contains(person) {
                     changes.push(format!("{name} keeps override {id} until you cancel it"));
                 }
             }
-            if command.flag("immediately")? == Some(true)
-                && (*latest != schedule || applies_at > now)
-            {
-                rotation.restart(schedule, now);
+
+            let is_immediate = command.flag("immediately")? == Some(true);
+            let mut rotation = old.clone();
+            match start {
+                Some(start) => rotation.pin(schedule, start, is_immediate, now),
+                None if *latest == schedule && !(is_immediate && applies_at > now) => {}
+                None if is_immediate => rotation.restart(schedule, now),
+                None => rotation.edit(schedule, now),
+            }
+            if start.is_some() {
+                let describe = |it: &Rotation| [("start", TimeSpec::Once(it.start()).to_string())];
+                changes.extend(describe_changes(describe(old), describe(&rotation)));
+            }
+            let applies_at = rotation.schedule().1;
+            if rotation != *old && is_immediate {
                 changes.push("this applies at once, as if the rotation were new".to_owned());
-            } else if *latest != schedule {
-                rotation.edit(schedule, now);
-                let applies_at = rotation.schedule().1;
-                if applies_at > now {
-                    changes.push(format!("this applies from {}", time_text(applies_at)));
-                }
+            } else if rotation != *old && applies_at > now {
+                changes.push(format!("this applies from {}", time_text(applies_at)));
             }
             (rotation, changes)
         }
@@ -199,8 +216,11 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
 }
 
 /// Parses the arguments of `rotation set`. Those that are missing keep their `old` values.
-fn parse_schedule(call: &OwnedCall, old: Option<&RotationSchedule>) -> Result<RotationSchedule> {
-    let command = &call.command();
+fn parse_schedule(
+    call: &OwnedCall,
+    command: &Command<'_>,
+    old: Option<&RotationSchedule>,
+) -> Result<RotationSchedule> {
     let names = arguments::list(command, "people")?;
     let people = match old {
         Some(old) if names.is_empty() => old.people.clone(),
@@ -240,6 +260,17 @@ fn parse_schedule(call: &OwnedCall, old: Option<&RotationSchedule>) -> Result<Ro
         zone,
         hours,
     })
+}
+
+fn parse_start(command: &Command<'_>, zone: &Zone) -> Result<Option<LocalTime>> {
+    let text = command.text("start")?;
+    match text.map(|text| TimeSpec::parse(&text, zone)) {
+        None => Ok(None),
+        Some(Ok(TimeSpec::Once(start))) => Ok(Some(start)),
+        Some(_) => Err(ProtocolError::bad_argument(
+            "start must be the date on which the first person takes over, such as 2027-01-04T09:00",
+        )),
+    }
 }
 
 fn summarize(schedule: &RotationSchedule) -> [(&'static str, String); 5] {
@@ -368,10 +399,9 @@ fn cancel_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     Ok(vec![change])
 }
 
-fn delete(draft: &mut Draft<'_>) -> SqlResult<Done> {
-    let call = draft.call;
-    call.require_admin("deleting a rotation")?;
-    let name = call.command().required("name")?;
+pub(super) fn delete(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<Done> {
+    draft.call.require_admin("deleting a rotation")?;
+    let name = command.required("name")?;
     if let Err(missing) = find_rotation(&draft.table, &name) {
         return Ok(lists::nothing_deleted(missing));
     }
