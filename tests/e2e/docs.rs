@@ -15,7 +15,7 @@ const MESSAGE: &str = "Build 512 failed";
 
 /// A parsed Markdown file.
 #[derive(Default)]
-struct Page {
+pub(crate) struct Page {
     /// The anchors that GitHub generates for the headings.
     anchors: BTreeSet<String>,
     /// The destinations of all links and images, except external ones.
@@ -32,7 +32,7 @@ struct CodeBlock {
 
 impl Page {
     /// Reads the file at `path`, which is absolute or relative to the repository root.
-    fn read(path: impl AsRef<Path>) -> Page {
+    pub(crate) fn read(path: impl AsRef<Path>) -> Page {
         Page::parse(&fs::read_to_string(repository_root().join(path)).unwrap())
     }
 
@@ -87,7 +87,7 @@ impl Page {
     ///
     /// Panics unless there are exactly `N`, so that a new block cannot remain untested.
     #[track_caller]
-    fn code_samples<const N: usize>(&self, section: &str, language: &str) -> [&str; N] {
+    pub(crate) fn code_samples<const N: usize>(&self, section: &str, language: &str) -> [&str; N] {
         let sources: Vec<&str> = self
             .code_blocks
             .iter()

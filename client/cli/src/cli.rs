@@ -8,7 +8,7 @@ use crate::commands::alerting::{
 use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
 use crate::commands::people::{directory, invite, private, signup};
-use crate::commands::{bench, docs, lists, login, ping, properties};
+use crate::commands::{bench, config, docs, lists, login, ping, properties};
 use crate::{channel_args, text_args};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -283,6 +283,16 @@ Examples:
     Ping(PingArgs),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
+    /// Export, compare or apply the hub's configuration as a file
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub config export > hub.toml
+  hubbub config diff hub.toml
+  hubbub config apply hub.toml"
+    )]
+    Config(config::ConfigCommand),
     /// Import messages exported with history --export
     Import(transfer::ImportArgs),
     /// Manage retained MQTT messages and persistent sessions
@@ -526,6 +536,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
     }
 
     match command {
+        CliCommand::Config(command) => config::run(globals, command).await,
         CliCommand::Pub(args) => publish::run(globals, *args).await,
         CliCommand::Sub(args) => subscribe::run(globals, args).await,
         CliCommand::Msg(args) => direct::msg(globals, args).await,

@@ -23,6 +23,8 @@ pub enum Exit {
     /// The hub is unreachable, or the connection was lost.
     NoConnection = 3,
     Timeout = 4,
+    /// `config diff` has found a difference.
+    Differs = 5,
 }
 
 /// The exit code section of `--help`.
@@ -33,7 +35,8 @@ Exit codes:
      no match for a search, or messages lost in a benchmark
   2  invalid usage or input, or unusable local file
   3  connection failed or lost
-  4  timeout";
+  4  timeout
+  5  config diff found a difference";
 
 /// An early termination of a command, with its exit code and error message.
 #[derive(Debug)]

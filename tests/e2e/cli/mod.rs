@@ -5,6 +5,7 @@ mod accounts;
 mod alerts;
 mod bench;
 mod channel_args;
+mod config;
 mod conversations;
 mod interactive;
 mod legacy;
@@ -21,5 +22,5 @@ mod subscribe;
 mod usage;
 
 use hubbub_tests::exit::{
-    EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_TIMEOUT, EXIT_USAGE,
+    EXIT_DIFFERS, EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_TIMEOUT, EXIT_USAGE,
 };

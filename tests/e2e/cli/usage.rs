@@ -33,6 +33,7 @@ const SUBCOMMANDS: &[&str] = &[
     "services",
     "history",
     "schedules",
+    "config",
     "import",
     "alert",
     "ack",

@@ -9,6 +9,8 @@ pub const EXIT_USAGE: i32 = 2;
 pub const EXIT_NO_CONNECTION: i32 = 3;
 /// The command timed out.
 pub const EXIT_TIMEOUT: i32 = 4;
+/// `config diff` has found a difference.
+pub const EXIT_DIFFERS: i32 = 5;
 /// 128 plus the number of SIGINT.
 pub const EXIT_SIGINT: i32 = 130;
 /// 128 plus the number of SIGTERM.

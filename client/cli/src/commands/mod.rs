@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod alerting;
 pub(crate) mod bench;
+pub(crate) mod config;
 pub(crate) mod conversations;
 pub(crate) mod docs;
 pub(crate) mod lists;

@@ -88,7 +88,7 @@ fn time_cell(at: &Option<String>) -> String {
 }
 
 /// Returns the name of a priority from 1 to 5.
-fn priority_name(priority: u8) -> String {
+pub(super) fn priority_name(priority: u8) -> String {
     PRIORITIES
         .get(usize::from(priority).wrapping_sub(1))
         .map_or_else(|| priority.to_string(), |name| (*name).to_owned())

@@ -1,0 +1,439 @@
+//! `hubbub config export`, `diff` and `apply`.
+
+mod random;
+
+use crate::cli::{EXIT_DIFFERS, EXIT_REJECTED, EXIT_USAGE};
+use crate::docs::Page;
+use hubbub_tests::process::program::hubbub_command;
+use hubbub_tests::{Encoding, Finished, Hub, Program};
+use serde_json::Value;
+use std::fs;
+
+const UUID: &str = "6f1c0c0e-3f0a-4c57-9d53-1b1f6a7e2c44";
+const TOKEN: &str = "tk_AgQdq7mVBoFD37zQVN29RhuMzNIz2";
+
+/// The people of every hub. `ann` is an admin, and the others are members.
+const PEOPLE: [&str; 4] = ["ann", "bob", "carol", "dan"];
+
+fn add_people(hub: Hub) -> Hub {
+    let mut operator = hub.operator();
+    for name in PEOPLE {
+        let role = if name == "ann" { "admin" } else { "member" };
+        operator
+            .call(&format!("account add {name} role={role}"))
+            .ok();
+    }
+    hub
+}
+
+fn team_hub(commands: &[&str]) -> Hub {
+    let hub = add_people(Hub::start());
+    let mut operator = hub.operator();
+    for command in commands {
+        operator.call(command).ok();
+    }
+    hub
+}
+
+fn call(hub: &Hub, command: &str) -> Value {
+    hub.operator().call(command).json().clone()
+}
+
+/// Starts `hubbub config` as the operator, unless the `variables` have a token.
+fn start(hub: &Hub, args: &str, file: &str, variables: &[(&str, &str)]) -> Program {
+    fs::write(hub.dir().join("hub.toml"), file).unwrap();
+    let mut command = hubbub_command();
+    command
+        .current_dir(hub.dir())
+        .envs(variables.iter().copied());
+    command.args(["--timeout", "60s", "--server", &hub.addr().to_string()]);
+    if variables.iter().all(|(name, _)| *name != "HUBBUB_TOKEN") {
+        command.arg("--run-dir").arg(hub.run_dir());
+    }
+    command.arg("config").args(args.split(' '));
+    Program::start(command)
+}
+
+fn run(hub: &Hub, args: &str, file: &str, variables: &[(&str, &str)]) -> Finished {
+    start(hub, args, file, variables).finish()
+}
+
+fn export(hub: &Hub) -> String {
+    run(hub, "export", "", &[]).ok().to_owned()
+}
+
+fn apply(hub: &Hub, file: &str) -> Finished {
+    run(hub, "apply hub.toml", file, &[])
+}
+
+/// Returns what the audit log has recorded so far.
+fn changes(hub: &Hub) -> Vec<String> {
+    let log = hub.log();
+    let lines = log.lines().filter(|line| line.contains("access changed"));
+    lines.map(str::to_owned).collect()
+}
+
+fn publish(hub: &Hub, token: &str, channel: &str) -> u32 {
+    let login = format!("Authorization: Bearer {token}");
+    hub.http(&format!("POST /{channel}"), &[&login], "hello")
+        .status
+}
+
+#[test]
+fn file_of_the_guide_applies_once() {
+    let page = Page::read("docs/guides/configuration-file.md");
+    let [file] = page.code_samples("a-teams-file", "toml");
+    let hub = team_hub(&[]);
+    let variables = [
+        ("SLACK_URL", "https://hooks.slack.com/services/T0/B0/s3cret"),
+        ("SHOP_KEY", "s3cret-key"),
+        ("NAS_TOKEN", TOKEN),
+        ("BACKUP_KEY", UUID),
+    ];
+    let diff = run(&hub, "diff hub.toml", file, &variables);
+    assert_eq!(diff.code, Some(EXIT_DIFFERS), "{diff:?}");
+    assert!(diff.stdout.contains("add policy ops\n"), "{diff:?}");
+    assert!(diff.stdout.contains("has no contact method"), "{diff:?}");
+    assert_eq!(export(&hub), "");
+
+    let applied = run(&hub, "apply hub.toml", file, &variables);
+    applied.ok();
+    let all = format!("{diff:?}{applied:?}{}{}", export(&hub), hub.log());
+    for secret in ["s3cret", TOKEN, UUID] {
+        assert!(!all.contains(secret), "{secret} in {all}");
+    }
+    assert_eq!(publish(&hub, TOKEN, "backups.db"), 200);
+    assert_eq!(publish(&hub, TOKEN, "ops"), 403);
+    assert_eq!(hub.http(&format!("GET /ping/{UUID}"), &[], "").status, 200);
+
+    let before = changes(&hub);
+    assert!(before.iter().any(|line| line.contains("policy/ops")));
+    for variables in [&variables[..], &[]] {
+        let again = run(&hub, "apply hub.toml --prune", file, variables);
+        assert_eq!(again.ok(), "nothing to change\n");
+    }
+    assert_eq!(changes(&hub), before);
+}
+
+#[test]
+fn each_mistake_has_its_line_and_nothing_changes() {
+    let hub = team_hub(&["account add eve horse battery staple"]);
+    let valid = "[[monitor]]\nchannel = \"first\"\nevery = \"1d\"\n";
+    for (table, line, advice) in [
+        ("[[monitors]]", 1, "did you mean monitor?"),
+        ("[channel.ops]", 1, "[[channel]]"),
+        (
+            "[[monitor]]\nchannel = 'a'\nevry = '1d'",
+            3,
+            "did you mean every?",
+        ),
+        ("[[monitor]]\nchannel = 'a'\nevery = 1d", 3, "quoted"),
+        (
+            "[[monitor]]\nchannel = 'a'\nevery = '1d'\ngrace = 'soon'",
+            4,
+            "such as 90s",
+        ),
+        (
+            "[[monitor]]\nchannel = 'a'\ncron = '* * * * *'\ntz = 'Berlin'",
+            4,
+            "Europe/Berlin",
+        ),
+        (
+            "[[monitor]]\nchannel = 'a'\ncron = 'often'\ntz = 'UTC'",
+            3,
+            "cron",
+        ),
+        (
+            "[[monitor]]\nchannel = 'a'\nevery = '1d'\nkey = 'short'",
+            4,
+            "such as a UUID",
+        ),
+        (
+            "[[monitor]]\nchannel = '#first'\nevery = '1h'",
+            2,
+            "repeats an earlier one",
+        ),
+        (
+            "[[monitor]]\nchannel = 'a'\nprobe = 'http://a'\nheader = 'A: ${A}'",
+            4,
+            "variable A",
+        ),
+        (
+            "[[rotation]]\nname = 'a'\npeople = ['ann', 'bop']",
+            3,
+            "did you mean bob?",
+        ),
+        (
+            "[[policy]]\nname = 'a'\nchannels = 'a'\nstep = 'rotation:a'",
+            4,
+            "[[rotation]]",
+        ),
+        (
+            "[[policy]]\nname = 'a'\nchannels = 'a'\nstep = ['admins', 'admins']",
+            4,
+            "delay",
+        ),
+        ("[[route]]\nsource = 'a'\ntarget = '${A}'", 3, "variable A"),
+        (
+            "[[route]]\nsource = 'a'\ntarget = 'mailto:a@b.org'",
+            3,
+            "provider",
+        ),
+        (
+            "[[route]]\nsource = 'a/+'\ntarget = 'http://a'",
+            2,
+            "home.*.door",
+        ),
+        (
+            "[[silence]]\nchannel = 'a'\nhours = 'nights'",
+            3,
+            "such as 8-22",
+        ),
+        ("[[channel]]\nname = 'a'\nkeep = 'long'", 3, "such as 30d"),
+        (
+            "[[channel]]\nname = 'a'\nmembers = ['eve']",
+            3,
+            "read-write=a",
+        ),
+        ("[[program]]\nname = 'bob'", 2, "is a person"),
+        ("[[program]]\nname = 'a'\ncan = 'write=a.+'", 3, "a.*.>"),
+    ] {
+        let failed = apply(&hub, &format!("{valid}{table}\n"));
+        let error = failed.failed(EXIT_USAGE);
+        let place = format!("hub.toml:{}: ", line + 3);
+        assert!(
+            error.contains(&place) && error.contains(advice),
+            "{table}\n{error}"
+        );
+    }
+    assert_eq!(export(&hub), "");
+}
+
+#[test]
+fn removed_option_returns_to_its_default() {
+    let hub = team_hub(&[
+        "create ops keep=90d Builds",
+        "private create ops bob",
+        "publish ops hello",
+        "monitor add db every=1d grace=2h kind=activity priority=max",
+        "rotation set ops ann every=1d from=07:00 hours=8-20 tz=Asia/Tokyo",
+        "policy set ops channels=ops repeat=5m priority=max ack_timeout=1h hours=8-20 admins",
+    ]);
+    let file = "channel = [{ name = 'ops' }]
+        monitor = [{ channel = 'db', every = '1d' }]
+        rotation = [{ name = 'ops', people = ['ann'] }]
+        policy = [{ name = 'ops', channels = 'ops', step = 'admins' }]";
+    let before = export(&hub);
+    let refused = apply(&hub, file);
+    assert!(refused.failed(EXIT_USAGE).contains("--yes"));
+    assert!(
+        refused.stdout.contains("ops would become public"),
+        "{refused:?}"
+    );
+    assert!(
+        refused.stdout.contains("ops would keep less history"),
+        "{refused:?}"
+    );
+    assert_eq!(export(&hub), before);
+
+    run(&hub, "apply hub.toml --yes", file, &[]).ok();
+    let fresh = team_hub(&[]);
+    apply(&fresh, file).ok();
+    let without_start = |hub: &Hub| {
+        let text = export(hub);
+        Vec::from_iter(
+            text.lines()
+                .filter(|it| !it.starts_with("start"))
+                .map(str::to_owned),
+        )
+    };
+    assert_eq!(without_start(&hub), without_start(&fresh));
+}
+
+#[test]
+fn only_a_shorter_retention_needs_a_confirmation() {
+    let hub = team_hub(&["create ops keep=30d/1GB"]);
+    let file = |keep| format!("[[channel]]\nname = 'ops'\nkeep = '{keep}'");
+    apply(&hub, &file("29d/2GB")).failed(EXIT_USAGE);
+    apply(&hub, &file("60d/999MB")).failed(EXIT_USAGE);
+    apply(&hub, &file("8weeks")).ok();
+    assert!(export(&hub).contains("keep = \"56d\""));
+}
+
+#[test]
+fn prune_asks_and_spares_people_messages_and_the_caller() {
+    let hub = team_hub(&[
+        "account add deploy role=admin",
+        "account add nas can=write=db",
+        "token create nas",
+        "monitor add db every=1d",
+        "create archive keep=forever",
+        "private create archive bob",
+        "publish archive hello",
+        "create empty keep=1d",
+        "silence db forever hours=2-4",
+        "silence db 1h",
+    ]);
+    let mut bob = hub.client(Encoding::Json);
+    let token = call(&hub, "token create bob");
+    bob.call(&format!("login {}", token["token"].as_str().unwrap()))
+        .ok();
+    bob.call("private create gossip carol").ok();
+    let token = call(&hub, "token create deploy");
+    let login = [("HUBBUB_TOKEN", token["token"].as_str().unwrap())];
+
+    let before = export(&hub);
+    let kept = run(&hub, "apply hub.toml", "", &login);
+    assert!(kept.stderr.contains("monitor db"), "{kept:?}");
+    let refused = run(&hub, "apply hub.toml --prune", "", &login);
+    refused.failed(EXIT_USAGE);
+    assert!(
+        refused.stdout.contains("delete program nas\n"),
+        "{refused:?}"
+    );
+    assert_eq!(export(&hub), before);
+
+    run(&hub, "apply hub.toml --prune --yes", "", &login).ok();
+    let archive = "[[channel]]\nname = \"archive\"\nkeep = \"forever\"\nmembers = [\"bob\"]\n";
+    assert_eq!(run(&hub, "export", "", &login).ok(), archive);
+    assert_eq!(
+        call(&hub, "history archive")["messages"][0]["data"],
+        "hello"
+    );
+    assert_eq!(call(&hub, "members gossip")["private"], true);
+    assert_eq!(
+        call(&hub, "access")["accounts"].as_array().unwrap().len(),
+        5
+    );
+    assert_eq!(
+        call(&hub, "silences")["silences"].as_array().unwrap().len(),
+        1
+    );
+}
+
+#[test]
+fn member_gets_no_partial_export() {
+    let hub = team_hub(&["monitor add db every=1d"]);
+    let token = call(&hub, "token create bob");
+    let login = [("HUBBUB_TOKEN", token["token"].as_str().unwrap())];
+    let refused = run(&hub, "export", "", &login);
+    refused.failed(EXIT_REJECTED);
+    assert_eq!(refused.stdout, "");
+}
+
+#[test]
+fn export_of_a_hub_without_accounts_opens_no_other_hub() {
+    assert_eq!(export(&Hub::start()), "");
+}
+
+#[test]
+fn generated_secrets_go_only_to_the_named_file() {
+    let hub = team_hub(&[]);
+    let file = "program = [{ name = 'nas', can = 'write=db', token = '${NAS}' }]
+        monitor = [{ channel = 'db', every = '1d' }]
+        route = [{ source = 'db', target = 'https://example.org/hook' }]";
+    assert!(apply(&hub, file).failed(EXIT_USAGE).contains("--secrets"));
+    assert_eq!(export(&hub), "");
+
+    let applied = run(&hub, "apply hub.toml --secrets new.env", file, &[]);
+    applied.ok();
+    let saved = fs::read_to_string(hub.dir().join("new.env")).unwrap();
+    let value = |name| saved.lines().find_map(|it| it.strip_prefix(name)).unwrap();
+    assert_eq!(publish(&hub, value("NAS="), "db"), 200);
+    let ping = format!("GET /v1/ping/{}/db", value("PING_DB="));
+    assert_eq!(hub.http(&ping, &[], "").status, 200);
+    assert!(saved.contains("whsec_"));
+    for prefix in ["tk_", "hb_", "whsec_"] {
+        assert!(!format!("{applied:?}").contains(prefix), "{applied:?}");
+    }
+}
+
+#[test]
+fn unset_variable_keeps_the_secret_and_a_new_value_replaces_it() {
+    let hub = team_hub(&[
+        "route add ops https://one.example/s3cret",
+        "route add ops https://two.example/s3cret priority=max",
+        "policy set ops channels=ops slack:https://three.example/s3cret",
+        "monitor add web probe=http://127.0.0.1:1/?s3cret header=Key:s3cret",
+        &format!("monitor add db every=1d key={UUID}"),
+    ]);
+    let edited = export(&hub)
+        .replace("\"max\"", "\"high\"")
+        .replace("step = [\"", "step = [\"admins\", \"5m=")
+        .replace("header =", "every = \"5m\"\nheader =")
+        .replace("\"1d\"", "\"2d\"");
+    assert!(
+        apply(&hub, &edited)
+            .ok()
+            .ends_with("0 to add, 4 to change, 0 to delete\n")
+    );
+    let routes = call(&hub, "routes");
+    assert_eq!(routes["routes"][1]["target"], "https://two.example/…");
+    assert_eq!(routes["routes"][1]["priority"], 4);
+
+    let mut variables = [
+        ("POLICY_OPS_SLACK", "slack:https://three.example/s3cret"),
+        ("PROBE_WEB_QUERY", "s3cret"),
+        ("PROBE_WEB_KEY", "s3cret"),
+        ("PING_DB", UUID),
+    ];
+    run(&hub, "diff hub.toml", &edited, &variables).ok();
+    for index in 0..variables.len() {
+        let new = variables[index]
+            .1
+            .replace("s3cret", "s3cret2")
+            .replace("6f", "7f");
+        let old = std::mem::replace(&mut variables[index].1, new.leak());
+        let diff = run(&hub, "diff hub.toml", &edited, &variables);
+        assert_eq!(diff.code, Some(EXIT_DIFFERS), "{diff:?}");
+        assert!(
+            !diff.stdout.contains("s3cret") && !diff.stdout.contains(&UUID[2..]),
+            "{diff:?}"
+        );
+        variables[index].1 = old;
+    }
+
+    let vague = apply(&hub, "route = [{ source = 'ops', target = '${HOOK}' }]");
+    assert!(vague.failed(EXIT_USAGE).contains("several"));
+}
+
+#[test]
+fn channels_swap_policies_without_being_left_to_the_default() {
+    let hub = team_hub(&[
+        "policy set a channels=x person:bob",
+        "policy set b channels=y person:carol",
+    ]);
+    let seen = changes(&hub).len();
+    let file = "policy = [{ name = 'a', channels = 'y', step = 'person:bob' },
+        { name = 'b', channels = 'x', step = 'person:carol' }]";
+    let applied = apply(&hub, file);
+    assert!(!applied.ok().contains("default"), "{applied:?}");
+
+    let changes = changes(&hub).split_off(seen);
+    let expected = [
+        "from x to y,x",
+        "from y to x,y",
+        "from y,x to y",
+        "from x,y to x",
+    ];
+    assert_eq!(changes.len(), expected.len(), "{changes:?}");
+    for (change, expected) in changes.iter().zip(expected) {
+        assert!(change.contains(expected), "{changes:?}");
+    }
+}
+
+#[test]
+fn thousand_monitors_outlast_an_interruption_and_the_rate_limit() {
+    let hub = add_people(Hub::with(["--user-messages", "300"]));
+    let token = call(&hub, "token create ann");
+    let login = [("HUBBUB_TOKEN", token["token"].as_str().unwrap())];
+    // One more than a list has.
+    let monitors = (0..1001).map(|it| format!("[[monitor]]\nchannel = 'job.{it}'\nevery = '1d'\n"));
+    let file = String::from_iter(monitors);
+
+    let mut first = start(&hub, "apply hub.toml", &file, &login);
+    first.wait_for_stderr("sent 100 of 1001");
+    drop(first);
+    run(&hub, "apply hub.toml", &file, &login).ok();
+    assert_eq!(export(&hub).matches("[[monitor]]").count(), 1001);
+}
