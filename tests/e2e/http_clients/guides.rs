@@ -1,4 +1,4 @@
-//! Follows the guides for a hub at home and for a move from ntfy, with the settings in their text.
+//! Follows the guides for a hub at home and for a migration, with the settings in their text.
 
 use super::browsers::{collect_lines, script_in};
 use super::{program, web_script};
@@ -7,7 +7,7 @@ use serde_json::json;
 use std::fs;
 
 const HOME_GUIDE: &str = include_str!("../../../docs/guides/home.md");
-const RECIPES: &str = include_str!("../../../docs/guides/recipes.md");
+const MIGRATION: &str = include_str!("../../../docs/guides/migration.md");
 const DOCKERFILE: &str = include_str!("../../../packaging/Dockerfile");
 
 /// Returns the part of `text` after the first `start`, up to the next `end`.
@@ -86,7 +86,11 @@ fn hub_at_home_pages_behind_basic_authentication() {
 #[test]
 fn rule_for_an_open_ntfy_server_reveals_no_topic() {
     let hub = Hub::with(["--base-url=https://hub.example.org"]);
-    let rule = between(RECIPES, "auth-default-access: read-write` | `hubbub ", "`");
+    let rule = between(
+        MIGRATION,
+        "auth-default-access: read-write` | `hubbub ",
+        "`",
+    );
     hub.operator().call(&rule.replace('\'', "")).ok();
     hub.http("POST /gate-Zk83", &["Alert: open"], "open").ok();
 
@@ -105,7 +109,7 @@ fn rule_for_an_open_ntfy_server_reveals_no_topic() {
 #[ignore = "system test"]
 fn import_from_ntfy_numbers_each_topic_without_gaps() {
     let mut jq = program("jq");
-    jq.args(["-cs", between(RECIPES, "jq -cs '", "'")]);
+    jq.args(["-cs", between(MIGRATION, "jq -cs '", "'")]);
     let mut jq = Program::start(jq);
     let time = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() - 60;
     let cache = [("ops", "b"), ("news", "x"), ("ops", "a")].map(|(topic, text)| {

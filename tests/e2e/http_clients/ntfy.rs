@@ -54,11 +54,7 @@ fn hub_differs_from_ntfy_only_as_documented() {
 #[ignore = "system test"]
 fn import_recipe_preserves_every_notification_field() {
     let mut jq = program("jq");
-    let recipes = include_str!("../../../docs/guides/recipes.md")
-        .split_once("## Migrate from ntfy")
-        .unwrap()
-        .1;
-    let filter = recipes
+    let filter = include_str!("../../../docs/guides/migration.md")
         .split_once("jq -cs '")
         .unwrap()
         .1
