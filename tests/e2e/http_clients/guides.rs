@@ -1,7 +1,8 @@
 //! Follows the guides for a hub at home and for a migration, with the settings in their text.
 
 use super::browsers::{collect_lines, script_in};
-use super::{program, web_script};
+use super::{program, python, web_script};
+use hubbub_tests::process::binaries;
 use hubbub_tests::{Hub, Network, Program, hub, wait};
 use serde_json::json;
 use std::fs;
@@ -129,4 +130,49 @@ fn import_from_ntfy_numbers_each_topic_without_gaps() {
     // Messages of the same second need distinct IDs, or a poll takes them for duplicates.
     let polled = hub.stream("/ops,news/json?poll=1", &[]).read_lines_to_end();
     assert_eq!(polled.len(), 3);
+}
+
+/// Runs a scenario of `tests/system/interop/migration.py` against a new hub.
+fn follow_migration_guide(scenario: &str) {
+    let hub = Hub::start();
+    let hubbub = binaries::hubbub();
+    let ntfy = program("ntfy/bin/ntfy");
+    let args = [
+        scenario,
+        &hub.addr().to_string(),
+        &hub.token(),
+        hubbub.to_str().unwrap(),
+        ntfy.get_program().to_str().unwrap(),
+    ];
+    python("migration.py", &args).finish().ok();
+}
+
+#[test]
+#[ignore = "system test"]
+fn migration_from_ntfy_keeps_tokens_and_permissions() {
+    follow_migration_guide("ntfy");
+}
+
+#[test]
+#[ignore = "system test"]
+fn migration_from_healthchecks_keeps_uuid_urls() {
+    follow_migration_guide("healthchecks");
+}
+
+#[test]
+#[ignore = "system test"]
+fn migration_from_healthchecks_keeps_slug_urls() {
+    follow_migration_guide("healthchecks-slugs");
+}
+
+#[test]
+#[ignore = "system test"]
+fn migration_from_uptime_kuma_1_probes_the_same_sites() {
+    follow_migration_guide("kuma-1");
+}
+
+#[test]
+#[ignore = "system test"]
+fn migration_from_uptime_kuma_2_probes_the_same_sites() {
+    follow_migration_guide("kuma-2");
 }
