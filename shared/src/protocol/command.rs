@@ -439,13 +439,13 @@ commands! {
         "open an alert if a job or a device does not report every= so often or at cron= times, if a \
          reading breaks conditions such as expect=\"temp > 2 and temp < 8\", or if the address in \
          probe= fails; add also takes a pattern, grace=, tz=, warn=, for=, priority=, kind=, \
-         exclude=, header=, insecure=, key= and dry_run=; regenerate replaces the ping URL; forget drops \
-         a device of a pattern"
+         exclude=, header=, insecure=, ping_key= and dry_run=; regenerate replaces the ping URL; \
+         forget drops a device of a pattern"
         [req("action", Choice(&["add", "regenerate", "delete", "forget"])), req("channel", Word),
          opt("every", Flag), opt("cron", Flag), opt("tz", Flag), opt("grace", Flag),
          opt("priority", Flag), opt("kind", Flag), opt("expect", Flag), opt("warn", Flag),
          opt("for", Flag), opt("exclude", Flag), opt("probe", Flag), opt("header", Flag),
-         opt("insecure", Flag), opt("key", Flag), opt("dry_run", Flag)]
+         opt("insecure", Flag), opt("ping_key", Flag), opt("dry_run", Flag)]
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Monitor | Done;
     Monitors "monitors" ["list monitors"] "[PATTERN]"
         "list monitors; with a channel or a monitored pattern, also show its latest runs or its devices"

@@ -163,20 +163,22 @@ fn supplied_keys_work_on_the_paths_of_healthchecks() {
     const PROJECT_KEY: &str = "fqOOd6-F4MMNuCEnzTU01w";
     let hub = Hub::start();
     let mut operator = hub.operator();
-    let added = operator.call(&format!("monitor add db every=1d key={UUID}"));
+    let added = operator.call(&format!("monitor add db every=1d ping_key={UUID}"));
     assert!(
         added.json()["ping_url"]
             .as_str()
             .unwrap()
             .ends_with(&format!("/ping/{UUID}"))
     );
-    let refused = operator.call(&format!("monitor add web every=1d key={UUID}"));
+    let refused = operator.call(&format!("monitor add web every=1d ping_key={UUID}"));
     assert_eq!(refused.code(), "name-taken");
-    let refused = operator.call("monitor add web every=1d key=short");
+    let refused = operator.call("monitor add web every=1d ping_key=short");
     assert_eq!(refused.code(), "bad-argument");
     for channel in ["web", "mail"] {
         operator
-            .call(&format!("monitor add {channel} every=1d key={PROJECT_KEY}"))
+            .call(&format!(
+                "monitor add {channel} every=1d ping_key={PROJECT_KEY}"
+            ))
             .ok();
     }
 
@@ -231,7 +233,7 @@ fn only_admins_supply_secrets() {
         .ok();
     let mut bob = hub.client(Encoding::Json);
     bob.call("login bob horse battery staple").ok();
-    let refused = bob.call(&format!("monitor add db every=1d key={SECRET}"));
+    let refused = bob.call(&format!("monitor add db every=1d ping_key={SECRET}"));
     assert_eq!(refused.code(), "not-allowed");
     let refused = bob.call(&format!("token create bob secret={SECRET}"));
     assert_eq!(refused.code(), "not-allowed");

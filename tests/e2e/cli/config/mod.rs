@@ -144,7 +144,7 @@ fn each_mistake_has_its_line_and_nothing_changes() {
             "cron",
         ),
         (
-            "[[monitor]]\nchannel = 'a'\nevery = '1d'\nkey = 'short'",
+            "[[monitor]]\nchannel = 'a'\nevery = '1d'\nping-key = 'short'",
             4,
             "such as a UUID",
         ),
@@ -355,7 +355,7 @@ fn unset_variable_keeps_the_secret_and_a_new_value_replaces_it() {
         "route add ops https://two.example/s3cret priority=max",
         "policy set ops channels=ops slack:https://three.example/s3cret",
         "monitor add web probe=http://127.0.0.1:1/?s3cret header=Key:s3cret",
-        &format!("monitor add db every=1d key={UUID}"),
+        &format!("monitor add db every=1d ping_key={UUID}"),
     ]);
     let edited = export(&hub)
         .replace("\"max\"", "\"high\"")

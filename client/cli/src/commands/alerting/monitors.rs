@@ -109,10 +109,10 @@ pub(crate) struct AddMonitorArgs {
     /// Accept any certificate from the probed address, even an expired one
     #[arg(long, requires = "probe")]
     insecure: bool,
-    /// Use this ping key, such as a UUID of Healthchecks, or - to read it from standard input (admins
-    /// only)
-    #[arg(long, allow_hyphen_values = true)]
-    key: Option<String>,
+    /// Put this secret in the ping URL, such as a UUID of Healthchecks, or - to read it from standard
+    /// input (admins only)
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    ping_key: Option<String>,
     /// Only show the verdict on the latest reading, or on one check
     #[arg(long)]
     dry_run: bool,
@@ -143,7 +143,7 @@ pub(crate) struct MonitorsArgs {
 /// Runs `hubbub monitor`.
 pub(crate) async fn monitor(globals: &Globals, mut command: MonitorCommand) -> Result<(), Failure> {
     if let MonitorCommand::Add(args) = &mut command {
-        args.key = read_if_dash(args.key.take(), "Ping key")?;
+        args.ping_key = read_if_dash(args.ping_key.take(), "Ping key")?;
     }
     let token_use = match command {
         MonitorCommand::List(_) => TokenUse::User,

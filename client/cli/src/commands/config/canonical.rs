@@ -245,7 +245,7 @@ pub(super) fn monitor(monitor: &MonitorInfo) -> Entry {
         let kind = unless(MonitorKind::Ping, monitor.kind);
         entry.set("kind", kind.map(|kind| kind.to_string()));
         let key = entry.add_named_secret(&["ping", channel], "");
-        entry.set("key", key);
+        entry.set("ping-key", key);
     }
     entry
 }

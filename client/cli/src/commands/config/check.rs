@@ -582,16 +582,18 @@ impl<'a> Checker<'a> {
         }
         let mut call = self.monitor_call(entry)?;
         let key = entry
-            .text("key")
+            .text("ping-key")
             .and_then(|it| self.variables.expand(it).ok());
         let has_key = key.is_some();
-        call = call.with("key", key);
+        call = call.with("ping_key", key);
         let reply: MonitorReply = self.dry_run(entry, &call).await?;
 
         let monitor = canonical::monitor(&reply.monitor);
         let mut notes = Vec::new();
         if has_key && !reply.created && !reply.unchanged {
-            let current: MonitorReply = self.dry_run(entry, &call.clone().without("key")).await?;
+            let current: MonitorReply = self
+                .dry_run(entry, &call.clone().without("ping_key"))
+                .await?;
             if current.ping_url != reply.ping_url {
                 notes
                     .push("the ping key changes, so the present ping URL stops working".to_owned());
@@ -602,8 +604,14 @@ impl<'a> Checker<'a> {
             && !has_key
             && let Some(key) = segments.nth(1)
         {
-            self.generate(entry, "key", &monitor, key, Some(reply.ping_url.clone()));
-            call = call.with("key", key);
+            self.generate(
+                entry,
+                "ping-key",
+                &monitor,
+                key,
+                Some(reply.ping_url.clone()),
+            );
+            call = call.with("ping_key", key);
         }
         Ok(Checked {
             is_needed: !reply.unchanged,

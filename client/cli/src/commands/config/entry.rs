@@ -143,7 +143,7 @@ const MONITOR: &[Key] = &[
     text("for"),
     list("exclude"),
     text("priority"),
-    text("key").secret(),
+    text("ping-key").sent_as("ping_key").secret(),
 ];
 
 impl Kind {

@@ -75,7 +75,7 @@ fn take_ownership(call: &OwnedCall, monitor: &mut Monitor) -> Result<()> {
 
 /// Gives a requested monitor the ping key that an admin has supplied, if any.
 fn set_supplied_key(call: &OwnedCall, monitor: &mut Monitor) -> Result<()> {
-    let Some(key) = call.command().text("key")? else {
+    let Some(key) = call.command().text("ping_key")? else {
         return Ok(());
     };
     call.require_admin("supplying a ping key")?;
@@ -396,7 +396,7 @@ fn with_options(
     if is_new {
         monitor.tenant = requested.tenant;
     }
-    let has_new_key = call.command().has("key") && stored.ping_key != requested.ping_key;
+    let has_new_key = call.command().has("ping_key") && stored.ping_key != requested.ping_key;
     if is_new || has_new_key || stored.is_probe() != requested.is_probe() {
         take_ownership(call, &mut monitor)?;
         monitor.ping_key.clone_from(&requested.ping_key);
