@@ -186,6 +186,8 @@ fn supplied_keys_work_on_the_paths_of_healthchecks() {
         (UUID.to_owned(), "db", "success"),
         (format!("{UUID}/start"), "db", "start"),
         (format!("{UUID}/"), "db", "success"),
+        (format!("{UUID}/log?t=123"), "db", "log"),
+        (format!("{UUID}?t=123"), "db", "success"),
         (format!("{UUID}/3"), "db", "fail"),
         (format!("{PROJECT_KEY}/web"), "web", "success"),
         (format!("{PROJECT_KEY}/mail/log"), "mail", "log"),
@@ -209,6 +211,7 @@ fn supplied_keys_work_on_the_paths_of_healthchecks() {
     for path in [
         &UUID.replace('6', "7"),
         &UUID[..30],
+        &format!("{UUID}%0D"),
         PROJECT_KEY,
         &format!("{PROJECT_KEY}/db"),
     ] {

@@ -76,10 +76,11 @@ impl<'r> Endpoint<'r> {
         {
             return Some(without_channel(WebhookFormat::Slack, Some(token)));
         }
-        // With a shorter segment, this is a path of ntfy's for the channel `ping`.
+        // With a shorter segment, this is a path of ntfy's for the channel `ping`. A key with a stray
+        // line end must fail, and not be published there.
         if let ("ping", [key, rest @ ..]) = (&**prefix, rest)
             && request.method != "OPTIONS"
-            && may_be_secret(key)
+            && may_be_secret(key.trim())
         {
             return Endpoint::parse_healthchecks(key, rest);
         }

@@ -40,11 +40,12 @@ struct PingQuery {
 
 impl PingQuery {
     /// Fails with 400 unless the whole URL is understood. An unknown part could be an exit status
-    /// that a script has appended, as in `?create=1/3`, or left empty. If `is_failure` is set, such
-    /// parts are ignored.
+    /// that a script has appended, as in `?create=1/3`, or left empty. If `is_failure` is set, and on
+    /// the paths of Healthchecks, such parts are ignored.
     fn parse(request: &HttpRequest<'_>, is_failure: bool) -> Result<PingQuery, HttpError> {
-        // Healthchecks accepts the slash, so the URLs that were taken over from there may have it.
-        if request.has_trailing_slash && !is_failure && request.path[0] != "ping" {
+        // The URLs that were taken over from Healthchecks may have anything that it ignores.
+        let is_lenient = is_failure || request.path[0] == "ping";
+        if request.has_trailing_slash && !is_lenient {
             let message = "a ping URL must not end with a slash; is the exit status missing?";
             return Err(HttpError::bad_request(message));
         }
@@ -63,7 +64,7 @@ impl PingQuery {
                 }
                 ("create", "0" | "no" | "false" | "off") => {}
                 ("create", value) if is_truthy(value) => query.should_create = true,
-                _ if is_failure => {}
+                _ if is_lenient => {}
                 _ => {
                     let message = format!(
                         "invalid parameter {}; a ping takes create=1 and a run ID such as rid=UUID, \
