@@ -51,9 +51,33 @@ pub(crate) fn policy_warnings(
             warnings.push(unused_policy(&policy.name));
         }
     }
+    warnings.extend(describe_ties(old, new, now));
     for name in new.rotations.values().map(|it| &it.name) {
         if before.user_of(name).is_some() && after.user_of(name).is_none() {
             warnings.push(unused_rotation(name));
+        }
+    }
+    warnings
+}
+
+/// Returns a warning for each pattern that a changed policy shares with another one of the same
+/// conditions, so that only their names decide. A policy that gets no alerts has its own warning.
+fn describe_ties(old: &DeliveryTable, new: &DeliveryTable, now: Timestamp) -> Vec<String> {
+    let is_changed = |policy: &Policy| old.policies.get(&policy.name) != Some(policy);
+    let mut warnings = Vec::new();
+    for winner in new.policies.iter() {
+        for loser in new.policies.iter().filter(|it| it.name > winner.name) {
+            let mut patterns = winner.channels.iter();
+            if let Some(pattern) = patterns.find(|it| loser.channels.contains(it))
+                && winner.filter == loser.filter
+                && (is_changed(winner) || is_changed(loser))
+                && !is_shadowed(new, loser, now)
+            {
+                warnings.push(format!(
+                    "the policies {0} and {1} both name {pattern}, and only {0} gets its alerts",
+                    winner.name, loser.name
+                ));
+            }
         }
     }
     warnings
