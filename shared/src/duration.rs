@@ -13,7 +13,8 @@ const MAX_INPUT_LEN: usize = 128;
 
 /// The seconds into which [`parse`] turns a month, and a year. The values are humantime's.
 const MONTH_S: u64 = 2_630_016;
-const YEAR_S: u64 = 31_557_600;
+/// The length of a year in seconds, which is slightly less than that of 12 months.
+pub(crate) const YEAR_S: u64 = 31_557_600;
 
 /// The error returned by [`parse`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

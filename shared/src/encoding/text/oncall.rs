@@ -6,7 +6,7 @@ use super::delivery::{format_conditions, format_seconds, status_fields};
 use super::rows::{
     RowWriter, field, list_summary, pluralize, quoted, text_if, with_omission_notes,
 };
-use crate::duration::whole_months;
+use crate::duration::{YEAR_S, whole_months};
 use crate::protocol::oncall::{
     ContactInfo, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyInfo, PolicyReply,
     RecipientInfo, RotationInfo, RotationReply, RotationsReply, ShiftInfo, StepInfo,
@@ -115,6 +115,7 @@ pub fn rotation_heading(rotation: &RotationInfo) -> String {
 /// Formats [`RotationInfo::every_s`] as `rotation set` takes it, such as `7d` or `1month`.
 pub fn format_shift_length(every_s: u64) -> String {
     match whole_months(every_s) {
+        _ if every_s == YEAR_S => "1year".to_owned(),
         Some(months) => pluralize(months as usize, "month").replace(' ', ""),
         None => format_seconds(every_s),
     }
