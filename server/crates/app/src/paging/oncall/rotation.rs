@@ -375,10 +375,12 @@ impl Rotation {
         };
 
         let count = latest.schedule.people.len();
-        // The turns before shift 1, the latest first, from one of the first person's on.
-        let turns = (i64::MIN..=0).rev().filter(|it| latest.has_hours_in(*it));
-        let own = turns.skip((latest.first + latest.turns_before(1) + count - 1) % count);
-        let mut starts = own.step_by(count).map(|number| latest.hand_over(number));
+        let turns_backward = (i64::MIN..=0).rev().filter(|it| latest.has_hours_in(*it));
+        // Shift 1 is the turn of the person at this index, and each earlier turn that of the one before.
+        let next_index = latest.first + latest.turns_before(1);
+        let turns_since_first = (next_index + count - 1) % count;
+        let own_turns = turns_backward.skip(turns_since_first).step_by(count);
+        let mut starts = own_turns.map(|number| latest.hand_over(number));
         starts.find(|start| *start <= limit).unwrap_or(latest.start)
     }
 
