@@ -7,6 +7,10 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+/// The grantee of rules that apply to all clients, including anonymous ones. No account can have
+/// this name.
+pub const EVERYONE: &str = "everyone";
+
 /// The prefix of an account's token.
 pub const TOKEN_PREFIX: &str = "tk_";
 

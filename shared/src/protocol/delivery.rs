@@ -10,6 +10,18 @@ use std::fmt;
 /// The kinds of provider. A hub has at most one of each.
 pub const PROVIDER_KINDS: &[&str] = &["mail", "twilio", "pushover", "telegram"];
 
+/// The source of the route that the server option `--watchdog` manages.
+pub const WATCHDOG_SOURCE: &str = "$sys.watchdog";
+
+/// The default grace period of a monitor in seconds, as at healthchecks.io. A shorter interval limits it.
+pub const DEFAULT_GRACE_S: u64 = 3_600;
+
+/// The default interval of a probe, in seconds.
+pub const DEFAULT_PROBE_EVERY_S: u64 = 60;
+
+/// For how long a probe must fail by default before its alert opens, in seconds.
+pub const DEFAULT_PROBE_FOR_S: u64 = 120;
+
 /// A route: a subscription that the hub serves by sending each message to an outside target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -5,6 +5,9 @@ use super::delivery::{Conditions, TargetStatus};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+/// The default length of a rotation's shifts, in seconds.
+pub const DEFAULT_SHIFT_S: u64 = 7 * 86_400;
+
 /// A way to reach one person, such as a device, a mail address or a phone number.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -9,9 +9,7 @@ use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The grantee of rules that apply to all clients, including anonymous ones. No account can have
-/// this name.
-pub const EVERYONE: &str = "everyone";
+pub use hubbub_shared::protocol::access::EVERYONE;
 
 /// The role of an account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

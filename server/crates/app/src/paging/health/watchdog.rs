@@ -17,7 +17,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The source of the route. No command can add a route from it, or silence it.
-pub(crate) const SOURCE: &str = "$sys.watchdog";
+pub(crate) const SOURCE: &str = hubbub_shared::protocol::delivery::WATCHDOG_SOURCE;
 /// The key of the job, so that a ping replaces the previous one.
 const JOB_KEY: &str = "ping";
 /// The age at which a ping is replaced. The self-check notices that within the minute.

@@ -13,18 +13,18 @@ use hubbub_shared::clock;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, is_topic};
 use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::delivery::{
+    DEFAULT_GRACE_S, DEFAULT_PROBE_EVERY_S, DEFAULT_PROBE_FOR_S,
+};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{MAX_CONDITIONS, MAX_EXCLUSIONS, MIN_PROBE_INTERVAL};
 use std::borrow::Cow;
 use std::time::Duration;
 
-/// The defaults of healthchecks.io, in seconds.
+/// The default of healthchecks.io, in seconds.
 const DEFAULT_EVERY_S: u64 = 86_400;
-const DEFAULT_GRACE_S: u64 = 3_600;
 
-/// The defaults of a probe, in seconds. Its grace period covers a takeover by another server.
-const PROBE_EVERY_S: u64 = 60;
-const PROBE_FOR_S: u64 = 120;
+/// The grace period of a probe, in seconds. It covers a takeover by another server.
 const PROBE_GRACE_S: u64 = 300;
 
 /// Returns a monitor of `channel` with the command's options. A cron expression is not validated
@@ -37,7 +37,11 @@ pub(super) fn parse(
     previous: Option<&Probe>,
 ) -> Result<Monitor> {
     let probe = parse_probe(command, previous)?;
-    let default_for_s = if probe.is_some() { PROBE_FOR_S } else { 0 };
+    let default_for_s = if probe.is_some() {
+        DEFAULT_PROBE_FOR_S
+    } else {
+        0
+    };
     let exclusions = list(command, "exclude")?;
     let exclusions = exclusions.iter().flat_map(|text| text.split(','));
     let mut monitor = Monitor {
@@ -154,7 +158,7 @@ fn parse_schedule(command: &Command<'_>, monitor: &mut Monitor) -> Result<()> {
                  tolerate failures",
             ));
         }
-        monitor.every_s = every_s.or(Some(PROBE_EVERY_S));
+        monitor.every_s = every_s.or(Some(DEFAULT_PROBE_EVERY_S));
         monitor.grace_s = PROBE_GRACE_S;
     } else if every_s.is_some() || cron.is_some() || monitor.conditions().next().is_none() {
         monitor.every_s = every_s.or(cron.is_none().then_some(DEFAULT_EVERY_S));

@@ -19,13 +19,12 @@ use hubbub_shared::names::quote;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
-use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
+use hubbub_shared::protocol::oncall::{DEFAULT_SHIFT_S, RotationReply, RotationsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-const DEFAULT_EVERY_S: u64 = 7 * 86_400;
 /// The time of day of a hand-over in a rotation without hours.
 const DEFAULT_TIME: &str = "09:00";
 const MIN_SHIFT: Duration = Duration::from_secs(3_600);
@@ -239,7 +238,7 @@ fn parse_schedule(
         (name, _) => Zone::get(name.as_deref())?,
     };
     let every_s = arguments::seconds(command, "every", MIN_SHIFT)?.or(old.map(|old| old.every_s));
-    let every_s = every_s.unwrap_or(DEFAULT_EVERY_S);
+    let every_s = every_s.unwrap_or(DEFAULT_SHIFT_S);
     let hours = match command.text("hours")?.as_deref() {
         None => old.and_then(|old| old.hours),
         Some(arguments::OFF) => None,
