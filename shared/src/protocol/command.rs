@@ -327,7 +327,8 @@ commands! {
     Private "private" [] "create|add|remove|off CHANNEL [NAME…]"
         "create a channel that only its members can read, add or remove members, or make it public"
         [req("action", Choice(&["create", "add", "remove", "off"])), req("channel", Word),
-         opt("members", Words)] AnyPermission + SharedDatabase + RateLimited -> Members;
+         opt("replace", JsonOnly), opt("members", Words)]
+        AnyPermission + SharedDatabase + RateLimited -> Members;
     Members "members" [] "CHANNEL"
         "list the members of a private channel, or the accounts that follow a public one"
         [req("channel", Word)] Read(Channel) + Scripts + SharedDatabase -> Members, ReadOnly;
@@ -449,7 +450,8 @@ commands! {
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Monitor | Done;
     Monitors "monitors" ["list monitors"] "[PATTERN]"
         "list monitors; with a channel or a monitored pattern, also show its latest runs or its devices"
-        [opt("match", Word), opt("after", JsonOnly)] AnyPermission + Scripts -> Monitors, ReadOnly;
+        [opt("match", Word), opt("after", JsonOnly), opt("configured", JsonOnly)]
+        AnyPermission + Scripts -> Monitors, ReadOnly;
     Request "request" ["call"] "SERVICE TEXT…"
         "send a request to a service and wait for the response"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly),

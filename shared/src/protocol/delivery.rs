@@ -747,6 +747,10 @@ pub struct MonitorReply {
     /// The URL that reports a sign of life. It contains a secret that permits nothing else. It is
     /// empty for a probe and for a pattern.
     pub ping_url: String,
+    /// With `"dry_run":"validate"`, the channel of another monitor whose ping key is the requested
+    /// UUID. That monitor must be deleted first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_holder: Option<String>,
     /// The latest reading, if the monitor has conditions. With `dry_run`, that of a probe's check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reading: Option<ReadingInfo>,

@@ -192,6 +192,8 @@ pub struct ChannelPreview {
     /// As in [`ChannelInfo::keep`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,
+    /// Whether the channel is permanent already.
+    pub is_permanent: bool,
     /// Whether the retention would stay as it is.
     pub keeps_retention: bool,
     /// Whether the channel exists, and would retain less than before.

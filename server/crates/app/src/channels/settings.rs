@@ -137,10 +137,11 @@ pub(super) async fn preview(
     let old_topic = metadata.topic.clone().map(|topic| topic.text);
     Ok(CreateReply {
         channel: name.clone(),
-        existed: metadata.is_permanent,
+        existed: is_used,
         preview: Some(ChannelPreview {
             topic: update.topic.or(old_topic).unwrap_or_default(),
             keep: chosen_retention(server, name, new),
+            is_permanent: metadata.is_permanent,
             keeps_retention: new == old,
             shortens_retention: is_used && is_shorter,
         }),

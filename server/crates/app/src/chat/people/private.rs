@@ -35,6 +35,8 @@ struct PrivacyChange {
     caller: Option<String>,
     /// The case-folded names of the accounts to add or remove.
     names: BTreeSet<String>,
+    /// Whether an admin creates the channel with exactly these members, in place of any that it has.
+    is_replacing: bool,
 }
 
 /// The stored state that determines whether the caller may make a channel private.
@@ -67,11 +69,16 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
     if names.len() > MAX_PRIVATE_MEMBERS {
         return Err(too_many_members(&channel));
     }
+    let is_replacing = command.flag("replace")? == Some(true) && action == Some("create");
+    if is_replacing {
+        call.require_admin("replacing the members of a private channel")?;
+    }
     let request = PrivacyChange {
         call: call.clone(),
         channel,
         caller: admit_change(&call)?.map(|name| fold_case(&name).into()),
         names: names.iter().map(|name| fold_case(name).into()).collect(),
+        is_replacing,
     };
 
     let plan = match (action, request.names.is_empty()) {
@@ -137,10 +144,12 @@ pub(crate) fn add_member(private: &mut PrivateChannel, channel: &str, name: &str
 /// Finds out whether the channel is in use, in the memory of all servers and in the database, and
 /// then makes it private, permanent and durable.
 async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Reply> {
-    request.names.extend(request.caller.clone());
-    if request.names.is_empty() {
-        let message = "name the members, as in: private create leads ann bob";
-        return Err(ProtocolError::bad_argument(message));
+    if !request.is_replacing {
+        request.names.extend(request.caller.clone());
+        if request.names.is_empty() {
+            let message = "name the members, as in: private create leads ann bob";
+            return Err(ProtocolError::bad_argument(message));
+        }
     }
     let server = &call.server;
     let channel = &request.channel;
@@ -176,7 +185,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
     let planned = request.clone();
     let others = stored.other_followers.clone();
     let commit = call.change_acl(move |_, _, changes| planned.create(may_claim, &others, changes));
-    let warning = commit.await?;
+    let warning = commit.await?.or_else(|| request.describe_nonreaders());
     let made_durable = make_durable.await;
     // Other followers remain only if they are admins, so let each client reload the conversation.
     let change = ConversationChange::Updated {
@@ -195,7 +204,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
 
 impl PrivacyChange {
     /// Plans `private create`. If the channel is already private, this succeeds only if it ends up
-    /// with exactly the requested owner and members.
+    /// with exactly the requested owner and members, or if it replaces them.
     fn create(
         &self,
         may_claim: bool,
@@ -206,6 +215,9 @@ impl PrivacyChange {
         let channel = &self.channel;
         self.authorize()?;
         if let Some(private) = cache.private_channel(channel) {
+            if self.is_replacing {
+                return self.replace(private, changes);
+            }
             if private.owner == self.caller && private.members.is_subset(&self.names) {
                 return self.add(changes);
             }
@@ -248,6 +260,29 @@ impl PrivacyChange {
             }
         }
         Ok(())
+    }
+
+    fn replace(&self, old: &PrivateChannel, changes: &mut AclChanges) -> Result<()> {
+        for name in old.members.difference(&self.names) {
+            changes
+                .unfollowed
+                .insert((name.clone(), self.channel.clone()));
+        }
+        let private = PrivateChannel {
+            owner: self.caller.clone(),
+            members: &old.members & &self.names,
+        };
+        self.add_to(private, changes)
+    }
+
+    /// Returns a warning if the rules keep some of the requested members from reading the channel.
+    fn describe_nonreaders(&self) -> Option<String> {
+        let access = &self.call.server.access;
+        let cache = access.cache();
+        let accounts = self.names.iter().filter_map(|name| cache.account(name));
+        let nonreaders = accounts.filter(|it| !access.rules_allow_reading(it, &self.channel));
+        let names = Vec::from_iter(nonreaders.map(|it| &*it.name)).join(", ");
+        (!names.is_empty()).then(|| format!("the rules do not let {names} read {}", self.channel))
     }
 
     fn add(&self, changes: &mut AclChanges) -> Result<()> {
@@ -304,7 +339,7 @@ impl PrivacyChange {
             let Some(account) = cache.account(name) else {
                 return Err(no_such_account(name, "people"));
             };
-            if !access.rules_allow_reading(account, channel) {
+            if !self.is_replacing && !access.rules_allow_reading(account, channel) {
                 let message = format!(
                     "the rules do not let {name} read {channel}; an admin can change that with: \
                      allow {name} {channel} read-write"

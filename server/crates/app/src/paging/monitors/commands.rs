@@ -88,18 +88,13 @@ fn set_supplied_key(call: &OwnedCall, monitor: &mut Monitor) -> Result<()> {
     Ok(())
 }
 
-/// Fails with `name-taken` if the ping key is a UUID that identifies another monitor.
-fn check_key_is_free(sql: &mut dyn Sql, monitor: &Monitor) -> SqlResult<()> {
-    if is_uuid_key(&monitor.ping_key)
-        && let Some(other) = db::channel_of_key(sql, &monitor.ping_key)?
-        && other != monitor.channel
-    {
-        let message = format!(
-            "this UUID is the ping key of {other}; to move it, use monitor delete {other} first"
-        );
-        return Err(ProtocolError::new(Code::NameTaken, message).into());
+/// Returns the channel of another monitor with the same ping key, if that is a UUID.
+fn key_holder(sql: &mut dyn Sql, monitor: &Monitor) -> SqlResult<Option<String>> {
+    if !is_uuid_key(&monitor.ping_key) {
+        return Ok(None);
     }
-    Ok(())
+    let holder = db::channel_of_key(sql, &monitor.ping_key)?;
+    Ok(holder.filter(|holder| *holder != monitor.channel))
 }
 
 /// Checks that the caller is an admin or has created the monitor. If `is_change` and the caller is
@@ -147,11 +142,12 @@ async fn validate(call: Arc<OwnedCall>) -> Result<Reply> {
             monitor = with_options(call, existing, &monitor, now)?;
             check_change(call, existing, monitor != *existing)?;
         }
-        check_key_is_free(sql, &monitor)?;
+        let key_holder = key_holder(sql, &monitor)?;
         let unchanged = existing.as_ref() == Some(&monitor);
         monitor.rules = monitor.own_rules();
         Ok(MonitorReply {
             unchanged,
+            key_holder,
             ..reply(sql, call, monitor, existing.is_none(), None)?
         })
     });
@@ -334,7 +330,12 @@ fn write(
     if let Some(existing) = existing {
         check_change(call, existing, is_change)?;
     }
-    check_key_is_free(sql, &monitor)?;
+    if let Some(other) = key_holder(sql, &monitor)? {
+        let message = format!(
+            "this UUID is the ping key of {other}; to move it, use monitor delete {other} first"
+        );
+        return Err(ProtocolError::new(Code::NameTaken, message).into());
+    }
     check_quota(sql, call, &monitor, existing)?;
 
     if monitor.scope == Scope::Channel {
@@ -514,6 +515,7 @@ fn reply(
     Ok(MonitorReply {
         created,
         unchanged: false,
+        key_holder: None,
         ping_url,
         reading: preview.map(|preview| preview.reading.clone()),
         targets: paged.len() as u64,

@@ -44,8 +44,13 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
     let visibility = call.visibility();
     let max_bytes = lists::max_bytes(&call.caller)?;
     let after = call.command().text("after")?.map(String::from);
+    let is_configured = call.command().flag("configured")? == Some(true);
     let read = call.query(move |sql, call| {
         let mut all = db::channels(sql)?;
+        if is_configured {
+            let owner = |name: &str| call.server.outranked_private_owner(&call.caller, name);
+            all.retain(|name| owner(name).is_none());
+        }
         if let Some(after) = &after {
             all.retain(|channel| channel > after);
             all.sort_unstable();
