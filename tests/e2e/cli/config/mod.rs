@@ -1,12 +1,15 @@
 //! `hubbub config export`, `diff` and `apply`.
 
 mod random;
+mod secrets;
 
 use crate::cli::{EXIT_DIFFERS, EXIT_REJECTED, EXIT_USAGE};
 use crate::docs::Page;
+use hubbub_shared::clock;
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Encoding, Finished, Hub, Program};
-use serde_json::Value;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::fs;
 
 const UUID: &str = "6f1c0c0e-3f0a-4c57-9d53-1b1f6a7e2c44";
@@ -115,9 +118,39 @@ fn file_of_the_guide_applies_once() {
     assert_eq!(changes(&hub), before);
 }
 
+/// A unit test of the file's tables requires a key for each argument. This one requires its export.
+#[test]
+fn every_key_survives_an_export() {
+    let file = include_str!("every_key.toml");
+    let hub = team_hub(&[]);
+    let variables = [
+        ("TOKEN_NAS", TOKEN),
+        ("TOKEN_CI_NIGHTLY", UUID),
+        ("POLICY_OPS_SLACK", "https://a.example/s3cret"),
+        ("PROBE_WEB_KEY", "s3cret"),
+    ];
+    run(&hub, "apply hub.toml", file, &variables).ok();
+    assert_eq!(export(&hub), file);
+
+    let headers = BTreeSet::from_iter(file.lines().filter(|line| line.starts_with("[[")));
+    let choices = |unknown: &str| {
+        let failed = apply(&hub, unknown);
+        let (_, list) = failed.stderr.split_once("expected one of ").unwrap();
+        let list = list.lines().next().unwrap();
+        Vec::from_iter(list.split(", ").map(str::to_owned))
+    };
+    assert_eq!(choices("[[unheard-of]]").len(), headers.len());
+    for header in headers {
+        let tables = String::from_iter(file.split("\n\n").filter(|it| it.starts_with(header)));
+        for key in choices(&format!("{header}\nunheard-of = 1")) {
+            assert!(tables.contains(&format!("\n{key} = ")), "{header} {key}");
+        }
+    }
+}
+
 #[test]
 fn each_mistake_has_its_line_and_nothing_changes() {
-    let hub = team_hub(&["account add eve horse battery staple"]);
+    let hub = team_hub(&[]);
     let valid = "[[monitor]]\nchannel = \"first\"\nevery = \"1d\"\n";
     for (table, line, advice) in [
         ("[[monitors]]", 1, "did you mean monitor?"),
@@ -193,7 +226,22 @@ fn each_mistake_has_its_line_and_nothing_changes() {
         (
             "[[channel]]\nname = 'a'\nmembers = ['eve']",
             3,
-            "read-write=a",
+            "no account named",
+        ),
+        (
+            "[[token]]\naccount = 'nas'\nsecret = '${A}'",
+            2,
+            "add a [[program]]",
+        ),
+        (
+            "[[monitor]]\nchannel = 'a'\nprobe = 'http://a/${A}'",
+            3,
+            "only in its query",
+        ),
+        (
+            "[[route]]\nsource = 'a'\ntarget = 'http://${HUBBUB_TOKEN}'",
+            3,
+            "use another variable",
         ),
         ("[[program]]\nname = 'bob'", 2, "is a person"),
         ("[[program]]\nname = 'a'\ncan = 'write=a.+'", 3, "a.*.>"),
@@ -279,6 +327,7 @@ fn prune_asks_and_spares_people_messages_and_the_caller() {
     bob.call(&format!("login {}", token["token"].as_str().unwrap()))
         .ok();
     bob.call("private create gossip carol").ok();
+    bob.call("monitor add gossip every=1d").ok();
     let token = call(&hub, "token create deploy");
     let login = [("HUBBUB_TOKEN", token["token"].as_str().unwrap())];
 
@@ -301,6 +350,7 @@ fn prune_asks_and_spares_people_messages_and_the_caller() {
         "hello"
     );
     assert_eq!(call(&hub, "members gossip")["private"], true);
+    assert_eq!(call(&hub, "monitors")["monitors"][0]["channel"], "gossip");
     assert_eq!(
         call(&hub, "access")["accounts"].as_array().unwrap().len(),
         5
@@ -309,6 +359,91 @@ fn prune_asks_and_spares_people_messages_and_the_caller() {
         call(&hub, "silences")["silences"].as_array().unwrap().len(),
         1
     );
+}
+
+#[test]
+fn prune_refuses_to_delete_what_the_file_refers_to() {
+    let hub = team_hub(&[
+        "account add nas",
+        "token create nas nightly",
+        "rotation set ops ann",
+        "policy set ops channels=ops rotation:ops",
+    ]);
+    let file = export(&hub);
+    for (header, advice) in [
+        ("[[program]]", "no account"),
+        ("[[rotation]]", "no rotation"),
+    ] {
+        let tables = file.split_inclusive("\n\n");
+        let edited = String::from_iter(tables.filter(|it| !it.starts_with(header)));
+        let refused = run(&hub, "apply hub.toml --prune --yes", &edited, &[]);
+        assert!(refused.failed(EXIT_USAGE).contains(advice), "{refused:?}");
+    }
+    assert_eq!(export(&hub), file);
+}
+
+#[test]
+fn channel_is_private_before_the_rules_change() {
+    let hub = team_hub(&["publish hr salaries", "deny everyone hr"]);
+    let seen = changes(&hub).len();
+    let file = "access = [{ who = 'everyone', can = 'read=*' }]
+        program = [{ name = 'payroll', can = 'read=hr' }, { name = 'spy', can = 'none=hr' }]
+        channel = [{ name = 'hr', members = ['bob', 'payroll', 'spy'] }]";
+    let applied = run(&hub, "apply hub.toml --prune --yes", file, &[]);
+    applied.ok();
+    let warning = "the rules do not let spy read hr";
+    assert!(applied.stderr.contains(warning), "{applied:?}");
+
+    let changes = changes(&hub).split_off(seen);
+    let position = |text| changes.iter().position(|it| it.contains(text)).unwrap();
+    assert!(position("private") < position("rule/"), "{changes:?}");
+    let members = call(&hub, "members hr");
+    assert_eq!(members["members"], json!(["bob", "payroll", "spy"]));
+
+    let token = call(&hub, "token create bob");
+    let login = format!("Authorization: Bearer {}", token["token"].as_str().unwrap());
+    let replace = r#"{"action":"create","channel":"hr","replace":true,"members":["bob"]}"#;
+    assert_eq!(hub.http("POST /v1/private", &[&login], replace).status, 403);
+}
+
+#[test]
+fn diff_names_the_start_that_continues_a_rotation() {
+    let hub = team_hub(&[]);
+    // The first shift began yesterday, so no hand-over falls into the test.
+    let days = clock::timestamp().unix_ms() as usize / 86_400_000;
+    let yesterday = ["Wed", "Thu", "Fri", "Sat", "Sun", "Mon", "Tue"][days % 7];
+    let file = |people, start| {
+        format!(
+            "[[rotation]]\nname = 'ops'\npeople = {people}\nfrom = '{yesterday} 09:00'\ntz = 'UTC'\n{start}"
+        )
+    };
+    let advice = |diff: Finished| {
+        let (_, rest) = diff.stdout.rsplit_once(" start = ").unwrap();
+        format!("start = {}", rest.split_whitespace().next().unwrap())
+    };
+    let start = advice(apply(&hub, &file("['ann', 'bob']", "")));
+    let pinned = apply(&hub, &file("['ann', 'bob']", &start));
+    assert_eq!(pinned.ok(), "nothing to change\n");
+
+    let people = "['dan', 'ann', 'bob']";
+    let start = advice(run(&hub, "diff hub.toml", &file(people, &start), &[]));
+    let fresh = team_hub(&[]);
+    for hub in [&hub, &fresh] {
+        apply(hub, &file(people, &start)).ok();
+        let list = call(hub, "rotations for=4w");
+        let shifts = list["rotations"][0]["shifts"].as_array().unwrap().iter();
+        let people = Vec::from_iter(shifts.take(3).map(|it| it["person"].as_str().unwrap()));
+        assert_eq!(people, ["ann", "bob", "dan"]);
+    }
+}
+
+#[test]
+fn diff_warns_of_two_policies_for_one_channel() {
+    let hub = team_hub(&["policy set ops channels=ops,backups admins"]);
+    let file = "policy = [{ name = 'db', channels = ['db', 'backups'], step = 'admins' }]";
+    let diff = run(&hub, "diff hub.toml", file, &[]);
+    let warning = "db and ops both name backups, and only db gets its alerts";
+    assert!(diff.stdout.contains(warning), "{diff:?}");
 }
 
 #[test]
@@ -324,77 +459,6 @@ fn member_gets_no_partial_export() {
 #[test]
 fn export_of_a_hub_without_accounts_opens_no_other_hub() {
     assert_eq!(export(&Hub::start()), "");
-}
-
-#[test]
-fn generated_secrets_go_only_to_the_named_file() {
-    let hub = team_hub(&[]);
-    let file = "program = [{ name = 'nas', can = 'write=db', token = '${NAS}' }]
-        monitor = [{ channel = 'db', every = '1d' }]
-        route = [{ source = 'db', target = 'https://example.org/hook' }]";
-    assert!(apply(&hub, file).failed(EXIT_USAGE).contains("--secrets"));
-    assert_eq!(export(&hub), "");
-
-    let applied = run(&hub, "apply hub.toml --secrets new.env", file, &[]);
-    applied.ok();
-    let saved = fs::read_to_string(hub.dir().join("new.env")).unwrap();
-    let value = |name| saved.lines().find_map(|it| it.strip_prefix(name)).unwrap();
-    assert_eq!(publish(&hub, value("NAS="), "db"), 200);
-    let ping = format!("GET /v1/ping/{}/db", value("PING_DB="));
-    assert_eq!(hub.http(&ping, &[], "").status, 200);
-    assert!(saved.contains("whsec_"));
-    for prefix in ["tk_", "hb_", "whsec_"] {
-        assert!(!format!("{applied:?}").contains(prefix), "{applied:?}");
-    }
-}
-
-#[test]
-fn unset_variable_keeps_the_secret_and_a_new_value_replaces_it() {
-    let hub = team_hub(&[
-        "route add ops https://one.example/s3cret",
-        "route add ops https://two.example/s3cret priority=max",
-        "policy set ops channels=ops slack:https://three.example/s3cret",
-        "monitor add web probe=http://127.0.0.1:1/?s3cret header=Key:s3cret",
-        &format!("monitor add db every=1d ping_key={UUID}"),
-    ]);
-    let edited = export(&hub)
-        .replace("\"max\"", "\"high\"")
-        .replace("step = [\"", "step = [\"admins\", \"5m=")
-        .replace("header =", "every = \"5m\"\nheader =")
-        .replace("\"1d\"", "\"2d\"");
-    assert!(
-        apply(&hub, &edited)
-            .ok()
-            .ends_with("0 to add, 4 to change, 0 to delete\n")
-    );
-    let routes = call(&hub, "routes");
-    assert_eq!(routes["routes"][1]["target"], "https://two.example/…");
-    assert_eq!(routes["routes"][1]["priority"], 4);
-
-    let mut variables = [
-        ("POLICY_OPS_SLACK", "slack:https://three.example/s3cret"),
-        ("PROBE_WEB_QUERY", "s3cret"),
-        ("PROBE_WEB_KEY", "s3cret"),
-        ("PING_DB", UUID),
-    ];
-    run(&hub, "diff hub.toml", &edited, &variables).ok();
-    for index in 0..variables.len() {
-        let new = variables[index]
-            .1
-            .replace("s3cret", "s3cret2")
-            .replace("6f", "7f");
-        let old = std::mem::replace(&mut variables[index].1, new.leak());
-        let diff = run(&hub, "diff hub.toml", &edited, &variables);
-        assert_eq!(diff.code, Some(EXIT_DIFFERS), "{diff:?}");
-        assert!(
-            !diff.stdout.contains("s3cret") && !diff.stdout.contains(&UUID[2..]),
-            "{diff:?}"
-        );
-        variables[index].1 = old;
-    }
-
-    let vague = apply(&hub, "route = [{ source = 'ops', target = '${HOOK}' }]");
-    assert!(vague.failed(EXIT_USAGE).contains("several"));
 }
 
 #[test]

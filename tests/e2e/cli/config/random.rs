@@ -49,7 +49,7 @@ fn random_hub(rng: &mut Rng) -> Hub {
             "policy set {name} channels={pattern},{{web|db}} {priority} {hours} {{|repeat=7m}} \
              {{|ack_timeout=2h}} {{admins|rotation:ops|person:bob}} 10m={target},{{admins|rotation:web+1}}"
         ),
-        format!("policy set {{default|hub channels=$hub}} person:{person} {{|1h=admins}}"),
+        format!("policy set {{default|hub channels=$sys.alerts}} person:{person} {{|1h=admins}}"),
         format!(
             "silence {pattern} forever hours={{2-4|\"Sun 0-24\"}} {{|tz=Asia/Tokyo}} {{|backup}}"
         ),

@@ -16,21 +16,21 @@ use hubbub_shared::encoding::text::oncall::format_shift_length;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::Rule;
+use hubbub_shared::protocol::delivery::{
+    DEFAULT_GRACE_S, DEFAULT_PROBE_EVERY_S, DEFAULT_PROBE_FOR_S,
+};
+use hubbub_shared::protocol::oncall::DEFAULT_SHIFT_S;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 /// What is shown of a secret that has no public part.
 const MASK: &str = "…";
 
-/// The hub's defaults. Durations are in seconds.
-const SHIFT_S: u64 = 7 * 86_400;
+/// The hand-over of a weekly rotation without hours, unless it has another.
 const HAND_OVER: &str = "Mon 09:00";
-const GRACE_S: u64 = 3_600;
-const PROBE_EVERY_S: u64 = 60;
-const PROBE_FOR_S: u64 = 120;
 
 /// Spells a channel or a pattern so that it is not taken for an MQTT topic.
-fn literal(channel: &str) -> String {
+pub(super) fn literal(channel: &str) -> String {
     if channel.contains('/') || channel.starts_with('#') {
         format!("#{channel}")
     } else {
@@ -123,7 +123,10 @@ pub(super) fn rotation(rotation: &RotationInfo) -> Entry {
     let mut entry = Entry::new(Kind::Rotation, &rotation.name);
     entry.set("people", rotation.people.clone());
     let every_s = rotation.every_s;
-    entry.set("every", unless(SHIFT_S, every_s).map(format_shift_length));
+    entry.set(
+        "every",
+        unless(DEFAULT_SHIFT_S, every_s).map(format_shift_length),
+    );
     if rotation.from != HAND_OVER || rotation.hours.is_some() || whole_months(every_s).is_some() {
         entry.set("from", &*rotation.from);
     }
@@ -210,8 +213,8 @@ pub(super) fn monitor(monitor: &MonitorInfo) -> Entry {
     let for_s = monitor.for_s.unwrap_or(0);
     if let Some(probe) = &monitor.probe {
         let address = match probe.address.split_once('?') {
-            Some((public, _)) => {
-                let query = entry.add_named_secret(&["probe", channel, "query"], &probe.address);
+            Some((public, query)) => {
+                let query = entry.add_named_secret(&["probe", channel, "query"], query);
                 format!("{public}?{query}")
             }
             None => probe.address.clone(),
@@ -219,14 +222,17 @@ pub(super) fn monitor(monitor: &MonitorInfo) -> Entry {
         entry.set("probe", address);
         let mut headers = Vec::new();
         for name in &probe.headers {
-            let value = entry.add_named_secret(&["probe", channel, name], name);
+            let value = entry.add_named_secret(&["probe", channel, name], "");
             headers.push(format!("{name}: {value}"));
         }
         entry.set("header", headers);
         entry.set("insecure", probe.insecure);
-        let every_s = unless(Some(PROBE_EVERY_S), monitor.every_s).flatten();
+        let every_s = unless(Some(DEFAULT_PROBE_EVERY_S), monitor.every_s).flatten();
         entry.set("every", every_s.map(format_seconds));
-        entry.set("for", unless(PROBE_FOR_S, for_s).map(format_seconds));
+        entry.set(
+            "for",
+            unless(DEFAULT_PROBE_FOR_S, for_s).map(format_seconds),
+        );
         return entry;
     }
 
@@ -235,7 +241,10 @@ pub(super) fn monitor(monitor: &MonitorInfo) -> Entry {
         entry.set("every", monitor.every_s.map(format_seconds));
         entry.set("cron", monitor.cron.clone());
         entry.set("tz", monitor.tz.clone());
-        let default_grace_s = monitor.every_s.unwrap_or(GRACE_S).min(GRACE_S);
+        let default_grace_s = monitor
+            .every_s
+            .unwrap_or(DEFAULT_GRACE_S)
+            .min(DEFAULT_GRACE_S);
         entry.set(
             "grace",
             unless(default_grace_s, monitor.grace_s).map(format_seconds),
@@ -244,16 +253,26 @@ pub(super) fn monitor(monitor: &MonitorInfo) -> Entry {
     if !takes_readings(&entry) {
         let kind = unless(MonitorKind::Ping, monitor.kind);
         entry.set("kind", kind.map(|kind| kind.to_string()));
+    }
+    if !is_pattern(&entry) {
         let key = entry.add_named_secret(&["ping", channel], "");
         entry.set("ping-key", key);
     }
     entry
 }
 
-/// Returns `true` if a monitor has conditions, a probe or a pattern, and therefore needs no pings.
+/// Returns the variable that an export gives the ping key of a channel's monitor.
+pub(super) fn ping_variable(channel: &str) -> String {
+    name_for(&["ping", channel])
+}
+
+/// Returns `true` if a monitor has conditions, a probe or a pattern, which implies its kind.
 pub(super) fn takes_readings(monitor: &Entry) -> bool {
     let has_values = |key| !monitor.list(key).is_empty();
+    ["expect", "warn", "probe"].into_iter().any(has_values) || is_pattern(monitor)
+}
+
+fn is_pattern(monitor: &Entry) -> bool {
     let mut tokens = monitor.name().trim_start_matches('#').split('.');
-    ["expect", "warn", "probe"].into_iter().any(has_values)
-        || tokens.any(|token| matches!(token, "*" | ">"))
+    tokens.any(|token| matches!(token, "*" | ">"))
 }

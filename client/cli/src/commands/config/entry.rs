@@ -4,13 +4,14 @@ use hubbub_shared::names::fold_case;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A kind of table in the file. The kinds are in the order in which they depend on each other.
+/// A kind of table in the file. They are applied in this order: each after those that it refers to,
+/// and a channel's privacy before the rules that could expose it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Program,
+    Channel,
     Access,
     Token,
-    Channel,
     Rotation,
     Policy,
     Silence,
@@ -88,7 +89,7 @@ const TOKEN: &[Key] = &[
     text("label"),
     list("can"),
     text("expires"),
-    text("secret").secret(),
+    text("secret").required().secret(),
 ];
 const CHANNEL: &[Key] = &[
     text("name").sent_as("channel").required().channel(),
@@ -149,9 +150,9 @@ const MONITOR: &[Key] = &[
 impl Kind {
     pub(super) const ALL: [Kind; 9] = [
         Kind::Program,
+        Kind::Channel,
         Kind::Access,
         Kind::Token,
-        Kind::Channel,
         Kind::Rotation,
         Kind::Policy,
         Kind::Silence,
@@ -207,8 +208,17 @@ pub(super) struct Secret {
     pub variable: String,
     /// What people may see of it.
     pub masked: String,
-    /// The argument with which a command refers to it.
+    /// What a command takes in its place, if the hub reveals any such thing.
     pub reference: String,
+}
+
+impl Secret {
+    /// Returns the text before its variable in an export. That is `slack:` for a Slack target, so that
+    /// the variable holds the URL as Slack issues it.
+    pub(super) fn prefix(&self) -> &str {
+        let end = self.masked.find(":http").map_or(0, |colon| colon + 1);
+        &self.masked[..end]
+    }
 }
 
 impl Entry {
@@ -257,9 +267,27 @@ impl Entry {
         }
     }
 
+    /// Returns the texts that can have variables.
+    pub(super) fn secret_texts(&self) -> impl Iterator<Item = &str> {
+        let keys = self.kind.keys().iter().filter(|key| key.is_secret);
+        keys.flat_map(|key| self.list(key.name))
+    }
+
+    /// Returns `true` if two entries differ at most in the value of `key`.
+    pub(super) fn equals_except(&self, key: &str, other: &Entry) -> bool {
+        let mut keys = self.kind.keys().iter().filter(|it| it.name != key);
+        self.kind == other.kind
+            && keys.all(|it| self.options.get(it.name) == other.options.get(it.name))
+    }
+
     /// Returns the options as an export has them, with a variable for each secret.
     pub(super) fn exported(&self) -> Options {
-        self.with_secrets(|secret| format!("${{{}}}", secret.variable))
+        self.with_secrets(|secret| format!("{}${{{}}}", secret.prefix(), secret.variable))
+    }
+
+    /// Returns the options with the reference of each secret.
+    pub(super) fn resolved(&self) -> Options {
+        self.with_secrets(|secret| secret.reference.clone())
     }
 
     /// Returns the options with the secrets masked.

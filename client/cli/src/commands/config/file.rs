@@ -118,8 +118,9 @@ fn parse_text(key: &Key, value: &DeValue<'_>) -> Result<String, String> {
         DeValue::Datetime(datetime) => datetime.to_string(),
         _ => return Err(format!("{} must be a text in quotes", key.name)),
     };
-    if key.is_secret {
-        variables::names(&text)?;
+    // The file's author need not be the caller, as in a pull request.
+    if key.is_secret && variables::names(&text)?.contains(&"HUBBUB_TOKEN") {
+        return Err("HUBBUB_TOKEN is the caller's own token; use another variable".to_owned());
     }
     if key.is_channel && is_topic(&text) {
         return Err(format!(
@@ -169,7 +170,8 @@ pub(super) fn format(entries: &[Entry]) -> String {
         let is_only_token = entry.kind == Kind::Token
             && entry.options.keys().eq(&["account", "secret"])
             && entries.iter().filter(is_sibling).count() == 1;
-        let mut accounts = tables.iter_mut().take_while(|it| it.kind <= Kind::Access);
+        let accounts = tables.iter_mut().take_while(|it| it.kind <= Kind::Access);
+        let mut accounts = accounts.filter(|it| it.kind != Kind::Channel);
         match accounts.find(|it| it.name() == entry.name()) {
             Some(table) if entry.kind == Kind::Access => {
                 let rules = Value::from([table.list("can"), entry.list("can")].concat());
@@ -182,6 +184,8 @@ pub(super) fn format(entries: &[Entry]) -> String {
             _ => tables.push(entry.clone()),
         }
     }
+    // This keeps the programs together with the other rules and tokens.
+    tables.sort_by_key(|table| table.kind != Kind::Channel);
     Vec::from_iter(tables.iter().map(format_table)).join("\n")
 }
 
@@ -193,7 +197,8 @@ fn format_table(table: &Entry) -> String {
     // Whoever reviews the file cannot otherwise tell where a message goes.
     if matches!(table.kind, Kind::Route | Kind::Policy) {
         for secret in &table.secrets {
-            text += &format!("# {} is {}\n", secret.variable, secret.masked);
+            let masked = &secret.masked[secret.prefix().len()..];
+            text += &format!("# {} is {masked}\n", secret.variable);
         }
     }
     text

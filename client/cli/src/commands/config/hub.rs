@@ -9,14 +9,13 @@ use hubbub_client::reply::{AccessReply, AccountInfo, ChannelsReply};
 use hubbub_client::{Client, Code, Error};
 use hubbub_console::exit::Failure;
 use hubbub_shared::protocol::access::Rule;
+use hubbub_shared::protocol::delivery::WATCHDOG_SOURCE;
 use hubbub_shared::{Op, clock};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The source of the route that the server option `--watchdog` manages.
-const WATCHDOG_SOURCE: &str = "$sys.watchdog";
 const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(200);
 /// For how long one command waits for the rate limit.
 const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(300);
@@ -193,7 +192,7 @@ async fn monitor_entries(client: &Client) -> Result<Vec<Entry>, Failure> {
     let mut entries = Vec::new();
     let mut after = String::new();
     loop {
-        let list = Call::new(Op::Monitors, json!({ "after": after }));
+        let list = Call::new(Op::Monitors, json!({ "after": after, "configured": true }));
         let mut list: MonitorsReply = list.send(client).await?;
         entries.extend(list.monitors.iter().map(canonical::monitor));
         match list.monitors.pop() {
@@ -208,15 +207,20 @@ fn sort_key(entry: &Entry) -> String {
     format!("{:?} {:?}", entry.masked(), entry.options)
 }
 
-/// Appends its ID to the variable of each secret that shares its name with another.
+/// Gives each secret one variable, also if several entries have it. Appends its ID to a name that
+/// would otherwise stand for several secrets.
 fn disambiguate_variables(entries: &mut [Entry]) {
-    let mut ids = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut names = BTreeMap::new();
+    let mut counts = BTreeMap::<_, usize>::new();
     for secret in entries.iter().flat_map(|entry| &entry.secrets) {
-        let sharing = ids.entry(secret.variable.clone()).or_default();
-        sharing.insert(secret.id.clone());
+        if !names.contains_key(&secret.id) {
+            names.insert(secret.id.clone(), secret.variable.clone());
+            *counts.entry(secret.variable.clone()).or_default() += 1;
+        }
     }
     for secret in entries.iter_mut().flat_map(|entry| &mut entry.secrets) {
-        if ids[&secret.variable].len() > 1 {
+        secret.variable.clone_from(&names[&secret.id]);
+        if counts[&secret.variable] > 1 {
             secret.variable += &format!("_{}", secret.id.to_ascii_uppercase());
         }
     }

@@ -29,6 +29,7 @@ use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::{Op, config_file};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -130,7 +131,8 @@ async fn compare(globals: &Globals, client: &Client, args: &FileArgs) -> Result<
     }
 
     for change in &mut plan.changes {
-        for line in [&mut change.old, &mut change.new].into_iter().flatten() {
+        let lines = [&mut change.old, &mut change.new, &mut change.notes];
+        for line in lines.into_iter().flatten().chain([&mut change.entry]) {
             *line = plan.variables.redact(line);
         }
     }
@@ -166,7 +168,9 @@ fn print_plan(plan: &Plan, out: &mut Output) -> Result<(), Failure> {
         }
     }
     for warning in plan.risks.iter().chain(&plan.warnings) {
-        out.line(&format!("warning: {}", localize(warning)))?;
+        // The hub joins its warnings with semicolons.
+        let warning = format!("warning: {}", localize(warning).replace("; ", ";\n  "));
+        warning.lines().try_for_each(|line| out.line(line))?;
     }
     if plan.changes.is_empty() {
         return out.line("nothing to change");
@@ -241,14 +245,14 @@ async fn send_all(
     secrets: &mut SecretOutput,
 ) -> Result<Vec<String>, Failure> {
     let mut progress = Progress::new("sent", plan.calls.len());
-    let mut warnings = Vec::new();
+    let mut latest_warnings = BTreeMap::new();
     let mut unpaged = Vec::new();
     for (title, call) in &plan.calls {
         let reply: Value = call.send(client).await.map_err(|error| {
             let failure = Failure::from(error);
             let message = format!(
                 "{}: {}\nthe changes before this one were made; run the command again for the rest",
-                escape_text(title),
+                escape_text(&plan.variables.redact(title)),
                 plan.variables.redact(&failure.message)
             );
             Failure { message, ..failure }
@@ -264,21 +268,21 @@ async fn send_all(
             ))?;
         }
         // The warnings about one rotation or policy describe a state that does not last.
-        if let Some(warning) = reply["warning"].as_str()
-            && matches!(call.op, Op::Account | Op::Token | Op::Private | Op::Monitor)
-        {
-            warnings.push(format!("{title}: {warning}"));
+        if matches!(call.op, Op::Account | Op::Token | Op::Private | Op::Monitor) {
+            let warning = reply["warning"].as_str();
+            latest_warnings.insert(title, warning.map(|it| format!("{title}: {it}")));
         }
         if reply["targets"] == 0 {
-            unpaged.push(&call.arguments["channel"]);
+            unpaged.extend(call.arguments["channel"].as_str());
         }
         progress.advance();
     }
 
+    let mut warnings = Vec::from_iter(latest_warnings.into_values().flatten());
     if let Some(first) = unpaged.first() {
         let monitors = pluralize(unpaged.len(), "monitor");
         warnings.push(format!(
-            "{monitors} would page nobody; see hubbub oncall {first}"
+            "{monitors} would page nobody; see hubbub oncall '{first}'"
         ));
     }
     if let SecretOutput::Nowhere { has_dropped: true } = secrets {

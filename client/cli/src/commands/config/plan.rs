@@ -6,7 +6,7 @@ use super::entry::{Entry, Kind};
 use super::file::{Mistake, format_options};
 use super::hub::{Call, Snapshot};
 use super::progress::Progress;
-use super::variables::{self, Variables};
+use super::variables::Variables;
 use hubbub_client::Client;
 use hubbub_client::oncall::PolicyReply;
 use hubbub_client::reply::Done;
@@ -14,7 +14,8 @@ use hubbub_console::exit::Failure;
 use hubbub_shared::Op;
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::collections::{BTreeSet, HashMap};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 /// The number of mistakes after which the rest of the file is not checked.
 const MAX_MISTAKES: usize = 20;
@@ -62,10 +63,15 @@ pub(super) struct Plan {
 }
 
 struct Planner<'a> {
+    client: &'a Client,
+    hub: &'a Snapshot,
     checker: Checker<'a>,
+    variables: &'a Variables,
     should_prune: bool,
     /// The canonical entries of the file so far, by kind and ID.
     seen: BTreeSet<(Kind, String)>,
+    /// The commands that wait until all entries are added, each with the title of its entry.
+    last_calls: Vec<(String, Call)>,
     plan: Plan,
 }
 
@@ -79,45 +85,32 @@ impl Plan {
         mistakes: &mut Vec<Mistake>,
     ) -> Result<Plan, Failure> {
         let hub = &Snapshot::read(client).await?;
-        let staying = if should_prune { &[][..] } else { &hub.entries };
-        let by_id = hub.entries.iter().map(|it| ((it.kind, it.id.clone()), it));
+        let variables = Variables::read(file);
         let mut planner = Planner {
-            checker: Checker {
-                client,
-                hub,
-                remaining: staying.iter().chain(file).collect(),
-                unclaimed: by_id.collect(),
-                assumed: Vec::new(),
-                variables: Variables::default(),
-                kept: BTreeSet::new(),
-                generated: Vec::new(),
-            },
+            client,
+            hub,
+            checker: Checker::new(client, hub, file, &variables, should_prune),
+            variables: &variables,
             should_prune,
             seen: BTreeSet::new(),
+            last_calls: Vec::new(),
             plan: Plan::default(),
         };
 
-        let mut progress = Progress::new("checked", file.len());
-        for kind in Kind::ALL {
-            planner
-                .add_kind(kind, file, &mut progress, mistakes)
-                .await?;
-            // A rule that is to go could keep a member out of a private channel.
-            if kind == Kind::Access {
-                planner.prune(kind).await?;
-            }
-        }
+        planner.add_all(file, mistakes).await?;
         if mistakes.is_empty() {
-            for kind in Kind::ALL.into_iter().rev() {
-                planner.prune(kind).await?;
-            }
+            // A policy gives up its rotations before they are pruned.
+            planner.push_last_calls(Op::Policy);
+            planner.prune().await?;
+            planner.push_last_calls(Op::Private);
             planner.warn_of_coverage().await?;
         }
+        let Planner { checker, plan, .. } = planner;
         Ok(Plan {
-            unset: planner.checker.kept,
-            generated: planner.checker.generated,
-            variables: planner.checker.variables,
-            ..planner.plan
+            unset: checker.kept,
+            generated: checker.generated,
+            variables,
+            ..plan
         })
     }
 
@@ -127,88 +120,53 @@ impl Plan {
 }
 
 impl Planner<'_> {
-    async fn add_kind(
+    async fn add_all(
         &mut self,
-        kind: Kind,
         file: &[Entry],
-        progress: &mut Progress,
         mistakes: &mut Vec<Mistake>,
     ) -> Result<(), Failure> {
-        let exported = self.checker.hub.of(kind);
-        let exported: HashMap<_, _> = exported.map(|it| (it.exported(), it)).collect();
-        let mut entries = Vec::from_iter(file.iter().filter(|it| it.kind == kind));
-        // The entries that identify their secrets claim them first. Denials precede grants.
-        entries.sort_by_cached_key(|it| {
-            let is_vague =
-                self.count_variables(it).unset > 0 && !exported.contains_key(&it.options);
-            (is_vague, !is_denial(it))
+        let mut entries = Vec::from_iter(file);
+        // The entries that spell out their secrets claim them first. Denials precede grants.
+        entries.sort_by_cached_key(|entry| {
+            let mut texts = entry.secret_texts();
+            let has_unset = texts.any(|text| self.variables.expand(text).is_err());
+            (entry.kind, has_unset, !is_denial(entry))
         });
 
-        let mut last_calls = Vec::new();
+        let mut progress = Progress::new("checked", file.len());
+        let mut has_bad_rotation = false;
         for entry in entries {
-            if mistakes.len() >= MAX_MISTAKES {
-                break;
+            // The hub would only repeat that such a rotation does not exist.
+            if mistakes.len() >= MAX_MISTAKES || entry.kind == Kind::Policy && has_bad_rotation {
+                continue;
             }
-            // An entry as it was exported needs no dry run, unless a secret could be new.
-            let result = match exported.get(&entry.options) {
-                Some(same) if self.count_variables(entry).set == 0 => {
-                    self.claim(entry, same).map(drop)
-                }
-                _ => match self.checker.check(entry).await {
-                    Ok(checked) => self.add(entry, checked, &mut last_calls),
-                    Err(CheckError::Mistake(mistake)) => Err(mistake),
-                    Err(CheckError::Hub(error)) => return Err(error.into()),
-                },
+            let result = match self.checker.check(entry).await {
+                Ok(checked) => self.add(entry, checked),
+                Err(CheckError::Mistake(mistake)) => Err(mistake),
+                Err(CheckError::Hub(error)) => return Err(error.into()),
             };
+            has_bad_rotation |= entry.kind == Kind::Rotation && result.is_err();
             mistakes.extend(result.err());
             progress.advance();
-        }
-        for (title, call) in last_calls {
-            self.push(&title, call);
         }
         Ok(())
     }
 
-    fn count_variables(&mut self, entry: &Entry) -> VariableCount {
-        let mut count = VariableCount::default();
-        let keys = entry.kind.keys().iter().filter(|key| key.is_secret);
-        for text in keys.flat_map(|key| entry.list(key.name)) {
-            for name in variables::names(text).unwrap_or_default() {
-                match self.checker.variables.expand(&format!("${{{name}}}")) {
-                    Ok(_) => count.set += 1,
-                    Err(_) => count.unset += 1,
-                }
-            }
-        }
-        count
-    }
-
-    /// Records that `entry` of the file is the `canonical` one, and returns what the hub has for it.
-    fn claim(&mut self, entry: &Entry, canonical: &Entry) -> Result<Option<Entry>, Mistake> {
-        let Entry { kind, id, .. } = canonical;
-        if !self.seen.insert((*kind, id.clone())) {
-            let message = format!("the {} repeats an earlier one; keep one", canonical.title());
+    /// Plans the changes for an `entry` of the file, if there are any.
+    fn add(&mut self, entry: &Entry, checked: Checked) -> Result<(), Mistake> {
+        let new = &checked.entry;
+        let key = (new.kind, new.id.clone());
+        let old = self.checker.unclaimed.remove(&key);
+        if !self.seen.insert(key) {
+            let message = format!("the {} repeats an earlier one; keep one", new.title());
             return Err(Mistake::at(entry, "", message));
         }
-        Ok(self.checker.unclaimed.remove(&(*kind, id.clone())).cloned())
-    }
-
-    fn add(
-        &mut self,
-        entry: &Entry,
-        checked: Checked,
-        last_calls: &mut Vec<(String, Call)>,
-    ) -> Result<(), Mistake> {
-        let new = &checked.entry;
-        let old = self.claim(entry, new)?;
-        let is_same = old
-            .as_ref()
-            .map_or(is_implicit(new), |it| it.options == new.options);
+        let is_same = old.map_or(is_implicit(new), |it| it.options == new.options);
         if is_same && !checked.is_needed {
             return Ok(());
         }
 
-        let [before, after] = [old.as_ref(), Some(new)].map(|entry| {
+        let [before, after] = [old, Some(new)].map(|entry| {
             let lines = entry.map(|it| format_options(it.kind, &it.masked()));
             lines.unwrap_or_default()
         });
@@ -226,14 +184,24 @@ impl Planner<'_> {
         if old.is_none() {
             // The title has the name.
             change.new.remove(0);
-        } else if before == after && change.notes.is_empty() {
+        } else if before == after && change.notes.is_empty() && !new.secrets.is_empty() {
             change.notes.push("a secret changes".to_owned());
         }
 
+        if let Some(id) = checked.displaced
+            && let Some(holder) = self.checker.unclaimed.remove(&(Kind::Monitor, id))
+        {
+            self.delete(
+                holder,
+                vec![format!("its ping URL moves to {}", new.name())],
+            );
+        }
         for call in checked.calls {
             self.push(&change.entry, call);
         }
-        last_calls.extend(checked.last_call.map(|call| (change.entry.clone(), call)));
+        if let Some(call) = checked.last_call {
+            self.last_calls.push((change.entry.clone(), call));
+        }
         self.plan.risks.extend(checked.risks);
         self.plan.changes.push(change);
         Ok(())
@@ -247,45 +215,58 @@ impl Planner<'_> {
         self.plan.calls.push((title.to_owned(), call));
     }
 
-    /// Deletes the hub's entries of a kind that the file does not have, or else lists them.
-    async fn prune(&mut self, kind: Kind) -> Result<(), Failure> {
-        let unclaimed = self
-            .checker
-            .unclaimed
-            .extract_if(.., |(it, _), _| *it == kind);
-        let mut entries = Vec::from_iter(unclaimed.map(|(_, entry)| entry));
+    fn push_last_calls(&mut self, op: Op) {
+        let calls = self.last_calls.extract_if(.., |(_, call)| call.op == op);
+        for (title, call) in Vec::from_iter(calls) {
+            self.push(&title, call);
+        }
+    }
+
+    /// Deletes the hub's entries that the file does not have, or else lists them.
+    async fn prune(&mut self) -> Result<(), Failure> {
+        let mut entries = Vec::from_iter(std::mem::take(&mut self.checker.unclaimed).into_values());
         // A denial outlasts the grants that it restricts.
-        entries.sort_by_key(|entry| is_denial(entry));
+        entries.sort_by_key(|entry| (Reverse(entry.kind), is_denial(entry)));
 
         for entry in entries {
-            let title = entry.title();
             // Resetting a channel's settings could delete or expose its messages.
-            if !self.should_prune
-                || self.checker.hub.used_channels.contains(&entry.id) && kind == Kind::Channel
-            {
-                self.plan.unlisted.push(title);
-                continue;
+            let is_used = entry.kind == Kind::Channel && self.hub.used_channels.contains(&entry.id);
+            if self.should_prune && !is_used {
+                let note = self.describe_deletion(entry).await?;
+                self.delete(entry, Vec::from_iter(note));
+            } else {
+                self.plan.unlisted.push(entry.title());
             }
-            let mut notes = Vec::new();
-            for call in deletion(entry) {
-                if call.op == Op::Allow {
-                    let preview = call.clone().with("dry_run", true);
-                    notes.extend(preview.send::<Done>(self.checker.client).await?.warning);
-                }
-                self.push(&title, call);
-            }
-            if entry.has("members") {
-                notes.push("the channel becomes public".to_owned());
-            }
-            self.plan.changes.push(Change {
-                action: Action::Delete,
-                entry: title,
-                old: Vec::new(),
-                new: Vec::new(),
-                notes,
-            });
         }
         Ok(())
+    }
+
+    /// Returns what the title of an entry does not say about its deletion.
+    async fn describe_deletion(&self, entry: &Entry) -> Result<Option<String>, Failure> {
+        Ok(match entry.kind {
+            Kind::Access => {
+                let preview = deletion(entry).remove(0).with("dry_run", true);
+                preview.send::<Done>(self.client).await?.warning
+            }
+            Kind::Token | Kind::Route => Some(format!("its ID is {}", entry.id)),
+            _ if entry.has("members") => Some("the channel becomes public".to_owned()),
+            _ if entry.has("ping-key") => Some("its ping URL stops working".to_owned()),
+            _ => None,
+        })
+    }
+
+    fn delete(&mut self, entry: &Entry, notes: Vec<String>) {
+        let title = entry.title();
+        for call in deletion(entry) {
+            self.push(&title, call);
+        }
+        self.plan.changes.push(Change {
+            action: Action::Delete,
+            entry: title,
+            old: Vec::new(),
+            new: Vec::new(),
+            notes,
+        });
     }
 
     /// Asks the hub how all changes to rotations and policies together would reduce coverage.
@@ -297,25 +278,17 @@ impl Planner<'_> {
         // This command changes nothing by itself.
         let call =
             json!({ "action": "set", "name": "default", "dry_run": true, "assume": assumed });
-        let reply: PolicyReply = Call::new(Op::Policy, call)
-            .send(self.checker.client)
-            .await?;
+        let reply: PolicyReply = Call::new(Op::Policy, call).send(self.client).await?;
         let changes_rules = self.plan.calls.iter().any(|(_, call)| call.op == Op::Allow);
         self.plan.warnings.extend(reply.warning.map(|warning| {
             if changes_rules {
-                warning + " (judged by the access rules before this change)"
+                warning + "; this does not take the changes to access rules into account"
             } else {
                 warning
             }
         }));
         Ok(())
     }
-}
-
-#[derive(Default)]
-struct VariableCount {
-    set: usize,
-    unset: usize,
 }
 
 fn is_denial(entry: &Entry) -> bool {

@@ -1,5 +1,6 @@
 //! Replaces `${VARIABLE}` in the file's secrets with values from the environment.
 
+use super::entry::Entry;
 use std::collections::BTreeMap;
 
 /// The length from which a value is removed from the output. A shorter one occurs there by chance.
@@ -29,29 +30,40 @@ pub(super) fn name_for(parts: &[&str]) -> String {
 }
 
 /// A text with a variable that is not set.
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Unset {
     pub variable: String,
     /// The text before the first variable.
     pub prefix: String,
 }
 
-/// The values of the variables that the file has used so far.
+/// The values of a file's variables.
 #[derive(Default)]
 pub(super) struct Variables(BTreeMap<String, String>);
 
 impl Variables {
-    /// Replaces the variables in a text that [`names`] accepts.
+    /// Reads the variables of `entries` from the environment.
     ///
     /// An empty variable counts as unset, because that is what CI systems pass for a missing secret.
-    pub(super) fn expand(&mut self, text: &str) -> Result<String, Unset> {
+    pub(super) fn read(entries: &[Entry]) -> Variables {
+        let mut values = BTreeMap::new();
+        for text in entries.iter().flat_map(Entry::secret_texts) {
+            for name in names(text).unwrap_or_default() {
+                let value = std::env::var(name).unwrap_or_default();
+                if !value.trim().is_empty() {
+                    values.insert(name.to_owned(), value.trim().to_owned());
+                }
+            }
+        }
+        Variables(values)
+    }
+
+    /// Replaces the variables in a text that [`names`] accepts.
+    pub(super) fn expand(&self, text: &str) -> Result<String, Unset> {
         let mut parts = text.split("${");
         let prefix = parts.next().unwrap_or_default();
         let mut expanded = prefix.to_owned();
         for (name, rest) in parts.filter_map(|part| part.split_once('}')) {
-            let value = std::env::var(name).unwrap_or_default();
-            if !value.trim().is_empty() {
-                self.set(name, value.trim());
-            }
             expanded += self.0.get(name).ok_or_else(|| Unset {
                 variable: name.to_owned(),
                 prefix: prefix.to_owned(),
@@ -59,10 +71,6 @@ impl Variables {
             expanded += rest;
         }
         Ok(expanded)
-    }
-
-    pub(super) fn set(&mut self, name: &str, value: &str) {
-        self.0.insert(name.to_owned(), value.to_owned());
     }
 
     /// Puts the variables back in place of their values, which the hub may have quoted.
