@@ -265,7 +265,7 @@ def from_kuma(columns):
         {"name": "Broken", "url": f"{site}/broken"},
         {"name": "Private", "url": f"{site}/private", "headers": '{\n  "X-Team": "ops"\n}', **login},
         {"name": "Found", "type": "keyword", "url": site, "keyword": '"db":"up and running"', "maxretries": 2},
-        {"name": "Missing", "type": "keyword", "url": site, "keyword": "Cart"},
+        {"name": "Missing", "type": "keyword", "url": site, "keyword": "It's open"},
         {"name": "Port", "type": "port", "hostname": "127.0.0.1", "port": port, "maxretries": 3, "retry_interval": 30, **unused},
         {"name": "Router", "type": "ping", "hostname": "127.0.0.1", **unused},
         {"name": "Job", "type": "push", "interval": 3600, "push_token": "a" * 10, **unused},
