@@ -138,12 +138,17 @@ async fn validate(call: Arc<OwnedCall>) -> Result<Reply> {
     let read = call.query(move |sql, call| {
         let now = hubbub_store::now(sql)?;
         let existing = db::get(sql, &monitor.channel)?;
+        let mut unchanged = false;
         if let Some(existing) = &existing {
             monitor = with_options(call, existing, &monitor, now)?;
-            check_change(call, existing, monitor != *existing)?;
+            unchanged = monitor == *existing;
+            match check_change(call, existing, !unchanged) {
+                // An admin may compare another account's monitor, but must not reuse its key.
+                Err(_) if unchanged && call.is_admin() => monitor.ping_key.clear(),
+                result => result?,
+            }
         }
         let key_holder = key_holder(sql, &monitor)?;
-        let unchanged = existing.as_ref() == Some(&monitor);
         monitor.rules = monitor.own_rules();
         Ok(MonitorReply {
             unchanged,
