@@ -110,7 +110,7 @@ fn own_variables_of_an_unchanged_file_need_not_be_set() {
             { source = 'ops', target = 'slack:${B}' },
         ]
         monitor = [
-            { channel = 'a', probe = 'http://ann:${PASSWORD}@127.0.0.1:1' },
+            { channel = 'a', probe = 'http://ann@a.example:${PASSWORD}@127.0.0.1:1' },
             { channel = 'b', probe = 'http://127.0.0.1:1/?key=${PASSWORD}' },
         ]";
     let variables = [
@@ -128,10 +128,15 @@ fn own_variables_of_an_unchanged_file_need_not_be_set() {
         assert_eq!(diff.ok(), "nothing to change\n");
     }
 
-    // The hub cannot tell which of two equal routes is left.
-    let edited = file.replace("{ source = 'ops', target = 'slack:${B}' },", "");
-    let refused = run(&hub, "diff hub.toml --prune", &edited, &[]);
-    assert!(refused.failed(EXIT_USAGE).contains("several"));
+    // After these edits, the hub cannot tell which secret is which.
+    for (old, new) in [
+        ("{ source = 'ops', target = 'slack:${B}' },", ""),
+        ("'slack:${B}' }", "'slack:${B}', priority = 'low' }"),
+        ("5m=", "9m="),
+    ] {
+        let refused = run(&hub, "diff hub.toml --prune", &file.replace(old, new), &[]);
+        assert!(refused.failed(EXIT_USAGE).contains("several"), "{old}");
+    }
 }
 
 #[test]
@@ -176,6 +181,29 @@ fn new_monitor_shares_the_key_of_an_unset_variable() {
     for channel in ["app", "db"] {
         assert_eq!(ping(&hub, &format!("{PROJECT_KEY}/{channel}")), 200);
     }
+}
+
+#[test]
+fn monitor_of_a_program_is_compared_but_its_key_is_not_reused() {
+    let secret = format!("token create nas secret={TOKEN}");
+    let hub = team_hub(&["account add nas can=write=db", &secret]);
+    let create = format!("GET /v1/ping/{TOKEN}/db?create=1");
+    assert_eq!(hub.http(&create, &[], "").status, 201);
+    let file = export(&hub);
+    assert_eq!(apply(&hub, &file).ok(), "nothing to change\n");
+
+    let copy = "[[monitor]]\nchannel = 'web'\nevery = '1d'\nping-key = '${PING_DB}'";
+    run(&hub, "apply hub.toml --secrets new.env", copy, &[]).ok();
+    let saved = fs::read_to_string(hub.dir().join("new.env")).unwrap();
+    assert!(saved.contains("PING_DB=hb_"), "{saved}");
+}
+
+#[test]
+fn expired_token_does_not_block_the_file() {
+    let file = "program = [{ name = 'nas' }]
+        token = [{ account = 'nas', secret = '${T}', expires = 2020-01-01T00:00:00Z }]";
+    let applied = apply(&team_hub(&[]), file);
+    assert!(applied.ok().contains("has expired"), "{applied:?}");
 }
 
 #[test]

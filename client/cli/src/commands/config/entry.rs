@@ -1,5 +1,6 @@
 //! The things that a configuration consists of, and the keys of each.
 
+use hubbub_shared::clock;
 use hubbub_shared::names::fold_case;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -265,6 +266,13 @@ impl Entry {
             Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).collect(),
             value => Vec::from_iter(value.and_then(Value::as_str)),
         }
+    }
+
+    /// Returns `true` for a token that has expired.
+    pub(super) fn is_expired(&self) -> bool {
+        let expiry = self.text("expires").and_then(|at| at.parse().ok());
+        expiry
+            .is_some_and(|at: jiff::Timestamp| at.as_millisecond() <= clock::timestamp().unix_ms())
     }
 
     /// Returns the texts that can have variables.

@@ -151,12 +151,9 @@ fn access_entries(access: &AccessReply) -> Result<Vec<Entry>, Failure> {
         ));
     }
     for token in &access.tokens {
-        let expiry = token.expires_at.as_deref().and_then(|at| at.parse().ok());
-        if expiry
-            .is_none_or(|at: jiff::Timestamp| at.as_millisecond() > clock::timestamp().unix_ms())
-            && programs.iter().any(|it| it.name == token.account)
-        {
-            entries.push(canonical::token(token));
+        let entry = canonical::token(token);
+        if !entry.is_expired() && programs.iter().any(|it| it.name == token.account) {
+            entries.push(entry);
         }
     }
     Ok(entries)

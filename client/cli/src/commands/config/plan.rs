@@ -49,7 +49,7 @@ pub(super) struct Plan {
     pub unlisted: Vec<String>,
     /// The effects that need a confirmation, besides deletions.
     pub risks: Vec<String>,
-    /// How the changes reduce coverage.
+    /// What is skipped, and how the changes reduce coverage.
     pub warnings: Vec<String>,
     /// The unset variables that stand for a secret of the hub.
     pub unset: BTreeSet<String>,
@@ -125,7 +125,11 @@ impl Planner<'_> {
         file: &[Entry],
         mistakes: &mut Vec<Mistake>,
     ) -> Result<(), Failure> {
-        let mut entries = Vec::from_iter(file);
+        let (expired, mut entries): (Vec<_>, Vec<_>) = file.iter().partition(|it| it.is_expired());
+        for token in expired {
+            let warning = format!("the {} has expired, and is skipped", token.title());
+            self.plan.warnings.push(warning);
+        }
         // The entries that spell out their secrets claim them first. Denials precede grants.
         entries.sort_by_cached_key(|entry| {
             let mut texts = entry.secret_texts();
@@ -133,7 +137,7 @@ impl Planner<'_> {
             (entry.kind, has_unset, !is_denial(entry))
         });
 
-        let mut progress = Progress::new("checked", file.len());
+        let mut progress = Progress::new("checked", entries.len());
         let mut has_bad_rotation = false;
         for entry in entries {
             // The hub would only repeat that such a rotation does not exist.

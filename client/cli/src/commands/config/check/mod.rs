@@ -176,7 +176,7 @@ impl<'a> Checker<'a> {
         }
         let hint = match closest_match(name, names) {
             Some(closest) => format!("did you mean {closest}?"),
-            None => "invite a person first, or add a [[program]]".to_owned(),
+            None => "remove the name, invite the person, or add a [[program]]".to_owned(),
         };
         let message = format!("there is no account named {}; {hint}", quote(name));
         Err(Mistake::at(entry, key, message).into())

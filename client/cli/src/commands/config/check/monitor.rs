@@ -86,10 +86,12 @@ impl Checker<'_> {
             return Ok(None);
         }
         if let Some(&holder) = text.and_then(|text| self.key_holders.get(text)) {
-            self.kept.extend(variable);
             let call = self.monitor_call(holder)?;
             let reply: MonitorReply = self.dry_run(entry, &call).await?;
-            return Ok(key_in(&reply.ping_url).map(str::to_owned));
+            if let Some(key) = key_in(&reply.ping_url) {
+                self.kept.extend(variable);
+                return Ok(Some(key.to_owned()));
+            }
         }
 
         let mut earlier = self.generated.iter().filter(|it| it.url.is_some());
@@ -197,8 +199,9 @@ fn split_query(address: &str) -> (&str, &str) {
 fn public_address(probe: &str) -> String {
     let (address, _) = split_query(probe);
     let (scheme, rest) = address.split_once("://").unwrap_or_default();
-    match rest.split_once('@') {
-        Some((credentials, rest)) if !credentials.contains('/') => format!("{scheme}://{rest}"),
-        _ => address.to_owned(),
+    let authority = rest.split('/').next().unwrap_or_default();
+    match authority.rfind('@') {
+        Some(at) => format!("{scheme}://{}", &rest[at + 1..]),
+        None => address.to_owned(),
     }
 }

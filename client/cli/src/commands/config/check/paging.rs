@@ -113,7 +113,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Matches the unset variables of a policy, in their order, with the secrets that it had and no
-    /// longer names otherwise.
+    /// longer names otherwise. If the order decides, the steps must stay as they are.
     async fn kept_targets(&self, entry: &Entry, old: Option<&'a Entry>) -> Result<KeptTargets<'a>> {
         let mut kept = KeptTargets::new();
         let mut unknown = Vec::new();
@@ -130,19 +130,25 @@ impl<'a> Checker<'a> {
             return Ok(kept);
         };
 
-        let call = self.policy_call(entry, &kept);
-        let known = canonical::policy(&self.preview_policy(entry, &call).await?.policy).secrets;
+        let known = self.preview_with(entry, &kept).await?.secrets;
         let mut rest = Vec::from_iter(old.into_iter().flat_map(|old| &old.secrets));
         rest.retain(|secret| known.iter().all(|other| other.id != secret.id));
         rest.retain(|secret| unknown.iter().any(|unset| fits(secret, unset)));
         if rest.len() > unknown.len() {
             return Err(ambiguous(entry, "step", last));
         }
-        for unset in unknown {
-            let Some(index) = rest.iter().position(|secret| fits(secret, &unset)) else {
-                return Err(missing(entry, "step", &unset));
+        let has_choice = |unset: &&Unset| rest.iter().filter(|it| fits(it, unset)).count() > 1;
+        let guessed = unknown.iter().find(has_choice);
+        for unset in &unknown {
+            let Some(index) = rest.iter().position(|secret| fits(secret, unset)) else {
+                return Err(missing(entry, "step", unset));
             };
-            kept.insert(unset.variable, rest.remove(index));
+            kept.insert(unset.variable.clone(), rest.remove(index));
+        }
+        if let (Some(unset), Some(old)) = (guessed, old)
+            && self.preview_with(entry, &kept).await?.list("step") != old.list("step")
+        {
+            return Err(ambiguous(entry, "step", unset));
         }
         Ok(kept)
     }
@@ -163,6 +169,13 @@ impl<'a> Checker<'a> {
         }
         let call = Call::for_entry(Op::Policy, entry).with("steps", steps);
         call.with("action", "set").with("replace", true)
+    }
+
+    /// Returns the canonical entry that a policy would have with the `kept` targets.
+    async fn preview_with(&self, entry: &Entry, kept: &KeptTargets<'_>) -> Result<Entry> {
+        let call = self.policy_call(entry, kept);
+        let reply = self.preview_policy(entry, &call).await?;
+        Ok(canonical::policy(&reply.policy))
     }
 
     async fn preview_policy(&self, entry: &Entry, call: &Call) -> Result<PolicyReply> {

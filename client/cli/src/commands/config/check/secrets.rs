@@ -44,13 +44,23 @@ impl<'a> Checker<'a> {
         canonical: &Entry,
         mut candidates: Vec<&'a Entry>,
     ) -> Result<&'a Secret> {
-        if candidates.len() > 1 {
+        let is_rival = |other: &&Entry| {
+            let text = other.text(key).unwrap_or_default();
+            let is_unknown = |it: Unset| {
+                it.prefix == unset.prefix && self.named_secret(entry.kind, &it).is_none()
+            };
+            other.kind == entry.kind
+                && other.name() == entry.name()
+                && self.variables.expand(text).is_err_and(is_unknown)
+        };
+        let mut rivals = Vec::from_iter(self.file.iter().filter(is_rival));
+        // Among several, only the unchanged options say which is which.
+        if candidates.len() > 1 || rivals.len() > 1 {
             candidates.retain(|candidate| candidate.equals_except(key, canonical));
         }
-        // If the file keeps all of several equal entries, it does not matter which is which.
-        let equals = self.file.iter().filter(|it| it.equals_except(key, entry));
-        let texts = equals.filter_map(|it| self.variables.expand(it.text(key)?).err());
-        let count = texts.filter(|other| other.prefix == unset.prefix).count();
+        // If the file keeps all of several equal entries, any of them will do.
+        rivals.retain(|rival| rival.equals_except(key, entry));
+        let count = rivals.len().max(1);
         match candidates.first() {
             Some(first) if candidates.len() <= count => Ok(&first.secrets[0]),
             _ => Err(ambiguous(entry, key, unset)),
