@@ -209,7 +209,8 @@ pub(super) struct Secret {
     pub variable: String,
     /// What people may see of it.
     pub masked: String,
-    /// What a command takes in its place, if the hub reveals any such thing.
+    /// The argument that keeps it: the ID of a route, token or target, or the query of a probe. Empty
+    /// for a header or a ping key, which a command keeps by leaving it out.
     pub reference: String,
 }
 

@@ -49,7 +49,7 @@ pub(super) struct Plan {
     pub unlisted: Vec<String>,
     /// The effects that need a confirmation, besides deletions.
     pub risks: Vec<String>,
-    /// What is skipped, and how the changes reduce coverage.
+    /// The expired tokens, and the reductions of coverage.
     pub warnings: Vec<String>,
     /// The unset variables that stand for a secret of the hub.
     pub unset: BTreeSet<String>,

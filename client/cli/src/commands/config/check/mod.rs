@@ -46,7 +46,7 @@ pub(super) struct Checked {
     pub displaced: Option<String>,
     /// Whether the commands are needed even if the hub has an equal entry, which shows no secrets.
     pub is_needed: bool,
-    /// What the change means, beyond its options.
+    /// The consequences that the options do not show.
     pub notes: Vec<String>,
     /// The effects that need a confirmation.
     pub risks: Vec<String>,
