@@ -189,6 +189,7 @@ test("conditions of a monitor are collected, and its headers are secret", () => 
     insecure: true,
   });
   assert.ok(containsSecret('/monitor add shop header="Authorization: Bearer x"'));
+  assert.ok(containsSecret("/monitor add db ping_key=x"));
   assert.ok(!containsSecret("/monitor add db every=1d"));
 });
 

@@ -46,6 +46,7 @@ const OPTIONS_BY_COMMAND = new Map([
       "for",
       "probe",
       "insecure",
+      "ping_key",
       "dry_run",
       ...REPEATABLE_OPTIONS,
     ],
@@ -55,12 +56,17 @@ const OPTIONS_BY_COMMAND = new Map([
   ["route", ["priority", "hours", "tz"]],
   ["contact", ["person", "after", "label", "priority", "hours", "tz", "dry_run"]],
   ["provider", ["from", "dry_run"]],
-  ["rotation", ["every", "from", "for", "tz", "hours", "immediately", "dry_run"]],
+  ["rotation", ["every", "from", "for", "tz", "hours", "start", "immediately", "dry_run"]],
   ["rotations", ["from", "for"]],
   ["policy", ["channels", "repeat", "ack_timeout", "priority", "hours", "tz", "dry_run"]],
   ["oncall", ["priority", "at"]],
   ["report", ["month", "from", "to", "tz"]],
   ["silence", ["from", "hours", "tz"]],
+  ["token", ["expires", "can", "secret"]],
+  ["account", ["role", "can", "dry_run"]],
+  ["ban", ["for", "dry_run"]],
+  ["totp", ["account", "secret"]],
+  ["search", ["channel", "from", "since", "before", "limit"]],
 ]);
 const BOOLEAN_ARGUMENTS = ["ack", "dry_run", "immediately", "insecure"];
 const NUMERIC_ARGUMENTS = ["alert_id", "limit", "in_flight", "attempts", "deadline_ms"];
@@ -100,7 +106,7 @@ export const escapeCommand = (text) => text.replace(/^\/(?!me \s*\S)/, "//");
  * @param {string} text
  */
 export const containsSecret = (text) =>
-  /^[ \t]*\/(account|auth|calendar|contact|invite|login|operator|password|policy|provider|qr|route|signup|token|totp|monitor\b.*\b(header|probe))\b/im.test(
+  /^[ \t]*\/(account|auth|calendar|contact|invite|login|operator|password|policy|provider|qr|route|signup|token|totp|monitor\b.*\b(header|probe|ping_key))\b/im.test(
     text,
   );
 
@@ -126,13 +132,15 @@ export const findSpec = (specs, word) =>
 const optionsOf = (spec) => OPTIONS_BY_COMMAND.get(spec.name) ?? OPTIONS;
 
 /**
- * Returns the JSON keys of a command's positional arguments. `limit` can be either an option or
- * positional, as in `history ops 20`.
+ * Returns the JSON keys of a command's positional arguments. The `limit` of `history` can be either an
+ * option or positional, as in `history ops 20`.
  * @param {Spec} spec
  */
-const positionalNames = (spec) =>
+export const positionalNames = (spec) =>
   spec.arguments
-    .filter((name) => name === "limit" || !optionsOf(spec).includes(name))
+    .filter(
+      (name) => (name === "limit" && spec.name === "history") || !optionsOf(spec).includes(name),
+    )
     .slice(0, placeholders(spec.usage).length);
 
 /** @param {Spec} spec */

@@ -247,7 +247,7 @@ commands! {
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
         "create a permanent channel; keep=30d makes it durable: each message is stored before it \
          is acknowledged, and retained for 30 days"
-        [req("channel", Word), opt("keep", Flag), opt("dry_run", JsonOnly), opt("topic", RestOfLine)]
+        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine), opt("dry_run", JsonOnly)]
         Write(Channel) + Scripts + SharedDatabase + RateLimited -> Create;
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
         [req("channel", Word), opt("topic", RestOfLine)]
@@ -327,7 +327,7 @@ commands! {
     Private "private" [] "create|add|remove|off CHANNEL [NAME…]"
         "create a channel that only its members can read, add or remove members, or make it public"
         [req("action", Choice(&["create", "add", "remove", "off"])), req("channel", Word),
-         opt("replace", JsonOnly), opt("members", Words)]
+         opt("members", Words), opt("replace", JsonOnly)]
         AnyPermission + SharedDatabase + RateLimited -> Members;
     Members "members" [] "CHANNEL"
         "list the members of a private channel, or the accounts that follow a public one"
@@ -382,7 +382,7 @@ commands! {
         [req("action", Choice(&["set", "override", "cancel", "delete"])), req("name", Word),
          opt("every", Flag), opt("from", Flag), opt("for", Flag), opt("tz", Flag),
          opt("hours", Flag), opt("start", Flag), opt("immediately", Flag), opt("dry_run", Flag),
-         opt("replace", JsonOnly), opt("people", Words)]
+         opt("people", Words), opt("replace", JsonOnly)]
         AnyPermission + SharedDatabase + RateLimited -> Rotation | Done;
     Rotations "rotations" ["list rotations"] "[NAME] [from=TIME] [for=TIME]"
         "list rotations with their shifts, by default in the next two weeks"
@@ -432,7 +432,7 @@ commands! {
          affected; from= plans a silence or, with off, cancels that one; with hours=, it recurs for \
          TIME, which may be forever"
         [req("channel", Word), opt("for", Word), opt("from", Flag), opt("hours", Flag), opt("tz", Flag),
-         opt("dry_run", JsonOnly), opt("reason", RestOfLine)]
+         opt("reason", RestOfLine), opt("dry_run", JsonOnly)]
         Read(Channel) + Scripts + SharedDatabase + RateLimited -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []
         AnyPermission + Scripts -> Silences, ReadOnly;
@@ -517,8 +517,8 @@ commands! {
         "create or delete an access token; can=write=builds.> restricts the token to that \
          permission, and admins may supply its secret=; logout ends the account's other sessions"
         [req("action", Choice(&["create", "delete", "logout"])), req("of", Word),
-         opt("expires", Flag), opt("can", Flag), opt("secret", Flag), opt("dry_run", JsonOnly),
-         opt("label", RestOfLine)] Public -> Token | Done;
+         opt("expires", Flag), opt("can", Flag), opt("secret", Flag), opt("label", RestOfLine),
+         opt("dry_run", JsonOnly)] Public -> Token | Done;
     Rekey "rekey" [] "[dry_run=on]"
         "replace the hub's own keys after a backup has leaked, and list the secrets to replace by \
          hand; dry_run=on only previews"

@@ -14,7 +14,7 @@ const MAX_ROWS = 100;
 const MAX_COLUMNS = 16;
 const MAX_CELL_LENGTH = 500;
 /** Columns that are hidden to save width. Columns that contain only UUIDs are hidden too. */
-const HIDDEN_COLUMNS = ["port", "duration_s"];
+const HIDDEN_COLUMNS = ["port", "duration_s", "secret_id"];
 /** The columns of lists whose records have too many fields for one table. */
 const COLUMNS_BY_LIST = new Map([
   ["commands", ["command", "name", "usage", "description"]],
