@@ -72,8 +72,8 @@ fn is_saved(line: &str) -> bool {
     }
 }
 
-/// Returns `true` if `line` is a command that may contain a password, a token, a verification code
-/// or a target.
+/// Returns `true` if `line` is a command that may contain a password, a token, a ping key, a
+/// verification code or a target.
 pub(crate) fn contains_secret(line: &str) -> bool {
     let mut words = line
         .trim_start()
@@ -84,6 +84,10 @@ pub(crate) fn contains_secret(line: &str) -> bool {
         Some(Op::Route | Op::Contact | Op::Policy) => {
             let mut parts = words.flat_map(|word| word.split([',', '=']));
             parts.any(is_target_or_code)
+        }
+        Some(Op::Token | Op::Monitor) => {
+            let mut options = words.filter_map(|word| word.split_once('='));
+            options.any(|(name, _)| matches!(name, "secret" | "ping_key" | "header"))
         }
         _ => false,
     }
@@ -171,6 +175,8 @@ mod tests {
             ("/contact verify 3 492817", true),
             ("/contact verify 3 492 817", true),
             ("/contact verify 3", false),
+            ("/token create nas secret=s3cret", true),
+            ("/monitor add db every=1d", false),
             (
                 "/policy set ops 5m=person:ann,https://ci.example/s3cret",
                 true,
