@@ -424,10 +424,13 @@ const COMBINED_ROWS: &[(&str, &str)] = &[
     ),
     ("provider", "Set up mail, SMS, calls, Pushover or Telegram"),
     ("kick, ban, unban", "Disconnect, ban or unban a client"),
-    ("ping, bench", "Measure round-trip time or throughput"),
     (
-        "import, mqtt, drain",
-        "Import messages, manage MQTT state, or stop the server",
+        "ping, bench, drain",
+        "Measure latency or throughput, or stop the server",
+    ),
+    (
+        "config, import, mqtt",
+        "Manage the configuration or MQTT state; import messages",
     ),
     ("reverse, welcome", "Reverse text, or set a welcome message"),
     (
