@@ -69,11 +69,14 @@ fn apply(hub: &Hub, file: &str) -> Finished {
     run(hub, "apply hub.toml", file, &[])
 }
 
-/// Returns what the audit log has recorded so far.
+/// Returns the changes in the audit log so far.
 fn changes(hub: &Hub) -> Vec<String> {
-    let log = hub.log();
-    let lines = log.lines().filter(|line| line.contains("access changed"));
-    lines.map(str::to_owned).collect()
+    // The log is written asynchronously, but in order.
+    let marker = call(hub, "token create dan");
+    let log = hub.wait_for_log(marker["id"].as_str().unwrap());
+    let mut lines = Vec::from_iter(log.lines().map(str::to_owned));
+    lines.retain(|line| line.contains("access changed") && !line.contains("created for dan"));
+    lines
 }
 
 fn publish(hub: &Hub, token: &str, channel: &str) -> u32 {
