@@ -151,6 +151,7 @@ def ntfy_api():
 
 def channels():
     command("create", channel="jobs", keep="1d", topic="work")
+    command("create", channel="jobs", keep="2d", dry_run=True)
     assert query("topic", channel="jobs")["set_by"]
     assert query("lookup", name="home/door")["channel"] == "home.door"
     with open_tcp(b"name bob\nsubscribe jobs group=workers ack=on\nping\n", b"pong"):
