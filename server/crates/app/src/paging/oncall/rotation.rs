@@ -778,7 +778,7 @@ mod tests {
             let mut now = at("2027-04-07T12:00");
             let mut original = Rotation::new("ops".into(), schedules[0].0.clone(), now);
             for (schedule, hours_later) in schedules {
-                now = now + Duration::from_secs(hours_later * 3_600);
+                now += Duration::from_secs(hours_later * 3_600);
                 original.edit(schedule, now);
             }
             let mut copy = Rotation::new("ops".into(), other, now);
