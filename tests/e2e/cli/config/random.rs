@@ -58,15 +58,11 @@ fn random_hub(rng: &mut Rng) -> Hub {
             "monitor add {channel} kind={{ping|activity}} {{every=1d|every=5m|cron=\"30 2 * * *\"}} \
              {{|grace=1h|grace=5m}} {{|for=1m}} {priority}"
         ),
-        format!(
-            "monitor add {{home/+|home/door|ops.>}} {{|every=1h}} {{expect|warn}}=\"t > 2 and t < 8\" \
-             {{|exclude=home/bridge}} {{|for=5m}}"
-        ),
+        "monitor add {home/+|home/door|ops.>} {|every=1h} {expect|warn}=\"t > 2 and t < 8\" \
+             {|exclude=home/bridge} {|for=5m}".to_owned(),
         // A probe publishes its readings, and a channel with messages is not pruned.
-        format!(
-            "monitor add {{web.shop|ops.db.port}} probe=http://127.0.0.1:1/{{|?s3cret}} {{|header=Key:s3cret}} \
-             {{|insecure=on}} {{|every=5m}} {{|for=0s}} {{|expect=\"status == 200\"}}"
-        ),
+        "monitor add {web.shop|ops.db.port} probe=http://127.0.0.1:1/{|?s3cret} {|header=Key:s3cret} \
+             {|insecure=on} {|every=5m} {|for=0s} {|expect=\"status == 200\"}".to_owned(),
     ];
 
     let hub = team_hub(&[]);
