@@ -47,15 +47,7 @@ struct Entries {
     /// The patterns that have a monitor.
     monitored: BTreeSet<Pattern>,
     /// The same, for matching.
-    monitored_tree: PatternTree<MonitoredPattern>,
-}
-
-struct MonitoredPattern(Pattern);
-
-impl AsRef<Pattern> for MonitoredPattern {
-    fn as_ref(&self) -> &Pattern {
-        &self.0
-    }
+    monitored_tree: PatternTree<Pattern>,
 }
 
 impl Entries {
@@ -128,8 +120,7 @@ impl MetadataCache {
         }
         entries.monitored_tree = PatternTree::default();
         for pattern in &patterns {
-            let node = MonitoredPattern(pattern.clone());
-            entries.monitored_tree.insert(node);
+            entries.monitored_tree.insert(pattern.clone());
         }
         entries.monitored = patterns;
         true

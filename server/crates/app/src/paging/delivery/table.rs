@@ -51,7 +51,7 @@ pub struct DeliveryTable {
     /// The enabled contact methods that are private topics, by their secret names.
     by_topic: Index,
     /// The keys of `by_pattern` that have wildcards.
-    wildcards: Arc<PatternTree<Wildcard>>,
+    wildcards: Arc<PatternTree<Pattern>>,
     silences: Vec<(Pattern, Silence)>,
     /// The channels that a silence with wildcards does not cover. Not part of the snapshot.
     private: Arc<PrivateChannels>,
@@ -59,14 +59,6 @@ pub struct DeliveryTable {
 
 /// Lists of destinations, each sorted by delay and then by age. No list is empty.
 type Index = HashMap<Arc<str>, Arc<Vec<Arc<Destination>>>>;
-
-struct Wildcard(Pattern);
-
-impl AsRef<Pattern> for Wildcard {
-    fn as_ref(&self) -> &Pattern {
-        &self.0
-    }
-}
 
 /// New signing keys, for a hub that has none yet.
 pub struct SigningKeys {
@@ -239,7 +231,7 @@ impl DeliveryTable {
         let mut tree = PatternTree::default();
         let patterns = self.by_pattern.keys().filter(|it| it.contains(['*', '>']));
         for pattern in patterns.flat_map(|key| Pattern::parse(key)) {
-            tree.insert(Wildcard(pattern));
+            tree.insert(pattern);
         }
         self.wildcards = Arc::new(tree);
     }
@@ -353,8 +345,7 @@ impl DeliveryTable {
         now: Timestamp,
     ) -> Vec<&Destination> {
         let mut lists = vec![self.subscribed_to(channel)];
-        self.wildcards.for_each_match(channel, &mut |wildcard| {
-            let pattern = &wildcard.0;
+        self.wildcards.for_each_match(channel, &mut |pattern| {
             if !is_hidden(pattern, channel, access) {
                 lists.push(self.subscribed_to(pattern.as_str()));
             }
