@@ -74,7 +74,7 @@ impl Entry {
         };
         self.add_secret(Secret {
             id: id.to_owned(),
-            variable: name_for(&[&self.kind.name(), self.name(), kind]),
+            variable: name_for(&[&self.kind.to_string(), self.name(), kind]),
             masked: masked.to_owned(),
             reference,
         })

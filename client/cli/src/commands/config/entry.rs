@@ -4,10 +4,12 @@ use hubbub_shared::clock;
 use hubbub_shared::names::fold_case;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use strum::{Display, EnumString, VariantNames};
 
-/// A kind of table in the file. They are applied in this order: each after those that it refers to,
-/// and a channel's privacy before the rules that could expose it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// A kind of table in the file, such as `[[monitor]]`. They are applied in this order: each after
+/// those that it refers to, and a channel's privacy before the rules that could expose it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantNames)]
+#[strum(serialize_all = "lowercase")]
 pub(super) enum Kind {
     Program,
     Channel,
@@ -149,23 +151,6 @@ const MONITOR: &[Key] = &[
 ];
 
 impl Kind {
-    pub(super) const ALL: [Kind; 9] = [
-        Kind::Program,
-        Kind::Channel,
-        Kind::Access,
-        Kind::Token,
-        Kind::Rotation,
-        Kind::Policy,
-        Kind::Silence,
-        Kind::Route,
-        Kind::Monitor,
-    ];
-
-    /// Returns the name of the kind's tables, as in `[[monitor]]`.
-    pub(super) fn name(self) -> String {
-        format!("{self:?}").to_ascii_lowercase()
-    }
-
     /// Returns the keys in the order of an export. The first one names an entry.
     pub(super) fn keys(self) -> &'static [Key] {
         match self {
@@ -333,7 +318,7 @@ impl Entry {
             Kind::Token => format!("token of {name}"),
             Kind::Silence => format!("silence of {name} at {}", detail("hours")),
             Kind::Route => format!("route from {name} to {}", detail("target")),
-            kind => format!("{} {name}", kind.name()),
+            kind => format!("{kind} {name}"),
         }
     }
 }
@@ -379,8 +364,7 @@ mod tests {
                     kind.keys().iter().any(|key| key.argument == name)
                         || MODES.contains(&name)
                         || others.contains(&name),
-                    "give [[{}]] a key for the argument {name} of {op:?}, and export it",
-                    kind.name()
+                    "give [[{kind}]] a key for the argument {name} of {op:?}, and export it"
                 );
             }
         }

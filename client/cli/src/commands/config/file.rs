@@ -5,6 +5,7 @@ use super::variables;
 use hubbub_shared::config_file;
 use hubbub_shared::names::{closest_match, is_topic, quote};
 use serde_json::Value;
+use strum::VariantNames;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -47,9 +48,8 @@ pub(super) fn parse(text: &str, mistakes: &mut Vec<Mistake>) -> Vec<Entry> {
     for (name, value) in &document {
         let offset = name.span().start;
         let name = name.get_ref();
-        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == *name) else {
-            let names = Kind::ALL.map(Kind::name);
-            let hint = suggest(name, &names.each_ref().map(String::as_str));
+        let Ok(kind) = name.parse::<Kind>() else {
+            let hint = suggest(name, Kind::VARIANTS);
             let message = format!("unknown table {}; {hint}", quote(name));
             mistakes.push(Mistake { offset, message });
             continue;
@@ -78,7 +78,7 @@ fn parse_table(kind: Kind, table: &Spanned<DeValue<'_>>) -> Result<Entry, Mistak
         let name = name.get_ref();
         let Some(key) = kind.keys().iter().find(|key| key.name == name) else {
             let hint = suggest(name, &Vec::from_iter(kind.keys().iter().map(|it| it.name)));
-            let message = format!("[[{}]] has no key {}; {hint}", kind.name(), quote(name));
+            let message = format!("[[{kind}]] has no key {}; {hint}", quote(name));
             return Err(Mistake { offset, message });
         };
         let value = parse_value(key, value.get_ref());
@@ -91,7 +91,7 @@ fn parse_table(kind: Kind, table: &Spanned<DeValue<'_>>) -> Result<Entry, Mistak
     match required.find(|key| !entry.has(key.name)) {
         Some(missing) => Err(Mistake {
             offset: table.span().start,
-            message: format!("[[{}]] needs the key {}", kind.name(), missing.name),
+            message: format!("[[{kind}]] needs the key {}", missing.name),
         }),
         None => Ok(entry),
     }
@@ -190,7 +190,7 @@ pub(super) fn format(entries: &[Entry]) -> String {
 }
 
 fn format_table(table: &Entry) -> String {
-    let mut text = format!("[[{}]]\n", table.kind.name());
+    let mut text = format!("[[{}]]\n", table.kind);
     for line in format_options(table.kind, &table.exported()) {
         text += &(line + "\n");
     }

@@ -77,8 +77,7 @@ pub(super) fn fits(secret: &Secret, unset: &Unset) -> bool {
 pub(super) fn missing(entry: &Entry, key: &str, unset: &Unset) -> CheckError {
     let message = format!(
         "set the environment variable {}, because the hub has no such secret for this {} yet",
-        unset.variable,
-        entry.kind.name()
+        unset.variable, entry.kind
     );
     Mistake::at(entry, key, message).into()
 }
