@@ -72,9 +72,12 @@ pub fn or_dash(value: Option<impl Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Renders `key: value` lines with aligned values.
-pub fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>, style: Style) -> String {
-    let pairs: Vec<(&str, String)> = pairs.into_iter().collect();
+/// Renders `key: value` lines with aligned values. Leaves out the keys whose value is `None`.
+pub fn key_values(pairs: &[(&str, Option<String>)], style: Style) -> String {
+    let pairs: Vec<(&str, &String)> = pairs
+        .iter()
+        .filter_map(|(key, value)| Some((*key, value.as_ref()?)))
+        .collect();
     let width = pairs
         .iter()
         .map(|(key, _)| key.len() + 1)
@@ -83,7 +86,7 @@ pub fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>, style:
     let mut out = String::new();
     for (key, value) in pairs {
         let key = format!("{:<width$}", format!("{key}:"));
-        let line = format!("{} {}", style.dim(&key), escape_text(&value));
+        let line = format!("{} {}", style.dim(&key), escape_text(value));
         out.push_str(line.trim_end());
         out.push('\n');
     }
@@ -128,7 +131,11 @@ mod tests {
     #[test]
     fn key_values_are_aligned() {
         let lines = key_values(
-            [("ip", "::1".into()), ("welcome", String::new())],
+            &[
+                ("ip", Some("::1".into())),
+                ("closed_at", None),
+                ("welcome", Some(String::new())),
+            ],
             Style::PLAIN,
         );
         assert_eq!(lines, "ip:      ::1\nwelcome:\n");

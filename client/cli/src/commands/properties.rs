@@ -38,45 +38,34 @@ pub(crate) async fn whois(globals: &Globals, args: WhoisArgs) -> Result<(), Fail
     };
     let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(op, params, |info: &ClientInfo, out| {
-        out.text(&key_values(client_details(info), out.style))
+        out.text(&key_values(&client_details(info), out.style))
     })
     .await
 }
 
-fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
-    let mut details = vec![
-        ("name", info.name.clone()),
-        ("server", info.server.clone()),
-        ("client_id", info.client_id.clone()),
-        ("ip", info.ip.clone()),
-        ("port", info.port.to_string()),
-        ("connected_at", localize(&info.connected_at)),
-        ("duration", format_seconds(info.duration_s)),
-        ("encoding", info.encoding.clone()),
-        ("channels", quoted_list(&info.channels)),
-        ("welcome", info.welcome.clone().unwrap_or_default()),
-    ];
-    if let Some(account) = &info.account {
-        details.insert(1, ("account", account.clone()));
-    }
-    let optional = [
-        (
-            "connections",
-            info.connections
-                .map(|n| format!("{n} (showing the latest)")),
-        ),
+fn client_details(info: &ClientInfo) -> Vec<(&'static str, Option<String>)> {
+    let connections = info
+        .connections
+        .map(|n| format!("{n} (showing the latest)"));
+    vec![
+        ("name", Some(info.name.clone())),
+        ("account", info.account.clone()),
+        ("server", Some(info.server.clone())),
+        ("client_id", Some(info.client_id.clone())),
+        ("ip", Some(info.ip.clone())),
+        ("port", Some(info.port.to_string())),
+        ("connected_at", Some(localize(&info.connected_at))),
+        ("duration", Some(format_seconds(info.duration_s))),
+        ("encoding", Some(info.encoding.clone())),
+        ("channels", Some(quoted_list(&info.channels))),
+        ("welcome", Some(info.welcome.clone().unwrap_or_default())),
+        ("connections", connections),
         ("client", info.client.clone()),
         ("closed_at", info.closed_at.as_deref().map(localize)),
         ("reason", info.reason.clone()),
         ("messages_in", info.messages_in.map(|n| n.to_string())),
         ("messages_out", info.messages_out.map(|n| n.to_string())),
-    ];
-    details.extend(
-        optional
-            .into_iter()
-            .filter_map(|(key, value)| Some((key, value?))),
-    );
-    details
+    ]
 }
 
 /// Show server statistics
@@ -104,9 +93,9 @@ pub(crate) async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure
                 (_, Value::String(text)) => text.clone(),
                 (_, other) => other.to_string(),
             };
-            (key.strip_suffix("_s").unwrap_or(key), value)
+            (key.strip_suffix("_s").unwrap_or(key), Some(value))
         });
-        out.text(&key_values(rows, out.style))
+        out.text(&key_values(&Vec::from_iter(rows), out.style))
     })
     .await
 }

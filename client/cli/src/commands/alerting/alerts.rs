@@ -395,7 +395,7 @@ async fn show(globals: &Globals, client: &Client, selector: &AlertKeyArgs) -> Re
     };
 
     print_result(globals.json, &alert, |out| {
-        out.text(&key_values(details(&alert), out.style))?;
+        out.text(&key_values(&details(&alert), out.style))?;
         if !alert.events.is_empty() {
             out.text(&format!("\n{}", timeline(&alert, out.style)))?;
         }
@@ -417,7 +417,7 @@ async fn only_unresolved_key(client: &Client, channel: &str) -> Result<String, F
     Err(Failure::rejected(escape_text(&message)))
 }
 
-fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
+fn details(alert: &AlertInfo) -> Vec<(&'static str, Option<String>)> {
     let event = |at: &Option<String>, by: &Option<String>| {
         let at = format_timestamp(at.as_ref()?);
         Some(format!("{at} by {}", display_name(by.as_ref()?)))
@@ -430,7 +430,7 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
     if let Some(file) = &notification.attachment {
         links.push(format!("{}: {}", file.name, file.url));
     }
-    let details = [
+    let mut details = vec![
         ("channel", Some(alert.channel.clone())),
         ("key", Some(alert.key.clone())),
         ("id", Some(alert.id.to_string())),
@@ -454,10 +454,8 @@ fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
         ("paging", alert.paging.map(|status| status.to_string())),
         ("next page", time(&alert.next_page_at)),
     ];
+    details.extend(links.into_iter().map(|link| ("link", Some(link))));
     details
-        .into_iter()
-        .filter_map(|(name, value)| Some((name, value?)))
-        .chain(links.into_iter().map(|link| ("link", link)))
 }
 
 /// A change of an alert, a note or a notification about it, or a recipient that was skipped.

@@ -215,7 +215,7 @@ async fn put(hub: Runner<'_>, command: &MonitorCommand) -> Result<(), Failure> {
             _ => format!("replaced the ping URL of {channel}; the old one no longer works"),
         })?;
 
-        out.text(&key_values(details(reply), out.style))?;
+        out.text(&key_values(&details(reply), out.style))?;
         if reply.ping_url.contains("/v1/ping/TOKEN/") && monitor.conditions.is_empty() {
             out.line("In the ping URL, replace TOKEN with your token.")?;
         }
@@ -233,7 +233,7 @@ async fn put(hub: Runner<'_>, command: &MonitorCommand) -> Result<(), Failure> {
 }
 
 /// Returns the lines that describe a monitor that was added.
-fn details(reply: &MonitorReply) -> Vec<(&'static str, String)> {
+fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
     let monitor = &reply.monitor;
     let kind = match (&monitor.probe, monitor.kind) {
         (Some(probe), _) => format!("probe of {}", probe.address),
@@ -287,10 +287,7 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, String)> {
     if !reply.ping_url.is_empty() && monitor.conditions.iter().all(|it| it.pattern.is_some()) {
         lines.push(("ping URL", Some(reply.ping_url.clone())));
     }
-    let lines = lines.into_iter();
     lines
-        .filter_map(|(name, value)| Some((name, value?)))
-        .collect()
 }
 
 fn kind_name(monitor: &MonitorInfo) -> String {
