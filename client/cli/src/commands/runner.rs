@@ -1,16 +1,18 @@
 //! Runs one hub command on a connection of its own, and prints the reply.
 
+use hubbub_client::people::QrReply;
 use hubbub_client::reply::Done;
 use hubbub_client::{Client, Error, Options};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_result, print_warning};
-use hubbub_console::prompt;
+use hubbub_console::{prompt, qr};
 use hubbub_shared::Op;
 use hubbub_shared::datetime::localize;
 use hubbub_shared::protocol::command::ArgKind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
@@ -79,6 +81,12 @@ impl<'a> Runner<'a> {
             }
             reply => Ok(reply?),
         }
+    }
+
+    /// Returns `text` as a QR code for a terminal, or `None` if the hub does not encode it.
+    pub(crate) async fn qr_code(&self, text: &str) -> Option<String> {
+        let reply: QrReply = self.call(Op::Qr, json!({ "text": text })).await.ok()?;
+        Some(qr::render(&reply.rows))
     }
 
     /// Like [`Self::call`], but prints the reply: verbatim with `--json`, otherwise through `print`.
@@ -184,7 +192,6 @@ fn present_arguments(op: Op, params: impl Serialize) -> BTreeMap<String, Box<Raw
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn null_is_omitted_unless_it_is_the_payload() {

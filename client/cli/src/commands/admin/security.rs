@@ -8,11 +8,10 @@ use hubbub_client::Error;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice, print_result, print_warning};
-use hubbub_console::{prompt, qr};
+use hubbub_console::prompt;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::error::Code;
-use hubbub_shared::protocol::people::QrReply;
 use hubbub_shared::protocol::security::{RecoveryCodesReply, RekeyReply, TotpSetupReply};
 use serde_json::json;
 use std::io::{IsTerminal, stderr, stdin};
@@ -47,25 +46,20 @@ pub(crate) async fn two_factor(
     let TwoFactorCommand::Off { account } = command else {
         return turn_on(globals).await;
     };
-    let mut hub = None;
+    let params = json!({ "action": "off", "account": account });
+    let message = "two-factor authentication is off";
+
     if let Some(name) = &account {
         let admin = Runner::connect(globals, TokenUse::Admin).await?;
-        let is_own = admin
-            .client
-            .account()
-            .is_some_and(|own| own.eq_ignore_ascii_case(name));
-        hub = (!is_own).then_some(admin);
-    }
-    let hub = match hub {
-        Some(hub) => hub,
-        None => {
-            let client = confirm_password(globals).await?;
-            Runner { globals, client }
+        let own = admin.client.account();
+        if !own.is_some_and(|own| own.eq_ignore_ascii_case(name)) {
+            return admin.confirm(Op::Totp, params, message).await;
         }
-    };
-    let params = json!({ "action": "off", "account": account });
-    hub.confirm(Op::Totp, params, "two-factor authentication is off")
-        .await
+    }
+
+    let client = confirm_password(globals).await?;
+    let hub = Runner { globals, client };
+    hub.confirm(Op::Totp, params, message).await
 }
 
 async fn turn_on(globals: &Globals) -> Result<(), Failure> {
@@ -82,11 +76,9 @@ async fn turn_on(globals: &Globals) -> Result<(), Failure> {
         ));
     }
     if stderr().is_terminal()
-        && let Ok(code) = hub
-            .call::<QrReply>(Op::Qr, json!({ "text": setup.uri }))
-            .await
+        && let Some(code) = hub.qr_code(&setup.uri).await
     {
-        eprint!("{}", qr::render(&code.rows));
+        eprint!("{code}");
     }
     print_notice(&format!(
         "scan the QR code with an authenticator app, or enter this key there: {}",

@@ -8,13 +8,12 @@ use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
 use hubbub_client::delivery::TargetState;
 use hubbub_client::oncall::{ContactInfo, ContactReply, ContactsReply};
-use hubbub_client::people::QrReply;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::link::loopback_warning;
 use hubbub_console::output::{Output, print_notice, print_result};
+use hubbub_console::prompt;
 use hubbub_console::table::{Table, or_dash};
-use hubbub_console::{prompt, qr};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
 use serde::Serialize;
@@ -174,19 +173,14 @@ async fn connect<'a>(globals: &'a Globals, person: &Option<String>) -> Result<Ru
 async fn add_or_verify(hub: Runner<'_>, args: &ContactArgs) -> Result<(), Failure> {
     let globals = hub.globals;
     let reply: ContactReply = hub.call(Op::Contact, args).await?;
-    let mut qr_code = None;
-    if let Some(url) = &reply.topic_url
-        && stdout().is_terminal()
-    {
-        qr_code = hub
-            .call::<QrReply>(Op::Qr, json!({ "text": url }))
-            .await
-            .ok();
-    }
+    let qr_code = match &reply.topic_url {
+        Some(url) if stdout().is_terminal() => hub.qr_code(url).await,
+        _ => None,
+    };
     let _ = hub.client.close().await;
     print_result(globals.json, &reply, |out| {
         if let Some(code) = &qr_code {
-            out.text(&qr::render(&code.rows))?;
+            out.text(code)?;
         }
         print_contact(&reply, out)
     })?;
