@@ -510,10 +510,6 @@ impl Channel {
         self.state.lock().activity_key
     }
 
-    pub fn last_seq(&self) -> Seq {
-        self.state.lock().seq
-    }
-
     /// Returns `true` if the channel is durable, monitored or removed, so that publishers cannot use
     /// the fast path.
     #[inline]
