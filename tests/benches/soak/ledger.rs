@@ -64,10 +64,20 @@ pub(crate) enum Promise {
     AlertResolution,
     /// A webhook accepts the page for a monitor whose pings have stopped.
     MissedHeartbeat,
+    /// A webhook accepts the page for a sensor whose readings break a condition.
+    ConditionPage,
+    /// It then accepts the resolution, once the readings are good again.
+    ConditionRecovery,
+    /// Some server checks a probe's address again.
+    ProbeCheck,
+    /// A webhook accepts the page for a probe whose address fails.
+    ProbePage,
+    /// It then accepts the resolution, once the address works again.
+    ProbeRecovery,
 }
 
 impl Promise {
-    const ALL: [Promise; 21] = [
+    const ALL: [Promise; 26] = [
         Promise::DurableDelivery,
         Promise::DurableEventStream,
         Promise::DurableHistory,
@@ -89,6 +99,11 @@ impl Promise {
         Promise::SecondPersonPage,
         Promise::AlertResolution,
         Promise::MissedHeartbeat,
+        Promise::ConditionPage,
+        Promise::ConditionRecovery,
+        Promise::ProbeCheck,
+        Promise::ProbePage,
+        Promise::ProbeRecovery,
     ];
 
     fn allows_duplicates(self, is_after_crash: bool) -> bool {

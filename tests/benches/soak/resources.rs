@@ -8,12 +8,13 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// The data that the hub retains for longer than a run, whatever its options, and why. Its growth
-/// is reported but is not a failure. On SQLite, the tables still count toward the database's size.
-const LONG_RETENTION: [(&str, &str); 9] = [
+/// is reported but is not a failure. On SQLite, the small tables still count toward the database's size.
+const LONG_RETENTION: [(&str, &str); 11] = [
     (
         "database: channel and feed indexes",
         "they cover retained rows, and are rebuilt when they have grown by half",
     ),
+    ("database: reports", "they cover 13 months"),
     (
         "database: search terms",
         "the index is rebuilt when it has grown by half",
@@ -23,6 +24,7 @@ const LONG_RETENTION: [(&str, &str); 9] = [
         "PostgreSQL sizes it, up to max_wal_size",
     ),
     ("rows: account_name", "names stay reserved after deletion"),
+    ("rows: alert_fact", "reports cover 13 months"),
     ("rows: feed_change", "logs the last 1,000 changes"),
     ("rows: channel (deleted)", "tombstones last 30 days"),
     (
@@ -110,10 +112,12 @@ impl Resources {
     fn sample_database(&mut self, storage: &Storage) {
         let tables = if storage.postgres_url().is_some() {
             let row = storage.sql(
-                "SELECT pg_database_size(current_database()) - terms - retained, terms, retained,
+                "SELECT pg_database_size(current_database()) - terms - retained - reports,
+                    terms, retained, reports,
                     (SELECT sum(size) FROM pg_ls_waldir()),
                     (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend')
                 FROM pg_relation_size('search_index_terms') AS terms,
+                    pg_total_relation_size('alert_fact') AS reports,
                     (SELECT sum(pg_indexes_size(name)) AS retained FROM unnest(
                         '{channel, channel_counter, feed_change, feed_tombstone}'::regclass[]
                     ) AS name) AS tables",
@@ -122,6 +126,7 @@ impl Resources {
                 ("size of the rest", Unit::Bytes),
                 ("search terms", Unit::Bytes),
                 ("channel and feed indexes", Unit::Bytes),
+                ("reports", Unit::Bytes),
                 ("write-ahead log", Unit::WalBytes),
                 ("connections", Unit::Handles),
             ];
@@ -133,7 +138,14 @@ impl Resources {
             let size = |name| std::fs::metadata(storage.path().join(name)).map_or(0, |m| m.len());
             let file = size("hubbub.db");
             let log = size("hubbub.db-wal");
-            self.push("database: size".into(), Unit::Bytes, file);
+            let select = "SELECT sum(pgsize) FROM dbstat WHERE name LIKE 'alert_fact%'";
+            let reports = parse(&storage.sql(select)[0]);
+            self.push(
+                "database: size of the rest".into(),
+                Unit::Bytes,
+                file - reports,
+            );
+            self.push("database: reports".into(), Unit::Bytes, reports);
             self.push("database: WAL file".into(), Unit::WalFileBytes, log);
             storage.sql("SELECT name FROM sqlite_schema WHERE type = 'table'")
         };

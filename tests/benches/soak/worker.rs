@@ -135,6 +135,11 @@ impl Run {
         state.is_restarting = false;
     }
 
+    /// Returns `true` until the load has ended.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.lock().phase == Phase::Load
+    }
+
     /// Ends the load.
     pub(crate) fn stop_producers(&self) {
         let mut state = self.lock();

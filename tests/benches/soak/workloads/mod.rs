@@ -5,6 +5,7 @@
 mod churn;
 mod conversations;
 mod delivery;
+mod faults;
 mod http;
 mod legacy;
 mod mqtt;
@@ -79,6 +80,7 @@ pub(crate) fn start(run: &Arc<Run>, operator: &mut Client, rng: &mut Rng) {
     let spawner = &mut Spawner { run, tokens, rng };
     native::start(spawner, operator);
     delivery::start(spawner, operator);
+    faults::start(spawner, operator);
     mqtt::start(spawner);
     nats::start(spawner);
     http::start(spawner);
