@@ -299,12 +299,28 @@ impl App {
             return;
         }
 
+        self.suggest_new_lookup(index);
         self.stash_in_history(line);
         // Restore the draft only if the line was certainly not sent. Otherwise, pressing Enter
         // could send it twice.
         if source_index.is_some() && !result.in_doubt && self.conversations[index].draft.is_empty()
         {
             self.conversations[index].draft.set(line);
+        }
+    }
+
+    /// Says how to find a recipient who may have failed over. The conversation does not follow by
+    /// itself, because without an account the same name on another server may be another person.
+    fn suggest_new_lookup(&mut self, index: usize) {
+        let conversation = &mut self.conversations[index];
+        let Some(Addressee::User(recipient)) = conversation.target() else {
+            return;
+        };
+        if let Some((name, server)) = recipient.split_once('@')
+            && server != self.identity.server
+        {
+            let hint = format!("if {name} has moved to another server, type /query {name}");
+            conversation.push_notice(self.now, hint);
         }
     }
 

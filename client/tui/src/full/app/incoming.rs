@@ -340,7 +340,8 @@ impl App {
         for c in &mut self.conversations {
             let is_direct = c.kind.user().is_some() || c.kind == ConversationKind::Anonymous;
             if is_direct && c.direct_channel.is_none() {
-                let text = format!("offline for {seconds:.1} s; messages sent meanwhile were lost");
+                let text =
+                    format!("offline for {seconds:.1} s; any messages sent meanwhile were lost");
                 c.push_gap(self.now, text);
             }
         }

@@ -167,7 +167,10 @@ fn message_to_disconnected_user_is_not_rerouted() {
     assert_eq!(submitted_lines(&mut app), []);
     assert_eq!(
         entry_texts(&app)[1..],
-        ["! no-such-client: eve@beta is not connected; not sent: still there?"]
+        [
+            "! no-such-client: eve@beta is not connected; not sent: still there?",
+            "* if eve has moved to another server, type /query eve"
+        ]
     );
     assert_eq!(
         app.active().draft.text(),

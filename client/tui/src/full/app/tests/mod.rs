@@ -446,7 +446,7 @@ fn disconnect_and_missed_messages_are_reported() {
     app.activate_target(&Addressee::User("eve".into()));
     assert_eq!(
         entry_texts(&app)[1],
-        "* offline for 2.5 s; messages sent meanwhile were lost"
+        "* offline for 2.5 s; any messages sent meanwhile were lost"
     );
 }
 
