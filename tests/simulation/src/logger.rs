@@ -9,6 +9,11 @@ thread_local! {
     static LINES: RefCell<Vec<String>> = RefCell::default();
 }
 
+/// Returns the lines that this thread's simulation has logged.
+pub(crate) fn lines() -> Vec<String> {
+    LINES.with_borrow(Vec::clone)
+}
+
 /// Collects the log, and prints it with the seed if it is dropped by a panic.
 pub(crate) struct FailureReport {
     seed: u64,

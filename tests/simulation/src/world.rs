@@ -54,6 +54,11 @@ impl World {
         }
     }
 
+    /// Returns the lines that all servers have logged.
+    pub fn log(&self) -> Vec<String> {
+        crate::logger::lines()
+    }
+
     fn run_with<T>(
         backend: Backend,
         seed: u64,

@@ -47,6 +47,7 @@ pub mod sql;
 mod sqlite;
 mod threads;
 mod traits;
+mod upgrade_notices;
 
 pub use copy::{CopyStats, check_complete, copy};
 pub use error::{Error, ErrorKind};

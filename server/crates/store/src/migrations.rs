@@ -2,6 +2,7 @@
 //!
 //! The baseline is the schema of Hubbub 0.3.0. Like every released migration, it is frozen: append
 //! to [`MIGRATIONS`] instead of changing it. `tests/fixtures/` has a database of each release.
+//! If existing data behaves differently afterward, say so in [`crate::upgrade_notices`].
 
 use crate::{Error, ErrorKind};
 

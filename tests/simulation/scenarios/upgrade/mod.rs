@@ -46,7 +46,7 @@ macro_rules! on_backend {
 mod sqlite {
     on_backend!(Sqlite: released_databases_are_usable, released_schemas_are_frozen, recorder_works);
     on_backend!(Sqlite: tokens_that_a_ban_had_disabled_stay_dead, rotations_note_the_upgrade);
-    on_backend!(Sqlite: only_readings_stop_being_durable);
+    on_backend!(Sqlite: only_readings_stop_being_durable, changes_of_behavior_are_announced);
 }
 
 mod postgres {
@@ -56,6 +56,7 @@ mod postgres {
         #[ignore = "system test"] recorder_works,
         #[ignore = "system test"] tokens_that_a_ban_had_disabled_stay_dead,
         #[ignore = "system test"] only_readings_stop_being_durable,
+        #[ignore = "system test"] changes_of_behavior_are_announced,
         #[ignore = "system test"] rotations_note_the_upgrade
     );
 }
@@ -141,6 +142,54 @@ fn only_readings_stop_being_durable(backend: Backend) {
             let select =
                 "SELECT name FROM channel WHERE monitored = 1 AND is_durable ORDER BY name";
             assert_eq!(world.sql(select), expected);
+            let is_announced = notices(world).iter().any(|text| text.contains("keep=30d"));
+            assert_eq!(is_announced, !expected.contains(&"home.cellar"));
+        });
+    }
+}
+
+/// Returns the warnings about what the upgrade has changed.
+fn notices(world: &World) -> Vec<String> {
+    let mut lines = world.log();
+    lines.retain(|line| line.contains("after this upgrade"));
+    lines
+}
+
+fn changes_of_behavior_are_announced(backend: Backend) {
+    let from_0_3 = [
+        ("rotation list", ": ops"),
+        ("keep=30d", ": home.cellar"),
+        ("quiet hours", ": bob"),
+        ("MQTT", ": home.cellar"),
+    ];
+    let from_0_4 = [
+        ("quiet hours", ": bob"),
+        ("MQTT", ": home.cellar, home.door"),
+    ];
+    let schema = if backend == Backend::Postgres {
+        "hubbub."
+    } else {
+        ""
+    };
+    let hours = r#"{"hours":"08:00-22:00","tz":"UTC"}"#;
+    let change =
+        format!("UPDATE {schema}destination SET conditions = '{hours}' WHERE person = 'bob';\n");
+
+    for (release, expected) in [("0.3.0", &from_0_3[..]), ("0.4.0", &from_0_4)] {
+        let path = fixtures_dir().join(release).join(file_name(backend));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, std::fs::read_to_string(path).unwrap() + &change).unwrap();
+        World::run_on_dump(backend, file.path(), |world| {
+            // Opening the database again repeats nothing.
+            let _hub = world.hub().start();
+            let notices = notices(world);
+            assert_eq!(notices.len(), expected.len(), "{notices:#?}");
+            for (notice, (topic, names)) in notices.iter().zip(expected) {
+                assert!(
+                    notice.contains(topic) && notice.ends_with(names),
+                    "{notice}"
+                );
+            }
         });
     }
 }

@@ -3,6 +3,7 @@
 use super::connection::PgConnection;
 use super::url::PostgresUrl;
 use crate::migrations::{self, LATEST_VERSION, MIGRATIONS};
+use crate::upgrade_notices::UpgradeNotices;
 use crate::{Error, SqlExt};
 
 /// Serializes the migrations of servers that start concurrently.
@@ -37,12 +38,15 @@ pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
         log::warn!("upgrading the database; earlier releases will no longer be able to use it");
     }
 
+    let notices = UpgradeNotices::collect(version, |select| connection.query(select, &[]))?;
     for (version, migration) in migrations::pending(MIGRATIONS, version) {
         connection.execute_batch(migration.common)?;
         connection.execute_batch(migration.postgres)?;
         connection.execute_batch(&format!("UPDATE hubbub.hub SET version = {version}"))?;
     }
-    connection.execute_batch("COMMIT")
+    connection.execute_batch("COMMIT")?;
+    notices.log();
+    Ok(())
 }
 
 /// Opens a connection, and [`pin`]s the schema.

@@ -1,6 +1,7 @@
 //! SQLite schema creation and migration.
 
 use crate::migrations::{self, Migration};
+use crate::upgrade_notices::UpgradeNotices;
 use hubbub_shared::clock;
 use rusqlite::{Connection, Result};
 
@@ -16,7 +17,13 @@ pub(super) fn version(connection: &Connection) -> Result<u32> {
 /// could use a version in between.
 pub(super) fn upgrade(connection: &Connection, migrations: &[Migration]) -> Result<()> {
     let transaction = connection.unchecked_transaction()?;
-    for (version, migration) in migrations::pending(migrations, version(connection)?) {
+    let old_version = version(connection)?;
+    let notices = UpgradeNotices::collect(old_version, |select| {
+        let mut select = transaction.prepare(select)?;
+        select.query_map([], |row| row.get(0))?.collect()
+    })?;
+
+    for (version, migration) in migrations::pending(migrations, old_version) {
         // Like a PostgreSQL sequence, `AUTOINCREMENT` never reuses an id.
         let common = migration
             .common
@@ -28,7 +35,9 @@ pub(super) fn upgrade(connection: &Connection, migrations: &[Migration]) -> Resu
         transaction.pragma_update(None, "user_version", version)?;
         transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
     }
-    transaction.commit()
+    transaction.commit()?;
+    notices.log();
+    Ok(())
 }
 
 #[cfg(test)]
