@@ -19,6 +19,9 @@ use url::Url;
 /// The maximum size of the publisher's part of a title, in bytes.
 const MAX_HEADLINE_BYTES: usize = 150;
 
+/// The maximum size of the line about a bundled alert, in bytes. It leaves room for the page's text.
+const MAX_BUNDLED_BYTES: usize = 100;
+
 /// The maximum size of the list of tags, in bytes.
 const MAX_TAGS_BYTES: usize = 400;
 
@@ -99,6 +102,8 @@ pub struct AlertDetails {
     /// The credential in the link `/v1/ack/TOKEN`, which acknowledges the alert without a login.
     /// Only [private](crate::Target::is_private) targets may reveal it.
     pub ack_token: Option<String>,
+    /// A few of the alerts that the page [counts](OutboundMessage::more), one line for each.
+    pub bundled: Vec<String>,
     pub emergency: Option<Emergency>,
     /// Identifies this page to this target. In a follow-up to a private topic, it identifies the
     /// latest page, which the follow-up replaces.
@@ -268,6 +273,9 @@ impl OutboundMessage {
             }
             if alert.is_early {
                 footer += "\nEscalated early, because those before you cannot be reached";
+            }
+            for line in &alert.bundled {
+                footer += &format!("\nAlso: {}", truncate(line, MAX_BUNDLED_BYTES));
             }
             if alert.reason == DeliveryReason::Resolved && !text.is_empty() {
                 text.insert_str(0, "The alert was: ");

@@ -30,6 +30,7 @@ simulate!(
     bundle_acknowledges_only_what_its_recipient_may,
     call_acknowledges_no_alert_of_another_sender,
     receipt_of_a_bundle_acknowledges_its_alerts,
+    bundle_names_the_alert_that_differs,
     response_during_a_flap_says_that_a_new_alert_is_open,
     warnings_leave_a_call_for_a_critical_alert,
     held_call_escalates,
@@ -692,6 +693,36 @@ fn receipt_of_a_bundle_acknowledges_its_alerts(world: &World) {
     Receiver.set_body(RECEIPT, r#"{"status":1,"acknowledged":1}"#);
     world.advance(20 * SECOND);
     assert_eq!(open_keys(&mut f), ["later"]);
+}
+
+fn bundle_names_the_alert_that_differs(world: &World) {
+    let mut f = on_call(world, "1h", &[PUSHOVER]);
+    f.run("allow ann secret read");
+    f.run("policy set ops channels=ops,secret person:ann");
+    Receiver.respond(PUSHES, Response::RetryAfter(20));
+    for number in 0..30 {
+        open(&mut f, &format!("db{number}"), 4);
+        if number == 20 {
+            open(&mut f, "ledger", 4);
+            f.run("alert open secret priority=4 hush");
+        }
+    }
+    world.advance(2 * SECOND);
+    f.run("deny ann secret");
+    Receiver.take(PUSHES);
+    Receiver.respond(PUSHES, Response::OK);
+
+    let push = form(&Receiver.next(PUSHES));
+    let lines = push["message"].lines();
+    assert_eq!(
+        Vec::from_iter(lines.filter(|line| line.starts_with("Also"))),
+        [
+            "Also: ledger is down (ops)",
+            "Also: db29 is down (ops)",
+            "Also: db28 is down (ops)",
+        ],
+        "{push:?}"
+    );
 }
 
 fn response_during_a_flap_says_that_a_new_alert_is_open(world: &World) {

@@ -58,6 +58,7 @@ pub(crate) fn alert(reason: DeliveryReason) -> OutboundMessage {
         by: (!reason.is_page()).then(|| "ann".into()),
         is_early: false,
         ack_token: Some("ACKTOKEN".into()),
+        bundled: Vec::new(),
         emergency: None,
         page_id: 70,
     });

@@ -10,16 +10,19 @@
 use super::recorder::Recorder;
 use crate::paging::alerts;
 use crate::paging::alerts::db::AlertId;
+use crate::paging::alerts::transition;
 use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::destination::Destination;
 use crate::paging::delivery::job::paged_alert;
 use hubbub_shared::Timestamp;
+use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::limits::{
     MAX_CALLS_PER_WINDOW, MAX_SMS_PER_WINDOW, MIN_PAID_PAGE_INTERVAL, PAID_PAGE_WINDOW,
 };
 use hubbub_shared::token_bucket::TokenBucket;
 use hubbub_store::queue::{self, Job, Lease};
 use hubbub_store::{Error, HubLock, Sql};
+use std::collections::HashMap;
 use std::time::Duration;
 
 /// The interval at which a bucket regains one page.
@@ -37,6 +40,11 @@ const MAX_SENDERS: usize = 4;
 
 /// Pages below this priority leave the last call or text message of a window to the others.
 const RESERVED_PRIORITY: u8 = 5;
+
+/// The number of a bundle's alerts that are read to describe it.
+const MAX_DESCRIBED: usize = 1_000;
+/// The number of a bundle's alerts that it names. A phone shows only a few lines.
+const MAX_NAMED: usize = 3;
 
 /// Takes a token for a page with this priority, which has been claimed from a destination's queue.
 /// Returns the other due pages that are bundled into it, because the tokens do not suffice for
@@ -94,6 +102,55 @@ pub(super) fn admit(
 pub(super) fn paged_alerts(sql: &mut dyn Sql, pages: &[Lease]) -> Result<Vec<AlertId>, Error> {
     let keys = queue::keys(sql, pages)?;
     Ok(keys.iter().filter_map(|key| paged_alert(key)).collect())
+}
+
+/// Returns a line for each of the least typical alerts among the `bundled` pages, so that a storm
+/// does not hide the one that differs.
+pub(super) fn describe(
+    recorder: &mut Recorder<'_>,
+    destination: &Destination,
+    bundled: &[Lease],
+) -> Result<Vec<String>, Error> {
+    if bundled.is_empty() {
+        return Ok(Vec::new());
+    }
+    let access = &recorder.service.access;
+    let mut ids = paged_alerts(recorder.sql, bundled)?;
+    ids.truncate(MAX_DESCRIBED);
+
+    let mut lines = Vec::new();
+    for alert in alerts::db::load(recorder.sql, &ids)? {
+        // Bundled pages are not claimed, so nothing has checked them since they were queued.
+        let channel = &alert.channel;
+        let authorized = destination.authorize(Some(channel), access, recorder.now);
+        if authorized.is_err() || recorder.table.withholds(destination, channel, access) {
+            continue;
+        }
+        let headline = transition::headline(&alert);
+        lines.push(format!("{headline} ({})", display_name(channel)));
+    }
+    Ok(least_typical(&lines))
+}
+
+/// Returns the [`MAX_NAMED`] lines whose words are on average the least frequent among all `lines`.
+fn least_typical(lines: &[String]) -> Vec<String> {
+    let mut frequencies = HashMap::<&str, usize>::new();
+    for word in lines.iter().flat_map(|line| words(line)) {
+        *frequencies.entry(word).or_default() += 1;
+    }
+
+    let mut ranked = Vec::from_iter(lines);
+    ranked.sort_by_cached_key(|line| {
+        let total: usize = words(line).map(|word| frequencies[word]).sum();
+        100 * total / words(line).count().max(1)
+    });
+    ranked.into_iter().take(MAX_NAMED).cloned().collect()
+}
+
+/// Splits a text into runs of letters, so that `db1` and `db2` are the same word.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphabetic())
+        .filter(|word| !word.is_empty())
 }
 
 /// Removes a destination's latest call or text message from its rate limit. Call this only if that
@@ -170,4 +227,26 @@ fn capacity_ms(priority: u8) -> i64 {
         _ => 20,
     };
     tokens * REFILL_MS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alert_that_differs_comes_first() {
+        for (storm, odd) in [
+            ("Timeout: HOST (pay)", "LedgerMismatch: eu (pay)"),
+            (
+                "Problem: HOST unreachable (ops)",
+                "Problem: ledger corrupt (ops)",
+            ),
+            ("HOST is down (web)", "checkout is down (shop)"),
+        ] {
+            let hosts = ('a'..='z').map(|letter| format!("web{letter}"));
+            let mut lines = Vec::from_iter(hosts.map(|host| storm.replace("HOST", &host)));
+            lines.insert(20, odd.to_owned());
+            assert_eq!(least_typical(&lines)[0], odd);
+        }
+    }
 }

@@ -197,6 +197,9 @@ fn check_jobs(
         } else {
             to_notification(job, delivery, message, ack_token(recorder, &attempt)?)
         };
+        if let OutboundKind::Alert(details) = &mut notification.kind {
+            details.bundled = bundle::describe(recorder, destination, &attempt.bundled)?;
+        }
         mark_emergency(recorder, &mut attempt, &mut notification)?;
         mark_replaced_page(recorder, &attempt, &mut notification)?;
         jobs.push(Claimed {
@@ -538,6 +541,7 @@ fn to_notification(
             by: notice.by,
             is_early: notice.is_early,
             ack_token,
+            bundled: Vec::new(),
             emergency: None,
             page_id: notice.record,
         }),
