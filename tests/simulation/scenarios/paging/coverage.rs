@@ -11,6 +11,7 @@ simulate!(
     dry_run_of_an_account_change_warns_like_the_change,
     policy_that_leaves_alerts_to_an_unreachable_default_says_so,
     narrowed_policy_says_where_its_alerts_go,
+    removing_the_person_on_call_says_that_they_stay,
     unused_rotation_is_flagged_and_offered_to_the_default_policy,
     policy_that_others_shadow_is_flagged,
     repeats_outlast_new_hours_and_notification_levels,
@@ -192,20 +193,39 @@ fn narrowed_policy_says_where_its_alerts_go(world: &World) {
     for (change, expected) in [
         ("set shop channels=web.*", to_default(dropped)),
         ("set shop channels=db,web.eu", to_wide(dropped)),
-        ("set shop priority=5", to_both("with a lower priority")),
+        (
+            "set shop priority=5",
+            to_both("below the priority of policy shop"),
+        ),
         (
             r#"set shop hours="Mon-Sat 0-24" tz=UTC"#,
-            to_both("outside these hours"),
+            to_both("outside the hours of policy shop"),
         ),
         ("delete shop", to_both(dropped)),
         (
             "set default priority=4",
-            "alerts in any channel with a lower priority page nobody".to_owned(),
+            "alerts in any channel below the priority of policy default page nobody".to_owned(),
         ),
     ] {
         let reply = f.run(&format!("policy {change} dry_run=on"));
         assert_eq!(reply["warning"], expected, "{change}");
     }
+}
+
+fn removing_the_person_on_call_says_that_they_stay(world: &World) {
+    let mut f = team(world);
+    assert!(f.run("rotation set ops ann dry_run=on")["warning"].is_null());
+    assert!(f.run("rotation set ops bob immediately=on dry_run=on")["warning"].is_null());
+
+    let warning = text(&f.run("rotation set ops bob")["warning"]);
+    let start = "ann leaves the rotation, but stays on call until";
+    assert!(warning.starts_with(start), "{warning}");
+    assert!(
+        warning.ends_with("rotation override ops PERSON"),
+        "{warning}"
+    );
+    f.run("rotation override ops bob");
+    assert!(f.run("rotation set ops bob")["warning"].is_null());
 }
 
 fn unused_rotation_is_flagged_and_offered_to_the_default_policy(world: &World) {
@@ -243,7 +263,8 @@ fn policy_that_others_shadow_is_flagged(world: &World) {
 
     let day = f.run("policy set day channels=ops hours=8-20 tz=UTC admins");
     assert!(
-        text(&day["warning"]).starts_with("alerts in ops outside these hours follow policy ops")
+        text(&day["warning"])
+            .starts_with("alerts in ops outside the hours of policy day follow policy ops")
     );
     let night = f.run("policy set night channels=ops hours=20-8 tz=UTC admins");
     assert!(text(&night["warning"]).ends_with(&unused("ops")));

@@ -34,14 +34,18 @@ impl<'a> Checker<'a> {
         let shifts = Vec::from_iter(shifts.map(|it| format!("{} until {}", it.person, it.end)));
         let notes = &mut checked.notes;
         notes.push(format!("on call: {}", shifts.join(", ")));
+        let old = self.existing(&checked.entry);
+        let changes_people =
+            old.is_some_and(|it| it.list("people") != checked.entry.list("people"));
+        if changes_people {
+            notes.extend(reply.warning);
+        }
         if !entry.has("start") {
             notes.push(format!(
                 "add start = \"{}\" to the file, so that a new hub has the same shifts",
                 rotation.start
             ));
-        } else if let Some(old) = self.existing(&checked.entry)
-            && old.list("people") != checked.entry.list("people")
-        {
+        } else if changes_people {
             let continued: RotationReply = self.dry_run(entry, &call.without("start")).await?;
             let continued = continued.rotation;
             let people = continued.shifts.iter().map(|it| &it.person);

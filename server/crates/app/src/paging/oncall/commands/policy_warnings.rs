@@ -36,14 +36,21 @@ pub(crate) fn policy_warnings(
     for policy in after.iter().filter(|it| before.get(&it.name) != Some(it)) {
         let alerts = match (policy.filter.min_priority(), policy.filter.has_hours()) {
             (1, false) => continue,
-            (1, true) => "outside these hours",
-            (_, false) => "with a lower priority",
-            (_, true) => "with a lower priority or outside these hours",
+            (1, true) => "outside the hours",
+            (_, false) => "below the priority",
+            (_, true) => "below the priority or outside the hours",
         };
         let is_excluded = |alert: &SampleAlert<'_, 2>| excludes(policy, alert);
-        for (successor, places) in successors([old, new], policy, is_excluded, now) {
-            let effect = describe_successor(new, successor, forecast);
-            warnings.push(format!("alerts in {places} {alerts} {effect}"));
+        let successors = successors([old, new], policy, is_excluded, now);
+        for (successor, places) in &successors {
+            let mut effect = describe_successor(new, *successor, forecast);
+            if successor.is_none() && successors.len() > 1 {
+                effect += " if no other policy covers them";
+            }
+            let name = &policy.name;
+            warnings.push(format!(
+                "alerts in {places} {alerts} of policy {name} {effect}"
+            ));
         }
     }
     for policy in after.iter().filter(|it| is_shadowed(new, it, now)) {

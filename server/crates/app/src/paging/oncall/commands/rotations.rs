@@ -65,6 +65,10 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
             text += &offer_default_policy(&changed.table, &rotation.name);
         }
         warning = Some(text);
+    } else if action == Some("set") {
+        let mut warnings = Vec::from_iter(warning);
+        warnings.extend(describe_leaver(rotation, changed.now));
+        warning = lists::warning(&warnings);
     }
     Ok(Reply::Rotation(Box::new(RotationReply {
         rotation: viewer.rotation(rotation, shifts),
@@ -110,6 +114,23 @@ pub(crate) fn find_rotation<'a>(table: &'a DeliveryTable, name: &str) -> Result<
             quote(name)
         ))
     })
+}
+
+/// Returns a warning if the person on call has been removed from the rotation, and only finishes
+/// their shift.
+fn describe_leaver(rotation: &Rotation, now: Timestamp) -> Option<String> {
+    let (schedule, applies_at) = rotation.schedule();
+    let person = rotation.scheduled_at(now).person?;
+    if schedule.people.contains(person) || rotation.shift_at(now).person != Some(person) {
+        return None;
+    }
+    Some(format!(
+        "{} leaves the rotation, but stays on call until {}, unless you run: hubbub rotation \
+         override {} PERSON",
+        person.name,
+        time_text(applies_at),
+        rotation.name
+    ))
 }
 
 /// Returns a line with the command that puts a rotation before the steps of the default policy.
