@@ -85,8 +85,8 @@ impl Preview {
             .map(|it| it.role);
         let warning = matches!(role, Some(Role::Member | Role::Admin)).then(|| {
             format!(
-                "the messages of a person such as {} count only over MQTT, NATS or mail, or with a \
-                 restricted token, so the monitor waits for the next reading",
+                "this message is from {}, a person, so the monitor waits for the next reading; a \
+                 person's messages count only over MQTT, NATS or mail, or with a restricted token",
                 message.from
             )
         });
