@@ -94,6 +94,10 @@ fn alert_is_opened_acknowledged_and_resolved() {
     assert_eq!(run(&hub, "alerts").ok(), "");
     assert!(run(&hub, "alerts list --resolved").ok().contains(" bob "));
     run(&hub, "alerts show ops db2").failed(EXIT_REJECTED);
+
+    let by_key = run(&hub, "alerts show ops db1 --json").json();
+    let by_id = run(&hub, &format!("alerts show {} --json", by_key[0]["id"]));
+    assert_eq!(by_id.json(), by_key);
 }
 
 #[test]

@@ -108,7 +108,7 @@ struct NoteArgs {
 
 #[derive(Debug, Args)]
 struct AlertKeyArgs {
-    /// Channel name
+    /// Channel name, or the ID of an alert
     channel: String,
     /// Key of the alert [default: the channel's only unresolved alert]
     #[arg(value_name = "KEY")]
@@ -382,18 +382,9 @@ fn text_cell(alert: &AlertInfo) -> String {
 }
 
 async fn show(globals: &Globals, client: &Client, selector: &AlertKeyArgs) -> Result<(), Failure> {
-    let channel = validate_channel_name(&selector.channel)?;
     // The operator also sees the errors of deliveries. Other users need no such login.
     globals.prefer_operator(client).await;
-    let key = match &selector.alert_key {
-        Some(key) => key.clone(),
-        None => only_unresolved_key(client, channel).await?,
-    };
-    let Some(alert) = client.find_alert(channel, &key).await? else {
-        let message = format!("{channel} has no alert {key}; see hubbub alerts --all");
-        return Err(Failure::rejected(escape_text(&message)));
-    };
-
+    let alert = find(client, selector).await?;
     print_result(globals.json, &alert, |out| {
         out.text(&key_values(&details(&alert), out.style))?;
         if !alert.events.is_empty() {
@@ -403,11 +394,32 @@ async fn show(globals: &Globals, client: &Client, selector: &AlertKeyArgs) -> Re
     })
 }
 
-async fn only_unresolved_key(client: &Client, channel: &str) -> Result<String, Failure> {
-    let list = client
-        .alerts(Some(channel), AlertFilter::Unresolved)
-        .await?;
-    let count = match list.alerts.as_slice() {
+/// Looks up one alert. If a number can be a channel or an ID, prefers the channel.
+async fn find(client: &Client, selector: &AlertKeyArgs) -> Result<AlertInfo, Failure> {
+    let channel = validate_channel_name(&selector.channel)?;
+    let key = match &selector.alert_key {
+        Some(key) => key.clone(),
+        None => {
+            let list = client
+                .alerts(Some(channel), AlertFilter::Unresolved)
+                .await?;
+            if list.alerts.is_empty()
+                && let Ok(id) = channel.parse()
+                && let Some(alert) = client.alert_by_id(id).await?
+            {
+                return Ok(alert);
+            }
+            only_key(channel, &list.alerts)?
+        }
+    };
+    client.find_alert(channel, &key).await?.ok_or_else(|| {
+        let message = format!("{channel} has no alert {key}; see hubbub alerts --all");
+        Failure::rejected(escape_text(&message))
+    })
+}
+
+fn only_key(channel: &str, unresolved: &[AlertInfo]) -> Result<String, Failure> {
+    let count = match unresolved {
         [alert] => return Ok(alert.key.clone()),
         [] => "no",
         _ => "several",
