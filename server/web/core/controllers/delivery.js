@@ -277,13 +277,13 @@ export class DeliveryController {
       .filter((alert) => alert.state === "open")
       .sort((a, b) => Number(b.mine) - Number(a.mine) || b.priority - a.priority)
       .slice(0, MAX_PAGE_LOOKUPS);
-    for (const { id } of candidates) {
-      const alert = await this.fetchAlert(id);
-      if (state.user.account !== account) return;
-      if (alert?.state !== "open" || !hasPaged(alert, account)) continue;
-      this.#addPage(pageOf(alert));
-      this.#store.emit("change");
+    // They appear together, or "Acknowledge all" would miss those that are still loading.
+    const details = await Promise.all(candidates.map(({ id }) => this.fetchAlert(id)));
+    if (state.user.account !== account) return;
+    for (const alert of details) {
+      if (alert?.state === "open" && hasPaged(alert, account)) this.#addPage(pageOf(alert));
     }
+    this.#store.emit("change");
   }
 
   #refreshSoon() {
