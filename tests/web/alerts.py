@@ -116,6 +116,19 @@ def monitor_is_added_pinged_and_deleted(page):
     expect(page.locator("#delivery").get_by_role("alert")).to_have_text("The channel home.cellar.temp already has a monitor.")
 
 
+def new_monitor_is_scrolled_into_view(page):
+    channels = [f"job{number:02}" for number in range(30)]
+    for channel in channels:
+        command("monitor", action="add", channel=channel, every="1d")
+    page.goto(f"{HUB}/?monitors")
+    click(page, "New monitor")
+    page.get_by_role("textbox", name="Channel").fill("zebra")
+    click(page, "Add monitor")
+    expect(page.locator(".monitor .copy code").first).to_be_in_viewport()
+    for channel in [*channels, "zebra"]:
+        command("monitor", action="delete", channel=channel)
+
+
 def chart_leads_to_condition_and_alert(page):
     import_readings(command, "freezer", [(age, '{"battery": 90, "temp": "-18"}') for age in (180, 120, 60)])
     page.goto(f"{HUB}/?preview#freezer")
@@ -399,6 +412,7 @@ with sync_playwright() as playwright:
         duplicate_does_not_reopen_acknowledged_alert,
         alert_is_resolved_and_shows_timeline,
         monitor_is_added_pinged_and_deleted,
+        new_monitor_is_scrolled_into_view,
         chart_leads_to_condition_and_alert,
         paged_reader_acknowledges_in_banner,
         responses_apply_to_the_alerts_shown,

@@ -168,7 +168,7 @@ fn web_client_manages_alerts_monitors_routes_and_devices() {
     chromium
         .args([url(&hub, ""), hub.token()])
         .arg(axe.get_program());
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 12);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 13);
 }
 
 #[test]

@@ -571,6 +571,8 @@ export function monitorsPage(context, redraw) {
   let form = null;
   let limit = ROWS_PER_PAGE;
   let wasEmpty = false;
+  /** The channel of a monitor that has been added, until its row is in view. */
+  let added = "";
 
   /** @param {string} channel */
   function rowOf(channel) {
@@ -585,14 +587,26 @@ export function monitorsPage(context, redraw) {
   const close = (reply) => {
     form = null;
     if (!reply) return;
-    rows.delete(reply.monitor.channel);
+    added = reply.monitor.channel;
+    rows.delete(added);
     const pingUrl = reply.monitor.kind === "ping" ? reply.ping_url : "";
-    Object.assign(rowOf(reply.monitor.channel), { isOpen: true, pingUrl });
+    Object.assign(rowOf(added), { isOpen: true, pingUrl });
   };
+
+  /** @param {readonly Monitor[]} shown */
+  function revealAdded(shown) {
+    const index = shown.findIndex(({ channel }) => channel === added);
+    if (index < 0) return;
+    added = "";
+    requestAnimationFrame(() =>
+      document.querySelectorAll("#delivery .monitor")[index]?.scrollIntoView({ block: "start" }),
+    );
+  }
 
   /** @param {readonly Monitor[]} items */
   function renderList(items) {
     const shown = items.filter(({ channel }, index) => index < limit || rows.get(channel)?.isOpen);
+    revealAdded(shown);
     const hasRuns = shown.some(isHeartbeat);
     const titles = ["Monitor", `Last ${SHOWN_RUNS} runs, newest at the right`, "Last", "Next"];
     const columns = h(
