@@ -204,6 +204,7 @@ def from_healthchecks(ping_key=None):
         check("Second dump", "dump"),
         check("", ""),
         check("Old\njob", "old", status="paused"),
+        check("By mail", "mail", filter_subject=True, failure_kw="FAILED"),
         check("By keyword", "words", filter_http_body=True, failure_kw="FAILED"),
     ]
     read_only = [{key: value for key, value in it.items() if key not in ("uuid", "ping_url", "channels")} for it in checks]
@@ -214,7 +215,7 @@ def from_healthchecks(ping_key=None):
 
     assert "read-only API key" in shell(HELPER + recipe, API_KEY="read-only").stderr
     skipped = run_recipe(recipe, API_KEY="read-write", **({"PING_KEY": ping_key} if ping_key else {}))
-    assert skipped == [{"name": "Old\njob"}, {"name": "By keyword"}], skipped
+    assert skipped == [{"name": "Old\njob"}, {"name": "By mail"}, {"name": "By keyword"}], skipped
     mend("Mon *-*-* 04:00", "0 4 * * 1")
     mend('channel = ""', 'channel = "unnamed"')
     mend('channel = "dump"', 'channel = "dump-2"')
@@ -262,7 +263,7 @@ def from_kuma(columns):
     unused = {"url": site, "keyword": "gone", "headers": '{"A": "b"}', "ignore_tls": 1}
     moved = [
         {"name": "shop.example.org", "url": site, "keyword": "gone", "headers": "", "auth_method": "", "ignore_tls": 1},
-        {"name": "Broken", "url": f"{site}/broken"},
+        {"name": "Broken (old)", "url": f"{site}/broken"},
         {"name": "Private", "url": f"{site}/private", "headers": '{\n  "X-Team": "ops"\n}', **login},
         {"name": "Found", "type": "keyword", "url": site, "keyword": '"db":"up and running"', "maxretries": 2},
         {"name": "Missing", "type": "keyword", "url": site, "keyword": "It's open"},
@@ -289,7 +290,9 @@ def from_kuma(columns):
         rows = [list((columns | row).values()) for row in moved + skipped]
         database.executemany(f"INSERT INTO monitor VALUES (NULL{', ?' * len(columns)})", rows)
 
-    assert [it["name"] for it in run_recipe(KUMA_RECIPE)] == [it["name"] for it in skipped]
+    reasons = {it["name"]: it["reason"] for it in run_recipe(KUMA_RECIPE)}
+    assert list(reasons) == [it["name"] for it in skipped]
+    assert [reasons[name] for name in ("Paused", "Status", "Resolver")] == ["paused", "status codes", "type dns"]
     # This machine may not allow ping.
     edit('probe = "ping://127.0.0.1"', f'probe = "tcp://127.0.0.1:{port}"')
     apply()
@@ -302,7 +305,7 @@ def from_kuma(columns):
     assert HUB.get(ping_path).text == "OK"
 
     states = {f"kuma.{name}": "up" for name in ["shop-example-org", "Private", "Found", "Port", "Router", "Job"]}
-    states |= {"kuma.Broken": "down", "kuma.Missing": "down"}
+    states |= {"kuma.Broken-old": "down", "kuma.Missing": "down"}
     wait_until(lambda: {name: monitor["state"] for name, monitor in monitors().items()} == states)
 
 
