@@ -311,6 +311,7 @@ def show_monitors(command, tokens, page):
         command("publish", channel=f"zigbee2mqtt.{name}", data={"battery": battery, "water_leak": False})
     freezer, ages = "home.freezer.temp", range(26 * 3600, 0, -300)
     import_readings(command, freezer, [(age, str(freezer_temperature(age))) for age in ages])
+    command("publish", channel=freezer, data=str(freezer_temperature(0)))
     command("monitor", tokens["bob"], action="add", channel=freezer, every="10m", expect="<= -15")
     command("publish", channel=freezer, data=str(freezer_temperature(0)))
 
@@ -322,10 +323,16 @@ def show_monitors(command, tokens, page):
         database.execute("UPDATE alert SET opened_ms = opened_ms - ? WHERE channel = ?", (warm_for * 1000, freezer))
     page.set_viewport_size({"width": 1240, "height": 600})
     save("monitors", window(capture(page)))
-    page.set_viewport_size({"width": 1160, "height": 600})
+    page.set_viewport_size({"width": 940, "height": 660})
     page.goto(f"{HUB}/?monitors={freezer}")
     expect(page.locator(".chart .legend")).to_contain_text("1 alert")
-    save("chart", window(capture(page)))
+
+    ann = open_phone("ann")
+    log_in(ann, f"{HUB}/?alerts", "ann")
+    ann.locator(".page:visible").get_by_role("link", name="should be at most -15").click()
+    expect(ann.locator(".chart .legend")).to_be_visible()
+    save("chart", window(capture(page)), phone(ann))
+    ann.context.close()
 
 
 def show_paging(command, tokens):
