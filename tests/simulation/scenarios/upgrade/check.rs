@@ -9,6 +9,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use hubbub_simulation::{HOUR, MINUTE, Receiver, World};
 use hubbub_tests::Encoding;
 use hubbub_tests::client::brokers::packet;
+use hubbub_tests::environment::receiver::Response;
 use serde_json::{Value, json};
 
 /// Starts a server a minute after the recording has ended.
@@ -22,6 +23,28 @@ pub(super) fn everything(world: &World) {
     mqtt(&f);
     alerts(world, &mut f);
     timers(world, &mut f);
+}
+
+/// Like [`everything`], for what the fixtures before 0.5.0 lack.
+pub(super) fn added_in_0_5(world: &World) {
+    world.suspend(RECORDING_TIME + MINUTE);
+    let mut f = Fixture::start(world.hub());
+    assert_eq!(f.monitor_state("lab.freezer"), "down");
+    let silences = f.run("silences")["silences"].clone();
+    assert_eq!(silences[1]["hours"], "Sun 02:00-04:00", "{silences}");
+
+    f.run(r#"publish lab.freezer {"temp":-18}"#);
+    f.run(r#"publish lab.leaks.sink {"leak":true}"#);
+    Receiver.respond("site", Response::Status(500));
+    world.fast_forward(HOUR + 5 * MINUTE);
+    assert_eq!(f.monitor_state("lab.freezer"), "up");
+    assert_eq!(f.monitor_state("lab.leaks.sink"), "down");
+    assert_eq!(f.monitor_state("lab.site"), "down");
+
+    let events = f.alert("lab.door", "ajar")["events"].clone();
+    assert_eq!(events[2]["note"], "a new hinge is ordered");
+    f.run("alert open lab.door key=ajar the door is ajar");
+    assert_eq!(f.alert("lab.door", "ajar")["state"], "acked");
 }
 
 fn conversations(f: &Fixture) {

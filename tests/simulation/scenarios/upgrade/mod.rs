@@ -65,6 +65,10 @@ fn released_databases_are_usable(backend: Backend) {
     for path in fixtures(backend) {
         println!("checking {}", path.display());
         World::run_on_dump(backend, &path, check::everything);
+        let release = path.parent().unwrap();
+        if !release.ends_with("0.3.0") && !release.ends_with("0.4.0") {
+            World::run_on_dump(backend, &path, check::added_in_0_5);
+        }
     }
 }
 
@@ -200,6 +204,7 @@ fn recorder_works(backend: Backend) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &dump).unwrap();
     World::run_on_dump(backend, file.path(), check::everything);
+    World::run_on_dump(backend, file.path(), check::added_in_0_5);
 
     if let Some(version) = std::env::var_os("RECORD_FIXTURE") {
         assert_eq!(

@@ -90,6 +90,7 @@ pub(super) fn everything(world: &World) -> String {
         f.run(&format!("publish home.door {state}"));
         world.advance(3 * SECOND);
     }
+    added_in_0_5(&mut f);
     world.advance(end.duration_since(clock::now()));
     f.hub.kill();
 
@@ -271,6 +272,24 @@ fn bundle(world: &World, f: &mut Fixture) {
     f.run("alert resolve storm b");
     f.run("policy delete storm");
     f.run("provider delete twilio");
+}
+
+/// Leaves a broken condition, a pattern's device, a probe, a silence that recurs and a snooze.
+fn added_in_0_5(f: &mut Fixture) {
+    let site = Receiver.url("site");
+    for command in [
+        r#"monitor add lab.freezer expect="temp < -15""#,
+        r#"monitor add lab.leaks.* expect="leak == false""#,
+        &format!("monitor add lab.site probe={site} every=1h"),
+        r#"publish lab.freezer {"temp":-3}"#,
+        r#"publish lab.leaks.sink {"leak":false}"#,
+        r#"silence lab.backups forever hours="Sun 2-4" tz=Europe/Berlin"#,
+        "alert open lab.door key=ajar the door is ajar",
+        "alert ack lab.door key=ajar for=7d",
+        "alert note lab.door key=ajar a new hinge is ordered",
+    ] {
+        f.run(command);
+    }
 }
 
 /// Leaves a retained message, and a session with a queued message and an unreleased packet ID.
