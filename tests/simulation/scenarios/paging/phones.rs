@@ -716,11 +716,7 @@ fn bundle_names_the_alert_that_differs(world: &World) {
     let lines = push["message"].lines();
     assert_eq!(
         Vec::from_iter(lines.filter(|line| line.starts_with("Also"))),
-        [
-            "Also: ledger is down (ops)",
-            "Also: db29 is down (ops)",
-            "Also: db28 is down (ops)",
-        ],
+        ["Also: ledger is down (ops)", "Also: db29 is down (ops)",],
         "{push:?}"
     );
 }

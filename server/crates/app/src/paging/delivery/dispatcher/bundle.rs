@@ -22,7 +22,7 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::token_bucket::TokenBucket;
 use hubbub_store::queue::{self, Job, Lease};
 use hubbub_store::{Error, HubLock, Sql};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// The interval at which a bucket regains one page.
@@ -132,7 +132,8 @@ pub(super) fn describe(
     Ok(least_typical(&lines))
 }
 
-/// Returns the [`MAX_NAMED`] lines whose words are on average the least frequent among all `lines`.
+/// Returns the [`MAX_NAMED`] lines whose words are the least frequent among all `lines`. Of those that
+/// have the same words, it returns only one.
 fn least_typical(lines: &[String]) -> Vec<String> {
     let mut frequencies = HashMap::<&str, usize>::new();
     for word in lines.iter().flat_map(|line| words(line)) {
@@ -140,10 +141,9 @@ fn least_typical(lines: &[String]) -> Vec<String> {
     }
 
     let mut ranked = Vec::from_iter(lines);
-    ranked.sort_by_cached_key(|line| {
-        let total: usize = words(line).map(|word| frequencies[word]).sum();
-        100 * total / words(line).count().max(1)
-    });
+    let mut seen = HashSet::new();
+    ranked.retain(|line| seen.insert(Vec::from_iter(words(line))));
+    ranked.sort_by_cached_key(|line| words(line).map(|word| frequencies[word]).sum::<usize>());
     ranked.into_iter().take(MAX_NAMED).cloned().collect()
 }
 
@@ -242,11 +242,23 @@ mod tests {
                 "Problem: ledger corrupt (ops)",
             ),
             ("HOST is down (web)", "checkout is down (shop)"),
+            ("CrashLoop: HOST-1HOSTx-2HOSTy (k8s)", "DiskFull: api (k8s)"),
         ] {
             let hosts = ('a'..='z').map(|letter| format!("web{letter}"));
             let mut lines = Vec::from_iter(hosts.map(|host| storm.replace("HOST", &host)));
             lines.insert(20, odd.to_owned());
             assert_eq!(least_typical(&lines)[0], odd);
         }
+    }
+
+    #[test]
+    fn smaller_storm_takes_one_line() {
+        let mut lines = Vec::from_iter((0..80).map(|n| format!("host{n} is down")));
+        lines.extend((0..20).map(|n| format!("Timeout: api{n}")));
+        lines.push("database is down".to_owned());
+        assert_eq!(
+            least_typical(&lines),
+            ["Timeout: api0", "database is down", "host0 is down"]
+        );
     }
 }
