@@ -151,7 +151,11 @@ impl Shared {
             })
             .collect();
 
-        let length = headers.get("content-length").and_then(|n| n.parse().ok());
+        let length = if request_line.starts_with("GET ") {
+            Some(0)
+        } else {
+            headers.get("content-length").and_then(|n| n.parse().ok())
+        };
         let mut body = vec![0; length.ok_or(io::ErrorKind::InvalidData)?];
         reader.read_exact(&mut body)?;
 
