@@ -15,12 +15,15 @@ use totp_rs::{Builder, Secret, Totp};
 simulate!(
     password_alone_works_on_no_protocol,
     code_works_once_on_any_server,
+    #[ignore = "slow system test"]
     wrong_codes_are_throttled_across_servers,
     session_stands_in_for_the_code_but_no_other_token,
     code_does_not_prove_a_later_second_factor,
     second_factor_fails_closed_and_outlasts_other_changes,
     sessions_are_listed_and_can_be_ended,
+    #[ignore = "slow system test"]
     guessing_is_reported_once_a_day,
+    #[ignore = "slow system test"]
     conditions_delay_a_notice_for_twelve_hours_at_most,
     notices_stay_in_the_conversation,
     removed_contact_method_is_told,

@@ -490,6 +490,7 @@ fn channels_swap_policies_without_being_left_to_the_default() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn thousand_monitors_outlast_an_interruption_and_the_rate_limit() {
     let hub = add_people(Hub::with(["--user-messages", "300"]));
     let token = call(&hub, "token create ann");

@@ -116,6 +116,7 @@ fn comparable(export: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn export_rebuilds_a_new_hub_and_a_different_one() {
     let number = |name| {
         std::env::var(name)

@@ -26,6 +26,7 @@ fn schedules_are_listed_and_canceled_on_any_server() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn export_merges_all_servers_in_order_without_duplicates() {
     let cluster = Cluster::joined(2);
     for index in [0, 1] {

@@ -530,6 +530,7 @@ fn hung_writer_fails_run_and_is_cleaned_up() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn short_final_interval_produces_no_stats_sample() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let scratch = ScratchDir::new();

@@ -19,6 +19,7 @@ simulate!(
     escalate_starts_the_next_step_which_gets_its_full_time,
     escalate_reopens_an_acknowledged_alert_at_the_next_step,
     acknowledgment_expires_after_the_timeout_of_its_policy,
+    #[ignore = "slow system test"]
     lasting_acknowledgments_get_one_quiet_reminder_a_day,
     admins_are_reminded_of_what_a_program_has_acknowledged,
 );

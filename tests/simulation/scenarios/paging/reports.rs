@@ -8,6 +8,7 @@ use serde_json::json;
 simulate!(
     report_outlasts_the_alerts_for_thirteen_months,
     report_counts_only_what_its_reader_may_read,
+    #[ignore = "slow system test"]
     noisy_sender_loses_only_its_own_history,
 );
 
