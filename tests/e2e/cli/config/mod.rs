@@ -7,7 +7,7 @@ use crate::cli::{EXIT_DIFFERS, EXIT_REJECTED, EXIT_USAGE};
 use crate::docs::Page;
 use hubbub_shared::clock;
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{Encoding, Finished, Hub, Program};
+use hubbub_tests::{Encoding, Finished, Hub, Program, wait};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
@@ -492,6 +492,7 @@ fn channels_swap_policies_without_being_left_to_the_default() {
 #[test]
 #[ignore = "slow system test"]
 fn thousand_monitors_outlast_an_interruption_and_the_rate_limit() {
+    wait::allow_long_operations();
     let hub = add_people(Hub::with(["--user-messages", "300"]));
     let token = call(&hub, "token create ann");
     let login = [("HUBBUB_TOKEN", token["token"].as_str().unwrap())];

@@ -2,7 +2,7 @@
 
 use super::{PEOPLE, call, export, run, team_hub};
 use fastrand::Rng;
-use hubbub_tests::Hub;
+use hubbub_tests::{Hub, wait};
 use serde_json::Value;
 
 const CHANNELS: &[&str] = &["ops", "ops.db", "ops-db", "größe", "#a/b", "shop.com"];
@@ -118,6 +118,7 @@ fn comparable(export: &str) -> Vec<String> {
 #[test]
 #[ignore = "slow system test"]
 fn export_rebuilds_a_new_hub_and_a_different_one() {
+    wait::allow_long_operations();
     let number = |name| {
         std::env::var(name)
             .ok()
