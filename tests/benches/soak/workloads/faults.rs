@@ -3,9 +3,10 @@
 use super::mqtt::{check, connect_clean};
 use super::{Spawner, Tokens, string};
 use crate::ledger::Promise;
+use crate::rig::STEADY;
 use crate::worker::{Role, Worker};
-use hubbub_tests::Client;
 use hubbub_tests::environment::receiver::{Receiver, Response};
+use hubbub_tests::{Client, Encoding};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ const SITE: Fault = Fault {
 impl Fault {
     /// Returns `true` if the monitor should be failing now. Starts a new fault after a recovery.
     fn advance(&self, worker: &mut Worker) -> bool {
-        // The hub retains the last 1,000 alerts of an admin's monitors, which no hour can fill. At
+        // The hub retains the last 1,000 alerts of an admin's probes, which no hour can fill. At
         // this rate, they are within the noise that the tables of alerts are allowed.
         const AVERAGE_HEALTHY_STEPS: u32 = 15;
 
@@ -60,8 +61,10 @@ pub(super) fn start(spawner: &mut Spawner<'_>, operator: &mut Client) {
     let pages = receiver.url(PAGES);
     let policy = format!("policy set faults channels=freezers.>,sites.> {pages}");
     operator.call(&policy).ok();
-    operator
-        .call(r#"monitor add freezers.* every=2m expect="temp < -15""#)
+    // Ann's resolved alerts soon reach their limit, so those of her monitor add no rows.
+    let mut ann = Client::connect(spawner.run.addrs[STEADY].client, Encoding::Json);
+    ann.call(&format!("login {}", spawner.tokens.ann)).ok();
+    ann.call(r#"monitor add freezers.* every=2m expect="temp < -15""#)
         .ok();
     let sites = (0..HEALTHY_SITES).map(|n| n.to_string());
     for name in sites.chain([FAILING.to_owned()]) {
