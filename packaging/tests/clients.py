@@ -31,7 +31,8 @@ def tls_context():
 class Native:
     def __init__(self, token, source_ip=""):
         self.open(source_ip)
-        self.server = self.call(op="hello", token=token)["server"]
+        # Without direct messages, such as the notice of a new token.
+        self.server = self.call(op="hello", token=token, direct=False)["server"]
 
     def open(self, source_ip):
         tcp = socket.create_connection((HOSTNAME, 7411), TIMEOUT, (source_ip, 0))
@@ -62,10 +63,7 @@ class Native:
         self.call(op="publish", channel=channel, data=text)
 
     def receive(self):
-        # A direct message, such as the notice of a new token, has no channel.
-        while "channel" not in (event := self.next_with("data")):
-            pass
-        return event["data"]
+        return self.next_with("data")["data"]
 
     def close(self):
         self.lines.close()
