@@ -1,7 +1,11 @@
 //! Writes out what the hub says to people, so that a reviewer can read it all in `texts.txt`.
 //!
 //! The hub's messages are shown as Telegram gets them: a title, a body and a link. Mail, push
-//! notifications and the other chats have the same three. `UPDATE_DOCS=1` rewrites the file.
+//! notifications and the other chats have the same three. To rewrite the file:
+//!
+//! ```sh
+//! UPDATE_DOCS=1 cargo test --workspace texts_match -- --ignored
+//! ```
 
 use crate::fixture::{Fixture, certificate, device, text};
 use crate::logins::{log_in, turn_on};
@@ -24,6 +28,7 @@ const READERS: [&str; 4] = ["nobody", "ann", "bob", "the team's chat"];
 const JARGON: &str = r"\$[a-z]|\d{4}-\d\d-\d\dT|hubbub [a-z]|webpush|(rotation|person|target):\w|(method|route|target) \d|not-allowed";
 
 #[test]
+#[ignore = "slow system test"]
 fn texts_match_the_snapshot() {
     let scenes: [fn(&World, &mut Transcript); 10] = [
         messages,

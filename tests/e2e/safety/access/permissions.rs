@@ -390,8 +390,10 @@ fn losing_write_access_removes_member_from_shared_group() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn dead_letters_of_read_only_account_are_limited() {
     const JOB_BYTES: u64 = 900_000;
+    wait::allow_long_operations();
     let hub = Hub::start();
     let mut operator = add_admin(&hub);
     let mut eve = login(&hub, &add_account(&mut operator, "eve", "read=jobs"));

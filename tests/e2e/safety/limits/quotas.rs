@@ -398,7 +398,9 @@ fn account_may_use_half_of_channel_group_limit() {
 }
 
 #[test]
+#[ignore = "slow system test"]
 fn token_creation_is_limited_per_day() {
+    wait::allow_long_operations();
     let (hub, _) = hub_with_accounts(&[]);
     let [mut eve, mut bob] = ["eve", "bob"].map(|name| {
         hub.operator()

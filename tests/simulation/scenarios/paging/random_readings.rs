@@ -20,6 +20,7 @@ const RULES: [(&str, u32, &str); 3] =
     [("x", 0, "home.*"), ("y", 30, "home.>"), ("z", 50, "home.a")];
 
 #[test]
+#[ignore = "slow system test"]
 fn sqlite() {
     for seed in seeds(2) {
         World::run(Backend::Sqlite, seed, run);

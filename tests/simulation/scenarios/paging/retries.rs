@@ -6,6 +6,7 @@ use hubbub_tests::environment::receiver::Response;
 use serde_json::json;
 
 simulate!(
+    #[ignore = "slow system test"]
     repeats_slow_down_but_never_end,
     repeats_count_from_the_first_page_that_was_sent,
     page_is_retried_every_minute_and_as_soon_as_its_target_works,

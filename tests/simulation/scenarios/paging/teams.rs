@@ -12,6 +12,7 @@ simulate!(
     resolution_is_reported_unless_it_is_the_openers,
     substitute_joins_a_team_only_during_the_override,
     policy_that_names_nobody_belongs_to_those_without_a_team,
+    #[ignore = "slow system test"]
     notice_about_an_outsider_waits_for_the_morning,
     notice_about_an_outsider_never_calls,
     credential_that_cannot_read_changes_only_its_accounts_alerts,

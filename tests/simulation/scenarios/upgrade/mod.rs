@@ -44,7 +44,8 @@ macro_rules! on_backend {
 }
 
 mod sqlite {
-    on_backend!(Sqlite: released_databases_are_usable, released_schemas_are_frozen, recorder_works);
+    on_backend!(Sqlite: released_databases_are_usable, released_schemas_are_frozen);
+    on_backend!(Sqlite: #[ignore = "slow system test"] recorder_works);
     on_backend!(Sqlite: tokens_that_a_ban_had_disabled_stay_dead, rotations_note_the_upgrade);
     on_backend!(Sqlite: only_readings_stop_being_durable, changes_of_behavior_are_announced);
 }
