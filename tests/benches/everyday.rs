@@ -241,7 +241,8 @@ fn measure(subject: Subject, has_sensors: bool, duration: Duration) -> Result<Us
     let (key, is_http) = match subject {
         Subject::Hub(monitor) => return measure_hub(monitor, has_sensors, duration),
         Subject::Mosquitto => ("mosquitto", false),
-        Subject::Ntfy => ("ntfy-sqlite", true),
+        // The hub's sensors use QoS 0, so it writes in the background too.
+        Subject::Ntfy => ("ntfy-batched", true),
     };
     let dir = tempfile::tempdir()?;
     let (addr, program) = server::start_peer(key, dir.path())?;

@@ -7,6 +7,7 @@ pub mod net;
 pub mod peers;
 pub mod report;
 pub mod server;
+pub mod text;
 pub mod trend;
 
 /// Returns `true` if the benchmark was started by `cargo bench`. Otherwise, prints how to start it.

@@ -38,14 +38,18 @@ struct Options {
     /// Run only these scenarios (comma-separated; see --list). A trailing * matches a prefix.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     rows: Vec<String>,
+    /// Run only the scenarios that have a target, and fail if one is missed. The floods are compared
+    /// with --before, which takes no part in the others.
+    #[arg(long, conflicts_with_all = ["peers", "page"])]
+    targets: bool,
     /// Run these servers instead of each scenario's usual ones, with the same syntax as --rows.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     peers: Vec<String>,
     /// Number of rounds; the median is reported.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Duration of each run in seconds; durable runs take six times as long. CPU time has a
-    /// resolution of 10 ms, so values below 1 are imprecise.
+    /// Duration of each run in seconds; runs with a target take twice as long, and durable runs six
+    /// times. CPU time has a resolution of 10 ms, so values below 1 are imprecise.
     #[arg(long, default_value_t = 1.5, value_parser = parse_seconds)]
     seconds: f64,
     /// Another build of hubbubd to measure in the same rounds, for comparison.
@@ -106,7 +110,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Does what the options ask for. Returns `false` if a run failed.
+/// Does what the options ask for. Returns `false` if a run failed, or `--targets` found a miss.
 fn run(mut options: Options) -> Result<bool> {
     if let Some(port) = options.relay_port {
         return relay::run(port).map(|()| true);
@@ -145,7 +149,7 @@ fn run(mut options: Options) -> Result<bool> {
     if let Some(path) = &options.page {
         report::write_page(path, &report)?;
     }
-    Ok(!report.has_failures())
+    Ok(!report.has_failures() && (!options.targets || report.meets_targets()))
 }
 
 fn list(scenarios: &[Scenario]) {
@@ -173,7 +177,11 @@ fn list(scenarios: &[Scenario]) {
 /// Runs the selected scenarios in alternating rounds.
 fn compare(options: &Options, scenarios: &[Scenario], file_limit: u64) -> Result<Report> {
     let mut scenarios = select("scenario", scenarios, |s| s.key, &options.rows)?;
-    scenarios.retain(|scenario| !scenario.is_optional || !options.rows.is_empty());
+    if options.targets {
+        scenarios.retain(|scenario| scenario.target.is_some());
+    } else if options.rows.is_empty() {
+        scenarios.retain(|scenario| !scenario.is_optional);
+    }
     ensure!(
         server::has_two_cores(),
         "cores 0 and 1 are required, for the servers and the load generator"
@@ -254,15 +262,19 @@ fn find_participants(
             run.versions.insert(peer.program.to_owned(), version);
         }
 
-        let mut builds = vec![(*peer, program)];
-        if peer.is_hub()
-            && let Some(before) = &options.before
-        {
-            builds.push((peer.as_baseline(), before.clone()));
-        }
+        let before = options.before.as_ref().filter(|_| peer.is_hub());
         for (scenario, servers) in scenarios.iter().zip(&mut participants) {
-            if takes_part(scenario) {
-                servers.extend_from_slice(&builds);
+            if !takes_part(scenario) {
+                continue;
+            }
+            servers.push((*peer, program.clone()));
+
+            if let Some(before) = before {
+                let baseline = peer.as_baseline();
+                let target = scenario.target.as_ref();
+                if !options.targets || target.is_some_and(|target| target.peer == baseline.key) {
+                    servers.push((baseline, before.clone()));
+                }
             }
         }
     }

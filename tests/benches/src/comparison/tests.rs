@@ -34,7 +34,12 @@ fn delivery(key: &str, seq: u64, payload: &[u8]) -> Vec<u8> {
     let ntfy =
         format!(r#"{{"id":"1","time":1,"event":"message","topic":"c000001","message":"{text}"}}"#);
     match key {
-        "hubbub-sse" | "ntfy" | "ntfy-sqlite" => format!("id: 1\ndata: {ntfy}\n\n").into_bytes(),
+        "hubbub-sse"
+        | "hubbub-sse-no-history"
+        | "ntfy"
+        | "ntfy-sqlite"
+        | "ntfy-wal"
+        | "ntfy-batched" => format!("id: 1\ndata: {ntfy}\n\n").into_bytes(),
         "nchan-sse" => format!("id: 1798108610:0\ndata: {text}\n\n").into_bytes(),
         "hubbub-ws" | "hubbub-native-ws" | "ntfy-ws" => frame(&ntfy),
         "nchan-ws" => frame(&text),
@@ -225,7 +230,12 @@ fn response_echoes_request_payload() {
 
 #[test]
 fn only_acknowledgments_count_as_stored() {
-    let cases: [(&str, &str, &[&str]); 3] = [
+    let cases: [(&str, &str, &[&str]); 4] = [
+        (
+            "hubbub-sse",
+            "HTTP/1.1 200 OK\r\n\r\n",
+            &["HTTP/1.1 503 Service Unavailable\r\n\r\n"],
+        ),
         (
             "hubbub-json",
             "{\"re\":1,\"ok\":{\"origin\":\"alpha-b67c13\",\"seq\":1,\"id\":\"Ve5QRQ800H39\",\"subscribers\":0}}\n",
@@ -318,6 +328,11 @@ fn every_scenario_has_a_unique_key_and_compares_the_hub_with_a_peer() {
         let (hubs, others): (Vec<&Peer>, Vec<&Peer>) = peers
             .filter(|peer| scenario.supports(peer))
             .partition(|peer| peer.is_hub());
+        let mut others: Vec<_> = others.iter().map(|peer| peer.key).collect();
+        if let Some(target) = &scenario.target {
+            others.extend(hubs.iter().map(|hub| hub.as_baseline().key));
+            assert!(others.contains(&target.peer.as_str()), "{}", scenario.key);
+        }
         assert!(!hubs.is_empty() && !others.is_empty(), "{}", scenario.key);
     }
 }
@@ -335,7 +350,7 @@ fn configurations_without_history_differ_in_one_option() {
         (peer(key).configure)(&mut command, &launch).unwrap();
         Vec::from_iter(command.get_args().map(ToOwned::to_owned))
     };
-    for key in ["hubbub-nats", "hubbub-mqtt"] {
+    for key in ["hubbub-nats", "hubbub-mqtt", "hubbub-sse"] {
         let mut expected = arguments(key);
         expected.insert(0, "--history-messages=0".into());
         assert_eq!(arguments(&format!("{key}-no-history")), expected);

@@ -3,7 +3,7 @@
 //! All servers accept publishes as `POST /CHANNEL`, and stream server-sent events or WebSocket
 //! frames. The hub has the same paths as ntfy, and nginx is configured with them.
 
-use super::{Feature, Launch, Peer, Protocol, Role, hubbub};
+use super::{DurablePublish, Feature, Launch, Peer, Protocol, Role, hubbub};
 use crate::count::Framing;
 use memchr::{memchr2, memmem};
 use std::io;
@@ -29,6 +29,14 @@ pub(super) const HUB_SSE: Peer = Peer {
     ..hubbub::TEXT_PEER
 };
 
+pub(super) const HUB_SSE_NO_HISTORY: Peer = Peer {
+    key: "hubbub-sse-no-history",
+    title: "Hubbub, HTTP, no history",
+    role: Role::HubWithoutHistory,
+    configure: |command, launch| (HUB_SSE.configure)(command.arg(hubbub::NO_HISTORY), launch),
+    ..HUB_SSE
+};
+
 pub(super) const HUB_WEBSOCKET: Peer = Peer {
     key: "hubbub-ws",
     title: "Hubbub, WebSocket",
@@ -45,7 +53,7 @@ pub(super) const HUB_NATIVE_WEBSOCKET: Peer = Peer {
 
 pub(super) const NCHAN_SSE: Peer = Peer {
     key: "nchan-sse",
-    title: "Nchan",
+    title: "Nchan, in memory",
     role: Role::Competitor,
     program: "nginx",
     install: "apt install libnginx-mod-nchan",
@@ -256,6 +264,20 @@ impl Protocol for Http {
 
     fn acks_publish(&self) -> bool {
         true
+    }
+
+    fn durable_publish(&self) -> Option<&dyn DurablePublish> {
+        Some(self)
+    }
+}
+
+impl DurablePublish for Http {
+    fn store(&self, _client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
+        self.publish(channel, payload, out);
+    }
+
+    fn is_stored(&self, packet: &[u8]) -> bool {
+        packet.starts_with(b"HTTP/1.1 200")
     }
 }
 

@@ -65,7 +65,7 @@ pub(super) const MQTT_NO_HISTORY_PEER: Peer = Peer {
 };
 
 /// The option that disables the history of non-durable channels.
-const NO_HISTORY: &str = "--history-messages=0";
+pub(super) const NO_HISTORY: &str = "--history-messages=0";
 
 const fn peer(key: &'static str, title: &'static str, protocol: &'static dyn Protocol) -> Peer {
     Peer {

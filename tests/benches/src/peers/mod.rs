@@ -120,6 +120,7 @@ pub(crate) const PEERS: &[Peer] = &[
     hubbub::MQTT_NO_HISTORY_PEER,
     hubbub::POSTGRES_PEER,
     http::HUB_SSE,
+    http::HUB_SSE_NO_HISTORY,
     http::HUB_WEBSOCKET,
     http::HUB_NATIVE_WEBSOCKET,
     nats::PEER,
@@ -129,6 +130,8 @@ pub(crate) const PEERS: &[Peer] = &[
     mosquitto::PEER,
     ntfy::PEER,
     ntfy::SQLITE_PEER,
+    ntfy::WAL_PEER,
+    ntfy::BATCHED_PEER,
     ntfy::WEBSOCKET_PEER,
     http::NCHAN_SSE,
     http::NCHAN_WEBSOCKET,
@@ -242,7 +245,7 @@ pub trait RequestReply {
     fn response_payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]>;
 }
 
-/// Publishes that are acknowledged once stored. Each client has at most one in flight.
+/// Publishes that are acknowledged once stored. A client receives its acknowledgments in order.
 pub trait DurablePublish {
     /// Encodes the one-time server setup, such as creating a stream. Client 0 sends it, and the
     /// server acknowledges it like a publish.

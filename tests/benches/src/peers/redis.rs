@@ -62,7 +62,7 @@ fn configure(command: &mut Command, &Launch { dir, port, .. }: &Launch<'_>) -> i
 fn configure_aof(command: &mut Command, launch: &Launch<'_>, sync: &str) -> io::Result<()> {
     configure(command, launch)?;
     command.args(["--appendonly", "yes", "--appendfsync", sync]);
-    // Rewriting the log would compress the uniform payloads, and fail the check of the files' size.
+    // Rewriting the log would compress the payloads, and fail the check of the files' size.
     command.args(["--rdbcompression", "no"]);
     Ok(())
 }

@@ -4,6 +4,7 @@
 
 mod chart;
 mod page;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod text;

@@ -4,6 +4,7 @@
 //! `<!-- /generated -->`. The rest of the page is written by hand, and is left unchanged.
 
 use super::chart::chart;
+use super::targets::targets;
 use super::verdict::Verdict;
 use super::{Entry, LIMITS, Metric, Report, RowResults, format_number, format_ratio, format_value};
 use crate::comparison::scenarios::Unit;
@@ -19,13 +20,14 @@ const END_MARKER: &str = "<!-- /generated -->";
 
 /// The like-with-like comparisons: a protocol, and the keys of the server that it belongs to, of the
 /// hub with history and of the hub without.
-const SAME_PROTOCOL: [(&str, &str, [&str; 2]); 2] = [
+const SAME_PROTOCOL: [(&str, &str, [&str; 2]); 3] = [
     ("NATS", "nats", ["hubbub-nats", "hubbub-nats-no-history"]),
     (
         "MQTT",
         "mosquitto",
         ["hubbub-mqtt", "hubbub-mqtt-no-history"],
     ),
+    ("HTTP", "nchan-sse", ["hubbub-sse", "hubbub-sse-no-history"]),
 ];
 
 /// Checks that the page exists and has all sections, so that a long run is not wasted.
@@ -225,7 +227,8 @@ pub(super) fn like_with_like(report: &Report) -> String {
     tables.join("\n\n")
 }
 
-/// Returns a heading and a table for each suite, with the hub in its default configuration.
+/// Returns a heading and a table for the targets and for each suite, with the hub in its default
+/// configuration.
 fn tables(report: &Report) -> String {
     let tables = report.suites().map(|suite| {
         let mut servers: Vec<&Entry> = Vec::new();
@@ -260,10 +263,12 @@ fn tables(report: &Report) -> String {
         });
         format!("### {}\n\n{}", suite[0].row.suite, table(&columns, rows))
     });
+    let targets = targets(report).map(|table| format!("### Targets\n\n{table}"));
+    let tables = targets.into_iter().chain(tables);
     tables.collect::<Vec<_>>().join("\n\n")
 }
 
-fn result_cell(results: &RowResults, peer: &str) -> String {
+pub(super) fn result_cell(results: &RowResults, peer: &str) -> String {
     let Some(entry) = results.entry(peer) else {
         return "n/a".to_owned();
     };
@@ -312,7 +317,7 @@ fn limit_cell(results: &RowResults) -> String {
     }
 }
 
-fn table(columns: &[&str], rows: impl Iterator<Item = String>) -> String {
+pub(super) fn table(columns: &[&str], rows: impl Iterator<Item = String>) -> String {
     let head = [
         table_row(columns.iter().copied()),
         "|---".repeat(columns.len()) + "|",
@@ -320,6 +325,6 @@ fn table(columns: &[&str], rows: impl Iterator<Item = String>) -> String {
     head.into_iter().chain(rows).collect::<Vec<_>>().join("\n")
 }
 
-fn table_row<'a>(cells: impl IntoIterator<Item = &'a str>) -> String {
+pub(super) fn table_row<'a>(cells: impl IntoIterator<Item = &'a str>) -> String {
     format!("| {} |", cells.into_iter().collect::<Vec<_>>().join(" | "))
 }

@@ -197,6 +197,36 @@ fn like_with_like_compares_only_the_same_protocol() {
 }
 
 #[test]
+fn target_needs_both_the_rate_and_the_cpu_time_of_its_peer() {
+    let redis = ("redis-always", 100.0, 10.0);
+    let cases = [
+        (80.0, 20.0, redis, "| 0.80 ×, 2.00 × | 0.8 ×, 2 × | yes |"),
+        (79.0, 20.0, redis, "| **no** |"),
+        (80.0, 21.0, redis, "| **no** |"),
+        (80.0, 20.0, ("jetstream", 1.0, 99.0), "| not measured |"),
+    ];
+    for (rate, cpu_us, peer, ending) in cases {
+        let mut report = empty_report();
+        add(
+            &mut report,
+            "saved-64",
+            &[("hubbub-json", rate, cpu_us), peer],
+        );
+        let report = Report::from_json(&serde_json::to_string(&report).unwrap()).unwrap();
+
+        let table = targets::targets(&report).unwrap();
+        assert!(table.ends_with(ending), "{table}");
+        assert_eq!(report.meets_targets(), ending.contains("yes"));
+        assert!(text(&report).contains(&table));
+        assert!(
+            page::render(PUBLISHED.to_owned(), &report)
+                .unwrap()
+                .contains(&table)
+        );
+    }
+}
+
+#[test]
 fn bare_inserts_are_a_limit_and_not_a_competitor() {
     let mut report = empty_report();
     for (peer, rate, p99) in [

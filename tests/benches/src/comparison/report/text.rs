@@ -1,5 +1,6 @@
 //! Renders a report as a table for the terminal.
 
+use super::targets::targets;
 use super::{COMPETITORS, Entry, LIMITS, Metric, Report, RowResults, format_value};
 use crate::peers::Role;
 use std::fmt::Write as _;
@@ -41,7 +42,9 @@ pub(crate) fn text(report: &Report) -> String {
         "×: ratio to the best other server, or to the kernel limit or bare INSERTs; above 1 is \
          better.\n\
          *: limited by the load generator, not by the server; compare CPU time instead.\n\
-         a + b: µs on the publishers' server and on the subscribers' server.\n",
+         a + b: µs on the publishers' server and on the subscribers' server.\n\
+         Hubbub saves a message before it acknowledges it, except with no history. Mosquitto and \
+         Nchan save nothing.\n",
     );
     let mut entries = report.rows.iter().flat_map(|row| &row.results);
     if entries.any(|entry| entry.role == Role::WeakerDurability) {
@@ -49,6 +52,10 @@ pub(crate) fn text(report: &Report) -> String {
             "deferred sync: acknowledges before the message is on disk, \
              so a power failure can lose it; excluded from the ratios.\n",
         );
+    }
+
+    if let Some(table) = targets(report) {
+        let _ = writeln!(out, "\n{table}\n");
     }
 
     for line in &run.missing {

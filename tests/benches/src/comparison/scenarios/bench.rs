@@ -5,9 +5,11 @@ use crate::count::{STAMP_LEN, write_stamp};
 use crate::net::{Conn, Net};
 use crate::peers::Protocol;
 use crate::server::{Deployment, cpu_seconds};
+use crate::text;
 use anyhow::Result;
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// The default payload size in bytes.
@@ -20,11 +22,23 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of concurrent connection attempts, unless connecting is being measured.
 pub(super) const CONNECT_CONCURRENCY: usize = 100;
 
+/// The texts that follow the stamps in [`stamped`] payloads. They repeat after about a megabyte.
+/// Their number is prime, so that each channel receives all of them.
+pub(super) static SENTENCES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let mut rng = fastrand::Rng::with_seed(1);
+    (0..10_007)
+        .map(|_| text::sentence(&mut rng, PAYLOAD_LEN - STAMP_LEN))
+        .collect()
+});
+
 /// The state of one scenario run against one deployment.
 pub(super) struct Bench<'a> {
     pub deployment: &'a Deployment,
     pub protocol: &'a dyn Protocol,
     pub seconds: f64,
+    /// How long the server must be idle before its deferred work counts as done, or `None` if the
+    /// scenario does not measure that work.
+    pub min_idle: Option<Duration>,
     pub net: Net,
     pub buffer: Vec<u8>,
 }
@@ -38,6 +52,23 @@ impl Bench<'_> {
     /// Returns the address that subscribers and services connect to.
     pub(super) fn subscriber_addr(&self) -> SocketAddr {
         self.deployment.last().addr
+    }
+
+    /// Waits for the work that the server has deferred, if the scenario measures it, and adds its CPU
+    /// time to a sample of `operations`. Returns the time that this work took, without its pauses.
+    pub(super) fn add_deferred_work(
+        &self,
+        sample: &mut Sample,
+        operations: u64,
+    ) -> Result<Duration> {
+        let (Some(min_idle), Some(cpu_us)) = (self.min_idle, &mut sample.cpu_us) else {
+            return Ok(Duration::ZERO);
+        };
+        let [before, _] = self.deployment.cpu()?;
+        let busy = self.deployment.first().finish_deferred_work(min_idle)?;
+        let [after, _] = self.deployment.cpu()?;
+        *cpu_us += (after - before) * 1e6 / operations as f64;
+        Ok(busy)
     }
 
     /// Connects `count` clients, which get consecutive indices, and waits until the server has
@@ -108,13 +139,11 @@ pub(super) fn filler(payload: usize) -> Vec<u8> {
 }
 
 /// Returns a payload of the default size, stamped with a publisher's index and a sequence number.
+/// Its words differ from message to message.
 pub(super) fn stamped(publisher: usize, seq: u64) -> Vec<u8> {
     let mut stamp = [0; STAMP_LEN];
     write_stamp(&mut stamp, publisher, seq);
-    let mut payload = Vec::with_capacity(PAYLOAD_LEN);
-    payload.extend(stamp);
-    payload.extend((b'a'..=b'z').cycle().take(PAYLOAD_LEN - STAMP_LEN));
-    payload
+    [&stamp, SENTENCES[seq as usize % SENTENCES.len()].as_bytes()].concat()
 }
 
 pub(super) fn channel_name(number: usize) -> String {

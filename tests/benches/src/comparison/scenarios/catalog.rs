@@ -3,7 +3,8 @@
 //! In a title, `1 → 10` means one publisher and ten subscribers. In a key, `nobody` means no
 //! subscribers, `crowd` many clients, `cross` two servers, and `kept` HTTP keep-alive.
 
-use super::{Kind, PAYLOAD_LEN, Qos, Scenario, Throughput};
+use super::durable::CHANNELS;
+use super::{Durable, Kind, PAYLOAD_LEN, Qos, Scenario, Target, Throughput};
 use crate::peers::Feature;
 
 /// A group of scenarios that forms one table of the results.
@@ -22,6 +23,8 @@ const MQTT_WINDOW: usize = 20;
 /// Returns all scenarios in report order. The `crowd` scenario connects `max_clients` clients.
 pub(crate) fn all(max_clients: usize) -> Vec<Scenario> {
     let suites = [
+        saved(),
+        floods(),
         pub_sub(max_clients),
         frames(),
         binary(),
@@ -36,6 +39,59 @@ pub(crate) fn all(max_clients: usize) -> Vec<Scenario> {
         tls(),
     ];
     suites.into_iter().flatten().collect()
+}
+
+/// Acknowledged publishes on ordinary channels.
+#[rustfmt::skip]
+fn saved() -> Vec<Scenario> {
+    let http = Suite {
+        title: "Saving a POST",
+        needs: Feature::Http,
+        peers: &["hubbub-sse", "ntfy-sqlite"],
+    };
+    let native = Suite {
+        title: "Saving over the native protocol",
+        needs: Feature::Durable,
+        peers: &["hubbub-json", "redis-always"],
+    };
+    let mqtt = Suite {
+        title: "Saving over MQTT, beside Mosquitto, which saves nothing",
+        needs: Feature::Mqtt,
+        peers: &["hubbub-mqtt", "mosquitto"],
+    };
+    let saved = |clients, window, channels| {
+        Kind::Durable(Durable { clients, window, channels, is_ordinary: true })
+    };
+    let qos1 = Qos { level: 1, publishers: 1, window: MQTT_WINDOW, is_persistent: false };
+    vec![
+        http.scenario("saved-post-1", "saved POST, 1 client", saved(1, 1, 1))
+            .with_target("ntfy-sqlite", 4.0, 0.25),
+        http.scenario("saved-post-64", "saved POST, 64 clients", saved(64, 1, 1))
+            .with_target("ntfy-sqlite", 50.0, 0.03),
+        native.scenario("saved-64", "saved, 64 publishers → 100 channels", saved(64, 1, 100))
+            .with_target("redis-always", 0.8, 2.0),
+        native.scenario("saved-pipelined", "saved, 1 publisher, 1,000 in flight", saved(1, 1_000, 1))
+            .with_target("redis-always", 2.0, 0.75),
+        mqtt.scenario("saved-qos1", "QoS 1, 20 in flight, saved only by Hubbub", Kind::Qos(qos1))
+            .with_target("mosquitto", 1.0, 1.5),
+    ]
+}
+
+/// Publishes without replies, which must stay within 10 % of the `--before` build.
+#[rustfmt::skip]
+fn floods() -> Vec<Scenario> {
+    let text = Suite {
+        title: "Floods over the native protocol",
+        needs: Feature::PubSub,
+        peers: &["hubbub-text"],
+    };
+    let mqtt = Suite { title: "Floods over MQTT", peers: &["hubbub-mqtt"], ..text };
+    vec![
+        text.optional("flood-text", "flood without replies, 1 → 1", fan_out(1))
+            .with_target("before-text", 0.9, 1.1),
+        mqtt.optional("flood-qos0", "flood with QoS 0, 1 → 10 channels", channels(10, 10))
+            .with_target("before-mqtt", 0.9, 1.1),
+    ]
 }
 
 #[rustfmt::skip]
@@ -114,7 +170,7 @@ fn binary() -> Vec<Scenario> {
 #[rustfmt::skip]
 fn mqtt() -> Vec<Scenario> {
     let suite = Suite {
-        title: "MQTT",
+        title: "MQTT, beside Mosquitto, which saves nothing",
         needs: Feature::Mqtt,
         peers: &["hubbub-mqtt", "hubbub-mqtt-no-history", "mosquitto"],
     };
@@ -126,7 +182,7 @@ fn mqtt() -> Vec<Scenario> {
     };
     let retained = Kind::Retained { topics: 4_000, filters: 200 };
     vec![
-        suite.scenario("qos1-clean", "QoS 1, 20 in flight → clean session", windowed(1, false)),
+        suite.optional("qos1-clean", "QoS 1, 20 in flight → clean session", windowed(1, false)),
         suite.scenario("qos1-20", "QoS 1, 20 in flight → persistent session", windowed(1, true)),
         suite.scenario("qos1-1", "QoS 1, 1 in flight → persistent session", single(1, 1)),
         suite.scenario("qos1-64", "QoS 1, 64 publishers → persistent session", single(1, 64)),
@@ -146,8 +202,6 @@ fn ntfy() -> Vec<Scenario> {
         peers: &["hubbub-sse", "ntfy", "ntfy-sqlite"],
     };
     vec![
-        suite.scenario("ntfy-post", "POST, 1 client", posts(1)),
-        suite.scenario("ntfy-post-64", "POST, 64 clients", posts(64)),
         suite.scenario("ntfy-fan-1000", "POST → 1,000 SSE streams", BROADCAST),
         suite.scenario("ntfy-crowd", "10,000 SSE streams", STREAMS),
     ]
@@ -169,9 +223,9 @@ fn ntfy_websocket() -> Vec<Scenario> {
 #[rustfmt::skip]
 fn nchan() -> Vec<Scenario> {
     let suite = Suite {
-        title: "nginx with Nchan",
+        title: "nginx with Nchan, which saves nothing",
         needs: Feature::Http,
-        peers: &["hubbub-sse", "nchan-sse"],
+        peers: &["hubbub-sse", "hubbub-sse-no-history", "nchan-sse"],
     };
     let reconnecting = |clients| Kind::Posts { clients, keep_alive: false };
     vec![
@@ -266,6 +320,7 @@ impl Suite {
             kind: kind.into(),
             suite: self,
             is_optional: false,
+            target: None,
         }
     }
 
@@ -274,6 +329,20 @@ impl Suite {
         Scenario {
             is_optional: true,
             ..self.scenario(key, title, kind)
+        }
+    }
+}
+
+impl Scenario {
+    fn with_target(self, peer: &str, min_rate: f64, max_cpu: f64) -> Scenario {
+        let target = Target {
+            peer: peer.to_owned(),
+            min_rate,
+            max_cpu,
+        };
+        Scenario {
+            target: Some(target),
+            ..self
         }
     }
 }
@@ -320,5 +389,10 @@ fn posts(clients: usize) -> Kind {
 }
 
 fn stored(clients: usize) -> Kind {
-    Kind::Durable { clients }
+    Kind::Durable(Durable {
+        clients,
+        window: 1,
+        channels: CHANNELS,
+        is_ordinary: false,
+    })
 }

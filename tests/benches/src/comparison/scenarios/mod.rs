@@ -18,20 +18,33 @@ mod throughput;
 pub(crate) use catalog::all;
 
 use crate::net::{Net, READ_BYTES};
-use crate::peers::{Feature, Peer, Protocol, Role};
-use crate::server::Deployment;
+use crate::peers::{Feature, Peer, Role};
+use crate::server::{self, Deployment};
 use anyhow::{Result, anyhow};
 use bench::{
-    Bench, CONNECT_CONCURRENCY, Measurement, PAYLOAD_LEN, TIMEOUT, channel_name, filler,
+    Bench, CONNECT_CONCURRENCY, Measurement, PAYLOAD_LEN, SENTENCES, TIMEOUT, channel_name, filler,
     for_each_packet, publisher_name, stamped, subscriber_name,
 };
 use catalog::Suite;
+use durable::Durable;
 use mqtt::Qos;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
+use std::sync::LazyLock;
+use std::time::Duration;
 
 /// The duration of a churn run relative to other runs. It needs longer to reach a steady state.
 const CHURN_DURATION_FACTOR: f64 = 2.0;
+
+/// The duration of a run with a target relative to other runs. By default, it then includes a flush
+/// of the hub's history.
+const TARGET_DURATION_FACTOR: f64 = 2.0;
+
+/// How long the hub must be idle before its deferred work counts as done. It pauses its background
+/// work, such as search indexing, for up to 5 s.
+const HUB_MIN_IDLE: Duration = Duration::from_secs(6);
+/// The same for other servers. Redis starts a rewrite of its log within 100 ms, and does not pause it.
+const PEER_MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// The number of wildcard subscriptions that each additional client holds.
 const MAX_SUBSCRIPTIONS: usize = 1000;
@@ -48,6 +61,17 @@ pub(crate) struct Scenario {
     pub suite: Suite,
     /// Whether the scenario runs only if `--rows` selects it.
     pub is_optional: bool,
+    pub target: Option<Target>,
+}
+
+/// What the hub must achieve in a scenario, in multiples of a peer's results.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Target {
+    /// The peer's key.
+    pub peer: String,
+    pub min_rate: f64,
+    /// The limit on the CPU time per operation, which includes deferred work.
+    pub max_cpu: f64,
 }
 
 /// One row of the report.
@@ -62,6 +86,8 @@ pub(crate) struct Row {
     /// The operation by which CPU time is divided, such as `message`. Empty if the row has no CPU
     /// time.
     pub per: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<Target>,
 }
 
 /// The unit of a row's values.
@@ -100,10 +126,8 @@ pub(crate) enum Kind {
     Broadcast {
         clients: usize,
     },
-    /// Publishers that each wait until their message is stored.
-    Durable {
-        clients: usize,
-    },
+    /// Publishers that wait until their messages are stored.
+    Durable(Durable),
     /// MQTT publishers and one subscriber, with QoS 1 or 2.
     Qos(Qos),
     /// An MQTT subscription to wildcard filters that match none of the retained topics.
@@ -179,6 +203,7 @@ impl Scenario {
             suite: self.suite.title.to_owned(),
             unit,
             per: per.to_owned(),
+            target: self.target.clone().filter(|_| unit == Unit::Rate),
         };
         let rate = |per| row("", "", Unit::Rate, per);
         let is_cluster = self.suite.needs == Feature::Cluster;
@@ -207,7 +232,7 @@ impl Scenario {
                 row("-memory", ": memory for each", Unit::Kib, ""),
                 row("-reach", ": one message to all", Unit::Millis, "delivery"),
             ],
-            Kind::Durable { .. } => vec![
+            Kind::Durable(_) => vec![
                 rate("message"),
                 row("-p99", ": latency, p99", Unit::Micros, ""),
             ],
@@ -222,7 +247,7 @@ impl Scenario {
             }
             Kind::ManyClients { clients }
             | Kind::Broadcast { clients }
-            | Kind::Durable { clients }
+            | Kind::Durable(Durable { clients, .. })
             | Kind::Posts { clients, .. } => clients,
             Kind::Qos(config) => config.publishers,
             Kind::RequestReply { .. } | Kind::Latency | Kind::Retained { .. } => 2,
@@ -246,7 +271,7 @@ impl Scenario {
         peer.features.contains(&self.suite.needs)
             && match self.kind {
                 Kind::RequestReply { .. } => peer.protocol.request_reply().is_some(),
-                Kind::Durable { .. } => peer.protocol.durable_publish().is_some(),
+                Kind::Durable(_) => peer.protocol.durable_publish().is_some(),
                 Kind::Posts { .. } => peer.protocol.acks_publish(),
                 _ => true,
             }
@@ -258,24 +283,45 @@ impl Scenario {
     ///
     /// Fails if the server does not start, stops responding, or loses or corrupts a message.
     pub(crate) fn run(&self, peer: &Peer, program: &Path, seconds: f64) -> Result<Vec<Sample>> {
-        if let (Kind::Durable { clients }, Role::Database) = (self.kind, peer.role) {
-            return inserts::run(clients, seconds);
+        // Generating the payloads must not be part of a measurement.
+        LazyLock::force(&SENTENCES);
+        if self.measures_storage() {
+            server::require_disk()?;
         }
+        if let (Kind::Durable(config), Role::Database) = (self.kind, peer.role) {
+            return inserts::run(config.clients, seconds);
+        }
+
         let deployment = Deployment::start(peer, program, self.suite.needs)?;
-        self.run_on(&deployment, peer.protocol, seconds)
+        self.run_on(&deployment, peer, seconds)
             .map_err(|error| anyhow!("{error:#}; {}", deployment.log_tail()))
+    }
+
+    /// Returns `true` if the results include the writes to disk, also those that a server defers.
+    fn measures_storage(&self) -> bool {
+        self.target.is_some() || matches!(self.kind, Kind::Durable(_))
     }
 
     fn run_on(
         &self,
         deployment: &Deployment,
-        protocol: &dyn Protocol,
-        seconds: f64,
+        peer: &Peer,
+        mut seconds: f64,
     ) -> Result<Vec<Sample>> {
+        if self.target.is_some() {
+            seconds *= TARGET_DURATION_FACTOR;
+        }
+        let min_idle = if peer.is_hub() || peer.role == Role::Baseline {
+            HUB_MIN_IDLE
+        } else {
+            PEER_MIN_IDLE
+        };
+        let protocol = peer.protocol;
         let bench = Bench {
             deployment,
             protocol,
             seconds,
+            min_idle: self.measures_storage().then_some(min_idle),
             net: Net::new(deployment.tls.clone())?,
             buffer: vec![0; READ_BYTES],
         };
@@ -291,9 +337,9 @@ impl Scenario {
             Kind::Churn { per_second } => bench.churn(per_second)?,
             Kind::ManyClients { clients } => bench.many_clients(clients)?,
             Kind::Broadcast { clients } => vec![bench.broadcast(clients)?],
-            Kind::Durable { clients } => {
+            Kind::Durable(config) => {
                 let durable_publish = protocol.durable_publish().ok_or_else(unsupported)?;
-                bench.durable(durable_publish, clients)?
+                bench.durable(durable_publish, &config)?
             }
             Kind::Qos(config) => vec![bench.qos(&config)?],
             Kind::Retained { topics, filters } => vec![bench.retained(topics, filters)?],

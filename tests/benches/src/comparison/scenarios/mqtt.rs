@@ -62,7 +62,10 @@ impl Bench<'_> {
         let measurement = Measurement::start(self.deployment)?;
         let before = progress.sent;
         self.exchange(config, &mut progress, self.seconds)?;
-        measurement.rate(self.deployment, progress.sent - before)
+        let messages = progress.sent - before;
+        let mut sample = measurement.rate(self.deployment, messages)?;
+        self.add_deferred_work(&mut sample, messages)?;
+        Ok(sample)
     }
 
     /// Publishes for `seconds`, then waits for the remaining acknowledgments and deliveries.

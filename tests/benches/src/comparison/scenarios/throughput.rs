@@ -98,7 +98,7 @@ impl Bench<'_> {
             _ => state.received - received_before,
         };
         // In a cluster, CPU time is reported per message instead of per delivery.
-        let (wall, sample) = measurement.finish(
+        let (wall, mut sample) = measurement.finish(
             self.deployment,
             if self.deployment.is_cluster() {
                 state.issued() - issued_before
@@ -107,6 +107,7 @@ impl Bench<'_> {
             },
         )?;
         state.verify_counts(config)?;
+        self.add_deferred_work(&mut sample, operations)?;
         Ok(Sample {
             value: operations as f64 / wall,
             ..sample
