@@ -27,6 +27,8 @@ const PREFILL_MESSAGES: usize = workload::TOPICS * broker::HISTORY_MESSAGES;
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 /// How many times to wait for that, before measuring regardless.
 const SETTLE_ATTEMPTS: usize = 5;
+/// How long writes still count after the last message. The hub flushes within 2 s, and syncs within 5.
+const DEFERRED_TIME: Duration = Duration::from_secs(8);
 /// The shortest run that includes all periodic writes.
 const FULL_RUN_MINUTES: u64 = 180;
 
@@ -47,6 +49,9 @@ struct Options {
     /// Also measure the write-ahead log of Hubbub on PostgreSQL.
     #[arg(long)]
     postgres: bool,
+    /// Also measure this older build of hubbubd. With QoS 0, the target is to write at most 10 % more.
+    #[arg(long, value_name = "PATH")]
+    before: Option<PathBuf>,
     /// Write the results as JSON.
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
@@ -65,7 +70,8 @@ struct Measurement {
     bytes: u64,
     bytes_per_message: Option<u64>,
     bytes_per_day: u64,
-    /// `None` if the server has no target, or the run was too short.
+    /// The limit on `bytes_per_message`. `None` if the server has no target, or the run was too short.
+    target_bytes: Option<u64>,
     meets_target: Option<bool>,
 }
 
@@ -79,10 +85,18 @@ fn main() -> Result<ExitCode> {
     if options.postgres {
         kinds.push(Kind::HubbubPostgres);
     }
+    if options.before.is_some() {
+        kinds.push(Kind::Before);
+    }
     if broker::is_mosquitto_installed() {
         kinds.push(Kind::Mosquitto);
     } else {
         println!("Mosquitto is not installed, so it is skipped.");
+    }
+    if broker::is_ntfy_installed() {
+        kinds.push(Kind::Ntfy);
+    } else {
+        println!("ntfy is not installed, so it is skipped.");
     }
 
     println!("Measuring for {} min after a warm-up.", options.minutes);
@@ -91,16 +105,28 @@ fn main() -> Result<ExitCode> {
         .iter()
         .filter(|workload| options.only.is_empty() || options.only.contains(workload))
         .flat_map(|&workload| kinds.iter().map(move |&kind| (workload, kind)))
-        .map(|(workload, kind)| thread::spawn(move || measure(workload, kind, duration)))
+        .filter(|&(workload, kind)| kind.supports(workload))
+        .map(|(workload, kind)| {
+            let before = options.before.clone();
+            thread::spawn(move || {
+                let broker = Broker::start(kind, workload, before.as_deref())?;
+                measure(&broker, workload, kind, duration)
+            })
+        })
         .collect();
     // Join all threads before returning an error, so that all servers are stopped.
     let results: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
-    let measurements = results
+    let mut measurements = results
         .into_iter()
         .map(|result| result.ok().context("a measurement panicked")?)
         .collect::<Result<Vec<_>>>()?;
 
+    let is_full_run = options.minutes >= FULL_RUN_MINUTES;
+    check_targets(&mut measurements, is_full_run);
     print_table(&measurements);
+    if !is_full_run {
+        println!("This run is too short to include all merges and checkpoints.");
+    }
     if let Some(path) = &options.json {
         std::fs::write(path, serde_json::to_string_pretty(&measurements)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
@@ -109,16 +135,24 @@ fn main() -> Result<ExitCode> {
     Ok(ExitCode::from(u8::from(has_missed)))
 }
 
-fn measure(workload: Workload, kind: Kind, duration: Duration) -> Result<Measurement> {
-    let broker = Broker::start(kind)?;
-    let mut client = broker.connect();
+fn measure(
+    broker: &Broker,
+    workload: Workload,
+    kind: Kind,
+    duration: Duration,
+) -> Result<Measurement> {
+    let mut client = broker.connect(workload);
     let mut generator = Generator::new(workload);
-    if matches!(workload, Workload::Json | Workload::Text) {
-        for _ in 0..PREFILL_MESSAGES {
-            client.socket.send(generator.next_packet());
-        }
-        client.assert_no_packets();
+    let prefill = match workload {
+        Workload::Idle | Workload::Images => 0,
+        Workload::Json | Workload::Text => PREFILL_MESSAGES,
+        Workload::Qos0 | Workload::Qos1 | Workload::Post => workload::SENSORS,
+    };
+    for _ in 0..prefill {
+        generator.publish(&mut client);
     }
+    client.sync();
+    drop(client);
 
     let mut before = broker.bytes_written()?;
     for _ in 0..SETTLE_ATTEMPTS {
@@ -132,25 +166,24 @@ fn measure(workload: Workload, kind: Kind, duration: Duration) -> Result<Measure
         "no writes were counted; set TMPDIR to a directory on disk"
     );
 
+    // An HTTP connection would not have survived the pause.
+    let mut client = broker.connect(workload);
     let start = Instant::now();
     let seconds = duration.as_secs();
     let messages = workload.rate() * seconds;
     let mut sent_bytes = 0;
     for n in 0..messages {
         sleep_until(start + duration.mul_f64(n as f64 / messages as f64));
-        let packet = generator.next_packet();
-        sent_bytes += packet.len() as u64;
-        client.socket.send(packet);
+        sent_bytes += generator.publish(&mut client) as u64;
     }
-    sleep_until(start + duration);
-    client.assert_no_packets();
+    client.sync();
+    sleep_until(start + duration + DEFERRED_TIME);
 
     let bytes = broker.bytes_written()? - before;
     ensure!(
         bytes >= sent_bytes / 2 || kind != Kind::Hubbub,
         "only {bytes} bytes were written for {sent_bytes} bytes of messages"
     );
-    let has_target = kind == Kind::Hubbub && seconds >= FULL_RUN_MINUTES * 60;
     Ok(Measurement {
         workload,
         server: kind,
@@ -159,8 +192,26 @@ fn measure(workload: Workload, kind: Kind, duration: Duration) -> Result<Measure
         bytes,
         bytes_per_message: bytes.checked_div(messages),
         bytes_per_day: bytes * 86_400 / seconds,
-        meets_target: has_target.then(|| bytes <= workload.target_bytes() * messages),
+        target_bytes: None,
+        meets_target: None,
     })
+}
+
+/// Compares the results of Hubbub on SQLite with their targets. A short run checks only the
+/// workloads that measure saving.
+fn check_targets(measurements: &mut [Measurement], is_full_run: bool) {
+    for results in measurements.chunk_by_mut(|a, b| a.workload == b.workload) {
+        let before = results.iter().find(|result| result.server == Kind::Before);
+        let before = before.and_then(|result| result.bytes_per_message);
+        for result in results {
+            if result.server == Kind::Hubbub && (is_full_run || result.workload.measures_saving()) {
+                result.target_bytes = result.workload.target_bytes(before);
+                result.meets_target = result
+                    .target_bytes
+                    .map(|target| result.bytes <= target * result.messages);
+            }
+        }
+    }
 }
 
 fn sleep_until(time: Instant) {
@@ -173,10 +224,9 @@ fn print_table(measurements: &[Measurement]) {
         "Workload", "Server", "Bytes/message", "MB/day"
     );
     for measurement in measurements {
-        let target = measurement.workload.target_bytes();
-        let verdict = match measurement.meets_target {
-            Some(true) => format!("  ok (target: at most {target})"),
-            Some(false) => format!("  FAIL (target: at most {target})"),
+        let verdict = match measurement.meets_target.zip(measurement.target_bytes) {
+            Some((true, target)) => format!("  ok (target: at most {target})"),
+            Some((false, target)) => format!("  FAIL (target: at most {target})"),
             None => String::new(),
         };
         println!(
