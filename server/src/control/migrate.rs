@@ -36,8 +36,8 @@ pub fn migrate_to(
     }
     // Read first, because opening a missing database for writing would create it.
     let has_acl = has_acl(&mut SqliteReader::open(&db_dir)?)?;
-    let file = open_sqlite(&db_dir)?;
-    let copied = copy(&file, &mut open_postgres(selector, store)?)?;
+    let mut file = open_sqlite(&db_dir)?;
+    let copied = copy(&mut file, &mut open_postgres(selector, store)?)?;
 
     let write_context = || format!("cannot write to {}", db_dir.display());
     marker
@@ -71,7 +71,7 @@ pub fn migrate_from(
     let path = db_dir.join(SQLITE_FILE);
     let staging_dir = db_dir.join("hubbub.db.migrating");
     let old_sqlite = path.exists().then(|| open_sqlite(&db_dir)).transpose()?;
-    let postgres = open_postgres(selector, store)?;
+    let mut postgres = open_postgres(selector, store)?;
     let mut channels = 0;
     for_each_row(&postgres, |_| channels += 1)?;
     if channels == 0 {
@@ -111,7 +111,7 @@ pub fn migrate_from(
     // Remove any leftovers from an interrupted attempt.
     let _ = fs::remove_dir_all(&staging_dir);
     files::create_private_dir(&staging_dir).with_context(write_context)?;
-    let copied = copy(&postgres, &mut open_sqlite(&staging_dir)?)?;
+    let copied = copy(&mut postgres, &mut open_sqlite(&staging_dir)?)?;
     if let Some(mut old_sqlite) = old_sqlite {
         old_sqlite.finish()?;
         drop(old_sqlite);
@@ -233,7 +233,10 @@ fn open_postgres(selector: &ServerSelector, store: &PostgresUrl) -> anyhow::Resu
 
 /// Copies a database and returns a summary. Reports progress on standard error: a progress bar on a
 /// terminal, or else one line for every 10%.
-fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
+fn copy(from: &mut dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
+    // A server that has crashed leaves acknowledged messages in its journal.
+    hubbub_store::journal::recover_all(from, None)?;
+
     let is_terminal = io::stderr().is_terminal();
     let mut last_step = None;
     let copied = hubbub_store::copy(from, to, &mut |done, total| {

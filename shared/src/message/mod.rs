@@ -133,6 +133,14 @@ impl<'a> ItemBuf<'a> {
 }
 
 impl<'a> Item<'a> {
+    /// Returns the combined size of the payload, headers and reply channel in bytes.
+    #[inline]
+    pub fn byte_len(&self) -> usize {
+        self.payload.len()
+            + self.headers.map_or(0, str::len)
+            + self.reply.as_deref().map_or(0, str::len)
+    }
+
     /// Combines this item with the metadata of its batch. `first` is the batch's first message, and
     /// `n` is this item's index.
     #[inline]

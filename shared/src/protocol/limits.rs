@@ -112,6 +112,14 @@ pub const MAX_CLOSED_CLIENTS: usize = 10_000;
 /// limit exists because each command may collect a list from every server. Further commands are
 /// delayed until one completes.
 pub const MAX_PENDING_COMMANDS: u32 = 16;
+/// Maximum number of a client's batches of messages that may be waiting to be saved. Further
+/// commands are delayed until one is.
+pub const MAX_PENDING_BATCHES: u32 = 1_024;
+/// A batch counts toward [`MAX_PENDING_BATCHES`] once more for each time that it has this many bytes.
+pub const PENDING_BATCH_BYTES: usize = 4 << 10;
+/// Maximum number of pairs of a sender and a channel whose latest message is remembered, because it
+/// has not been acknowledged. Beyond it, a retry without an idempotency key is a new message.
+pub const MAX_UNACKNOWLEDGED_SENDERS: usize = 1 << 16;
 /// Maximum number of consumer groups per channel or pattern (`too-many`). For every message, the
 /// server has to select a member of each group.
 pub const MAX_GROUPS_PER_CHANNEL: usize = 256;

@@ -255,6 +255,8 @@ impl Transaction for Faulty<dyn Transaction + '_> {
         fn init_durable_seq(channel: &str, seq: Seq) -> ();
         fn save(channel: &str, record: &Record<'_>) -> ();
         fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64)) -> bool;
+        fn merge_staged() -> ();
+        fn append_to_journal(id: i64, origin: &str, entries: &[u8]) -> ();
         fn update_counters(channel: &str, last_seq: Seq, published: u64, now: Timestamp) -> ();
         fn channel_state(name: &str) -> ChannelState;
         fn flush_channel(name: &str) -> ();

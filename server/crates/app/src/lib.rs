@@ -49,10 +49,12 @@ pub use paging::monitors::pings::{MAX_PING_BYTES, PingSignal};
 pub use paging::oncall::calendar::CalendarFeed;
 pub use publish::database_watcher::watch_database;
 pub use publish::effects::EffectContext;
+pub use publish::request::{RequestKey, publish_command};
+pub use publish::retries::Attempt;
 pub use publish::single::SingleMessage;
 pub use publish::submission::Acks;
 pub use publish::submission::PublishFuture;
-pub use publish::{Messages, PublishGrant, Published, Segment, needs_own_batch, publish_command};
+pub use publish::{Acknowledgment, Messages, PublishGrant, Published, Segment, needs_own_batch};
 pub use schedules::{
     DueTime, cancel_notification, list_scheduled, parse_due, schedule_notification,
 };

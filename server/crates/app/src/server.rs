@@ -86,7 +86,7 @@ pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
 /// Replies once all earlier commands of the connection have completed, including publishes that are
 /// waiting for a commit.
 pub(super) async fn ping(call: Arc<OwnedCall>) -> Result<Reply> {
-    call.until(|client| client.pending_commands() == 0).await?;
+    call.until(|client| !client.has_pipeline()).await?;
     Ok(Reply::Pong(PongReply {
         pong: true,
         server_time: Now::read().rfc3339().to_string(),

@@ -39,6 +39,8 @@ impl Tasks {
         rt::spawn(hubbub_store::hints::poll_database(server.store.clone()));
         if server.has_shared_database() {
             rt::spawn(follow_commits(server.store.clone(), writer.clone()));
+            rt::spawn(history::recovery::recover_lost_members(server.clone()));
+            server.load_keys().await?;
         }
         serve_procedures(server);
         services::start(server);
@@ -91,7 +93,8 @@ pub fn serve_procedures(server: &Arc<Server>) {
     chat::serve_procedures(server);
     clients::serve_procedures(server);
     history::serve_procedures(server);
-    publish::peer_receipts::serve_procedures(server);
+    publish::receipts::serve_procedures(server);
+    publish::retries::serve_procedures(server);
     queues::serve_procedures(server);
     services::serve_procedures(server);
 }

@@ -35,6 +35,8 @@ pub struct Publisher<'a> {
     pub scope: DeliveryScope,
     /// Whether the publisher will enqueue jobs for routes after the delivery.
     pub will_enqueue_routes: bool,
+    /// Whether the publisher will append the messages to the database's journal after the delivery.
+    pub will_journal: bool,
 }
 
 /// The values assigned to a batch of durable messages when it was committed.
@@ -60,6 +62,7 @@ impl<'a> Publisher<'a> {
             idempotency_keys: &[],
             scope,
             will_enqueue_routes: false,
+            will_journal: false,
         }
     }
 

@@ -83,6 +83,8 @@ impl From<Vec<Arc<Peer>>> for Targets {
 pub struct Responses<R> {
     /// The result of each peer that has succeeded.
     pub results: Vec<R>,
+    /// The origins of those peers.
+    pub origins: Vec<Arc<str>>,
     /// The error of a peer that has failed, if any has. It is `internal` for a result that cannot be
     /// decoded.
     pub error: Option<ProtocolError>,
@@ -167,13 +169,17 @@ impl Rpc {
         async move {
             let mut responses = Responses {
                 results: Vec::new(),
+                origins: Vec::new(),
                 error: None,
                 missing,
             };
             let results = join_all(calls.into_iter().map(OutgoingCall::result)).await;
             for (peer, result) in peers.iter().zip(results) {
                 match result.map(|json| decode(&json?)) {
-                    Some(Ok(result)) => responses.results.push(result),
+                    Some(Ok(result)) => {
+                        responses.results.push(result);
+                        responses.origins.push(peer.origin.clone());
+                    }
                     Some(Err(error)) => {
                         responses.error = Some(error);
                         responses.missing.push(peer.name.to_string());

@@ -8,6 +8,7 @@ use super::membership::{GossipTraffic, MemberState};
 use super::peers::Peers;
 use super::peers::peer::Peer;
 use super::rpc::Targets;
+use event_listener::Event;
 use hubbub_auth::AccessControl;
 use hubbub_broker::{Broker, Client, Now, Observer, Owner, TurnContext, seconds};
 use hubbub_net::tls::TlsAcceptor;
@@ -82,6 +83,8 @@ pub struct ClusterView {
     pub peer_timeout: Duration,
     /// The TLS configuration for client connections. `None` if TLS is disabled.
     pub tls: Option<Arc<TlsAcceptor>>,
+    /// Notified when a member is declared dead.
+    pub member_lost: Event,
     addrs: Mutex<Addrs>,
     members: Mutex<Vec<MemberStatus>>,
     balancer: Mutex<Balancer>,
@@ -126,6 +129,7 @@ impl ClusterView {
             gossip_traffic: Mutex::default(),
             is_leaving: AtomicBool::new(false),
             heartbeats_behind: AtomicU32::new(0),
+            member_lost: Event::new(),
             started_without_all_links: AtomicBool::new(false),
         }
     }

@@ -190,7 +190,7 @@ impl<'a> HttpRequest<'a> {
     }
 
     /// Returns the first value of each header in `names`, unless it is empty.
-    fn decoded_headers(&self, names: &[&str]) -> impl Iterator<Item = Cow<'a, str>> {
+    pub(crate) fn decoded_headers(&self, names: &[&str]) -> impl Iterator<Item = Cow<'a, str>> {
         let values = names.iter().filter_map(|name| self.raw_header(name));
         let texts = values.map(|value| decode_header(value.as_bytes()));
         texts.filter(|text| !text.is_empty())

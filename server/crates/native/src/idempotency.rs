@@ -1,8 +1,9 @@
 //! Handles native-protocol publishes that carry an idempotency key.
 //!
 //! Keys are collected alongside the pending batch and deduplicated by the hub. When a client marks
-//! a publish as a retry, the original may have been accepted by another server (a peer). The
-//! client's commands then block during a *peer lookup*, which asks the peers for their receipts.
+//! a publish as a retry, the original may have been accepted by another server (a peer), even one
+//! that has crashed since. The client's commands then block during a *peer lookup*, which asks the
+//! peers and the database for their receipts.
 
 use super::{NativeSession, PendingBatch};
 use hubbub_app::PublishGrant;
@@ -62,9 +63,9 @@ impl NativeSession {
             state.peer_lookups.truncate(MAX_PEER_LOOKUPS - 1);
             let lookup = (grant.name().into(), (&*keys.prefix).into(), keys.number);
             state.peer_lookups.insert(0, lookup);
-            state.awaiting_peers =
-                self.server
-                    .fetch_peer_receipts(&self.caller, grant.name(), &keys);
+            state.awaiting_peers = self
+                .server
+                .fetch_receipts(&self.caller, grant.name(), &keys);
             if state.awaiting_peers {
                 return Ok(false);
             }

@@ -6,8 +6,8 @@
 mod idempotency;
 
 use hubbub_app::{
-    Acks, Call, Caller, CommandSlot, Messages, Outcome, PublishGrant, Published, Segment, Server,
-    reply_done, validate_short_text,
+    Acknowledgment, Acks, Call, Caller, CommandSlot, Messages, Outcome, PublishGrant, Published,
+    Segment, Server, reply_done, validate_short_text,
 };
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
@@ -21,9 +21,7 @@ use hubbub_shared::message::Headers;
 use hubbub_shared::names::{ClientName, has_prefix, strip_hash, validate_channel_name};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::{
-    MAX_FAILED_LOGINS, MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS, MAX_PENDING_COMMANDS,
-};
+use hubbub_shared::protocol::limits::{MAX_FAILED_LOGINS, MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS};
 use hubbub_shared::{Encoding, Op};
 use idempotency::IdempotencyState;
 use std::borrow::Cow;
@@ -518,14 +516,22 @@ impl NativeSession {
         } else {
             Acks::ById(&batch.ids)
         };
+        let all = 0..batch.items.len();
+        // A publisher that sets keys without IDs takes the reply to a later `ping` for their
+        // acknowledgment, as the client library does.
+        let acknowledgment = if acks.count(&all) > 0 || !batch.idempotency_keys.is_empty() {
+            Acknowledgment::Flushed
+        } else {
+            Acknowledgment::None
+        };
         let messages = Messages {
             keys: &batch.idempotency_keys,
             acks,
+            acknowledgment,
             echo: self.echo,
             receive_buffer: batch.receive_buffer,
             ..Messages::new(&batch.items)
         };
-        let all = 0..batch.items.len();
         match self.server.publish(&self.caller, &grant, messages, turn) {
             Ok(Published::Delivered(published)) => {
                 let receipt = PublishReceipt {
@@ -534,7 +540,7 @@ impl NativeSession {
                 };
                 self.acknowledge(&grant, acks, all, &receipt, turn);
             }
-            Ok(Published::Enqueuing(_) | Published::Committing) => {}
+            Ok(Published::Journaling(_) | Published::Enqueuing(_) | Published::Committing) => {}
             Ok(Published::Segments(segments)) => {
                 for Segment { messages, result } in segments {
                     match result {
@@ -727,7 +733,7 @@ impl Protocol for NativeSession {
     }
 
     /// A text client blocks on any pending reply, because its replies have no IDs and must be sent
-    /// in order. Other clients may have up to `MAX_PENDING_COMMANDS` in flight.
+    /// in order. Other clients block once their pipeline is full.
     fn is_blocked(&self) -> bool {
         if self.is_quitting {
             return self.client.is_waiting();
@@ -735,10 +741,9 @@ impl Protocol for NativeSession {
         if !self.command_slot.is_empty() {
             return self.command_slot.is_blocked(&self.client);
         }
-        let pending = self.client.pending_commands();
-        pending > 0
+        self.client.has_pipeline()
             && (self.encoding() == Encoding::Text
-                || pending >= MAX_PENDING_COMMANDS
+                || self.client.is_pipeline_full()
                 || self.is_awaiting_peers())
     }
 

@@ -7,13 +7,19 @@ use crate::mail::{InboundMail, MAX_STORED_FILES};
 use crate::reply::is_temporary;
 use futures::channel::oneshot;
 use hubbub_app::attachments::UploadTarget;
-use hubbub_app::{BlockingTask, Caller, MAX_PING_BYTES, Messages, PingSignal, Result};
+use hubbub_app::{
+    Acknowledgment, Attempt, BlockingTask, Caller, MAX_PING_BYTES, Messages, PingSignal, Result,
+};
 use hubbub_broker::{Client, CommitCallback, CommitStatus, Principal, TurnContext};
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_HOPS, MAX_MAIL_TEXT_BYTES};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long after a refusal the same mail is its retry. Postfix backs off to 4,000 s by default.
+const RETRY_WINDOW: Duration = Duration::from_secs(2 * 3_600);
 
 /// The envelope of a mail.
 pub(crate) struct Transaction {
@@ -42,7 +48,7 @@ impl Smtp {
     ) -> Result<bool> {
         // `raw.memory` is held until this function returns, and so also covers the parsed mail.
         let recipients = transaction.recipients;
-        let mut mail = self.parse(client, raw.bytes).await?;
+        let (mut mail, attempt) = self.parse(client, raw.bytes).await?;
         let is_to_hub = self.is_to_own_sender(&mail, &recipients);
         mail.is_response |= if transaction.has_sender {
             is_to_hub && self.is_from_own_target(&mail)
@@ -65,7 +71,7 @@ impl Smtp {
             let published = match recipient.ping.take() {
                 Some(ping) => self.publish_ping(client, recipient, ping, &mail).await,
                 None => {
-                    self.publish_message(client, recipient, &mail, &mut stored_bytes)
+                    self.publish_message(client, recipient, &mail, attempt, &mut stored_bytes)
                         .await
                 }
             };
@@ -111,10 +117,17 @@ impl Smtp {
         destinations.any(|destination| destination.target.masked().eq_ignore_ascii_case(&target))
     }
 
-    async fn parse(&self, client: &Arc<Client>, raw: Vec<u8>) -> Result<InboundMail> {
+    async fn parse(&self, client: &Arc<Client>, raw: Vec<u8>) -> Result<(InboundMail, Attempt)> {
         let max_text_bytes =
             MAX_MAIL_TEXT_BYTES.min(self.server.broker.limits.max_unescaped_text());
-        let parse = move || InboundMail::parse(&raw, max_text_bytes);
+        let parse = move || {
+            let mail = InboundMail::parse(&raw, max_text_bytes)?;
+            // A device that retries may write a new date and message ID.
+            let files = Vec::from_iter(mail.files.iter().map(|file| &file.content));
+            let content = (&mail.from, &mail.subject, &mail.text, files);
+            let attempt = Attempt::new(content, RETRY_WINDOW);
+            Ok((mail, attempt))
+        };
         let parsed = BlockingTask::start(&self.parser_pool, client, parse)?.join();
         parsed.await.ok_or_else(|| canceled(oneshot::Canceled))?
     }
@@ -161,6 +174,7 @@ impl Smtp {
         client: &Client,
         recipient: Recipient,
         mail: &InboundMail,
+        attempt: Attempt,
         stored_bytes: &mut usize,
     ) -> Result<()> {
         let server = &self.server;
@@ -228,6 +242,8 @@ impl Smtp {
             let commit_status = CommitStatus::with_callback(CommitSender(sender));
             let items = [message.item()];
             let messages = Messages {
+                acknowledgment: Acknowledgment::Flushed,
+                attempt: Some(attempt),
                 commit_status: Some(&commit_status),
                 ..Messages::new(&items)
             };

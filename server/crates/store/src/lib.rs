@@ -1,6 +1,6 @@
 //! The database shared by all servers of a hub: an SQLite file (`hubbub.db`) or PostgreSQL.
 //!
-//! This crate has the schema, the message log ([`messages`]), the job [`queue`] and the change
+//! This crate has the schema, the message log ([`messages`]) and its [`journal`], the job [`queue`] and the change
 //! [`feed`]s. The queries of a feature are in that feature's `db` module.
 //!
 //! Async code passes closures to a [`Store`], whose threads run them against a blocking API: one
@@ -36,6 +36,7 @@ pub mod copy;
 mod error;
 pub mod feed;
 pub mod hints;
+pub mod journal;
 mod key_expiry;
 pub mod messages;
 mod migrations;

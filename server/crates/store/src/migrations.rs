@@ -60,6 +60,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         sqlite: "",
         postgres: "",
     },
+    Migration {
+        common: include_str!("../schema/113.sql"),
+        sqlite: include_str!("../schema/113.sqlite.sql"),
+        postgres: include_str!("../schema/113.postgres.sql"),
+    },
 ];
 
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the

@@ -138,6 +138,10 @@ pub trait Database: Send {
     fn is_nearly_full(&self) -> bool {
         false
     }
+    /// Returns the bytes that were left for messages at the last transaction, if they may be scarce.
+    fn available_bytes(&self) -> Option<u64> {
+        None
+    }
     /// Frees some of the disk's reserve if the last transaction was [`Urgency::Critical`]. Call it
     /// after [`crate::ErrorKind::Full`]. Returns `true` if another attempt may now succeed.
     fn release_reserve(&mut self) -> bool {
@@ -211,6 +215,13 @@ pub trait Transaction: Sql {
     ) -> Result<bool, Error> {
         Ok(false)
     }
+    /// Moves all staged messages to the main table, so that [`Transaction::save`] knows of them.
+    fn merge_staged(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+    /// Inserts a row of the [`crate::journal`]. It may use only the disk space that is left for
+    /// messages.
+    fn append_to_journal(&mut self, id: i64, origin: &str, entries: &[u8]) -> Result<(), Error>;
     /// Records a non-durable channel's last sequence number and how many messages were ever
     /// published to it. Both include messages that are never saved.
     fn update_counters(

@@ -2,6 +2,7 @@
 
 use super::db::acl::{self, LastUse, SecretName, SecretUse};
 use super::db::logins::{self, PasswordLogin};
+use crate::context::Server;
 use futures::channel::oneshot;
 use hubbub_auth::records::AclChanges;
 use hubbub_auth::{AccessControl, token_id_and_hash};
@@ -159,8 +160,8 @@ impl AclSync {
     /// immediately, and all others at the next database poll.
     ///
     /// Must be called before the first peer connects.
-    pub fn start(self: &Arc<Self>, writer: &Arc<SocketWriter>) {
-        rt::spawn(self.clone().keep_gate_open(writer.clone()));
+    pub fn start(self: &Arc<Self>, server: &Arc<Server>) {
+        rt::spawn(self.clone().keep_gate_open(server.clone()));
         self.follower.start(self, AclSync::handle_refresh);
     }
 
@@ -278,14 +279,16 @@ impl AclSync {
     /// Renews the input gate and saves the last-used times periodically. If the gate has closed, this
     /// server may have missed a change, and first catches up. If the database does not respond in
     /// time, the cached ACLs apply.
-    async fn keep_gate_open(self: Arc<Self>, writer: Arc<SocketWriter>) {
+    async fn keep_gate_open(self: Arc<Self>, server: Arc<Server>) {
+        let writer = &server.writer;
         loop {
             let mut now = clock::wall();
             if writer.input_gate.is_closed(now) {
                 let (done, caught_up) = oneshot::channel();
                 let refresh = self.clone().handle_refresh(RefreshTrigger::Hint);
+                let keys = server.clone().catch_up_with_keys();
                 // A refresh must not be canceled, so it runs in a task of its own.
-                rt::spawn(async move { drop(done.send(refresh.await)) });
+                rt::spawn(async move { drop(done.send(futures::join!(refresh, keys))) });
                 rt::timeout_at(clock::now() + SYNC_TIMEOUT, caught_up).await;
                 now = clock::wall();
             }

@@ -23,7 +23,7 @@ pub(crate) fn start(server: &Arc<Server>) {
     rt::spawn(expire_provisional(server.clone()));
     rt::spawn(enforce_acls(server.clone()));
     rt::spawn(report_suspicions(server.clone()));
-    server.accounts.acl.start(&server.writer);
+    server.accounts.acl.start(server);
 }
 
 async fn report_suspicions(server: Arc<Server>) {

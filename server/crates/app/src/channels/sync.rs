@@ -221,6 +221,9 @@ impl ChannelSync {
         match *cached_cursor {
             Some(previous) if cursor.is_reachable_from(previous) => {
                 for channel in channels::changed_after(sql, previous.version)? {
+                    if channel.deleted_version > previous.version {
+                        self.store.purge_journal();
+                    }
                     self.apply(channel, false);
                 }
             }

@@ -93,8 +93,8 @@ impl Conversations {
     /// channels also flushes the backlog, as far as time allows.
     ///
     /// # Errors
-    /// `storage` if a server fails to save them in time. A peer that does not respond is not an
-    /// error, because its unsaved messages are out of reach in any case.
+    /// `storage` if a server fails to save them in time. The journal of a peer that does not respond
+    /// is recovered instead.
     pub(crate) async fn flush_channels(&self, channels: Vec<String>) -> Result<(), ProtocolError> {
         let flushes = channels
             .chunks(MAX_FLUSH_NAMES)
@@ -118,7 +118,12 @@ impl Conversations {
         let peers = self.cluster.peers.all().into();
         let remote = self.rpc.gather(&FLUSH, &patterns, peers, timeout);
         let (is_saved, remote) = futures::join!(flush_local(&self.store, &patterns), remote);
-        is_saved && !remote.results.contains(&false)
+        if !is_saved || remote.results.contains(&false) {
+            return false;
+        }
+        let recovery = self.store.recover_journals(&remote.origins);
+        let recovered = rt::timeout_at(clock::now() + FLUSH_TIMEOUT, recovery).await;
+        recovered.is_some_and(|result| result.is_ok())
     }
 
     async fn apply_amendments(&self) -> Result<(), ProtocolError> {
@@ -127,6 +132,9 @@ impl Conversations {
             let after = *version;
             let read = move |sql: &mut dyn Reader| read_page(sql, after);
             let (messages, end, has_more) = self.store.query(Tenant::default().id, read).await?;
+            if !messages.is_empty() {
+                self.store.purge_journal();
+            }
             for message in &messages {
                 self.apply(message).await;
             }

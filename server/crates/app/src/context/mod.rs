@@ -22,6 +22,7 @@ use crate::clients::state::Watchers;
 use crate::paging::delivery::DeliveryService;
 use crate::paging::monitors::cache::MonitorCache;
 use crate::paging::state::PagingState;
+use crate::publish::retries::Retries;
 use crate::schedules::timers::Schedules;
 use event_listener::Event;
 use futures::future::BoxFuture;
@@ -123,6 +124,8 @@ pub struct Server {
     pub delivery: Arc<DeliveryService>,
     /// The components that a durable publish updates in its transaction.
     pub effects: Arc<EffectContext>,
+    /// Recognizes retries that have no idempotency key.
+    pub(crate) retries: Arc<Retries>,
     /// Runs transactions and queries.
     pub store: Arc<Store>,
     /// Logins, tokens and invitations.
@@ -206,6 +209,7 @@ impl Server {
         let delivery = Arc::new(delivery);
         Ok(Arc::new(Server {
             rpc: Rpc::new(&cluster, &writer),
+            retries: Arc::new(Retries::new(cluster.clone(), Rpc::new(&cluster, &writer))),
             pre_login_limits: Limits {
                 max_line: broker.limits.max_line.min(MAX_PRE_LOGIN_BYTES),
                 max_frame,

@@ -3,6 +3,7 @@
 mod cache_scan;
 pub(crate) mod page;
 pub(crate) mod reader;
+pub(crate) mod recovery;
 pub(crate) mod replay;
 pub(crate) mod search;
 pub mod stored;

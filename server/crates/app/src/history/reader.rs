@@ -15,6 +15,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::Code;
 use hubbub_store::Reader;
+use hubbub_store::journal::{self, Span};
 use hubbub_store::messages::{channels, history};
 use hubbub_store::{READ_TIMEOUT, read_error};
 use std::sync::atomic::Ordering;
@@ -32,14 +33,18 @@ pub(crate) struct MergedPage {
     pub has_failed: bool,
 }
 
-/// Returns the peers that may have unsaved messages for `patterns`.
-fn sources(server: &Server, patterns: &[Pattern]) -> Targets {
-    let needs_no_peers = |pattern: &Pattern| {
+/// Returns `true` if no peer can have unsaved messages for `patterns`.
+fn is_fully_stored(server: &Server, patterns: &[Pattern]) -> bool {
+    patterns.iter().all(|pattern| {
         let name = pattern.as_str();
         !pattern.has_wildcards()
             && (is_server_local(name) || server.channel_sync.is_fully_stored(name))
-    };
-    if patterns.iter().all(needs_no_peers) {
+    })
+}
+
+/// Returns the peers that may have unsaved messages for `patterns`.
+fn sources(server: &Server, patterns: &[Pattern]) -> Targets {
+    if is_fully_stored(server, patterns) {
         Targets::default()
     } else {
         server.cluster.all_targets()
@@ -56,23 +61,32 @@ async fn read<Q>(
     remote: impl Future<Output = Responses<HistoryPage>>,
 ) -> MergedPage
 where
-    Q: FnOnce(&mut dyn Reader, u16) -> SqlResult<HistoryPage> + Send + 'static,
+    Q: FnOnce(&mut dyn Reader, u16) -> SqlResult<HistoryPage> + Clone + Send + 'static,
 {
-    let stored = async {
-        match stored {
-            Some(query) if call.server.has_shared_database() => {
-                // The cache may not have received the commit that created the channel yet.
-                let uncached = match patterns {
-                    [channel] if !cached.is_known => Some(channel.to_string()),
-                    _ => None,
-                };
-                read_stored(call, query, uncached).await
-            }
-            _ => Ok(HistoryPage::default()),
-        }
+    let server = &call.server;
+    let (Some(query), true) = (stored, server.has_shared_database()) else {
+        return merge(cached, Ok(HistoryPage::default()), remote.await);
     };
-    let (stored, remote) = futures::join!(stored, remote);
-    merge(cached, stored, remote)
+    // The cache may not have received the commit that created the channel yet.
+    let uncached = match patterns {
+        [channel] if !cached.is_known => Some(channel.to_string()),
+        _ => None,
+    };
+    let stored = read_stored(call, query.clone(), uncached.clone());
+    let (mut stored, mut remote) = futures::join!(stored, remote);
+
+    // The acknowledged messages of a server that has not responded may be only in its journal.
+    if let Ok((_, journals)) = &stored
+        && !is_fully_stored(server, patterns)
+        && server.store.needs_recovery(journals, &remote.origins)
+    {
+        let recovery = server.store.recover_journals(&remote.origins);
+        match with_deadline(clock::now() + READ_TIMEOUT, recovery).await {
+            Ok(()) => stored = read_stored(call, query, uncached).await,
+            Err(_) => remote.missing.push(DATABASE_SOURCE.to_owned()),
+        }
+    }
+    merge(cached, stored.map(|(page, _)| page), remote)
 }
 
 fn merge(
@@ -90,8 +104,13 @@ fn merge(
     }
 }
 
-/// Runs `query`, and also finds out whether the channel `uncached` exists. Fails with `storage`.
-async fn read_stored<Q>(call: &OwnedCall, query: Q, uncached: Option<String>) -> Result<HistoryPage>
+/// Runs `query`, and also finds out whether the channel `uncached` exists, and which servers have
+/// a journal. Fails with `storage`.
+async fn read_stored<Q>(
+    call: &OwnedCall,
+    query: Q,
+    uncached: Option<String>,
+) -> Result<(HistoryPage, Vec<Span>)>
 where
     Q: FnOnce(&mut dyn Reader, u16) -> SqlResult<HistoryPage> + Send + 'static,
 {
@@ -103,12 +122,14 @@ where
         // A canceled read stays queued. Holding its client keeps the connection charged to its
         // quota, which bounds the number of such reads.
         let _client = client;
-        let result = query(reader, number).and_then(|mut page| {
+        // The journals come first, so that a concurrent recovery cannot hide a message from both.
+        let result = journal::spans(reader).and_then(|journals| {
+            let mut page = query(reader, number)?;
             if let Some(channel) = &uncached {
                 page.is_known =
                     !page.messages.is_empty() || channels::get(reader, channel)?.is_used();
             }
-            Ok(page)
+            Ok((page, journals))
         });
         if !is_failing.swap(result.is_err(), Ordering::Relaxed)
             && let Err(error) = &result
@@ -186,7 +207,10 @@ pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
 }
 
 /// Fails a database query with `storage` unless it completes by `deadline`.
-async fn with_deadline<T>(deadline: Instant, query: impl Future<Output = Result<T>>) -> Result<T> {
+pub(super) async fn with_deadline<T>(
+    deadline: Instant,
+    query: impl Future<Output = Result<T>>,
+) -> Result<T> {
     rt::timeout_at(deadline, query)
         .await
         .ok_or_else(read_error)?
@@ -200,6 +224,7 @@ mod tests {
     fn responses(error: Option<ProtocolError>) -> Responses<HistoryPage> {
         Responses {
             results: Vec::new(),
+            origins: Vec::new(),
             error,
             missing: Vec::new(),
         }

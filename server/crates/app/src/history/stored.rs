@@ -23,6 +23,7 @@ const LATEST_BYTES: usize = 4 << 20;
 const BACKWARD_PAGE_BYTES: usize = 2 << 20;
 
 /// A read of the next messages in the channels that match some patterns.
+#[derive(Clone)]
 pub struct ForwardRead {
     pub patterns: Vec<Pattern>,
     /// The HLC value after which non-durable messages are read.

@@ -12,6 +12,7 @@ use crate::channels::sync_peers;
 use crate::context::{Caller, Result, Server};
 use crate::mqtt::db::sessions::{Fence, Mutation};
 use crate::publish::{Messages, PublishGrant};
+use crate::{Acknowledgment, Published};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
 use hubbub_broker::{Client, CommitStatus, Item, PublishOutcome, TurnContext};
 use hubbub_shared::encoding::PayloadBuf;
@@ -88,8 +89,8 @@ impl<'b> PublishBatch<'b> {
         self.grant.as_ref().is_some_and(PublishGrant::is_durable)
     }
 
-    /// Publishes the batch. Returns `None` if a commit is pending, in which case any failure is
-    /// recorded in `commit_status`.
+    /// Publishes the batch. It has a `commit_status` if it will be acknowledged, and any failure of a
+    /// commit is recorded there. Returns `None` if the outcome depends on a commit.
     #[inline]
     pub fn publish(
         &mut self,
@@ -118,16 +119,22 @@ impl<'b> PublishBatch<'b> {
         };
 
         let session = self.session.take();
+        let acknowledgment = match commit_status {
+            Some(_) => Acknowledgment::Written,
+            None => Acknowledgment::None,
+        };
         let messages = Messages {
+            acknowledgment,
             echo,
             receive_buffer,
             commit_status,
             session: session.as_ref(),
             ..Messages::new(items)
         };
-        server
-            .publish(caller, grant, messages, turn)?
-            .into_outcome()
+        match server.publish(caller, grant, messages, turn)? {
+            Published::Journaling(outcome) => Ok(Some(outcome)),
+            published => published.into_outcome(),
+        }
     }
 }
 

@@ -4,16 +4,16 @@
 //! fails, no subscriber receives it.
 
 use super::effects::{BatchEffects, alert_state};
-use super::enqueue::matching_groups;
-use super::submission::{Partition, Submission};
+use super::jobs::matching_groups;
+use super::submission::{Partition, Submission, shed_sender};
 use crate::mqtt::db::sessions::{self, Fence, Mutation};
 use crate::queues::job::{Envelope, GroupJob};
 use hubbub_broker::channel::tail::LocalPublisher;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::groups::GroupId;
 use hubbub_broker::{
-    AcceptedBatch, Broker, CloseReason, CommitInfo, CommitStatus, DeliveryScope, PendingCommand,
-    PublishOutcome, Publisher, TurnContext,
+    AcceptedBatch, Broker, CommitInfo, CommitStatus, DeliveryScope, PendingCommand, PublishOutcome,
+    Publisher, TurnContext,
 };
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
@@ -115,6 +115,7 @@ impl DurableBatch {
                 idempotency_keys: &keys,
                 scope: DeliveryScope::Cluster,
                 will_enqueue_routes: false,
+                will_journal: false,
             };
             if !segment.is_duplicate {
                 let items = &items[messages.clone()];
@@ -328,17 +329,7 @@ impl WriteOp for DurableBatch {
         let client = client.clone();
         broker.channels.tail.lock().remove_publisher(self.first_id);
         self.batch.finish(result, broker, turn);
-
-        // Otherwise the sender would retry here, although another server could store its message.
-        let cluster = &self.effects.context.cluster;
-        if error.code == Code::Storage && !cluster.is_ready() {
-            let mut alternatives = cluster.drain_targets();
-            if client.is_proxied() {
-                alternatives.clear();
-            }
-            let reason = CloseReason::Reconnect(error, fastrand::u64(0..200), alternatives);
-            broker.close(&client, reason, turn);
-        }
+        shed_sender(&client, error, &self.effects.context.cluster, broker, turn);
     }
 }
 

@@ -5,15 +5,16 @@
 //! suppress another's messages or read the cached replies to its requests. A scoped key has the
 //! form `SCOPE<TAB>KEY`. A client cannot forge one, because its own keys cannot contain a tab.
 
-use super::enqueue::EnqueueJobs;
+use super::retries::SenderId;
+use super::save::{SaveBatch, SavedForm};
 use super::submission::{Submission, submit};
-use super::{Messages, PublishGrant, Published, Segment};
+use super::{Messages, PublishGrant, Published, Segment, total_bytes};
 use crate::context::{Caller, Result, Server};
 use hubbub_auth::digest;
 use hubbub_broker::dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
 use hubbub_broker::quota::network;
-use hubbub_broker::{Channel, DeliveryScope, Item, Principal, Publisher, TurnContext};
-use hubbub_shared::protocol::access::Permission;
+use hubbub_broker::{Channel, DeliveryScope, Item, Principal, Publisher, TurnContext, check_size};
+use hubbub_shared::message::TRANSIENT_SEQ;
 use std::borrow::Cow;
 
 /// The arguments that all segments of a batch with idempotency keys share.
@@ -35,7 +36,10 @@ impl KeyedBatch<'_> {
     ) -> Result<Option<PublishReceipt>> {
         let accepted =
             (self.server).accept(self.caller, self.grant, messages, offset, self.turn)?;
-        let (Published::Delivered(published) | Published::Enqueuing(published)) = accepted else {
+        let (Published::Delivered(published)
+        | Published::Journaling(published)
+        | Published::Enqueuing(published)) = accepted
+        else {
             return Ok(None);
         };
 
@@ -43,45 +47,40 @@ impl KeyedBatch<'_> {
             origin: None,
             published,
         };
+        let channel = &self.grant.channel.name;
         let now = self.turn.now.instant;
-        self.dedup
-            .record(self.grant.name(), messages.keys, &receipt, now);
-        Ok(matches!(accepted, Published::Delivered(_)).then_some(receipt))
+        self.dedup.record(channel, messages.keys, &receipt, now);
+        if matches!(accepted, Published::Delivered(_)) {
+            return Ok(Some(receipt));
+        }
+        for keys in messages.keys {
+            self.dedup.queue_unsaved(receipt.with_keys(channel, keys));
+        }
+        Ok(None)
     }
 
     /// Returns the `receipt` of the originals for duplicates, which start at `offset` in the batch.
-    ///
-    /// The originals were delivered, but may have failed to enqueue their jobs. If they have any,
-    /// this submits those again and returns `None`.
+    /// Returns `None` if they wait for a commit.
     fn accept_duplicates(
         &mut self,
         messages: Messages<'_>,
         offset: usize,
         receipt: PublishReceipt,
     ) -> Result<Option<PublishReceipt>> {
-        let KeyedBatch { server, caller, .. } = *self;
-        let channel = &self.grant.channel;
-        let items = messages.items;
-        let queue_count = server.queue_count(channel, items);
-        if queue_count == 0 {
+        let KeyedBatch {
+            server,
+            caller,
+            grant,
+            ..
+        } = *self;
+        let turn = &mut *self.turn;
+        let Some(save) = server.save_again(caller, grant, messages, offset, &receipt, turn)? else {
             return Ok(Some(receipt));
-        }
-
-        for keys in messages.keys {
-            self.dedup.renew(&channel.name, keys, self.turn.now.instant);
-        }
-        server.authorize(caller, Permission::Write, &channel.name)?;
-        let publisher = Publisher {
-            client: caller.client.as_ref(),
-            commit_status: messages.commit_status,
-            idempotency_keys: messages.keys,
-            ..Publisher::named(caller.name.as_str(), DeliveryScope::Cluster)
         };
-        let acks = messages.acks.to_pending(offset..offset + items.len());
-        let batch = Submission::new(channel, &publisher, items, acks, self.turn.timestamp);
-        let jobs = EnqueueJobs::new(batch, receipt.published, queue_count, &server.delivery);
-        submit(jobs.into_retry(receipt.origin, &server.broker), server)?;
-        Ok(None)
+        for keys in messages.keys {
+            self.dedup.renew(grant.name(), keys, turn.now.instant);
+        }
+        submit(save, server).map(|()| None)
     }
 }
 
@@ -133,12 +132,89 @@ impl Server {
         answered
     }
 
-    /// Returns the number of consumer groups and routes whose jobs for `items` are committed after
-    /// the delivery. It is 0 on a durable channel.
-    fn queue_count(&self, channel: &Channel, items: &[Item<'_>]) -> usize {
-        if channel.is_durable() {
-            return 0;
+    /// Accepts a message that repeats its sender's latest one, which has this `receipt`.
+    pub(super) fn accept_retry(
+        &self,
+        caller: &Caller,
+        grant: &PublishGrant,
+        messages: Messages<'_>,
+        receipt: PublishReceipt,
+        turn: &mut TurnContext,
+    ) -> Result<Published> {
+        let published = receipt.published;
+        let Some(mut save) = self.save_again(caller, grant, messages, 0, &receipt, turn)? else {
+            return Ok(Published::Delivered(published));
+        };
+        // A device that repeats its reading without ever retrying looks the same, and is alive.
+        let channel = &grant.channel;
+        if channel.is_monitored() {
+            let id = self.broker.channels.history.next_id(turn.now.wall, 1);
+            self.record_activity(
+                &channel.name,
+                self.source_of(caller),
+                messages.items,
+                id,
+                turn,
+            );
         }
+        save.sender = Some(SenderId::new(caller, grant.name()));
+        submit(save, self)?;
+        Ok(Published::Enqueuing(published))
+    }
+
+    /// Returns the operation that saves duplicates and enqueues their jobs, in case that has failed
+    /// for the originals, which have this `receipt`. Returns `None` if there is nothing to commit.
+    fn save_again(
+        &self,
+        caller: &Caller,
+        grant: &PublishGrant,
+        messages: Messages<'_>,
+        offset: usize,
+        receipt: &PublishReceipt,
+        turn: &TurnContext,
+    ) -> Result<Option<SaveBatch>> {
+        // A durable message gets its receipt after its commit.
+        let is_committed = receipt.published.first_id.position().is_some();
+        let is_transient = receipt.published.first_seq == TRANSIENT_SEQ;
+        if is_committed || is_transient {
+            return Ok(None);
+        }
+        let channel = &grant.channel;
+        let Messages {
+            items,
+            acknowledgment,
+            ..
+        } = messages;
+        let queue_count = self.queue_count(channel, items);
+        let form = if self.must_save(channel, DeliveryScope::Cluster, acknowledgment) {
+            SavedForm::Rows
+        } else if queue_count > 0 {
+            SavedForm::Nothing
+        } else {
+            return Ok(None);
+        };
+
+        self.renew_grant(caller, grant, turn.now)?;
+        for item in items {
+            check_size(item.payload, item.headers, &self.broker.limits)?;
+        }
+        caller.charge_rate_limit(items.len(), || total_bytes(items), turn.now)?;
+        let publisher = Publisher {
+            client: caller.client.as_ref(),
+            commit_status: messages.commit_status,
+            idempotency_keys: messages.keys,
+            ..Publisher::named(caller.name.as_str(), DeliveryScope::Cluster)
+        };
+        let acks = messages.acks.to_pending(offset..offset + items.len());
+        let batch = Submission::new(channel, items.len(), acks, turn.timestamp);
+        let batch = batch.copy_messages(&publisher, items);
+        let receipt = receipt.clone();
+        let save = SaveBatch::new(self, batch, receipt, form, queue_count, acknowledgment);
+        Ok(Some(save))
+    }
+
+    /// Returns the number of consumer groups and routes that take each of `items`.
+    fn queue_count(&self, channel: &Channel, items: &[Item<'_>]) -> usize {
         let is_private = self.access.is_private(&channel.name);
         let (groups, _) = self.broker.groups.matching(&channel.name, is_private);
         groups.len() + self.delivery.jobs_per_message(channel, items)

@@ -90,7 +90,8 @@ impl WriteOp for PublishIncoming {
                 headers: headers.as_json(),
                 ..to_item(&record)
             }];
-            let batch = Submission::new(channel, &publisher, &items, Vec::new(), at);
+            let batch =
+                Submission::new(channel, 1, Vec::new(), at).copy_messages(&publisher, &items);
             let effects = BatchEffects::new(&self.context, &batch, &items, Source::Program, || {
                 author(&from)
             });

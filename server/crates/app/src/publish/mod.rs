@@ -10,25 +10,30 @@
 pub(crate) mod database_watcher;
 pub(crate) mod durable;
 pub(crate) mod effects;
-pub(crate) mod enqueue;
 pub(crate) mod idempotency;
 pub(crate) mod incoming;
+mod jobs;
 mod path;
-pub(crate) mod peer_receipts;
+pub(crate) mod receipts;
+pub(crate) mod request;
+pub(crate) mod retries;
+mod save;
 pub(crate) mod single;
 pub(crate) mod submission;
 
 use self::durable::DurableBatch;
 use self::effects::{AlertAuthor, BatchEffects};
-use self::enqueue::EnqueueJobs;
 use self::path::PublishPath;
+use self::retries::{Attempt, SenderId};
+use self::save::DeliveredBatch;
 use self::submission::{Acks, Submission, submit};
-use super::context::{Caller, Outcome, Server, payload};
+use super::context::{Caller, Server, payload};
 use crate::mqtt::db::sessions::{Fence, Mutation};
 use hubbub_auth::changes_channel;
 use hubbub_auth::records::Account;
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::outbox::buffers::ReceiveBuffer;
+use hubbub_broker::quota::memory;
 use hubbub_broker::{
     Channel, CommitStatus, DeliveryScope, Item, Now, PublishOutcome, Publisher, TurnContext,
     check_size,
@@ -41,7 +46,6 @@ use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::reply::{PublishedReply, Reply};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -88,6 +92,9 @@ pub struct Messages<'a> {
     pub keys: &'a [IdempotencyKeys<'a>],
     /// The messages to acknowledge to the caller's connection if they have to wait for a commit.
     pub acks: Acks<'a>,
+    pub acknowledgment: Acknowledgment,
+    /// Identifies the only message of the batch, if its retries are recognized by their content.
+    pub attempt: Option<Attempt>,
     /// Whether the publisher also receives the messages if it is subscribed.
     pub echo: bool,
     /// The receive buffer that contains the payloads. If it is set, large payloads are referenced
@@ -108,6 +115,8 @@ impl<'a> Messages<'a> {
             items,
             keys: &[],
             acks: Acks::ById(&[]),
+            acknowledgment: Acknowledgment::None,
+            attempt: None,
             echo: true,
             receive_buffer: None,
             commit_status: None,
@@ -115,6 +124,18 @@ impl<'a> Messages<'a> {
             delivery_scope: DeliveryScope::Cluster,
         }
     }
+}
+
+/// What the acknowledgment of a batch on a non-durable channel promises.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Acknowledgment {
+    /// There is none. The messages are saved later (write-behind).
+    None,
+    /// The messages survive a crash of the server, unless the database is down. This is for MQTT,
+    /// where a flush for each reading would wear out a memory card, and an error is a disconnect.
+    Written,
+    /// The messages survive a power failure.
+    Flushed,
 }
 
 /// Returns `true` if a message with these headers, a JSON object, must be the only one in its batch,
@@ -131,8 +152,10 @@ pub fn needs_own_batch(headers: Option<&str>) -> bool {
 pub enum Published {
     /// The batch was delivered, and the protocol acknowledges it now.
     Delivered(PublishOutcome),
-    /// The batch was delivered, and will be acknowledged once the jobs for its consumer groups and
-    /// routes are committed.
+    /// The batch was delivered, and will be acknowledged once it is in the journal.
+    Journaling(PublishOutcome),
+    /// The batch was delivered, and will be acknowledged once it is saved and the jobs for its
+    /// consumer groups and routes are committed. Each route will add a receiver.
     Enqueuing(PublishOutcome),
     /// The batch will be delivered and acknowledged once it is committed.
     Committing,
@@ -156,7 +179,7 @@ impl Published {
     pub fn into_outcome(self) -> Result<Option<PublishOutcome>, ProtocolError> {
         match self {
             Published::Delivered(outcome) => Ok(Some(outcome)),
-            Published::Enqueuing(_) | Published::Committing => Ok(None),
+            Published::Journaling(_) | Published::Enqueuing(_) | Published::Committing => Ok(None),
             Published::Segments(mut segments) => match segments.pop() {
                 Some(segment) => Ok(Some(segment.result?.published)),
                 None => Ok(None),
@@ -248,6 +271,13 @@ impl Server {
         messages: Messages<'_>,
         turn: &mut TurnContext,
     ) -> Result<Published, ProtocolError> {
+        if let Some(attempt) = messages.attempt
+            && messages.delivery_scope == DeliveryScope::Cluster
+            && let sender = SenderId::new(caller, grant.name())
+            && let Some(receipt) = self.retries.find(sender, attempt, turn.now.instant)
+        {
+            return self.accept_retry(caller, grant, messages, receipt, turn);
+        }
         if messages.keys.is_empty() {
             return self.accept(caller, grant, messages, 0, turn);
         }
@@ -279,6 +309,20 @@ impl Server {
         }
     }
 
+    /// Authorizes the caller again if the ACLs or its login have changed since `grant` was issued.
+    #[inline(always)]
+    fn renew_grant(
+        &self,
+        caller: &Caller,
+        grant: &PublishGrant,
+        now: Now,
+    ) -> Result<Option<PublishGrant>, ProtocolError> {
+        if grant.acl_version == self.access.acl_version(caller.login.as_ref()) {
+            return Ok(None);
+        }
+        self.authorize_publish(caller, grant.name(), now).map(Some)
+    }
+
     /// Checks messages that are not duplicates, and delivers them or submits them for a commit.
     /// `offset` is the index of the first message in the batch that `messages.acks` refers to.
     // Copying the arguments and the result between stack frames took a tenth of a publish.
@@ -291,13 +335,8 @@ impl Server {
         offset: usize,
         turn: &mut TurnContext,
     ) -> Result<Published, ProtocolError> {
-        let renewed;
-        let grant = if grant.acl_version == self.access.acl_version(caller.login.as_ref()) {
-            grant
-        } else {
-            renewed = self.authorize_publish(caller, grant.name(), turn.now)?;
-            &renewed
-        };
+        let renewed = self.renew_grant(caller, grant, turn.now)?;
+        let grant = renewed.as_ref().unwrap_or(grant);
 
         // A turn has a work budget, but authorization does not consume it. Count this publish as a
         // command instead, because the elapsed time is charged to the budget after every few
@@ -322,6 +361,7 @@ impl Server {
             idempotency_keys: messages.keys,
             scope: messages.delivery_scope,
             will_enqueue_routes: false,
+            will_journal: false,
         };
         let reopened;
         let channel = if grant.channel.needs_slow_path() {
@@ -338,11 +378,19 @@ impl Server {
         let range = offset..offset + items.len();
         if path == PublishPath::Commit {
             let acks = messages.acks.to_pending(range);
-            let batch = Submission::new(channel, &publisher, items, acks, turn.timestamp);
+            let batch = Submission::new(channel, items.len(), acks, turn.timestamp);
+            let batch = batch.copy_messages(&publisher, items);
             self.submit_durable(caller, batch, items, messages.session)?;
+            if messages.attempt.is_some() {
+                self.retries.supersede(SenderId::new(caller, grant.name()));
+            }
             return Ok(Published::Committing);
         }
 
+        publisher.will_journal = self.must_save(channel, publisher.scope, messages.acknowledgment);
+        if publisher.will_journal && !self.store.has_capacity(total_bytes(items)) {
+            return Err(memory::exhausted_error());
+        }
         let (published, queue_count) =
             self.deliver_and_route(channel, &mut publisher, items, turn)?;
         if channel.is_monitored() && publisher.scope != DeliveryScope::Transient {
@@ -350,13 +398,29 @@ impl Server {
             self.record_activity(&channel.name, source, items, published.first_id, turn);
         }
         self.note_chat(caller, channel, published, turn.now);
-        if queue_count == 0 {
+        if queue_count == 0 && !publisher.will_journal {
             return Ok(Published::Delivered(published));
         }
+
         let acks = messages.acks.to_pending(range);
-        let batch = Submission::new(channel, &publisher, items, acks, turn.timestamp);
-        let jobs = EnqueueJobs::new(batch, published, queue_count, &self.delivery);
-        submit(jobs, self)?;
+        let batch = Submission::new(channel, items.len(), acks, turn.timestamp);
+        let delivered = DeliveredBatch {
+            publisher: &publisher,
+            items,
+            published,
+            queue_count,
+        };
+        let mut save = delivered.to_op(self, batch, messages.acknowledgment);
+        if let Some(attempt) = messages.attempt {
+            let sender = SenderId::new(caller, grant.name());
+            (self.retries).begin(sender, attempt, published, turn.now.instant);
+            save.sender = Some(sender);
+        }
+        if queue_count == 0 {
+            self.store.write(Box::new(save));
+            return Ok(Published::Journaling(published));
+        }
+        submit(save, self)?;
         Ok(Published::Enqueuing(published))
     }
 
@@ -377,7 +441,7 @@ impl Server {
     }
 
     /// Delivers a batch that needs no commit. Also returns the number of routes and consumer groups
-    /// that take each message. Unless it is 0, the caller must submit [`EnqueueJobs`].
+    /// that take each message. Unless it is 0, the caller must submit their jobs.
     #[inline(always)]
     fn deliver_and_route(
         &self,
@@ -466,7 +530,7 @@ impl Server {
 /// Charges `items` to the caller's rate limit, and counts them for its connection.
 #[inline(always)]
 fn charge(caller: &Caller, items: &[Item<'_>], now: Now) -> Result<(), ProtocolError> {
-    caller.charge_rate_limit(items.len(), || items.iter().map(byte_len).sum(), now)?;
+    caller.charge_rate_limit(items.len(), || total_bytes(items), now)?;
     if let Some(client) = &caller.client {
         // Only the client's own task writes this counter, so it needs no atomic increment.
         let count = client.messages_in.load(Ordering::Relaxed) + items.len() as u64;
@@ -476,48 +540,8 @@ fn charge(caller: &Caller, items: &[Item<'_>], now: Now) -> Result<(), ProtocolE
 }
 
 #[inline]
-fn byte_len(item: &Item<'_>) -> usize {
-    item.payload.len()
-        + item.headers.map_or(0, str::len)
-        + item.reply.as_deref().map_or(0, str::len)
-}
-
-/// Runs a single `publish` command, for protocols that do not batch.
-pub fn publish_command(
-    server: &Server,
-    caller: &Caller,
-    command: &Command<'_>,
-    delivery_scope: DeliveryScope,
-    turn: &mut TurnContext,
-) -> Result<Outcome, ProtocolError> {
-    let message = parse_message(caller, command)?;
-    let grant = server.authorize_publish(caller, &command.required("channel")?, turn.now)?;
-    let items = [message.item()];
-    // `once` is the protocol's name for the idempotency key.
-    let key = command.text("once")?;
-    let key = key.map(|key| IdempotencyKeys::new(key, 0)).transpose()?;
-    let messages = Messages {
-        keys: key.as_slice(),
-        acks: Acks::All(command.id),
-        delivery_scope,
-        ..Messages::new(&items)
-    };
-    let published = server.publish(caller, &grant, messages, turn)?;
-    let Some(published) = published.into_outcome()? else {
-        return Ok(Outcome::Deferred);
-    };
-
-    let is_durable = grant.channel.is_durable() && delivery_scope != DeliveryScope::Transient;
-    let origin = match server.broker.channels.tail.origin() {
-        Some(origin) if is_durable => origin.to_string(),
-        _ => server.broker.origin.clone(),
-    };
-    Ok(Outcome::Reply(Reply::Published(PublishedReply {
-        origin,
-        seq: published.first_seq,
-        id: published.first_id,
-        subscribers: published.receivers,
-    })))
+fn total_bytes(items: &[Item<'_>]) -> usize {
+    items.iter().map(Item::byte_len).sum()
 }
 
 /// Builds a message from a command's `data`, `headers` and `reply` arguments, and validates it.

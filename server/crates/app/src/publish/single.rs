@@ -1,9 +1,10 @@
 //! Publishes one message for a task or a command, which can then await its commit.
 
+use super::Acknowledgment;
 use super::durable::DurableBatch;
 use super::effects::{AlertAuthor, BatchEffects};
-use super::enqueue::EnqueueJobs;
 use super::path::PublishPath;
+use super::save::DeliveredBatch;
 use super::submission::{PublishFuture, Submission};
 use crate::context::{Caller, Result, Server};
 use crate::paging::monitors::record::Source;
@@ -108,8 +109,10 @@ impl Server {
         let needs_commit =
             message.is_durable || channel.is_monitored() && !is_reading && self.has_probe(channel);
         let path = PublishPath::choose(channel, &items, message.scope, needs_commit);
+        let at = turn.timestamp;
+        let new_batch = || Submission::new(channel, 1, Vec::new(), at);
         if path == PublishPath::Commit {
-            let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
+            let batch = new_batch().copy_messages(&publisher, &items);
             let effects = BatchEffects::new(&self.effects, &batch, &items, message.source, || {
                 message.author
             });
@@ -118,6 +121,12 @@ impl Server {
             }));
         }
 
+        // Once its job is gone, only the database has the message.
+        let acknowledgment = match message.job {
+            Some(_) => Acknowledgment::Flushed,
+            None => Acknowledgment::None,
+        };
+        publisher.will_journal = self.must_save(channel, message.scope, acknowledgment);
         let (published, queue_count) =
             self.deliver_and_route(channel, &mut publisher, &items, turn)?;
         if channel.is_monitored() {
@@ -129,12 +138,17 @@ impl Server {
                 turn,
             );
         }
-        if queue_count == 0 {
+        if queue_count == 0 && !publisher.will_journal {
             return Ok(self.ack_job(Some(published), message.job));
         }
-        let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
-        Ok(batch.submit_and_wait(message.job, self, |batch| {
-            EnqueueJobs::new(batch, published, queue_count, &self.delivery)
+        let delivered = DeliveredBatch {
+            publisher: &publisher,
+            items: &items,
+            published,
+            queue_count,
+        };
+        Ok(new_batch().submit_and_wait(message.job, self, |batch| {
+            delivered.to_op(self, batch, acknowledgment)
         }))
     }
 

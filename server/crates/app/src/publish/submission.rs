@@ -7,9 +7,10 @@ use futures::future::BoxFuture;
 use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::quota::memory;
 use hubbub_broker::{
-    Broker, Channel, Client, Item, PendingCommand, PublishOutcome, Publisher, RecordBuffer,
-    Rfc3339, TurnContext,
+    Broker, Channel, Client, CloseReason, Item, PendingCommand, PublishOutcome, Publisher,
+    RecordBuffer, Rfc3339, TurnContext,
 };
+use hubbub_cluster::ClusterView;
 use hubbub_shared::encoding::{Outgoing, PublishedRef};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -89,6 +90,9 @@ pub(super) struct PendingAck {
 #[derive(Clone)]
 pub(super) struct Submission {
     pub channel: Arc<Channel>,
+    /// The number of messages.
+    pub len: usize,
+    /// A copy of the messages, after [`Submission::copy_messages`].
     pub messages: RecordBuffer,
     pub keys: Vec<IdempotencyKeys<'static>>,
     pub at: Rfc3339,
@@ -110,25 +114,36 @@ pub(super) struct Partition {
 }
 
 impl Submission {
-    /// Copies `items` into a new batch.
+    /// Creates a batch of `len` messages, without a copy of them.
     pub(super) fn new(
         channel: &Arc<Channel>,
-        publisher: &Publisher<'_>,
-        items: &[Item<'_>],
+        len: usize,
         acks: Vec<PendingAck>,
         at: Rfc3339,
     ) -> Submission {
-        let keys = publisher.idempotency_keys.iter();
         Submission {
             channel: channel.clone(),
-            messages: RecordBuffer::pack(publisher.name, items, MessageId::default(), at.at()),
-            keys: keys.map(IdempotencyKeys::to_owned).collect(),
+            len,
+            messages: RecordBuffer::default(),
+            keys: Vec::new(),
             at,
             job: None,
-            pending: publisher.pending_command(),
-            echo: publisher.echo,
+            pending: None,
+            echo: true,
             acks,
             result_tx: None,
+        }
+    }
+
+    /// Copies the messages and their keys for the transaction, and makes their publisher wait for it.
+    pub(super) fn copy_messages(self, publisher: &Publisher<'_>, items: &[Item<'_>]) -> Submission {
+        let keys = publisher.idempotency_keys.iter();
+        Submission {
+            messages: RecordBuffer::pack(publisher.name, items, MessageId::default(), self.at.at()),
+            keys: keys.map(IdempotencyKeys::to_owned).collect(),
+            pending: publisher.pending_command(),
+            echo: publisher.echo,
+            ..self
         }
     }
 
@@ -251,7 +266,9 @@ impl Submission {
         let Some(client) = self.client() else {
             return;
         };
-        for ack in self.acks.iter().filter(|ack| messages.contains(&ack.index)) {
+        let start = self.acks.partition_point(|ack| ack.index < messages.start);
+        let end = self.acks.partition_point(|ack| ack.index < messages.end);
+        let replies = self.acks[start..end].iter().map(|ack| {
             let published = published.advanced_by(ack.index - messages.start);
             let reply = PublishedRef {
                 origin,
@@ -259,7 +276,18 @@ impl Submission {
                 id: published.first_id,
                 subscribers: published.receivers,
             };
-            let reply = Outgoing::Published(ack.id.as_deref(), &self.channel.name, reply);
+            Outgoing::Published(ack.id.as_deref(), &self.channel.name, reply)
+        });
+        if end - start > 1 {
+            // Only the native protocol has batches. Their replies share one write to the outbox.
+            turn.write(client, 0, |out| {
+                for reply in replies {
+                    client.encode(&reply, out);
+                }
+            });
+            return;
+        }
+        for reply in replies {
             broker.send(client, &reply, 0, turn);
         }
     }
@@ -275,7 +303,7 @@ impl Submission {
             if let Err(error) = &result {
                 pending.fail(error);
                 let mut acks = self.acks.iter().peekable();
-                for index in 0..self.messages.len() {
+                for index in 0..self.len {
                     let ack = acks.next_if(|ack| ack.index == index);
                     let id = ack.and_then(|ack| ack.id.as_deref());
                     broker.send_error(pending.client(), id, error, turn);
@@ -287,6 +315,26 @@ impl Submission {
             let _ = result_tx.try_send(result);
         }
     }
+}
+
+/// Makes a client whose commit has failed reconnect, if another server could store its messages. It
+/// would otherwise retry here.
+pub(super) fn shed_sender(
+    client: &Arc<Client>,
+    error: ProtocolError,
+    cluster: &ClusterView,
+    broker: &Broker,
+    turn: &mut TurnContext,
+) {
+    if error.code != Code::Storage || cluster.is_ready() {
+        return;
+    }
+    let mut alternatives = cluster.drain_targets();
+    if client.is_proxied() {
+        alternatives.clear();
+    }
+    let reason = CloseReason::Reconnect(error, fastrand::u64(0..200), alternatives);
+    broker.close(client, reason, turn);
 }
 
 /// Queues an operation for the database writer. Fails if the servers share no database, or if

@@ -12,6 +12,9 @@ pub(crate) mod eviction;
 pub(crate) mod manager;
 pub(crate) mod metadata;
 pub mod tail;
+mod unsaved;
+
+pub use unsaved::UnsavedState;
 
 use crate::client::{Client, ClientSubscription};
 use crate::groups::group::ConsumerGroup;
@@ -102,6 +105,8 @@ struct ChannelInner {
     /// The hybrid logical clock (HLC) value of the last non-durable message, or 0 once that message
     /// is saved.
     unsaved_hlc: Hlc,
+    /// The last unsaved message that has no copy in the database's journal, or 0.
+    write_behind_seq: Seq,
     /// The channel's key in the [`ActivityIndex`], or 0.
     activity_key: Hlc,
     /// The highest sequence number seen on a durable message. The database assigns these.
@@ -116,23 +121,6 @@ struct ChannelInner {
     matched: Box<[Arc<PatternNode>]>,
     recently_used: bool,
     is_removed: bool,
-}
-
-/// A snapshot of the channel state that the history writer must save.
-#[derive(Debug)]
-pub struct UnsavedState {
-    pub last_seq: Seq,
-    /// Total number of messages ever published to the channel.
-    pub message_count: u64,
-    /// The metadata version at which the channel was created or last cleared. A deletion with a
-    /// higher version makes the snapshot obsolete.
-    pub epoch: i64,
-    /// Messages that are not in the database yet.
-    pub records: Option<Arc<RecordBuffer>>,
-    /// If messages were dropped before they could be saved, the HLC value of the last of them.
-    pub dropped_until: Option<Hlc>,
-    /// Whether the channel was removed from memory.
-    pub is_removed: bool,
 }
 
 /// Whom a batch has reached, on this server and on its peers.
@@ -277,8 +265,11 @@ impl Channel {
         }
 
         let mut is_log_full = false;
-        if history.limits.messages > 0 && !is_inbox(&self.name) {
+        if history.is_kept(&self.name) {
             state.unsaved_hlc = last_hlc;
+            if !publisher.will_journal {
+                state.write_behind_seq = state.seq;
+            }
             let mut log = history.log.lock();
             let first = (first_seq, first_id.hlc, turn.timestamp.at());
             let index = &mut state.history_index;
@@ -490,12 +481,16 @@ impl Channel {
             self.mark_removed(&mut state, seq_watermark);
         }
         state.unsaved_hlc = Hlc::ZERO;
+        state.write_behind_seq = Seq::ZERO;
         state.clear_history()
     }
 
     /// Returns the total number of messages published since the channel was created.
     pub fn message_count(&self) -> u64 {
-        let state = self.state.lock();
+        self.count_messages(&self.state.lock())
+    }
+
+    fn count_messages(&self, state: &ChannelInner) -> u64 {
         self.restored_messages + (state.seq - self.base_seq) + state.committed_count
     }
 
@@ -514,7 +509,13 @@ impl Channel {
     /// the fast path.
     #[inline]
     pub fn needs_slow_path(&self) -> bool {
-        self.is_durable() || self.is_monitored() || self.is_removed.load(Ordering::Relaxed)
+        self.is_durable() || self.is_monitored() || self.is_removed()
+    }
+
+    /// Returns `true` if the channel is no longer in the channel table.
+    #[inline]
+    pub fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Relaxed)
     }
 
     /// Returns `true` if a monitor must learn of the channel's messages.
@@ -557,11 +558,6 @@ impl Channel {
     /// Makes reads take the messages up to `seq` from the database, where one of them was changed.
     pub fn invalidate_history(&self, seq: Seq) {
         self.state.lock().history_index.invalidate(seq);
-    }
-
-    /// Returns `true` if this server has accepted messages that are not yet in the database.
-    pub fn has_unsaved(&self) -> bool {
-        self.state.lock().unsaved_hlc > Hlc::ZERO
     }
 
     /// Spills the channel's messages, after [`History`] has taken the channel from the log's list
@@ -632,40 +628,8 @@ impl Channel {
         self.state.lock().history_index.is_spilled_early
     }
 
-    /// Returns the state to save. Call this on a channel from [`History::backlog`], or after
-    /// [`History::prepare_early_save`].
-    pub fn unsaved(&self) -> UnsavedState {
-        let state = self.state.lock();
-        UnsavedState {
-            last_seq: state.seq,
-            message_count: self.restored_messages
-                + (state.seq - self.base_seq)
-                + state.committed_count,
-            epoch: state.epoch,
-            records: state.history_index.unsaved(),
-            dropped_until: if state.is_removed {
-                Some(state.unsaved_hlc).filter(|hlc| *hlc > Hlc::ZERO)
-            } else {
-                state.history_index.dropped_until()
-            },
-            is_removed: state.is_removed,
-        }
-    }
-
     pub fn has_spilled(&self) -> bool {
         self.state.lock().history_index.memory() > 0
-    }
-
-    /// Records that messages up to `seq` are in the database. Returns the change in the spill
-    /// buffer's size in bytes.
-    pub fn mark_saved(&self, seq: Seq) -> isize {
-        let mut state = self.state.lock();
-        let before = state.history_index.memory();
-        state.history_index.mark_saved(seq);
-        if seq == state.seq {
-            state.unsaved_hlc = Hlc::ZERO;
-        }
-        state.history_index.memory() as isize - before as isize
     }
 
     /// Returns `true` if the channel can be evicted: it is not permanent and has no subscribers.

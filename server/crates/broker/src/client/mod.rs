@@ -21,6 +21,7 @@ use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_PENDING_BATCHES, MAX_PENDING_COMMANDS};
 use hubbub_shared::protocol::reply::ClientInfo;
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -50,7 +51,7 @@ pub struct Client {
     /// Bytes held by requests that are awaiting a reply.
     pub pending_bytes: AtomicU64,
     /// The number of live [`PendingCommand`](crate::PendingCommand) guards of each [`Concurrency`].
-    pub(crate) pending: [AtomicU32; 3],
+    pub(crate) pending: [AtomicU32; 4],
     /// Whether a command with a lot of output is waiting for the outbox to drain.
     pub awaits_drain: AtomicBool,
     /// Woken when the client is closed, a pending command ends, or the outbox has drained.
@@ -516,6 +517,24 @@ impl Client {
     #[inline]
     pub fn pending_commands(&self) -> u32 {
         self.pending[Concurrency::Pipelined as usize].load(Ordering::Acquire)
+    }
+
+    /// Returns `true` if a pipelined command is pending, or a message waits for the journal.
+    #[inline]
+    pub fn has_pipeline(&self) -> bool {
+        self.pending_commands() > 0 || self.pending_batches() > 0
+    }
+
+    /// Returns `true` if the client's next command must wait until a pending one has finished.
+    #[inline]
+    pub fn is_pipeline_full(&self) -> bool {
+        self.pending_commands() >= MAX_PENDING_COMMANDS
+            || self.pending_batches() >= MAX_PENDING_BATCHES
+    }
+
+    #[inline]
+    fn pending_batches(&self) -> u32 {
+        self.pending[Concurrency::Journaling as usize].load(Ordering::Acquire)
     }
 
     /// Returns `true` if a command is running that the client's next one must wait for.

@@ -5,6 +5,7 @@ use crate::commit::CommitStatus;
 use crossbeam_utils::atomic::AtomicCell;
 use futures::task::AtomicWaker;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::PENDING_BATCH_BYTES;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
@@ -16,6 +17,9 @@ pub enum Concurrency {
     Exclusive,
     /// Its next command may run if the replies have IDs. A `ping` waits.
     Pipelined,
+    /// Like [`Concurrency::Pipelined`], for messages that are delivered and wait only for the
+    /// journal. Many more of them may be pending, so that they share a commit.
+    Journaling,
     /// Nothing waits, as with a request to a service.
     Background,
 }
@@ -25,6 +29,8 @@ pub enum Concurrency {
 pub struct PendingCommand {
     client: Arc<Client>,
     concurrency: Concurrency,
+    /// The number of commands that this one counts as.
+    weight: u32,
     commit_status: Option<CommitStatus>,
 }
 
@@ -35,10 +41,28 @@ impl PendingCommand {
     }
 
     pub fn with_concurrency(client: &Arc<Client>, concurrency: Concurrency) -> PendingCommand {
-        client.pending[concurrency as usize].fetch_add(1, Ordering::AcqRel);
+        PendingCommand::with_weight(client, concurrency, 1)
+    }
+
+    /// Creates the guard of `bytes` of messages that wait for the [journal](Concurrency::Journaling).
+    /// `commit_status` is as in [`PendingCommand::with_status`].
+    pub fn journaling(
+        client: &Arc<Client>,
+        bytes: usize,
+        commit_status: Option<&CommitStatus>,
+    ) -> PendingCommand {
+        let weight = (1 + bytes / PENDING_BATCH_BYTES) as u32;
+        let mut pending = PendingCommand::with_weight(client, Concurrency::Journaling, weight);
+        pending.commit_status = commit_status.cloned();
+        pending
+    }
+
+    fn with_weight(client: &Arc<Client>, concurrency: Concurrency, weight: u32) -> PendingCommand {
+        client.pending[concurrency as usize].fetch_add(weight, Ordering::AcqRel);
         PendingCommand {
             client: client.clone(),
             concurrency,
+            weight,
             commit_status: None,
         }
     }
@@ -72,7 +96,7 @@ impl PendingCommand {
 
 impl Clone for PendingCommand {
     fn clone(&self) -> PendingCommand {
-        let mut clone = PendingCommand::with_concurrency(&self.client, self.concurrency);
+        let mut clone = PendingCommand::with_weight(&self.client, self.concurrency, self.weight);
         clone.commit_status.clone_from(&self.commit_status);
         clone
     }
@@ -80,7 +104,7 @@ impl Clone for PendingCommand {
 
 impl Drop for PendingCommand {
     fn drop(&mut self) {
-        self.client.pending[self.concurrency as usize].fetch_sub(1, Ordering::AcqRel);
+        self.client.pending[self.concurrency as usize].fetch_sub(self.weight, Ordering::AcqRel);
         self.client.waker.wake();
     }
 }

@@ -6,7 +6,8 @@
 //!
 //! Publishers typically number their keys (`a1`, `a2`, …). Keys are therefore split into a prefix
 //! and a number. A consecutive range then needs only one entry, both in the cache and when it is
-//! sent to other servers.
+//! sent to other servers. The message IDs in an entry are exact, unless they are durable, because a
+//! retry saves a message that its first attempt could not.
 
 pub(crate) mod expiry;
 
@@ -19,7 +20,7 @@ use hubbub_shared::protocol::limits::{
 };
 use smallvec::SmallVec;
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::sync::Arc;
@@ -138,6 +139,23 @@ pub struct PublishReceipt {
     pub published: PublishOutcome,
 }
 
+impl PublishReceipt {
+    /// Pairs the receipt of a batch on `channel` with one range of its keys.
+    pub fn with_keys(&self, channel: &Arc<str>, keys: &IdempotencyKeys<'_>) -> PublishedKeys {
+        PublishedKeys {
+            channel: channel.clone(),
+            keys: IdempotencyKeys {
+                index: 0,
+                ..keys.to_owned()
+            },
+            receipt: PublishReceipt {
+                origin: self.origin.clone(),
+                published: self.published.advanced_by(keys.index),
+            },
+        }
+    }
+}
+
 /// A range of messages in a batch that are either all new or all duplicates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchSegment {
@@ -167,6 +185,16 @@ pub struct DedupCache {
     expiry: ExpiryQueue<(u64, u64)>,
     hasher: RandomState,
     responses: ResponseCache,
+    /// The keys of this server's publishes that the history writer has yet to save, oldest first.
+    unsaved: VecDeque<PublishedKeys>,
+}
+
+/// A range of idempotency keys, with the outcome of the first one's publish.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PublishedKeys {
+    pub channel: Arc<str>,
+    pub keys: IdempotencyKeys<'static>,
+    pub receipt: PublishReceipt,
 }
 
 /// Responses to requests, by idempotency key.
@@ -271,16 +299,16 @@ impl DedupCache {
                 .range_mut((hash, 0)..(hash, number))
                 .next_back();
             if let Some(((_, first), last)) = last {
-                let continuation = PublishReceipt {
-                    published: PublishOutcome {
-                        first_seq: last.receipt.published.first_seq + last.count,
-                        // IDs need not be consecutive for entries to merge. The ID reported for a
-                        // duplicate may then be slightly too early, which is harmless.
-                        first_id: receipt.published.first_id,
-                        ..last.receipt.published
-                    },
+                let mut continuation = PublishReceipt {
+                    published: last.receipt.published.advanced_by(last.count as usize),
                     origin: last.receipt.origin.clone(),
                 };
+                // Durable IDs need not be consecutive for entries to merge. The ID reported for a
+                // duplicate may then be slightly too early, which is harmless.
+                let is_durable = |outcome: PublishOutcome| outcome.first_id.position().is_some();
+                if is_durable(continuation.published) && is_durable(receipt.published) {
+                    continuation.published.first_id = receipt.published.first_id;
+                }
                 let is_mergeable = now.saturating_duration_since(last.created_at) < MERGE_WINDOW;
                 if first + last.count == number && continuation == receipt && is_mergeable {
                     last.count += count;
@@ -301,6 +329,26 @@ impl DedupCache {
             }
             self.entries.insert(key, range);
         }
+    }
+
+    /// Queues keys for [`DedupCache::take_unsaved`]. Beyond [`MAX_DEDUP_ENTRIES`], the oldest are
+    /// dropped.
+    pub fn queue_unsaved(&mut self, keys: PublishedKeys) {
+        if self.unsaved.len() >= MAX_DEDUP_ENTRIES {
+            self.unsaved.pop_front();
+        }
+        self.unsaved.push_back(keys);
+    }
+
+    /// Returns the number of queued ranges of keys.
+    pub fn unsaved_len(&self) -> usize {
+        self.unsaved.len()
+    }
+
+    /// Removes up to `limit` of the oldest queued ranges of keys.
+    pub fn take_unsaved(&mut self, limit: usize) -> Vec<PublishedKeys> {
+        let count = limit.min(self.unsaved.len());
+        self.unsaved.drain(..count).collect()
     }
 
     /// Restarts the lifetime of keys whose publisher is still retrying.

@@ -32,6 +32,9 @@ pub(crate) struct HistoryIndex {
     spilled_seq: Seq,
     /// Messages up to this sequence number are saved, or were dropped before they could be.
     saved_seq: Seq,
+    /// The last message that was dropped for lack of memory, although it was unsaved and within the
+    /// channel's limits.
+    pub lost_seq: Seq,
     /// Reads omit the messages up to this sequence number, because the database has a newer form of
     /// at least one of them.
     stale_seq: Seq,
@@ -121,7 +124,11 @@ impl HistoryIndex {
         let count = self.unspilled_count(last_seq);
         let max_records = count.min(limits.messages as u64) as usize;
         let in_log = log.records(self.newest);
-        let (records, _) = take_newest(in_log, ReadStart::Start, max_records, limits, last_seq);
+        let (records, reason) =
+            take_newest(in_log, ReadStart::Start, max_records, limits, last_seq);
+        if reason == StopReason::Exhausted {
+            self.lost_seq = last_seq - records.len() as u64;
+        }
         let is_contiguous = records.len() as u64 == count;
         self.spilled_seq = last_seq;
         self.is_spilled_early = false;
@@ -219,7 +226,9 @@ impl HistoryIndex {
     }
 
     pub(crate) fn drop_spilled(&mut self) {
-        self.spilled = None;
+        if let Some(buffer) = self.spilled.take() {
+            self.lost_seq = buffer.last_seq();
+        }
     }
 
     /// Returns the size of the spill buffer, in bytes.

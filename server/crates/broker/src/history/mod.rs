@@ -189,6 +189,12 @@ impl History {
         self.is_persistent().then_some(Retention { seconds, bytes })
     }
 
+    /// Returns `true` if the non-durable channel `name` has a history.
+    #[inline]
+    pub fn is_kept(&self, name: &str) -> bool {
+        self.limits.messages > 0 && !is_inbox(name)
+    }
+
     /// Allocates `messages` consecutive IDs and returns the first.
     #[inline]
     pub fn next_id(&self, at: Timestamp, messages: usize) -> MessageId {

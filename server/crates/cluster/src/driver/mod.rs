@@ -467,6 +467,7 @@ impl NodeDriver {
             let reason = "the server is down";
             notify_gap(broker, name, reason, local_subscribers(broker), turn);
             peers.remove_server(broker, member.id, name, "server-lost", turn);
+            self.view.member_lost.notify(usize::MAX);
             broker.publish_sys_event_for(name, &SysEvent::ServerDown { name, origin }, turn);
         }
     }

@@ -7,6 +7,7 @@ mod ack;
 pub(crate) mod attachments;
 mod calendar;
 pub(crate) mod commands;
+mod idempotency;
 mod inbound;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
@@ -18,6 +19,7 @@ pub(crate) mod websocket;
 
 use self::attachments::NewFile;
 use self::commands::Arguments;
+use self::idempotency::request_key;
 use self::inbound::{gotify, pagerduty};
 use self::websocket::handshake_response;
 use super::body::RequestBody;
@@ -639,12 +641,26 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Result<Response, ProtocolError>, HttpError> {
+        let content = [
+            &publication.text,
+            publication.headers.as_json().unwrap_or_default(),
+            publication.filename.as_deref().unwrap_or_default(),
+        ];
+        let key = request_key(request, &content);
         let mut file = None;
         if publication.filename.is_some() {
             file = Some(Box::pin(self.attach_file(&mut publication, request, body)).await?);
         }
 
         let due = publication.due.take();
+        if let Some(key) = &key {
+            if due.is_none() {
+                Box::pin(self.check_request_key(&publication.channel, key)).await?;
+            } else if publication.headers.get("sequence").is_none() {
+                // A retry then replaces the schedule.
+                publication.headers.set("sequence", key.id());
+            }
+        }
         let scope = if publication.is_transient {
             DeliveryScope::Transient
         } else {
@@ -665,7 +681,7 @@ impl HttpSession {
             }
             match due {
                 Some(due) => hubbub_app::schedule_notification(call, due),
-                None => run_publish(call, scope),
+                None => hubbub_app::publish_command(call, scope, key.as_ref()),
             }
         });
         let result = published.await;
@@ -726,7 +742,7 @@ impl HttpSession {
             if was_never_published {
                 return hubbub_app::reply_done("");
             }
-            run_publish(call, DeliveryScope::Cluster)
+            hubbub_app::publish_command(call, DeliveryScope::Cluster, None)
         });
         Ok(match deleted.await? {
             Ok(reply) => echo(&reply, &event),
@@ -764,8 +780,13 @@ impl HttpSession {
                 format!("send a POST request to change the {}", spec.name),
             ));
         }
+        let mut key = None;
+        if spec.op == Op::Publish {
+            key = Box::pin(self.prepare_publish_command(command, request)).await?;
+        }
         let result = self.execute(command, |call| match spec.op {
-            Op::Publish => run_publish(call, DeliveryScope::Cluster),
+            // `hubbub_app::run` leaves this command to the protocols.
+            Op::Publish => hubbub_app::publish_command(call, DeliveryScope::Cluster, key.as_ref()),
             _ => hubbub_app::run(call),
         });
         Ok(response::reply(result.await?))
@@ -863,11 +884,6 @@ fn publish_command<'a>(op: Op, message: &'a Publication<'_>, key: Option<&'a str
         ("headers", message.headers.as_json().map(Value::Json)),
     ];
     build_command(op, &arguments)
-}
-
-/// Runs a `publish` command, which [`hubbub_app::run`] leaves to the protocols.
-fn run_publish(call: Call<'_>, scope: DeliveryScope) -> Result<Outcome, ProtocolError> {
-    hubbub_app::publish_command(call.server, call.caller, call.command, scope, call.turn)
 }
 
 /// Returns the response to a successful publish.

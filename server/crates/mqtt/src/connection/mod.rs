@@ -27,7 +27,7 @@ use hubbub_app::mqtt::db::sessions::Mutation;
 use hubbub_broker::{Client, PendingCommand, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESHOLD, Protocol};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::{MAX_PENDING_COMMANDS, MAX_SESSION_EXPIRY_S};
+use hubbub_shared::protocol::limits::MAX_SESSION_EXPIRY_S;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -164,7 +164,7 @@ impl ActiveConnection {
                 }
                 continue;
             }
-            if self.client.pending_commands() >= MAX_PENDING_COMMANDS {
+            if self.client.is_pipeline_full() {
                 return Ok(Pause::ForResponses);
             }
 

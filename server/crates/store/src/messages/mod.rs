@@ -4,6 +4,8 @@ pub mod amendments;
 pub mod channels;
 pub mod convert;
 pub mod history;
+pub mod keys;
 mod matching_channels;
 pub mod retention;
 pub mod search;
+pub mod unclean_stop;

@@ -378,6 +378,17 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
+    fn append_to_journal(&mut self, id: i64, origin: &str, entries: &[u8]) -> Result<(), Error> {
+        let insert = "INSERT INTO hubbub.journal (id, origin, entries) VALUES ($1, $2, $3)";
+        let values: Values = vec![
+            Box::new(id),
+            Box::new(origin.to_owned()),
+            Box::new(entries.to_vec()),
+        ];
+        self.deferred.push((insert, values));
+        Ok(())
+    }
+
     fn update_counters(
         &mut self,
         channel: &str,

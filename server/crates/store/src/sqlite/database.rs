@@ -222,7 +222,7 @@ impl Sqlite {
             let result = self
                 .begin_write(Durability::Relaxed, Purpose::Messages)
                 .and_then(|mut transaction| {
-                    transaction.run(|this| this.merge_staged(staging::MergeScope::All))?;
+                    transaction.run(|this| this.merge(staging::MergeScope::All))?;
                     Box::new(transaction).commit()
                 });
             if let Err(error) = result {
@@ -301,14 +301,16 @@ impl Database for Sqlite {
         } else {
             Purpose::Messages
         };
-        Ok(Box::new(self.begin_write(durability, purpose)?))
+        let mut transaction = self.begin_write(durability, purpose)?;
+        if durability == Durability::Sync && !intents.is_empty() {
+            transaction.must_sync_from = Some(transaction.connection.total_changes());
+        }
+        Ok(Box::new(transaction))
     }
 
     fn sync(&mut self) -> Result<(), Error> {
         // SQLite syncs only when a commit has changed a page, so sync its log directly.
-        let result = self.writer.files.sync_log();
-        self.writer.needs_wal_reset |= result.is_err();
-        result
+        self.writer.sync_log()
     }
 
     fn release_reserve(&mut self) -> bool {
@@ -320,6 +322,10 @@ impl Database for Sqlite {
 
     fn is_nearly_full(&self) -> bool {
         self.writer.space.is_reached(&self.connection) == Ok(true)
+    }
+
+    fn available_bytes(&self) -> Option<u64> {
+        self.writer.space.scarce_bytes(&self.connection).ok()?
     }
 
     fn checkpoint(&mut self) -> Result<(), Error> {

@@ -250,7 +250,13 @@ impl SpaceLimit {
 
     /// Returns `true` if almost no space is left for messages.
     pub(super) fn is_reached(&self, connection: &Connection) -> Result<bool> {
-        Ok(self.pages.is_some() && self.available(connection)? < MIN_FREE_BYTES)
+        let scarce = self.scarce_bytes(connection)?;
+        Ok(scarce.is_some_and(|bytes| bytes < MIN_FREE_BYTES))
+    }
+
+    /// Returns the number of bytes that are left for messages, or `None` if there is no limit.
+    pub(super) fn scarce_bytes(&self, connection: &Connection) -> Result<Option<u64>> {
+        self.pages.map(|_| self.available(connection)).transpose()
     }
 
     /// Returns the state of the disk, if it is known.

@@ -87,13 +87,18 @@ impl SqliteTransaction<'_> {
             return Ok(false);
         }
 
+        // A recovery or a retry may have saved these messages already, which only `save` notices.
+        if records[0].hlc <= cached.state.last_hlc {
+            return Ok(false);
+        }
+
         // Staged messages are not trimmed, so cap them at a quarter of the limits.
         let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
         let is_channel_full = last.seq.distance_from(cached.last_seq) > capacity;
         if is_channel_full || self.count_staged()? >= MAX_ROWS {
             self.make_room(limits)?;
             // Merge all channels together, because they share the pages of the HLC index.
-            let names = self.run(|this| this.merge_staged(MergeScope::All))?;
+            let names = self.run(|this| this.merge(MergeScope::All))?;
             trim_now(self, names.iter().map(|name| (name.as_str(), limits)))?;
             return Ok(false);
         }
@@ -187,7 +192,7 @@ impl SqliteTransaction<'_> {
     }
 
     /// Moves staged messages into `message`. Returns the affected channels.
-    pub(super) fn merge_staged(&mut self, scope: MergeScope<'_>) -> Result<Vec<String>> {
+    pub(super) fn merge(&mut self, scope: MergeScope<'_>) -> Result<Vec<String>> {
         if !needs_merge(self.connection, None)? {
             return Ok(Vec::new());
         }

@@ -92,6 +92,13 @@ impl WriterState {
         self.last_staged_id = None;
     }
 
+    /// Flushes all commits to disk.
+    pub(super) fn sync_log(&mut self) -> Result<(), Error> {
+        let result = self.files.sync_log();
+        self.needs_wal_reset |= result.is_err();
+        result
+    }
+
     /// Returns the id of an origin, inserting it if necessary.
     pub(super) fn origin_id(&mut self, connection: &Connection, name: &str) -> SqliteResult<i64> {
         if let Some((last, id)) = &self.last_origin
@@ -122,6 +129,9 @@ pub(crate) struct SqliteTransaction<'a> {
     watermarks: Option<Watermarks>,
     /// The number of rows that the connection had changed when the savepoint was set.
     changes_at_savepoint: u64,
+    /// If the transaction has messages and is synchronous, the number of rows that the connection had
+    /// changed when it began.
+    pub(super) must_sync_from: Option<u64>,
     state: TransactionState,
     /// Released after the rollback in [`Drop::drop`].
     _guard: Option<WriteGuard>,
@@ -159,6 +169,7 @@ impl<'a> SqliteTransaction<'a> {
             staged_rows: None,
             watermarks: None,
             changes_at_savepoint: 0,
+            must_sync_from: None,
             state: TransactionState::Open,
             _guard: guard,
         };
@@ -413,6 +424,28 @@ impl Transaction for SqliteTransaction<'_> {
         self.try_stage(channel, records, published, limits)
     }
 
+    fn merge_staged(&mut self) -> Result<(), Error> {
+        self.run(|this| this.merge(MergeScope::All)).map(drop)
+    }
+
+    fn append_to_journal(&mut self, id: i64, origin: &str, entries: &[u8]) -> Result<(), Error> {
+        self.run(|this| {
+            let space = &mut this.writer.space;
+            if entries.len() as u64 > staging::MAX_BYTES {
+                space.record_bulk();
+            } else {
+                space.record_scattered(1);
+            }
+
+            let purpose = space.purpose;
+            space.apply(this.connection, Purpose::Messages)?;
+            let insert = "INSERT INTO journal (id, origin, entries) VALUES (?1, ?2, ?3)";
+            this.connection
+                .execute_cached(insert, (id, origin, entries))?;
+            space.apply(this.connection, purpose)
+        })
+    }
+
     fn update_counters(
         &mut self,
         channel: &str,
@@ -441,7 +474,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
         self.run(|this| {
             if this.channel(name)?.is_some_and(|it| !it.state.is_durable) {
-                this.merge_staged(MergeScope::Channel(name))?;
+                this.merge(MergeScope::Channel(name))?;
             }
             this.writer.channels.flush(this.connection)
         })?;
@@ -451,7 +484,7 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         self.run(|this| this.writer.space.apply(this.connection, Purpose::Deletion))?;
-        self.run(|this| this.merge_staged(MergeScope::Channel(name)))?;
+        self.run(|this| this.merge(MergeScope::Channel(name)))?;
         let (last_seq, durable_seq) = self.run(|this| this.unlink_channel(name))?;
         let insert = "INSERT INTO channel (name, created_ms, last_seq, durable_seq)
             VALUES ($1, now_ms(), $2, $3)";
@@ -462,7 +495,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn evict_channel(&mut self, name: &str) -> Result<Hlc, Error> {
         // Merge the staged messages of all channels at once, because channels are usually evicted
         // thousands at a time.
-        self.run(|this| this.merge_staged(MergeScope::All))?;
+        self.run(|this| this.merge(MergeScope::All))?;
         let select_is_used = "SELECT 1 FROM channel WHERE name = $1
                 AND (is_permanent OR is_durable OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
@@ -581,6 +614,11 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
         self.flush_and_execute("COMMIT")?;
+        if self.must_sync_from == Some(self.connection.total_changes()) {
+            // SQLite syncs only if a page has changed. But the commit may acknowledge a duplicate of
+            // what a relaxed commit has written.
+            self.writer.sync_log()?;
+        }
         self.writer.last_hlc = self.last_hlc;
         self.state = TransactionState::Committed;
         Ok(())

@@ -66,7 +66,8 @@ impl DatabaseWriter {
     /// Commits one group of the queued operations, if there are any. Background work calls this
     /// between its transactions.
     pub(super) fn yield_to_commits(&mut self) {
-        let ops = self.shared.queue.lock().take_group();
+        let is_congested = self.journal.is_congested();
+        let ops = self.shared.queue.lock().take_group(is_congested);
         if !ops.is_empty() {
             let started = clock::now();
             self.commit(ops);
@@ -117,7 +118,14 @@ impl DatabaseWriter {
             // The commit would block indefinitely while holding its channel locks.
             Err(Error::unavailable("the replica is unavailable"))
         } else {
+            let journal_row = self.prepare_journal_row(&ops);
+            if is_relaxed && journal_row.is_some() {
+                self.schedule_sync();
+            }
             self.transact(durability, &intents, |transaction| {
+                if let Some((id, entries)) = &journal_row {
+                    transaction.append_to_journal(*id, &broker.origin, entries)?;
+                }
                 for op in &mut ops {
                     // No operation inherits the urgency of the previous one.
                     transaction.set_urgency(Urgency::Ordinary)?;
@@ -182,6 +190,15 @@ impl DatabaseWriter {
             }
         }
         self.finish(ops, |_| result.clone());
+    }
+
+    /// Fails the queued [best-effort](WriteOp::is_best_effort) operations, each of whose commits would
+    /// wait for a timeout of its own.
+    pub(super) fn abandon_best_effort(&self, error: &Error) {
+        let ops = self.shared.queue.lock().take(|op| op.is_best_effort());
+        if !ops.is_empty() {
+            self.finish(ops, |_| Err(health::client_error(error)));
+        }
     }
 
     /// Sends the operations and their results to the executor.

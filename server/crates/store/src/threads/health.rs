@@ -26,7 +26,7 @@ pub(super) fn describe(replication: Replication) -> Option<StoreInfo> {
         Replication::LocalFile => return None,
         Replication::Sync => (
             "two-machines",
-            "PostgreSQL has a synchronous replica: acknowledged durable messages are stored on \
+            "PostgreSQL has a synchronous replica: acknowledged messages are stored on \
              two machines",
         ),
         Replication::Async => (
@@ -36,17 +36,17 @@ pub(super) fn describe(replication: Replication) -> Option<StoreInfo> {
         ),
         Replication::Standalone => (
             "one-machine",
-            "PostgreSQL has no replica: acknowledged durable messages are stored on one machine",
+            "PostgreSQL has no replica: acknowledged messages are stored on one machine",
         ),
         Replication::ReplicaDown => (
             "no-replica",
-            "PostgreSQL is waiting for its replica: durable channels reject messages, other \
-             channels still work",
+            "PostgreSQL is waiting for its replica: publishers get an error, and only non-durable \
+             channels deliver their messages",
         ),
         Replication::Unavailable => (
             "unavailable",
-            "the database is unavailable: durable channels reject messages, other channels still \
-             work",
+            "the database is unavailable: publishers get an error, and only non-durable channels \
+             deliver their messages",
         ),
     };
     let writable = !matches!(

@@ -5,9 +5,11 @@
 //! and its older messages may be evicted from memory without ever being written.
 
 use super::indexer::{INDEX_INTERVAL, Indexer};
+use super::journal::Journal;
 use super::pacer::{MAX_PAUSE, Pacer};
 use super::{Callback, StoreShared, WriteOp};
 use crate::messages::retention::cost;
+use crate::messages::unclean_stop;
 use crate::{
     BatchSize, Budget, ChannelPredicate, Database, Durability, Error, ErrorKind, Expiry,
     Transaction, WriteIntent,
@@ -25,9 +27,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Interval between flushes. As long as the database keeps up, a crash loses at most this much
-/// history. Flushing more often would be costly at low traffic, because even a tiny commit writes
-/// several pages.
+/// Interval between flushes. As long as the database keeps up, a crash loses at most this much of the
+/// messages that are not in the journal. Flushing more often would be costly at low traffic, because
+/// even a tiny commit writes several pages.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// After an idle period, a burst of flushes may follow each other at the shorter [`BURST_INTERVAL`].
 const FLUSH_RATE: Rate = Rate {
@@ -93,6 +95,7 @@ pub(super) struct DatabaseWriter {
     /// Operations that determine the outcome of unconfirmed (in-doubt) commits. They are prepended
     /// to every transaction until a transaction commits.
     pub in_doubt: Vec<Box<dyn WriteOp>>,
+    pub journal: Journal,
     /// When the current tick or round of requested flushes began.
     pub background_started: Instant,
     /// The total time spent in [`DatabaseWriter::yield_to_commits`].
@@ -126,7 +129,7 @@ pub(super) struct DatabaseWriter {
     /// last pass finished.
     cleanup_arrears: Option<usize>,
     /// When to sync, or `None` if all flushed data is synced.
-    next_sync: Option<Instant>,
+    pub(super) next_sync: Option<Instant>,
     /// The earliest time for the next scrub.
     next_scrub: Instant,
 }
@@ -162,6 +165,7 @@ impl DatabaseWriter {
             callbacks,
             marker,
             in_doubt: Vec::new(),
+            journal: Journal::new(0),
             background_started: clock::now(),
             yielded: Duration::ZERO,
             last_error: None,
@@ -351,6 +355,16 @@ impl DatabaseWriter {
         while !self.broker.channels.history.backlog().is_empty() {
             self.flush_until(self.background_time() + Duration::from_secs(60))?;
         }
+        while self.journal.next_step().is_some() {
+            self.truncate_journal()?;
+        }
+        let server = self.database.server();
+        let stopped = (self.database).transact(Durability::Relaxed, &[], |transaction| {
+            unclean_stop::record_clean_stop(transaction, server)
+        });
+        if let Err(error) = stopped {
+            log::debug!("cannot record the stop: {error}");
+        }
         if let Err(error) = self.database.finish() {
             log::warn!("{error}; do not delete hubbub.db-wal, which is part of the database");
         }
@@ -409,8 +423,13 @@ impl DatabaseWriter {
         self.shared
             .is_failing
             .store(error.is_some(), Ordering::Relaxed);
+        let is_down = error.is_some_and(|error| error.kind != ErrorKind::Other);
+        self.shared.is_down.store(is_down, Ordering::Relaxed);
         if let Some(error) = error {
             self.log_error(error);
+            if is_down {
+                self.abandon_best_effort(error);
+            }
         } else if was_failing {
             self.logged_errors.clear();
             log::info!("the database has recovered");
@@ -442,8 +461,8 @@ impl DatabaseWriter {
         self.logged_errors.push(error.message.clone());
         log::error!(
             path = self.database.path().and_then(|path| path.to_str());
-            "{error}; until the database recovers, durable channels reject messages and other \
-             messages are held only in memory"
+            "{error}; until the database recovers, messages are held only in memory and their \
+             publishers get an error"
         );
     }
 }

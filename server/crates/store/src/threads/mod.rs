@@ -10,6 +10,7 @@ pub(crate) mod flush;
 mod health;
 mod history_writer;
 mod indexer;
+mod journal;
 mod pacer;
 mod transaction;
 
@@ -21,9 +22,11 @@ use hubbub_net::writer::SocketWriter;
 pub use transaction::Pending;
 
 use crate::hints::Hints;
-use crate::messages::{channels, history};
+use crate::journal::JournalEntry;
+use crate::messages::{channels, history, unclean_stop};
 use crate::{
-    Database, Durability, Error, Reader, Replication, TimelineFence, Transaction, WriteIntent,
+    Database, Durability, Error, Reader, Replication, SqlExt, TimelineFence, Transaction,
+    WriteIntent,
 };
 use flush::FlushRequest;
 use futures::channel::oneshot;
@@ -72,6 +75,15 @@ pub trait WriteOp: Send {
     /// Returns `true` if the operation writes an account, a rule or a ban, or revokes a token.
     fn writes_acl(&self) -> bool {
         false
+    }
+    /// Returns `true` if the operation's client would rather go on without it than wait for a
+    /// database that is down.
+    fn is_best_effort(&self) -> bool {
+        false
+    }
+    /// Returns the messages to append to the [`crate::journal`] in the operation's commit.
+    fn journal_entry(&self) -> Option<&JournalEntry> {
+        None
     }
     /// Returns the commit status shared by all operations that a client has pipelined.
     ///
@@ -124,8 +136,15 @@ pub fn restore(
     policy: &RetentionPolicy,
     broker: &Broker,
 ) -> Result<(), Error> {
+    // Not fatal, because the server must be able to start on a full disk. Reads try again.
+    let limits = flush::history_limits(broker);
+    if let Err(error) = crate::journal::recover_all(database, Some(limits)) {
+        log::warn!("cannot recover the messages in the journal yet: {error}");
+    }
+
     let mut reader = database.reader()?;
-    let last_hlc = database.last_hlc();
+    let select = "SELECT coalesce(max(last_hlc), 0) FROM channel";
+    let last_hlc = database.last_hlc().max(reader.query_one(select, &[])?);
     let server = database.server();
     broker.channels.history.resume(server, last_hlc);
 
@@ -162,6 +181,12 @@ pub fn restore(
         .channels
         .tail
         .start(database.origin(), position, current_id.hlc);
+    let started = database.transact(Durability::Relaxed, &[], |transaction| {
+        unclean_stop::record_start(transaction, server, current_id.hlc)
+    });
+    if let Err(error) = started {
+        log::debug!("cannot record the start: {error}");
+    }
     if skipped > 0 {
         log::warn!(channels = skipped; "cannot restore all stored channels: capacity exceeded");
     }
@@ -195,6 +220,8 @@ pub struct Store {
     /// Wakes the reader thread, once per entry in [`StoreShared::reads`].
     read_signal: async_channel::Sender<()>,
     next_read_id: AtomicU64,
+    /// Held while a segment of another server's journal is recovered.
+    recovery_permit: rt::Mutex<()>,
     callbacks: async_channel::Receiver<Vec<Callback>>,
     threads: Mutex<Vec<oneshot::Receiver<Result<(), Error>>>>,
 }
@@ -212,6 +239,8 @@ struct StoreShared {
     saw_replica: AtomicBool,
     /// Whether the last transaction failed.
     is_failing: AtomicBool,
+    /// Whether it failed because of the database, and not because of one operation.
+    is_down: AtomicBool,
     is_postgres: bool,
     /// Measures the rate of synchronous commits. `None` before the first one.
     commits: Mutex<Option<TokenBucket>>,
@@ -235,22 +264,33 @@ struct WriteQueue {
     bytes: usize,
     /// Set by [`Store::request_cleanup`].
     cleanup_requested: bool,
+    /// Set by [`Store::purge_journal`].
+    purge_requested: bool,
     /// The pending calls of [`Store::flush`].
     flushes: Vec<FlushRequest>,
     is_closing: bool,
 }
 
 impl WriteQueue {
-    /// Removes the operations for one group commit.
-    fn take_group(&mut self) -> Vec<Box<dyn WriteOp>> {
+    /// Removes the operations for one group commit. While the journal `is_congested`, those with an
+    /// entry for it stay queued, so that only their publishers wait.
+    fn take_group(&mut self, is_congested: bool) -> Vec<Box<dyn WriteOp>> {
         let mut bytes = 0;
-        let fitting = self.ops.iter().take(MAX_OPS_PER_COMMIT).take_while(|op| {
-            let fits = bytes < MAX_BYTES_PER_COMMIT;
+        let mut count = 0;
+        self.take(|op| {
+            let is_held = is_congested && op.journal_entry().is_some();
+            if is_held || count == MAX_OPS_PER_COMMIT || bytes >= MAX_BYTES_PER_COMMIT {
+                return false;
+            }
             bytes += op.bytes();
-            fits
-        });
-        let count = fitting.count();
-        let ops: Vec<Box<dyn WriteOp>> = self.ops.drain(..count).collect();
+            count += 1;
+            true
+        })
+    }
+
+    /// Removes the operations that are `selected`.
+    fn take(&mut self, mut selected: impl FnMut(&dyn WriteOp) -> bool) -> Vec<Box<dyn WriteOp>> {
+        let ops = Vec::from_iter(self.ops.extract_if(.., |op| selected(&**op)));
         self.bytes -= ops.iter().map(|op| op.bytes()).sum::<usize>();
         ops
     }
@@ -279,6 +319,7 @@ impl Store {
         let url = database.postgres_url().cloned();
 
         let mut writer = DatabaseWriter::new(database, broker, shared.clone(), marker, callbacks);
+        writer.journal = journal::Journal::new(crate::journal::next_id(&mut *reader, server)?);
         if let Some(database) = writer.database.concurrent_writer()
             && let Some(indexer) = writer.indexer.take()
         {
@@ -325,6 +366,7 @@ impl Store {
             broker: broker.clone(),
             read_signal,
             next_read_id: AtomicU64::new(0),
+            recovery_permit: rt::Mutex::default(),
             callbacks: callback_receiver,
             threads: Mutex::new(threads.into()),
         })
@@ -379,6 +421,16 @@ impl Store {
     /// Returns `true` unless the database is known to reject commits.
     pub fn is_writable(&self) -> bool {
         self.health().is_none_or(|health| health.writable)
+    }
+
+    /// Returns `true` if the database is unreachable, locked or full, as far as this server knows.
+    pub fn is_down(&self) -> bool {
+        self.shared.is_down.load(Ordering::Relaxed) || self.is_replica_down()
+    }
+
+    /// Returns `true` if the database is PostgreSQL.
+    pub fn is_postgres(&self) -> bool {
+        self.shared.is_postgres
     }
 
     /// Returns `true` if PostgreSQL has had a replica at any time since the previous call.
@@ -481,9 +533,14 @@ impl WriterThread {
             if self.next_flush_round <= clock::now() {
                 self.run_requested_flushes();
             }
+            if (self.writer.journal.next_step()).is_some_and(|at| at <= clock::now()) {
+                // A failure is logged, and the step is repeated.
+                let _ = self.writer.truncate_journal();
+            }
             if next.at <= clock::now() {
                 next = self.writer.tick();
             }
+            next.at = next.at.min(self.writer.next_sync.unwrap_or(next.at));
             if self.writer.is_recovering() {
                 next.at = next.at.min(clock::now() + RECONNECT_INTERVAL);
             }
@@ -509,15 +566,21 @@ impl WriterThread {
             next.at = clock::now();
             self.writer.next_cleanup = next.at;
         }
+        let journal = &mut self.writer.journal;
+        if std::mem::take(&mut queue.purge_requested) {
+            journal.purge();
+        }
         if !queue.flushes.is_empty() {
             next.at = next.at.min(self.next_flush_round);
         }
         if queue.ops.is_empty() && !queue.is_closing {
             drop(queue);
-            ready!(self.timer.poll(Some(next.at), context));
+            let at = journal.next_step().map_or(next.at, |at| at.min(next.at));
+            ready!(self.timer.poll(Some(at), context));
             return Poll::Ready((Vec::new(), false));
         }
 
-        Poll::Ready((queue.take_group(), queue.is_closing))
+        let is_congested = journal.is_congested() && !queue.is_closing;
+        Poll::Ready((queue.take_group(is_congested), queue.is_closing))
     }
 }

@@ -28,7 +28,6 @@ use hubbub_broker::{
     Broker, Client, ClientSubscription, Handler, HandlerAction, Rfc3339, TurnContext,
 };
 use hubbub_net::rt;
-use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
@@ -37,7 +36,9 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_REPLAYED_PATTERNS;
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::read_error;
+use hubbub_shared::{Timestamp, clock};
+use hubbub_store::messages::unclean_stop;
+use hubbub_store::{READ_TIMEOUT, read_error};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -248,8 +249,14 @@ impl<'a> Replay<'a> {
     }
 
     async fn run(mut self, mode: ReplayMode) -> Result<()> {
+        let mut unchecked_cursor = self.start.client_cursor();
         loop {
             let page = self.read_page().await?;
+            if let Some(cursor) = unchecked_cursor.take()
+                && page.head.is_some()
+            {
+                self.report_unclean_stop(cursor).await?;
+            }
             let until = self.send_page(page).await?;
 
             // If this server is behind the database, make it catch up first. Otherwise, a page
@@ -297,7 +304,7 @@ impl<'a> Replay<'a> {
 
     /// Reads the page after `page_start`. If the database fails repeatedly, continues without it.
     async fn read_page(&mut self) -> Result<HistoryPage> {
-        let patterns = Vec::from_iter(self.subscriptions.iter().map(|it| it.pattern.clone()));
+        let patterns = self.patterns();
         let mut attempts = 0;
         loop {
             self.wait_for_outbox().await?;
@@ -374,19 +381,48 @@ impl<'a> Replay<'a> {
             .filter(|(channel, id)| cursor.precedes(*id) && !self.is_hidden(channel))
             .map(|(channel, _)| channel.as_str())
             .collect();
+        if self.report_gap(channels, "they are outside the retention limits") {
+            self.gap_cursor = None;
+        }
+    }
+
+    /// Sends a `gap` notice if a crash may have lost write-behind messages after `cursor`.
+    async fn report_unclean_stop(&self, cursor: Cursor) -> Result<()> {
+        let patterns = self.patterns();
+        let tenant = self.client.tenant().id;
+        let query = self.call.server.store.query(tenant, move |sql| {
+            unclean_stop::suspects(sql, &patterns, cursor.id.hlc)
+        });
+        let suspects = reader::with_deadline(clock::now() + READ_TIMEOUT, query).await;
+        self.authorize().await?;
+
+        // If the database has just failed, the next page reports that.
+        let suspects = suspects.unwrap_or_default();
+        let names = suspects.iter().map(String::as_str);
+        let channels = names.filter(|name| !self.is_hidden(name)).collect();
+        let cause = "a server has crashed, and had not acknowledged them";
+        self.report_gap(channels, cause);
+        Ok(())
+    }
+
+    /// Sends a `gap` notice about `channels`. Returns `false` if there are none.
+    fn report_gap(&self, channels: BTreeSet<&str>, cause: &str) -> bool {
         let Some(first) = channels.first() else {
-            return;
+            return false;
         };
 
         let suffix = match channels.len() - 1 {
             0 => String::new(),
             others => format!(" and {others} other channels"),
         };
-        let notice = format!(
-            "messages of {first}{suffix} may be missing: they are outside the retention limits"
-        );
+        let notice = format!("messages of {first}{suffix} may be missing: {cause}");
         self.call.send_notice("gap", &notice);
-        self.gap_cursor = None;
+        true
+    }
+
+    fn patterns(&self) -> Vec<Pattern> {
+        let subscriptions = self.subscriptions.iter();
+        Vec::from_iter(subscriptions.map(|subscription| subscription.pattern.clone()))
     }
 
     /// Returns `true` if a channel is private, and no subscription has its exact name.

@@ -236,7 +236,9 @@ impl Cleaner {
             WHERE at_ms <= (SELECT max(at_ms)
                 FROM (SELECT at_ms FROM idempotency_key WHERE at_ms < $1
                     ORDER BY at_ms LIMIT $2) AS oldest)";
-        let deleted_keys = sql.execute(delete, &[&self.key_expiry.cutoff(expiry.now), &limit])?;
+        let cutoff = self.key_expiry.cutoff(expiry.now);
+        let deleted_keys =
+            sql.execute(delete, &[&cutoff, &limit])? + super::keys::expire(sql, cutoff, limit)?;
         let has_messages = self.clean_messages(sql, expiry, limit)?;
         Ok(purge_attachments(sql)? || has_messages || deleted_keys >= limit as u64)
     }

@@ -1,7 +1,7 @@
 //! Writes the changes of channels in batches, one transaction each.
 
-use crate::messages::history;
 use crate::messages::retention::{self, cost};
+use crate::messages::{history, keys, unclean_stop};
 use crate::threads::history_writer::DatabaseWriter;
 use crate::{BatchSize, Durability, Error, Record, Transaction, WriteIntent};
 use hubbub_broker::{Broker, CachedRecord, Channel, RecordBuffer, UnsavedState};
@@ -56,7 +56,7 @@ impl DatabaseWriter {
 
     /// Takes channels from `source` until their messages fill a batch, and saves them. Yields to
     /// commits after each transaction.
-    pub(super) fn flush_batch(
+    pub(crate) fn flush_batch(
         &mut self,
         source: &mut dyn Iterator<Item = Arc<Channel>>,
     ) -> Result<(), Error> {
@@ -82,7 +82,7 @@ impl DatabaseWriter {
         channels.reverse();
 
         // A channel with more messages than fit in a batch is the last, and is saved on its own.
-        let mut result = Ok(());
+        let mut result = self.save_keys();
         for group in channels.chunk_by(|_, (_, next)| unsaved_cost(next) <= max_cost) {
             result = result.and_then(|()| self.write_in_parts(group));
             self.mark_written(group, result.is_ok());
@@ -93,9 +93,39 @@ impl DatabaseWriter {
         result
     }
 
-    fn mark_written(&self, channels: &[(Arc<Channel>, UnsavedState)], is_saved: bool) {
+    /// Saves the idempotency keys of all messages that have been published so far. If a crash left a
+    /// message without its key, a retry would publish it again.
+    fn save_keys(&mut self) -> Result<(), Error> {
+        let broker = self.broker.clone();
+        // A publisher holds this lock from before it caches a message until it has queued the key.
+        let mut remaining = broker.dedup.lock().unsaved_len();
+        while remaining > 0 {
+            let limit = remaining.min(flush_limit(self.batch_size()));
+            let ranges = broker.dedup.lock().take_unsaved(limit);
+            let result = self.transact(Durability::Relaxed, &[], |transaction| {
+                keys::save(transaction, &ranges, &broker.origin)
+            });
+            if result.is_err() {
+                let mut dedup = broker.dedup.lock();
+                for range in ranges {
+                    dedup.queue_unsaved(range);
+                }
+                return result;
+            }
+            self.record_growth(|| ranges.len(), 0);
+            self.yield_to_commits();
+            remaining -= limit;
+        }
+        Ok(())
+    }
+
+    fn mark_written(&mut self, channels: &[(Arc<Channel>, UnsavedState)], is_saved: bool) {
         let history = &self.broker.channels.history;
         for (channel, unsaved) in channels {
+            if unsaved.is_recoverable {
+                // The history has a hole until the truncation recovers the messages.
+                self.journal.expedite();
+            }
             if !is_saved {
                 history.mark_changed(channel);
             } else if unsaved.is_removed {
@@ -163,6 +193,7 @@ impl DatabaseWriter {
             let is_at_channel_limit = channels.iter().any(is_evicted)
                 && retention::exceeds_channel_limit(transaction, broker.limits.max_channels)?;
             let mut losses = Vec::new();
+            let mut write_behind = Vec::new();
             let mut trimmed = 0;
             for ((channel, unsaved), new) in channels.iter().zip(records) {
                 let name = &*channel.name;
@@ -174,6 +205,9 @@ impl DatabaseWriter {
                 if !unsaved.is_removed || channel.is_durable() {
                     let is_staged =
                         write_channel(transaction, channel, unsaved, new, may_stage, &broker)?;
+                    if unsaved.has_write_behind {
+                        write_behind.push(name.to_owned());
+                    }
                     if trimmed < max_trimmed && !is_staged && !channel.is_durable() {
                         trimmed +=
                             retention::trim(transaction, name, history_limits(&broker), size)?;
@@ -194,11 +228,15 @@ impl DatabaseWriter {
                 } else {
                     Hlc::ZERO
                 };
+                if unsaved.is_recoverable && !is_discarded {
+                    continue;
+                }
                 if last_stored_hlc > Hlc::ZERO || unsaved.dropped_until.is_some() {
                     let last_unsaved_hlc = unsaved.dropped_until.unwrap_or_default();
                     losses.push((name, last_unsaved_hlc, last_stored_hlc));
                 }
             }
+            unclean_stop::mark_write_behind(transaction, &write_behind)?;
             history::record_evicted_channels(transaction, &losses)
         })?;
 
@@ -279,7 +317,9 @@ fn write_channel(
     records
         .iter()
         .try_for_each(|record| transaction.save(name, record))?;
-    if let Some(hlc) = unsaved.dropped_until {
+    if let Some(hlc) = unsaved.dropped_until
+        && !unsaved.is_recoverable
+    {
         history::record_eviction(transaction, name, hlc)?;
     }
     Ok(false)

@@ -1,0 +1,199 @@
+//! Completes the deduplication cache from the peers and the database, for clients that retry a publish
+//! on another server or after a crash.
+
+use super::idempotency::scope_keys;
+use crate::context::{Caller, Result, Server};
+use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt, PublishedKeys};
+use hubbub_broker::quota::Tenant;
+use hubbub_broker::{Broker, PublishOutcome};
+use hubbub_cluster::rpc::Procedure;
+use hubbub_net::rt;
+use hubbub_shared::clock;
+use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
+use hubbub_store::messages::keys;
+use hubbub_store::{ALL_CHANNELS, READ_TIMEOUT};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The most ranges of keys that one lookup reads from the database. It exceeds the number of lines
+/// that the client library can have to resend.
+const MAX_STORED_RANGES: usize = 20_000;
+
+/// Returns the receipts in a peer's deduplication cache, from one key on.
+const RECEIPTS: Procedure<FirstKey, Vec<RemoteReceipt>> = Procedure::new("receipts");
+
+#[derive(Serialize, Deserialize)]
+struct FirstKey {
+    channel: String,
+    /// The common prefix of the keys.
+    prefix: String,
+    /// The numeric suffix of the first key.
+    number: u64,
+}
+
+/// The publish receipt for a range of idempotency keys in a peer's deduplication cache.
+#[derive(Serialize, Deserialize)]
+struct RemoteReceipt {
+    /// The numeric suffix of the first key.
+    number: u64,
+    /// The number of consecutive keys.
+    count: usize,
+    /// Whether the responding server accepted the messages itself.
+    is_own: bool,
+    /// Identifies the server process that accepted the messages, as in a message's `origin` field.
+    origin: String,
+    published: PublishOutcome,
+}
+
+/// Registers the procedures that peers call.
+pub(crate) fn serve_procedures(server: &Arc<Server>) {
+    server.serve_procedure(&RECEIPTS, local_receipts);
+}
+
+impl Server {
+    /// Starts looking up the messages that were published on `channel` under `keys`, or under keys
+    /// with the same prefix and a higher number. The caller has a pending command until their receipts
+    /// are in the deduplication cache.
+    ///
+    /// Call this before publishing a message that may be a retry. Returns `false` if there is nothing
+    /// to wait for.
+    pub fn fetch_receipts(
+        self: &Arc<Self>,
+        caller: &Caller,
+        channel: &str,
+        keys: &IdempotencyKeys<'_>,
+    ) -> bool {
+        let has_sources = !self.store.is_in_memory || self.cluster.peers.has_links();
+        let (Some(client), true) = (&caller.client, has_sources) else {
+            return false;
+        };
+
+        let keys = scope_keys(&self.key_scope(caller), keys).to_owned();
+        let channel = channel.to_owned();
+        let server = self.clone();
+        self.spawn_pending(client, async move {
+            (server.look_up_keys(&channel, &keys.prefix, keys.number)).await;
+        });
+        true
+    }
+
+    /// Caches the receipts of a channel's keys with this scoped prefix, from `number` on. Skips the
+    /// sources that do not respond in time, because live delivery must go on without them.
+    pub(super) async fn look_up_keys(&self, channel: &str, prefix: &str, number: u64) {
+        let first = FirstKey {
+            channel: channel.to_owned(),
+            prefix: prefix.to_owned(),
+            number,
+        };
+        let peers = self.cluster.peers.all().into();
+        let timeout = self.cluster.peer_timeout;
+        let responses = self.rpc.gather(&RECEIPTS, &first, peers, timeout).await;
+        let rows = responses.results.into_iter().flatten().collect();
+        record(&self.broker, &first, rows);
+        if self.store.is_in_memory {
+            return;
+        }
+
+        let read = async {
+            // The keys that are in the table are still of use if a journal cannot be recovered.
+            if !self.store.is_down() {
+                let _ = self.store.recover_journals(&responses.origins).await;
+            }
+            let query = self.store.query(Tenant::default().id, move |sql| {
+                keys::starting_at(
+                    sql,
+                    &first.channel,
+                    &first.prefix,
+                    number,
+                    MAX_STORED_RANGES,
+                )
+            });
+            query.await
+        };
+        let timeout = if self.store.is_down() {
+            timeout
+        } else {
+            READ_TIMEOUT
+        };
+        if let Some(Ok(ranges)) = rt::timeout_at(clock::now() + timeout, read).await {
+            self.cache_keys(ranges).await;
+        }
+    }
+
+    /// Caches the stored idempotency keys of all channels. Fails with `storage`.
+    pub(crate) async fn load_keys(&self) -> Result<()> {
+        let query = (self.store).query(Tenant::default().id, |sql| keys::recent(sql));
+        self.cache_keys(query.await?).await;
+        Ok(())
+    }
+
+    /// Caches the keys that the other servers have accepted while this one was suspended. Its sockets
+    /// may still hold the first attempts of those messages.
+    pub(crate) async fn catch_up_with_keys(self: Arc<Self>) {
+        if !self.store.is_in_memory {
+            // If the database is down, only the keys that the peers have forwarded are known.
+            let everything = vec![ALL_CHANNELS.to_owned()];
+            let _ = self.chat.conversations.flush_channels(everything).await;
+            let _ = self.load_keys().await;
+        }
+    }
+
+    async fn cache_keys(&self, ranges: Vec<PublishedKeys>) {
+        let mut turn = self.writer.turn();
+        for range in ranges {
+            let PublishedKeys {
+                channel,
+                keys,
+                receipt,
+            } = &range;
+            (self.broker.dedup.lock()).record_remote(channel, keys, receipt, turn.now.instant);
+            turn.record_command();
+            turn.yield_if_needed().await;
+        }
+    }
+}
+
+async fn local_receipts(server: Arc<Server>, first: FirstKey) -> Result<Vec<RemoteReceipt>> {
+    let broker = &server.broker;
+    let entries = broker.dedup.lock().entries_from(
+        &first.channel,
+        &first.prefix,
+        first.number,
+        MAX_LIST_ROWS,
+    );
+    let rows = entries
+        .into_iter()
+        .map(|(number, count, receipt)| RemoteReceipt {
+            number,
+            count: count as usize,
+            is_own: receipt.origin.is_none(),
+            origin: receipt
+                .origin
+                .as_deref()
+                .unwrap_or(&broker.origin)
+                .to_owned(),
+            published: receipt.published,
+        });
+    Ok(rows.collect())
+}
+
+fn record(broker: &Broker, first: &FirstKey, mut rows: Vec<RemoteReceipt>) {
+    // Only the server that has accepted a message knows the number of all its subscribers.
+    rows.sort_by_key(|row| !row.is_own);
+
+    let now = clock::now();
+    let mut dedup = broker.dedup.lock();
+    for row in rows {
+        let keys = IdempotencyKeys {
+            index: 0,
+            count: row.count,
+            prefix: first.prefix.as_str().into(),
+            number: row.number,
+        };
+        let receipt = PublishReceipt {
+            origin: Some(row.origin.into()),
+            published: row.published,
+        };
+        dedup.record_remote(&first.channel, &keys, &receipt, now);
+    }
+}

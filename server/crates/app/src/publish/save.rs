@@ -1,0 +1,256 @@
+//! Saves messages of a non-durable channel that have been delivered, and then acknowledges them.
+//!
+//! New messages are appended to the journal, and get their rows from the next flush of the cache.
+//! Duplicates get their rows at once, because their first attempt may have failed, and this server's
+//! cache need not have them.
+
+use super::Acknowledgment;
+use super::jobs::Jobs;
+use super::retries::{Retries, SenderId};
+use super::submission::{Submission, shed_sender};
+use crate::context::Server;
+use hubbub_broker::dedup::PublishReceipt;
+use hubbub_broker::{
+    Broker, Channel, DeliveryScope, Item, PendingCommand, PublishOutcome, Publisher, TurnContext,
+};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::journal::JournalEntry;
+use hubbub_store::messages::keys;
+use hubbub_store::{Durability, Error, Record, Transaction, WriteIntent, WriteOp};
+use hubbub_store::{queue, to_stored_record};
+use std::sync::Arc;
+
+/// A database operation that saves a delivered batch, together with its jobs.
+pub(super) struct SaveBatch {
+    batch: Submission,
+    /// The outcome of the batch's first delivery.
+    receipt: PublishReceipt,
+    form: SavedForm,
+    jobs: Option<Box<Jobs>>,
+    durability: Durability,
+    /// Whether the messages are acknowledged even if the commit fails.
+    is_best_effort: bool,
+    retries: Arc<Retries>,
+    /// The sender whose retries are recognized by their content.
+    pub(super) sender: Option<SenderId>,
+}
+
+/// The form in which a [`SaveBatch`] saves its messages.
+pub(super) enum SavedForm {
+    /// They need not be saved, and only their jobs are.
+    Nothing,
+    Journal(JournalEntry),
+    Rows,
+}
+
+/// New messages that have just been delivered.
+pub(super) struct DeliveredBatch<'a> {
+    pub publisher: &'a Publisher<'a>,
+    pub items: &'a [Item<'a>],
+    pub published: PublishOutcome,
+    /// The number of consumer groups and routes that take each message.
+    pub queue_count: usize,
+}
+
+impl DeliveredBatch<'_> {
+    /// Returns the operation that saves the messages. `batch` has no copy of them yet.
+    pub(super) fn to_op(
+        &self,
+        server: &Server,
+        mut batch: Submission,
+        acknowledgment: Acknowledgment,
+    ) -> SaveBatch {
+        let DeliveredBatch {
+            publisher,
+            items,
+            published,
+            queue_count,
+        } = *self;
+        let mut form = SavedForm::Nothing;
+        if publisher.will_journal {
+            let entry =
+                JournalEntry::new(&batch.channel, publisher, items, published, batch.at.at());
+            form = SavedForm::Journal(entry);
+        }
+        if queue_count > 0 {
+            batch = batch.copy_messages(publisher, items);
+        } else if let (Some(client), SavedForm::Journal(entry)) = (publisher.client, &form) {
+            let status = publisher.commit_status;
+            batch.pending = Some(PendingCommand::journaling(client, entry.size(), status));
+        }
+
+        let receipt = PublishReceipt {
+            origin: None,
+            published,
+        };
+        SaveBatch::new(server, batch, receipt, form, queue_count, acknowledgment)
+    }
+}
+
+impl Server {
+    /// Returns `true` if messages of a non-durable channel must be saved before their acknowledgment.
+    #[inline(always)]
+    pub(super) fn must_save(
+        &self,
+        channel: &Channel,
+        scope: DeliveryScope,
+        acknowledgment: Acknowledgment,
+    ) -> bool {
+        let is_wanted = match acknowledgment {
+            Acknowledgment::None => false,
+            Acknowledgment::Written => !self.store.is_down(),
+            Acknowledgment::Flushed => true,
+        };
+        is_wanted
+            && scope == DeliveryScope::Cluster
+            && !self.store.is_in_memory
+            && self.broker.channels.history.is_kept(&channel.name)
+    }
+}
+
+impl SaveBatch {
+    /// Creates the operation for a batch that `queue_count` consumer groups and routes take. Unless it
+    /// only needs the journal, `batch` must have a copy of its messages.
+    pub(super) fn new(
+        server: &Server,
+        batch: Submission,
+        receipt: PublishReceipt,
+        form: SavedForm,
+        queue_count: usize,
+        acknowledgment: Acknowledgment,
+    ) -> SaveBatch {
+        let is_best_effort = acknowledgment == Acknowledgment::Written && queue_count == 0;
+        // PostgreSQL replicates only what it has flushed.
+        let durability = if is_best_effort && !server.store.is_postgres() {
+            Durability::Relaxed
+        } else {
+            Durability::Sync
+        };
+        SaveBatch {
+            batch,
+            receipt,
+            form,
+            jobs: Jobs::new(queue_count, &server.delivery),
+            durability,
+            is_best_effort,
+            retries: server.retries.clone(),
+            sender: None,
+        }
+    }
+
+    /// Saves the messages under the IDs of their first attempt, unless they have rows already.
+    fn write_rows(&self, transaction: &mut dyn Transaction, origin: &str) -> Result<(), Error> {
+        let channel = &self.batch.channel.name;
+        let PublishOutcome {
+            first_seq,
+            first_id,
+            ..
+        } = self.receipt.published;
+        transaction.merge_staged()?;
+        for (index, (_, record)) in self.batch.messages.iter().enumerate() {
+            let id = first_id.offset_by(index);
+            let record = Record {
+                hlc: id.hlc,
+                server: Some(id.server),
+                at: record.at.min(id.timestamp()),
+                ..to_stored_record(first_seq + index as u64, origin, &record)
+            };
+            transaction.save(channel, &record)?;
+        }
+
+        let ranges = self.batch.keys.iter();
+        let ranges = ranges.map(|range| self.receipt.with_keys(channel, range));
+        keys::save(transaction, &Vec::from_iter(ranges), origin)
+    }
+}
+
+impl WriteOp for SaveBatch {
+    fn bytes(&self) -> usize {
+        let entry = self.journal_entry().map_or(0, JournalEntry::size);
+        let jobs = self.jobs.as_ref();
+        entry + self.batch.messages.memory() + jobs.map_or(0, |jobs| jobs.overhead(self.batch.len))
+    }
+
+    fn write_intents(&self) -> Vec<WriteIntent> {
+        if self.batch.keys.is_empty() && !matches!(self.form, SavedForm::Rows) {
+            return Vec::new();
+        }
+        vec![self.batch.write_intent()]
+    }
+
+    fn durability(&self) -> Durability {
+        self.durability
+    }
+
+    fn is_best_effort(&self) -> bool {
+        self.is_best_effort
+    }
+
+    fn journal_entry(&self) -> Option<&JournalEntry> {
+        match &self.form {
+            SavedForm::Journal(entry) => Some(entry),
+            SavedForm::Nothing | SavedForm::Rows => None,
+        }
+    }
+
+    fn write(&mut self, transaction: &mut dyn Transaction, broker: &Broker) -> Result<(), Error> {
+        if let Some(lease) = self.batch.job {
+            queue::ack(transaction, &[lease])?;
+        }
+        let origin = self.receipt.origin.as_deref().unwrap_or(&broker.origin);
+        if matches!(self.form, SavedForm::Rows) {
+            self.write_rows(transaction, origin)?;
+        }
+        if let Some(jobs) = &mut self.jobs {
+            let published = self.receipt.published;
+            jobs.write(transaction, broker, &self.batch, origin, published)?;
+        }
+        Ok(())
+    }
+
+    fn finish(
+        self: Box<Self>,
+        result: Result<(), ProtocolError>,
+        broker: &Broker,
+        turn: &mut TurnContext,
+    ) {
+        let batch = self.batch;
+        let mut published = self.receipt.published;
+        if let Some(sender) = self.sender {
+            (self.retries).finish(sender, published.first_id, result.is_ok());
+        }
+        if result.is_err() && matches!(self.form, SavedForm::Journal(_)) {
+            let last = published.advanced_by(batch.len - 1);
+            batch.channel.mark_write_behind(last.first_seq);
+        }
+
+        if result.is_err() && !self.is_best_effort {
+            let client = batch.client().cloned();
+            batch.finish(Err(unsaved_error()), broker, turn);
+            if let Some(client) = client {
+                shed_sender(
+                    &client,
+                    unsaved_error(),
+                    &self.retries.cluster,
+                    broker,
+                    turn,
+                );
+            }
+            return;
+        }
+
+        // Each route with a new job counts as a receiver.
+        published.receivers += self.jobs.map_or(0, |jobs| jobs.wake(broker));
+        let origin = self.receipt.origin.as_deref().unwrap_or(&broker.origin);
+        batch.acknowledge(&(0..batch.len), published, origin, broker, turn);
+        batch.finish(Ok(Some(published)), broker, turn);
+    }
+}
+
+/// Returns the error for a batch that was delivered, but whose commit has failed.
+fn unsaved_error() -> ProtocolError {
+    let message = "the message has reached live subscribers, but the database is unavailable or \
+                   full, and has not saved it; try again later, with the same idempotency key if it \
+                   had one";
+    ProtocolError::new(Code::Storage, message)
+}
