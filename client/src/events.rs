@@ -14,8 +14,8 @@ use std::task::{Context, Poll};
 pub enum Delivery {
     /// A message published to a matching channel.
     Message(Message),
-    /// Messages were lost, either because the hub no longer had them after a reconnect or because
-    /// the subscription's queue overflowed. Consumer group members are notified only of overflows.
+    /// Messages were lost, either because they were missed and the history does not have them, or
+    /// because the subscription's queue overflowed. Consumer group members are notified only of overflows.
     Gap(Gap),
     /// The connection was lost. Messages missed during the outage are replayed before
     /// [`Delivery::Reconnected`].
@@ -71,8 +71,11 @@ pub enum Event {
     /// subscription, whose queue may still hold the original message.
     Amended(Message),
     /// A notice from the hub, such as `welcome`, `rename` or `drain`.
+    ///
+    /// A `gap` notice is passed on only if the client cannot fetch what it covers. The client adds a
+    /// `backfill` notice if messages are missing and the history cannot be read yet.
     Notice(Notice),
-    /// Messages were lost. The affected subscription also yields a [`Delivery::Gap`].
+    /// A subscription has lost messages. It also yields a [`Delivery::Gap`].
     Gap(Gap),
     /// The hub rejected a command that no caller is waiting for.
     ///

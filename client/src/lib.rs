@@ -39,7 +39,8 @@
 //!
 //! After a reconnect, each subscription resumes after the last message it received, even on a
 //! different server. The messages that a server accepts on a channel have consecutive sequence
-//! numbers, so the client detects lost messages and reports them as a [`Gap`].
+//! numbers, so the client detects missing messages. It fetches them from the history, as it does when
+//! the hub warns of a loss between its servers, and reports only the rest as a [`Gap`].
 //!
 //! A message is delivered twice only if the server that accepted it was killed and the publisher
 //! then resends it. For at-least-once processing, use a consumer group with acknowledgments
@@ -70,6 +71,7 @@ mod transport;
 pub use client::Client;
 pub use client::alerts::{AlertBuilder, AlertFilter};
 pub use client::consumer::ConsumerConfig;
+pub use client::progress::Progress;
 pub use client::publish::PublishBuilder;
 pub use client::search::SearchBuilder;
 pub use client::service::{IncomingRequest, Requests};

@@ -208,6 +208,11 @@ impl<T> QueueReceiver<T> {
         self.queue.state.lock().ended
     }
 
+    /// Returns `true` if no item is waiting.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.batch.is_empty() && self.queue.state.lock().items.is_empty()
+    }
+
     /// Returns the error that ended the queue, if any.
     pub(crate) fn error(&self) -> Option<ProtocolError> {
         self.queue.state.lock().error.clone()

@@ -2,7 +2,7 @@
 
 use crate::client::consumer::{ConsumerConfig, GroupMembership};
 use crate::client::subscription::Subscription;
-use crate::client::{Client, parse_patterns};
+use crate::client::{Client, Start, parse_patterns};
 use crate::error::Error;
 use hubbub_shared::protocol::event::Message;
 use serde::de::IgnoredAny;
@@ -57,7 +57,7 @@ impl Client {
             group: group.to_owned(),
             config: Some(config),
         };
-        self.subscribe_inner(parse_patterns(patterns)?, Some(membership), None)
+        self.subscribe_inner(parse_patterns(patterns)?, Some(membership), Start::Now)
             .await
     }
 

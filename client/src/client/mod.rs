@@ -4,6 +4,7 @@ pub(crate) mod alerts;
 pub(crate) mod consumer;
 mod conversations;
 pub(crate) mod jobs;
+pub(crate) mod progress;
 pub(crate) mod publish;
 pub(crate) mod search;
 pub(crate) mod service;
@@ -11,6 +12,7 @@ pub(crate) mod since;
 pub(crate) mod subscription;
 
 use crate::client::consumer::GroupMembership;
+use crate::client::progress::Progress;
 use crate::client::publish::PublishBuilder;
 use crate::client::service::Requests;
 use crate::client::since::Since;
@@ -71,6 +73,8 @@ pub(crate) struct ClientShared {
     /// Hold this lock only briefly: the longest use is processing the data from one socket read.
     /// When taking both locks, lock `send_buffer` first.
     pub(crate) session: Mutex<ClientSession>,
+    /// Notified when a subscription's backfill may have work to do.
+    pub(crate) backfill_needed: event_listener::Event,
     /// The random prefix of this client's idempotency keys.
     key_prefix: String,
     key_counters: Mutex<KeyCounters>,
@@ -88,6 +92,14 @@ impl Drop for Handle {
             .send_buffer
             .close("all client handles were dropped");
     }
+}
+
+/// Where a new subscription starts.
+#[derive(Clone, Copy)]
+pub(crate) enum Start<'a> {
+    Now,
+    Since(Since),
+    Resume(&'a Progress),
 }
 
 impl fmt::Debug for Client {
@@ -127,6 +139,7 @@ impl Client {
             options,
             send_buffer,
             session,
+            backfill_needed: event_listener::Event::new(),
             key_prefix,
             key_counters: Mutex::default(),
         });
@@ -380,7 +393,7 @@ impl Client {
         P: IntoIterator,
         P::Item: AsRef<str>,
     {
-        self.subscribe_inner(parse_patterns(patterns)?, None, None)
+        self.subscribe_inner(parse_patterns(patterns)?, None, Start::Now)
             .await
     }
 
@@ -432,12 +445,35 @@ impl Client {
         P: IntoIterator,
         P::Item: AsRef<str>,
     {
-        let patterns = parse_patterns(patterns)?;
-        let since = since.into();
+        self.replay(parse_patterns(patterns)?, Start::Since(since.into()))
+            .await
+    }
+
+    /// Like [`Self::subscribe_since`], but continues where an earlier subscription has stopped.
+    ///
+    /// Messages that `progress` has recorded are not repeated. Those that the earlier subscription
+    /// missed are fetched, even if it went on to receive later ones.
+    ///
+    /// # Errors
+    /// See [`Self::subscribe_since`].
+    pub async fn resume<P>(&self, patterns: P, progress: &Progress) -> Result<Subscription, Error>
+    where
+        P: IntoIterator,
+        P::Item: AsRef<str>,
+    {
+        self.replay(parse_patterns(patterns)?, Start::Resume(progress))
+            .await
+    }
+
+    async fn replay(
+        &self,
+        patterns: Vec<Pattern>,
+        start: Start<'_>,
+    ) -> Result<Subscription, Error> {
         // Messages for an earlier subscription to the same channels may still be in flight, and
         // must not be mistaken for the replay. They all arrive before the reply to this ping.
         self.ping().await?;
-        self.subscribe_inner(patterns, None, Some(since)).await
+        self.subscribe_inner(patterns, None, start).await
     }
 
     /// Subscribes as a member of a consumer group. Each message is delivered to one member.
@@ -455,7 +491,7 @@ impl Client {
             group: group.to_owned(),
             config: None,
         };
-        self.subscribe_inner(parse_patterns(patterns)?, Some(membership), None)
+        self.subscribe_inner(parse_patterns(patterns)?, Some(membership), Start::Now)
             .await
     }
 
@@ -463,8 +499,13 @@ impl Client {
         &self,
         patterns: Vec<Pattern>,
         membership: Option<GroupMembership>,
-        since: Option<Since>,
+        start: Start<'_>,
     ) -> Result<Subscription, Error> {
+        let since = match start {
+            Start::Now => None,
+            Start::Since(since) => Some(since),
+            Start::Resume(progress) => Some(progress.since),
+        };
         if patterns.is_empty() {
             return Err(Error::BadArgument(
                 "at least one channel is required to subscribe".into(),
@@ -495,6 +536,9 @@ impl Client {
             let id = session.next_id();
             let line = CommandLine::subscribe(&patterns, membership.as_ref(), since);
             session.router.add(id, patterns, membership, since, sender);
+            if let Start::Resume(progress) = start {
+                session.router.resume(id, progress);
+            }
             Ok((id, line))
         })?;
 

@@ -4,6 +4,7 @@ use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::quote;
 use hubbub_shared::{ProtocolError, clock, duration};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
@@ -61,6 +62,19 @@ impl Since {
                 time.unwrap_or(SystemTime::UNIX_EPOCH).into()
             }
             _ => self,
+        }
+    }
+
+    /// Returns `true` if the message `id` comes after this point. An age is measured on the local
+    /// clock.
+    pub(crate) fn precedes(self, id: MessageId) -> bool {
+        match self.0 {
+            Point::After(cursor) => cursor.id < id,
+            Point::Time(time) => {
+                let time = chrono::DateTime::<chrono::Utc>::from(time);
+                time.timestamp_millis() < id.timestamp().unix_ms()
+            }
+            Point::Ago(..) => self.to_absolute().precedes(id),
         }
     }
 
@@ -137,6 +151,20 @@ impl fmt::Display for Since {
                 )
             }
         }
+    }
+}
+
+/// Serializes the value as text. An age becomes a point in time.
+impl Serialize for Since {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.to_absolute())
+    }
+}
+
+impl<'de> Deserialize<'de> for Since {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        text.parse().map_err(de::Error::custom)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The receiving end of a subscription.
 
 use crate::client::Client;
+use crate::client::since::Since;
 use crate::connection::line::CommandLine;
 use crate::error::Error;
 use crate::events::Delivery;
@@ -73,6 +74,16 @@ impl Subscription {
         let client = self.client.clone();
         drop(self);
         client.ping().await
+    }
+
+    /// Returns a point before which every message has been yielded, or `None` while messages are
+    /// queued, replayed or fetched.
+    pub(crate) fn horizon(&self) -> Option<Since> {
+        // The session's lock keeps the router from queuing a message between the two checks.
+        self.client.with_session(|session| {
+            let horizon = session.router.settled_horizon(self.id)?;
+            self.receiver.is_empty().then_some(horizon)
+        })
     }
 }
 

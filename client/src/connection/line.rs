@@ -113,6 +113,13 @@ impl CommandLine {
             .number("attempts", u64::from(config.max_attempts))
     }
 
+    /// Starts a `history` command for the page of a channel or pattern that follows `after`.
+    pub(crate) fn history_after(pattern: &str, after: Since) -> Self {
+        Self::new("history")
+            .text("channel", pattern)
+            .text("after", &after.to_boundary())
+    }
+
     /// Starts a `serve` command.
     pub(crate) fn serve(service: &str, description: &str) -> Self {
         let line = Self::new("serve").text("service", service);

@@ -214,16 +214,25 @@ impl Connection {
             let writing = write_loop(&self.stream, &shared.send_buffer).fuse();
             let idle_watchdog = detect_idle(shared, &received).fuse();
             let retrying = retry_loop(shared).fuse();
+            let backfilling = backfill_loop(shared).fuse();
             let lingering = async {
                 shared.send_buffer.closed().await;
                 rt::sleep(LINGER).await;
                 Disconnect::from("closed before all data could be sent".to_owned())
             }
             .fuse();
-            pin_mut!(reading, writing, idle_watchdog, retrying, lingering);
+            pin_mut!(
+                reading,
+                writing,
+                idle_watchdog,
+                retrying,
+                backfilling,
+                lingering
+            );
             select_biased! {
                 disconnect = retrying => disconnect,
                 disconnect = reading => disconnect,
+                disconnect = backfilling => disconnect,
                 disconnect = writing => disconnect,
                 disconnect = idle_watchdog => disconnect,
                 disconnect = lingering => disconnect,
@@ -385,6 +394,7 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &ClientShared) -> Option<Disco
 
     let mut effects = SessionEffects::default();
     let mut needs_login = false;
+    let mut needs_backfill = false;
     // Handling an item may end a subscription, whose consumer may resubscribe immediately. Hold the
     // send buffer's lock throughout, so that the `unsubscribe` is queued before the new
     // `subscribe`.
@@ -400,6 +410,7 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &ClientShared) -> Option<Disco
         if effects.restored {
             session.on_reconnected();
         }
+        needs_backfill = session.router.is_backfilling();
         bytes.append(&mut effects.lines);
         // An *unacked* publish (one sent without a command ID) has failed. The session therefore
         // adopts (takes over) all unconfirmed publishes in order to retry them. This must happen
@@ -416,6 +427,9 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &ClientShared) -> Option<Disco
 
     if effects.needs_retry {
         shared.send_buffer.retry_needed.notify(1);
+    }
+    if needs_backfill {
+        shared.backfill_needed.notify(1);
     }
     if effects.restored {
         shared.send_buffer.open();
@@ -497,6 +511,23 @@ async fn retry_loop(shared: &ClientShared) -> Disconnect {
             if !is_retrying {
                 break;
             }
+        }
+    }
+}
+
+/// Requests the pages of the history that the subscriptions need, and runs their timers. Never
+/// returns.
+async fn backfill_loop(shared: &ClientShared) -> Disconnect {
+    loop {
+        let needed = shared.backfill_needed.listen();
+        let now = clock::now();
+        let mut deadline = None;
+        shared.send_buffer.send_now(|lines| {
+            deadline = shared.session.lock().poll_backfills(now, lines);
+        });
+        match deadline {
+            Some(deadline) => drop(rt::timeout(deadline.duration_since(now), needed).await),
+            None => needed.await,
         }
     }
 }

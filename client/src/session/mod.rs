@@ -4,6 +4,7 @@
 //! The session is sans-I/O. The connection passes it each [`Incoming`] item and carries out the
 //! resulting [`SessionEffects`].
 
+mod backfill;
 pub(crate) mod gaps;
 mod retry;
 pub(crate) mod router;
@@ -16,18 +17,20 @@ use crate::connection::send_buffer::parse_checkpoint;
 use crate::error::Error;
 use crate::events::{self, Event};
 use crate::queue::{QueueReceiver, QueueSender};
+use crate::session::backfill::PageEnd;
 use crate::session::router::{Router, SubscriptionId};
 use crate::transport::addresses::ClusterAddrs;
 use futures::channel::oneshot;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::Position;
 use hubbub_shared::protocol::event::{self, Closing, Incoming, Notice, Request};
-use hubbub_shared::protocol::reply::{HelloReply, SubscribedReply};
+use hubbub_shared::protocol::reply::{HelloReply, HistoryReply, SubscribedReply};
 use hubbub_shared::{Code, ProtocolError};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The outcome of a command: its reply as raw JSON, or an error.
 pub(crate) type ReplyResult = Result<Box<RawValue>, Error>;
@@ -94,6 +97,8 @@ pub(crate) enum CommandKind {
     Subscribe(SubscriptionId),
     /// The reply confirms or ends a service.
     Serve(String),
+    /// The reply is a page of the history, which may have messages that a subscription has missed.
+    Backfill(SubscriptionId),
 }
 
 #[derive(Debug)]
@@ -127,8 +132,12 @@ impl ClientSession {
     /// Creates a session from the reply to the client's first `hello`.
     pub(crate) fn new(hello: HelloReply, has_explicit_name: bool, echo: bool) -> Self {
         let (event_queue, first_event_stream) = events::event_queue();
+        let mut router = Router::new(echo);
+        if hello.limits.history_messages == 0 {
+            router.disable_backfill();
+        }
         Self {
-            router: Router::new(echo),
+            router,
             previous_server: hello.server.clone(),
             previous_origin: String::new(),
             echo,
@@ -296,6 +305,11 @@ impl ClientSession {
             Incoming::Event(event::ServerEvent::Request(request)) => {
                 self.handle_request(request, &mut effects.lines)
             }
+            Incoming::Event(event::ServerEvent::Notice(notice)) if is_recoverable_gap(&notice) => {
+                if !self.router.backfill_all() {
+                    self.emit(Event::Notice(notice));
+                }
+            }
             Incoming::Event(event::ServerEvent::Notice(notice)) => {
                 self.emit(Event::Notice(notice.clone()));
                 if notice.code == "access" {
@@ -406,6 +420,7 @@ impl ClientSession {
 
         match (&pending.kind, &result) {
             (CommandKind::Other, _) => {}
+            (CommandKind::Backfill(id), _) => return self.handle_page(*id, result),
             // The caller already holds the stream, which the next connection restores.
             (_, Err(error)) if error.code == Code::Draining && pending.reply_tx.is_none() => return,
             (CommandKind::Subscribe(id), Ok(ok)) => self.router.confirm(*id, start_cursor(ok)),
@@ -427,6 +442,42 @@ impl ClientSession {
                     effects.restored |= self.pending_restores == 0;
                 }
             }
+        }
+    }
+
+    /// Writes the `history` commands that are due, and returns the time at which to call it again.
+    pub(crate) fn poll_backfills(&mut self, now: Instant, lines: &mut Vec<u8>) -> Option<Instant> {
+        for (subscription, line) in self.router.poll_backfills(now) {
+            let id = self.next_id();
+            let command = InFlightCommand {
+                reply_tx: None,
+                kind: CommandKind::Backfill(subscription),
+                is_restore: false,
+                resend: None,
+            };
+            self.pending.insert(id, command);
+            lines.extend(line.finish(Some(id)));
+        }
+        self.router.backfill_deadline()
+    }
+
+    /// Handles the reply to a command from [`Self::poll_backfills`].
+    fn handle_page(&mut self, id: SubscriptionId, result: Result<Box<RawValue>, ProtocolError>) {
+        let (page, is_complete) = match result {
+            Ok(reply) => {
+                let page: HistoryReply = serde_json::from_str(reply.get()).unwrap_or_default();
+                let is_complete = page.missing.is_empty();
+                (page, is_complete)
+            }
+            // Any other error means that there is no history, or none that this client may read.
+            Err(error) => (HistoryReply::default(), !is_temporary(&error)),
+        };
+        let end = PageEnd {
+            until: page.until,
+            is_complete,
+        };
+        for event in self.router.handle_page(id, page.messages, end) {
+            self.emit(event);
         }
     }
 
@@ -503,6 +554,11 @@ impl ClientSession {
         self.cluster_addrs.update(&hello.servers);
         self.addr = addr.to_owned();
         let previous = std::mem::replace(&mut self.hello, hello);
+        // The previous server may have missed messages of a peer, and not have said so yet. Behind
+        // a proxy, the list is empty.
+        if previous.servers.len() != 1 || self.hello.servers.len() != 1 {
+            self.router.backfill_before_resume();
+        }
         self.previous_server = previous.server;
         self.previous_origin = previous.origin;
 
@@ -559,6 +615,23 @@ impl ClientSession {
             event_queue.end(None);
         }
     }
+}
+
+/// Returns `true` for a `gap` notice about messages that did not reach the client, as opposed to
+/// messages that the history lacks. Only their texts tell the two kinds apart.
+fn is_recoverable_gap(notice: &Notice) -> bool {
+    let prefixes = ["messages from ", "no response from ", "live messages "];
+    let mut prefixes = prefixes.into_iter();
+    notice.code == "gap" && prefixes.any(|prefix| notice.message.starts_with(prefix))
+}
+
+/// Returns `true` if a command that has failed with `error` may succeed later.
+fn is_temporary(error: &ProtocolError) -> bool {
+    use Code::{Draining, Internal, RateLimited, Storage, Timeout, TooMany};
+    matches!(
+        error.code,
+        Storage | Timeout | TooMany | RateLimited | Draining | Internal
+    )
 }
 
 /// Extracts the starting cursor from the reply to `subscribe`.

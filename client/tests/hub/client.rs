@@ -209,12 +209,12 @@ fn reconnect_replays_history_and_reports_evicted_messages() {
             hub.publish("ops", missed);
         }
         relay.set_target(Some(hub.addr()));
+        reconnected(&mut events).await;
         let gap = find_event(&mut events, |event| match event {
             Event::Gap(gap) => Some(gap),
             _ => None,
         });
         assert_eq!(gap.await.missed, 1);
-        reconnected(&mut events).await;
         hub.publish("ops", "5");
         assert_eq!(
             next_deliveries(&mut ops, 6).await,

@@ -9,20 +9,25 @@
 //! sequence numbers per channel and *origin* (the server process or database that assigned them).
 //!
 //! A subscription that was created with `since` also has an *initial replay* of history before it
-//! becomes live.
+//! becomes live. Messages that a subscription has missed in any other way are fetched by its
+//! [`Backfill`].
+
+mod recovery;
+#[cfg(test)]
+mod recovery_tests;
 
 use crate::client::consumer::GroupMembership;
 use crate::client::since::Since;
 use crate::events::{Delivery, Gap};
 use crate::queue::QueueSender;
-use crate::session::gaps::{SeqStatus, SeqTracker};
+use crate::session::backfill::Backfill;
+use crate::session::gaps::{SeqStatus, SeqTracker, is_system_event};
 use hubbub_shared::ProtocolError;
-use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::message::cursor::Cursor;
-use hubbub_shared::names::direct::is_direct_channel;
-use hubbub_shared::names::{Pattern, is_inbox, is_system_channel};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::{Pattern, is_inbox};
 use hubbub_shared::protocol::event::Message;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 /// Capacity of the channel cache, equal to the hub's default channel limit. When it is full, the
@@ -58,6 +63,11 @@ pub(crate) struct Router {
     /// Disabled when the client does not receive its own messages, because they would appear as
     /// gaps.
     detect_gaps: bool,
+    /// Whether missed messages are fetched from the history.
+    may_backfill: bool,
+    /// Members of consumer groups have no backfill, because other members may have received what
+    /// they have not.
+    backfills: BTreeMap<SubscriptionId, Backfill>,
     /// Subscriptions whose initial replay is in progress.
     replaying: Vec<SubscriptionId>,
     /// The subscription that most recently received a message of its initial replay.
@@ -80,10 +90,16 @@ pub(crate) struct Router {
 struct SubscriptionState {
     patterns: Vec<Pattern>,
     membership: Option<GroupMembership>,
-    queue: Arc<QueueSender<Delivery>>,
+    outlet: Outlet,
     stage: SubscriptionStage,
     /// The subscription receives only messages after this cursor.
     start: Option<Cursor>,
+}
+
+/// The producer's end of a subscription's stream.
+#[derive(Debug, Clone)]
+struct Outlet {
+    queue: Arc<QueueSender<Delivery>>,
     /// Whether a full queue pauses reading from the hub instead of dropping messages.
     is_lossless: bool,
 }
@@ -118,12 +134,11 @@ struct ChannelRoute {
 #[derive(Debug)]
 struct SubscriptionEntry {
     id: SubscriptionId,
-    queue: Arc<QueueSender<Delivery>>,
+    outlet: Outlet,
     /// `None` for consumer group members, which receive only some of the messages.
     tracker: Option<SeqTracker>,
     start: Option<Cursor>,
     is_replaying: bool,
-    is_lossless: bool,
 }
 
 impl Router {
@@ -131,6 +146,7 @@ impl Router {
         Router {
             max_counters: MAX_COUNTERS,
             detect_gaps,
+            may_backfill: detect_gaps,
             ..Router::default()
         }
     }
@@ -149,12 +165,17 @@ impl Router {
         let sub = SubscriptionState {
             patterns,
             membership,
-            queue,
+            outlet: Outlet {
+                queue,
+                is_lossless: since.is_some(),
+            },
             stage,
             start: None,
-            is_lossless: since.is_some(),
         };
-        if since.is_some() {
+        if let Some(since) = since {
+            if self.may_backfill {
+                self.backfills.insert(id, Backfill::new(since));
+            }
             self.replaying.push(id);
             for_each_matching(&mut self.channels, &sub.patterns, |channel| {
                 channel.add(id, &sub)
@@ -171,6 +192,15 @@ impl Router {
         };
         if sub.stage == SubscriptionStage::Unconfirmed {
             sub.start = start;
+            if let Some(start) = start
+                && self.may_backfill
+                && sub.membership.is_none()
+            {
+                self.backfills.insert(id, Backfill::new(start.into()));
+            }
+        }
+        if let Some((backfill, start)) = self.backfills.get_mut(&id).zip(start) {
+            backfill.advance(start.id);
         }
         sub.stage = SubscriptionStage::Live;
         self.replaying.retain(|other| *other != id);
@@ -202,10 +232,11 @@ impl Router {
         id: SubscriptionId,
         error: Option<&ProtocolError>,
     ) -> Vec<Pattern> {
+        self.end_backfill(id);
         let Some(sub) = self.subscriptions.remove(&id) else {
             return Vec::new();
         };
-        sub.queue.end(error);
+        sub.outlet.queue.end(error);
         self.replaying.retain(|other| *other != id);
         for_each_matching(&mut self.channels, &sub.patterns, |channel| {
             channel.targets.retain(|target| target.id != id)
@@ -247,13 +278,13 @@ impl Router {
                 continue;
             };
             sub.patterns.retain(|own| own.as_str() != pattern);
-            if sub.patterns.is_empty() || sub.is_lossless {
+            if sub.patterns.is_empty() || sub.outlet.is_lossless {
                 unused.extend(self.remove(id, Some(error)));
             }
         }
         if let Ok(pattern) = Pattern::parse(pattern) {
             // Invalidate the cache entries of the matching channels.
-            self.channels.retain(|name, _| !pattern.matches(name));
+            self.evict_channels(|name| pattern.matches(name));
         }
         unused
     }
@@ -306,31 +337,17 @@ impl Router {
         }
         self.replayed_count += u64::from(replay_target.is_some() || self.is_restoring);
 
-        if !self.channels.contains_key(message.channel.as_str()) {
-            let mut channel = ChannelRoute::default();
-            for (id, sub) in &self.subscriptions {
-                if sub.stage != SubscriptionStage::Unconfirmed
-                    && sub.patterns.iter().any(|p| p.matches(&message.channel))
-                {
-                    channel.add(*id, sub);
+        let channel = match self.channels.get_mut(message.channel.as_str()) {
+            Some(channel) => channel,
+            None => {
+                // Without a match, the message was in flight when its subscription ended, or the
+                // subscription is unconfirmed.
+                if !self.cache_channel(&message.channel) {
+                    return None;
                 }
+                self.channels.get_mut(message.channel.as_str())?
             }
-            if channel.targets.is_empty() {
-                // The message was in flight when its subscription ended, or the subscription is
-                // unconfirmed.
-                return None;
-            }
-            if self.channels.len() >= MAX_CHANNELS {
-                self.channels.clear();
-            }
-            self.channels
-                .insert(message.channel.as_str().into(), channel);
-        }
-
-        let channel = self
-            .channels
-            .get_mut(message.channel.as_str())
-            .expect("inserted above");
+        };
         let mut first_gap = None;
         let mut last = None;
         for target in &mut channel.targets {
@@ -348,34 +365,77 @@ impl Router {
                 continue;
             }
             if let Some(tracker) = &mut target.tracker {
+                let backfill = self.backfills.get_mut(&target.id);
                 let origins_before = tracker.len();
-                let status = tracker.record(
-                    &message.origin,
-                    message.seq,
-                    message.id.and_then(|id| id.position()),
-                );
+                let status = tracker.record(&message, backfill.is_some());
                 self.counter_estimate += tracker.len() - origins_before;
-                match status {
-                    SeqStatus::Duplicate => continue,
-                    SeqStatus::Gap(missed) if self.detect_gaps && !is_inbox(&message.channel) => {
+                match (status, backfill) {
+                    (SeqStatus::Duplicate, _) => continue,
+                    (SeqStatus::Hole, Some(backfill)) => {
+                        backfill.add_hole(&message.channel);
+                        // A round has to wait for the end of a replay, which may be long.
+                        if !target.is_replaying {
+                            backfill.start_holding();
+                        }
+                    }
+                    (SeqStatus::Gap(missed), backfill)
+                        if self.detect_gaps && !is_inbox(&message.channel) =>
+                    {
                         let gap = gap_before(&message, missed);
-                        push_gap(&target.queue, gap.clone());
+                        let delivery = Delivery::Gap(gap.clone());
+                        let outlet = &target.outlet;
+                        outlet.push_or_hold(message.id, delivery, backfill, &mut self.full_queues);
                         first_gap.get_or_insert(gap);
                     }
-                    SeqStatus::InOrder | SeqStatus::Gap(_) => {}
+                    _ => {}
                 }
             }
             // Deliver to the previous recipient and defer this one. The last recipient can then
             // take the message without a clone.
             let target: &SubscriptionEntry = target;
             if let Some(previous) = last.replace(target) {
-                push_message(previous, message.clone(), &mut self.full_queues);
+                previous.deliver(message.clone(), &mut self.backfills, &mut self.full_queues);
             }
         }
         if let Some(target) = last {
-            push_message(target, message, &mut self.full_queues);
+            target.deliver(message, &mut self.backfills, &mut self.full_queues);
         }
         first_gap
+    }
+
+    /// Adds a channel to the cache. Returns `false` if no subscription matches it.
+    fn cache_channel(&mut self, name: &str) -> bool {
+        if self.channels.contains_key(name) {
+            return true;
+        }
+        let mut channel = ChannelRoute::default();
+        for (id, sub) in &self.subscriptions {
+            if sub.stage != SubscriptionStage::Unconfirmed
+                && sub.patterns.iter().any(|pattern| pattern.matches(name))
+            {
+                channel.add(*id, sub);
+            }
+        }
+        if channel.targets.is_empty() {
+            return false;
+        }
+
+        if self.channels.len() >= MAX_CHANNELS {
+            self.evict_channels(|_| true);
+        }
+        self.channels.insert(name.into(), channel);
+        true
+    }
+
+    /// Removes channels from the cache, and with them the record of their received messages.
+    fn evict_channels(&mut self, is_evicted: impl Fn(&str) -> bool) {
+        for (_, channel) in self.channels.extract_if(|name, _| is_evicted(name)) {
+            for target in channel.targets {
+                if let Some(backfill) = self.backfills.get_mut(&target.id) {
+                    backfill.skip_to_latest();
+                }
+            }
+        }
     }
 
     /// Returns the subscription whose initial replay `message` belongs to, if any, and advances its
@@ -424,7 +484,7 @@ impl Router {
         let Some(sub) = self.subscriptions.values().find(accepts) else {
             return message.delivery;
         };
-        let _ = sub.queue.push(Delivery::Message(message));
+        let _ = sub.outlet.queue.push(Delivery::Message(message));
         None
     }
 
@@ -458,6 +518,7 @@ impl Router {
         if !std::mem::replace(&mut self.is_restoring, true) {
             self.resume_cursor = self.live_cursor;
         }
+        self.interrupt_backfills();
         if notify {
             self.notify_all(/* connected */ false);
         }
@@ -469,17 +530,26 @@ impl Router {
         self.notify_all(/* connected */ true);
     }
 
-    fn notify_all(&self, connected: bool) {
-        for sub in self.subscriptions.values() {
-            sub.queue
-                .edit_markers(|items| push_connection_state(items, connected));
+    fn notify_all(&mut self, connected: bool) {
+        for (id, sub) in &self.subscriptions {
+            let delivery = if connected {
+                Delivery::Reconnected
+            } else {
+                Delivery::Disconnected
+            };
+            let backfill = self.backfills.get_mut(id);
+            sub.outlet
+                .push_or_hold(None, delivery, backfill, &mut self.full_queues);
         }
     }
 
     /// Ends every subscription.
     pub(crate) fn end(&mut self, error: Option<&ProtocolError>) {
+        for id in Vec::from_iter(self.backfills.keys().copied()) {
+            self.end_backfill(id);
+        }
         for (_, sub) in self.subscriptions.drain() {
-            sub.queue.end(error);
+            sub.outlet.queue.end(error);
         }
         self.channels.clear();
         self.replaying.clear();
@@ -497,17 +567,32 @@ impl ChannelRoute {
             Some(target) => target.is_replaying = is_replaying,
             None => self.targets.push(SubscriptionEntry {
                 id,
-                queue: sub.queue.clone(),
+                outlet: sub.outlet.clone(),
                 tracker: sub.membership.is_none().then(SeqTracker::default),
                 start: sub.start,
                 is_replaying,
-                is_lossless: sub.is_lossless,
             }),
         }
     }
 }
 
 impl SubscriptionEntry {
+    /// Passes a new message to the subscription.
+    fn deliver(
+        &self,
+        message: Message,
+        backfills: &mut BTreeMap<SubscriptionId, Backfill>,
+        full_queues: &mut Vec<Arc<QueueSender<Delivery>>>,
+    ) {
+        let id = message.id;
+        let mut backfill = backfills.get_mut(&self.id);
+        if let (Some(backfill), Some(id)) = (&mut backfill, id) {
+            backfill.advance(id);
+        }
+        self.outlet
+            .push_or_hold(id, Delivery::Message(message), backfill, full_queues);
+    }
+
     /// Returns `true` if the subscription is live, and `message` is the next one that it should
     /// receive from the message's origin.
     fn is_waiting_for(&self, message: &Message) -> bool {
@@ -533,14 +618,8 @@ impl SubscriptionEntry {
         resume_cursor: Option<Cursor>,
         subscriptions: &HashMap<SubscriptionId, SubscriptionState>,
     ) -> bool {
-        // Each server publishes system events (`$…` channels) independently, so sequence numbers
-        // cannot deduplicate them. Skip the events up to the resume cursor instead. Direct
-        // conversations are sequenced like other channels, and transient messages are never
-        // replayed.
-        let is_system_event = is_system_channel(&message.channel)
-            && !is_direct_channel(&message.channel)
-            && message.seq != TRANSIENT_SEQ;
-        let resumed = if is_system_event { resume_cursor } else { None };
+        // Sequence numbers cannot deduplicate system events, so skip those up to the resume cursor.
+        let resumed = resume_cursor.filter(|_| is_system_event(message));
         let mut lower_bounds = self.start.into_iter().chain(resumed);
         match self.tracker {
             Some(_) => message
@@ -585,19 +664,48 @@ fn gap_before(message: &Message, missed: u64) -> Gap {
     }
 }
 
-fn push_message(
-    target: &SubscriptionEntry,
-    message: Message,
-    full_queues: &mut Vec<Arc<QueueSender<Delivery>>>,
-) {
-    if target.is_lossless {
-        if target.queue.force_push(Delivery::Message(message))
-            && !full_queues.iter().any(|q| Arc::ptr_eq(q, &target.queue))
-        {
-            full_queues.push(target.queue.clone());
+impl Outlet {
+    /// Queues an item. Adds the queue to `full_queues` if it needs backpressure.
+    fn push(&self, delivery: Delivery, full_queues: &mut Vec<Arc<QueueSender<Delivery>>>) {
+        let queue = &self.queue;
+        match delivery {
+            Delivery::Message(_) if self.is_lossless => {
+                let is_full = queue.force_push(delivery);
+                if is_full && !full_queues.iter().any(|full| Arc::ptr_eq(full, queue)) {
+                    full_queues.push(queue.clone());
+                }
+            }
+            Delivery::Message(_) => {
+                if let Err(Delivery::Message(message)) = queue.push(delivery) {
+                    push_gap(queue, gap_before(&message, 1));
+                }
+            }
+            Delivery::Gap(gap) => push_gap(queue, gap),
+            Delivery::Disconnected | Delivery::Reconnected => {
+                let connected = matches!(delivery, Delivery::Reconnected);
+                queue.edit_markers(|items| push_connection_state(items, connected));
+            }
         }
-    } else if let Err(Delivery::Message(message)) = target.queue.push(Delivery::Message(message)) {
-        push_gap(&target.queue, gap_before(&message, 1));
+    }
+
+    /// Queues an item, unless `backfill` is holding live items back. See [`Backfill::hold`] for
+    /// `place`.
+    fn push_or_hold(
+        &self,
+        place: Option<MessageId>,
+        delivery: Delivery,
+        backfill: Option<&mut Backfill>,
+        full_queues: &mut Vec<Arc<QueueSender<Delivery>>>,
+    ) {
+        let Some(backfill) = backfill.filter(|backfill| backfill.is_holding()) else {
+            return self.push(delivery, full_queues);
+        };
+        backfill.hold(place, delivery);
+        if backfill.is_full() {
+            for delivery in backfill.take_all() {
+                self.push(delivery, full_queues);
+            }
+        }
     }
 }
 
@@ -654,7 +762,8 @@ mod tests {
     use crate::client::consumer::ConsumerConfig;
     use crate::queue::{QueueReceiver, queue};
     use futures::{FutureExt, StreamExt};
-    use hubbub_shared::message::id::{Hlc, MessageId};
+    use hubbub_shared::message::TRANSIENT_SEQ;
+    use hubbub_shared::message::id::Hlc;
 
     fn message(channel: &str, origin: &str, seq: u64) -> Message {
         let json = format!(
