@@ -5,8 +5,10 @@ use crate::cli::EXIT_USAGE;
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, settle, wait};
 use std::collections::HashMap;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
+use std::time::Duration;
 
 /// Starts `hubbub sub ops` with `state` as its state directory, and waits until it has subscribed.
 fn start_subscriber(servers: &str, state: &Path, args: &[&str]) -> Program {
@@ -36,6 +38,127 @@ fn expect_numbers(program: &mut Program, numbers: std::ops::RangeInclusive<u32>)
     for n in numbers {
         assert_eq!(program.expect_line(), n.to_string());
     }
+}
+
+/// Relays one client to `hub`, without the lines in either direction that `is_lost` selects. Returns
+/// the relay's address.
+fn lossy_relay(hub: &Hub, is_lost: fn(&str) -> bool) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let server = TcpStream::connect(hub.addr()).unwrap();
+    let forward = move |from: &TcpStream, mut to: &TcpStream| {
+        for line in BufReader::new(from).lines().map_while(Result::ok) {
+            if !is_lost(&line) && writeln!(to, "{line}").is_err() {
+                break;
+            }
+        }
+        let _ = to.shutdown(Shutdown::Write);
+    };
+    std::thread::spawn(move || {
+        let (client, _) = listener.accept().unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| forward(&client, &server));
+            forward(&server, &client);
+        });
+    });
+    addr
+}
+
+/// Returns `true` if `line` delivers the message with one of these sequence numbers.
+fn delivers(line: &str, seqs: &[u32]) -> bool {
+    let has_seq = |seq| line.contains(&format!(r#""seq":{seq},"#));
+    line.starts_with(r#"{"event":"message""#) && seqs.iter().any(has_seq)
+}
+
+#[test]
+fn skipped_messages_are_fetched_in_order() {
+    let hub = Hub::start();
+    let state = tempfile::tempdir().unwrap();
+    let relay = lossy_relay(&hub, |line| delivers(line, &[2, 3, 5]));
+    let mut subscriber = start_subscriber(&relay, state.path(), &["--count", "6"]);
+    publish(&hub, 1..=6);
+    expect_numbers(&mut subscriber, 1..=6);
+    let finished = subscriber.finish();
+    assert!(!finished.stderr.contains("gap"), "{finished:?}");
+}
+
+#[test]
+fn next_run_fetches_what_the_previous_one_could_not() {
+    let hub = Hub::start();
+    let state = tempfile::tempdir().unwrap();
+    // No jump reveals that the first message is missing.
+    let is_lost = |line: &str| delivers(line, &[1, 3]) || line.contains(r#""op":"history""#);
+    let args = ["--resume", "mailer", "--count", "3"];
+    let first = start_subscriber(&lossy_relay(&hub, is_lost), state.path(), &args);
+    publish(&hub, 1..=5);
+    assert_eq!(first.finish().ok(), "2\n4\n5\n");
+
+    publish(&hub, 6..=6);
+    let second = start_subscriber(&hub.addr().to_string(), state.path(), &args);
+    assert_eq!(second.finish().ok(), "1\n3\n6\n");
+}
+
+#[test]
+#[ignore = "slow system test"]
+fn subscriber_gets_what_its_paused_server_missed() {
+    let cluster = Cluster::with(2, |_, builder| builder.default_peer_timeout());
+    cluster.wait_joined();
+    let state = tempfile::tempdir().unwrap();
+    let addr = cluster.hub(1).addr().to_string();
+    let mut subscriber = start_subscriber(&addr, state.path(), &["--count", "3"]);
+    cluster.pause(1);
+    wait::allow_long_operations();
+    cluster.hub(0).wait_for_log("server is down");
+    publish(cluster.hub(0), 1..=3);
+    cluster.resume(1);
+
+    expect_numbers(&mut subscriber, 1..=3);
+    let finished = subscriber.finish();
+    assert!(!finished.stderr.contains("miss"), "{finished:?}");
+}
+
+#[test]
+fn failed_command_is_retried_before_later_messages() {
+    let hub = Hub::start();
+    let state = tempfile::tempdir().unwrap();
+    let addr = hub.addr().to_string();
+    let command = r#"test -e "$XDG_STATE_HOME/up" && echo $HUBBUB_DATA"#;
+    let args = ["--resume", "mailer", "--count", "2", "--exec", command];
+    let mut first = start_subscriber(&addr, state.path(), &args);
+    publish(&hub, 1..=2);
+    first.wait_for_stderr("message 1 on ops: the command failed");
+    drop(first);
+
+    let mut second = start_subscriber(&addr, state.path(), &args);
+    second.wait_for_stderr("message 1 on ops: the command failed");
+    std::fs::write(state.path().join("up"), "").unwrap();
+    assert_eq!(second.finish().ok(), "1\n2\n");
+}
+
+#[test]
+fn message_is_skipped_after_ten_minutes_of_failures() {
+    let hub = Hub::start();
+    let state = tempfile::tempdir().unwrap();
+    let addr = hub.addr().to_string();
+    let command = "test $HUBBUB_DATA != 1 && echo $HUBBUB_DATA";
+    let args = ["--resume", "mailer", "--count", "2", "--exec", command];
+    let first = start_subscriber(&addr, state.path(), &args);
+    publish(&hub, 1..=2);
+    let path = state.path().join("hubbub/resume/mailer.json");
+    let mut file = wait::until("the failure to be saved", || {
+        let file: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
+        file["failing_since"].is_object().then_some(file)
+    });
+    drop(first);
+
+    for time in file["failing_since"].as_object_mut().unwrap().values_mut() {
+        let ten_minutes = Duration::from_secs(600).as_millis() as u64;
+        *time = (time.as_u64().unwrap() - ten_minutes).into();
+    }
+    std::fs::write(&path, file.to_string()).unwrap();
+    let mut second = start_subscriber(&addr, state.path(), &args);
+    second.wait_for_stderr("message 1 on ops: skipped");
+    assert_eq!(second.finish().ok(), "2\n");
 }
 
 #[test]

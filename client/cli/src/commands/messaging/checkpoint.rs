@@ -1,20 +1,17 @@
 //! The checkpoint of `hubbub sub --resume NAME`: a file in the user's state directory that records
 //! which messages have been processed.
 //!
-//! The file holds the position at which to resume, and the last sequence number for each channel
-//! and origin. An *origin* is the server process or database that numbered a message. The next
-//! invocation uses these numbers to detect duplicates and gaps.
+//! The file holds the library's [`Progress`], and what `--exec` has done with the messages beyond it.
 
-use hubbub_client::{Cursor, Gap, Message, Since};
+use hubbub_client::{Gap, Message, MessageId, Progress, Since, Subscription};
 use hubbub_console::connect::state_dir;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
 use hubbub_console::private_file;
-use hubbub_shared::clock;
-use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 use hubbub_shared::names::ClientName;
+use hubbub_shared::{Timestamp, clock};
 use serde::{Deserialize, Serialize};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -26,28 +23,21 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum interval between writes of a backup copy of the file. Only the backup is synced to
 /// disk, so after a power failure, the messages since the last backup may be received again.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of (channel, origin) pairs in the file. The least recently active pairs are
-/// evicted, and duplicates and gaps are no longer detected for them.
-const MAX_SEEN_ENTRIES: usize = 1000;
-
-/// The last processed message per channel and origin.
-type Seen = HashMap<(String, String), LastProcessed>;
-
-#[derive(Debug, Clone, Copy)]
-struct LastProcessed {
-    seq: Seq,
-    /// The value of [`Checkpoint::committed`] when the message was processed, for LRU eviction.
-    tick: u64,
-}
+/// The maximum size of [`CheckpointFile::done`]. The next invocation repeats any further messages.
+const MAX_DONE: usize = 1000;
 
 /// The serialized form of a checkpoint.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct CheckpointFile {
-    /// The position at which the next invocation resumes.
-    since: String,
-    /// The last processed messages, as (channel, origin, sequence number).
-    #[serde(default)]
-    seen: Vec<(String, String, Seq)>,
+    /// Covers the messages up to the first one that is not processed yet.
+    #[serde(flatten)]
+    progress: Progress,
+    /// The later messages that have been processed, as happens with `--parallel`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    done: BTreeSet<MessageId>,
+    /// When the command first failed for each message that is being retried, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    failing_since: BTreeMap<MessageId, i64>,
 }
 
 /// The persistent read position of a named subscriber.
@@ -56,18 +46,12 @@ pub(crate) struct Checkpoint {
     path: PathBuf,
     /// Prevents concurrent use of the same name.
     lock: File,
-    /// The current position, which advances as messages are processed.
-    since: Option<Since>,
-    /// The cursor at which this invocation started.
-    resumed_at: Option<Cursor>,
-    seen: Seen,
-    /// The last sequence numbers that the previous invocation processed, by channel and origin. An
-    /// entry is removed when the first new message for it arrives.
-    previous_seqs: HashMap<(String, String), Seq>,
-    /// The messages being processed, oldest first, as (message, is completed).
-    in_flight: VecDeque<(Message, bool)>,
-    /// The number of messages removed from the front of `in_flight`. Messages are identified by
-    /// consecutive *tickets*, so this is also the ticket of the first remaining message.
+    /// `None` until a new checkpoint is started.
+    file: Option<CheckpointFile>,
+    /// The items that the progress does not cover yet, oldest first.
+    in_flight: VecDeque<InFlight>,
+    /// The number of items removed from the front of `in_flight`. Items are identified by
+    /// consecutive *tickets*, so this is also the ticket of the first remaining item.
     committed: u64,
     is_dirty: bool,
     saved_at: Option<Instant>,
@@ -76,14 +60,18 @@ pub(crate) struct Checkpoint {
     is_error_reported: bool,
 }
 
-/// How a message relates to the messages that the previous invocation processed.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Continuity {
-    InOrder,
-    /// The previous invocation already processed the message.
-    Duplicate,
-    /// Messages before this one are missing.
-    AfterGap(Gap),
+#[derive(Debug)]
+// Nearly all items are messages, so boxing them would not help.
+#[allow(clippy::large_enum_variant)]
+enum InFlight {
+    Message { message: Message, is_done: bool },
+    Gap(Gap),
+}
+
+impl InFlight {
+    fn is_done(&self) -> bool {
+        !matches!(self, InFlight::Message { is_done: false, .. })
+    }
 }
 
 impl Checkpoint {
@@ -122,7 +110,7 @@ impl Checkpoint {
             _ => {}
         }
 
-        let saved: Option<CheckpointFile> = match std::fs::read(&path) {
+        let file: Option<CheckpointFile> = match std::fs::read(&path) {
             Ok(text) => {
                 let read_backup =
                     || serde_json::from_slice(&std::fs::read(backup_path(&path)).ok()?).ok();
@@ -132,26 +120,10 @@ impl Checkpoint {
             Err(e) if e.kind() == ErrorKind::NotFound => None,
             Err(e) => return Err(file_error(&e)),
         };
-        let since = saved
-            .as_ref()
-            .map(|saved| saved.since.parse::<Since>())
-            .transpose()
-            .map_err(|e| file_error(&e))?;
-
-        let mut seen = Seen::new();
-        let mut previous_seqs = HashMap::new();
-        for (channel, origin, seq) in saved.unwrap_or_default().seen {
-            let key = (channel, origin);
-            seen.insert(key.clone(), LastProcessed { seq, tick: 0 });
-            previous_seqs.insert(key, seq);
-        }
         Ok(Checkpoint {
             path,
             lock,
-            since,
-            resumed_at: since.and_then(Since::cursor),
-            seen,
-            previous_seqs,
+            file,
             in_flight: VecDeque::new(),
             committed: 0,
             is_dirty: false,
@@ -161,104 +133,115 @@ impl Checkpoint {
         })
     }
 
-    /// Returns the position at which to resume, or `None` for a new checkpoint.
-    pub(crate) fn since(&self) -> Option<Since> {
-        self.since
+    /// Returns the progress from which to resume, or `None` for a new checkpoint.
+    pub(crate) fn progress(&self) -> Option<&Progress> {
+        self.file.as_ref().map(|file| &file.progress)
     }
 
     /// Sets and saves the initial position of a new checkpoint.
     pub(crate) fn start(&mut self, since: Since) {
-        self.since = Some(since.to_absolute());
+        self.file = Some(CheckpointFile {
+            progress: Progress::new(since),
+            done: BTreeSet::new(),
+            failing_since: BTreeMap::new(),
+        });
         self.is_dirty = true;
         self.save();
     }
 
-    /// Detects duplicates and gaps relative to the previous invocation. Within one invocation, the
-    /// client library detects them.
-    pub(crate) fn check_continuity(&mut self, message: &Message) -> Continuity {
-        if self.previous_seqs.is_empty() || message.seq == TRANSIENT_SEQ {
-            return Continuity::InOrder;
-        }
-        let key = (message.channel.clone(), message.origin.clone());
-        // Restoring the hub's database from a backup causes sequence numbers to be reused. A
-        // message in a durable channel that comes after the saved cursor is therefore new, whatever
-        // its sequence number.
-        let durable_id = message.id.filter(|id| id.position().is_some());
-        let is_beyond_cursor = self
-            .resumed_at
-            .zip(durable_id)
-            .is_some_and(|(cursor, id)| cursor.precedes(id));
-        match self.previous_seqs.get(&key) {
-            Some(seq) if message.seq <= *seq && !is_beyond_cursor => Continuity::Duplicate,
-            Some(seq) => {
-                let missed = message.seq.distance_from(*seq + 1);
-                self.previous_seqs.remove(&key);
-                match missed {
-                    0 => Continuity::InOrder,
-                    _ => Continuity::AfterGap(Gap {
-                        channel: key.0,
-                        origin: key.1,
-                        missed,
-                    }),
-                }
-            }
-            None => Continuity::InOrder,
-        }
-    }
-
     /// Records that processing of `message` has started, and returns a ticket for
-    /// [`Self::complete`].
-    pub(crate) fn begin(&mut self, message: &Message) -> u64 {
-        self.in_flight.push_back((message.clone(), false));
-        self.committed + self.in_flight.len() as u64 - 1
+    /// [`Self::complete`]. Returns `None` if an earlier invocation has processed it.
+    pub(crate) fn begin(&mut self, message: &Message) -> Option<u64> {
+        let file = self.file.as_ref()?;
+        let is_done = message.id.is_some_and(|id| file.done.contains(&id));
+        let ticket = self.committed + self.in_flight.len() as u64;
+        let message = message.clone();
+        self.in_flight
+            .push_back(InFlight::Message { message, is_done });
+        self.commit();
+        (!is_done).then_some(ticket)
     }
 
-    /// Marks a message as processed. The checkpoint advances past it once all earlier messages are
+    /// Records that `gap` has been reported.
+    pub(crate) fn add_gap(&mut self, gap: Gap) {
+        self.in_flight.push_back(InFlight::Gap(gap));
+        self.commit();
+    }
+
+    /// Marks a message as processed. The progress advances past it once all earlier messages are
     /// processed too.
     pub(crate) fn complete(&mut self, ticket: u64) {
-        let index = ticket
-            .checked_sub(self.committed)
-            .map(|index| index as usize);
-        if let Some((_, is_done)) = index.and_then(|index| self.in_flight.get_mut(index)) {
-            *is_done = true;
+        let index = ticket.checked_sub(self.committed);
+        let item = index.and_then(|index| self.in_flight.get_mut(index as usize));
+        let (Some(InFlight::Message { message, is_done }), Some(file)) = (item, &mut self.file)
+        else {
+            return;
+        };
+
+        *is_done = true;
+        if let Some(id) = message.id {
+            file.failing_since.remove(&id);
+            if file.done.len() < MAX_DONE {
+                file.done.insert(id);
+            }
         }
-        while let Some((message, _)) = self.in_flight.pop_front_if(|(_, is_done)| *is_done) {
-            self.commit(message);
-        }
+        self.is_dirty = true;
+        self.commit();
     }
 
     /// Marks all in-flight messages as processed.
     pub(crate) fn complete_all(&mut self) {
-        for (message, _) in std::mem::take(&mut self.in_flight) {
-            self.commit(message);
+        for item in &mut self.in_flight {
+            if let InFlight::Message { is_done, .. } = item {
+                *is_done = true;
+            }
         }
+        self.commit();
     }
 
-    /// Advances the checkpoint past a processed message.
-    fn commit(&mut self, message: Message) {
-        self.committed += 1;
-        if let Some(id) = message.id {
-            self.since = Some(Cursor::advance(self.since.and_then(Since::cursor), id).into());
-        }
+    /// Records that the command has failed for `message`. Returns the time since its first failure,
+    /// which may have been in an earlier invocation.
+    pub(crate) fn fail(&mut self, message: &Message, now: Timestamp) -> Duration {
+        let (Some(file), Some(id)) = (&mut self.file, message.id) else {
+            return Duration::ZERO;
+        };
+        let first = file.failing_since.entry(id).or_insert(now.unix_ms());
+        // The clock may have been set back.
+        *first = now.unix_ms().min(*first);
         self.is_dirty = true;
-        if message.seq != TRANSIENT_SEQ {
-            let last = LastProcessed {
-                seq: message.seq,
-                tick: self.committed,
-            };
-            self.seen.insert((message.channel, message.origin), last);
-        }
-        if self.seen.len() > 2 * MAX_SEEN_ENTRIES {
-            self.evict();
+        now.since(Timestamp::from_unix_ms(*first))
+    }
+
+    /// Records how far `subscription` is known to have missed nothing. Every item that it has
+    /// yielded must have been passed to this checkpoint.
+    pub(crate) fn catch_up(&mut self, subscription: &Subscription) {
+        if let Some(file) = &mut self.file
+            && self.in_flight.is_empty()
+            && file.progress.catch_up(subscription)
+        {
+            // These messages have not been replayed, so they have expired.
+            file.done.clear();
+            file.failing_since.clear();
         }
     }
 
-    /// Evicts all but the [`MAX_SEEN_ENTRIES`] most recently active entries.
-    fn evict(&mut self) {
-        let mut ticks: Vec<u64> = self.seen.values().map(|last| last.tick).collect();
-        ticks.sort_unstable_by(|a, b| b.cmp(a));
-        if let Some(oldest) = ticks.get(MAX_SEEN_ENTRIES - 1) {
-            self.seen.retain(|_, last| last.tick >= *oldest);
+    /// Advances the progress past the processed items at the front.
+    fn commit(&mut self) {
+        let Some(file) = &mut self.file else {
+            return;
+        };
+        while let Some(item) = self.in_flight.pop_front_if(|item| item.is_done()) {
+            match item {
+                InFlight::Message { message, .. } => {
+                    file.progress.record(&message);
+                    if let Some(id) = message.id {
+                        file.done.remove(&id);
+                    }
+                }
+                InFlight::Gap(gap) => file.progress.record_gap(&gap),
+            }
+            self.committed += 1;
+            self.is_dirty = true;
         }
     }
 
@@ -283,17 +266,7 @@ impl Checkpoint {
             return;
         }
 
-        self.evict();
-        let since = self.since.map(|since| since.to_string());
-        let seen = self
-            .seen
-            .iter()
-            .map(|((channel, origin), last)| (channel.clone(), origin.clone(), last.seq));
-        let saved = CheckpointFile {
-            since: since.unwrap_or_default(),
-            seen: seen.collect(),
-        };
-        let written = self.write(&saved);
+        let written = self.write();
 
         self.is_dirty = written.is_err();
         self.saved_at = Some(clock::now());
@@ -310,8 +283,8 @@ impl Checkpoint {
     }
 
     /// Writes the file, and first its backup if [`SYNC_INTERVAL`] has elapsed.
-    fn write(&mut self, saved: &CheckpointFile) -> std::io::Result<()> {
-        let text = serde_json::to_vec(saved)?;
+    fn write(&mut self) -> std::io::Result<()> {
+        let text = serde_json::to_vec(&self.file)?;
         if self
             .synced_at
             .is_none_or(|at| clock::since(at) > SYNC_INTERVAL)
@@ -364,17 +337,27 @@ mod tests {
         Checkpoint::open_in(dir, "mailer").unwrap_or_else(|failure| panic!("{failure:?}"))
     }
 
+    fn saved(checkpoint: &Checkpoint) -> serde_json::Value {
+        serde_json::to_value(checkpoint.progress()).unwrap()
+    }
+
     fn since(checkpoint: &Checkpoint) -> String {
-        checkpoint.since().unwrap().to_string()
+        saved(checkpoint)["since"].as_str().unwrap().to_owned()
+    }
+
+    fn start(dir: &Path) -> Checkpoint {
+        let mut checkpoint = open(dir);
+        checkpoint.start(Since::from(Duration::from_secs(60)));
+        checkpoint
     }
 
     #[test]
     fn resumes_after_last_processed_message() {
         let dir = tempfile::tempdir().unwrap();
-        let mut checkpoint = open(dir.path());
-        assert!(checkpoint.since().is_none() && checkpoint.next_save().is_none());
-        checkpoint.start(Since::from(Duration::from_secs(60)));
+        let checkpoint = open(dir.path());
+        assert!(checkpoint.progress().is_none() && checkpoint.next_save().is_none());
         drop(checkpoint);
+        drop(start(dir.path()));
         let mut checkpoint = open(dir.path());
         assert!(
             since(&checkpoint).ends_with('Z'),
@@ -386,9 +369,7 @@ mod tests {
                 .message
                 .contains("another process")
         );
-        let tickets: Vec<u64> = (1..=4)
-            .map(|seq| checkpoint.begin(&message("ops", seq)))
-            .collect();
+        let tickets = [1, 2, 3, 4].map(|seq| checkpoint.begin(&message("ops", seq)).unwrap());
         checkpoint.complete(tickets[0]);
         checkpoint.complete(tickets[2]);
         drop(checkpoint);
@@ -399,52 +380,50 @@ mod tests {
             "the second message was not completed"
         );
         assert_eq!(
-            checkpoint.check_continuity(&message("ops", 1)),
-            Continuity::Duplicate
+            [2, 3, 4].map(|seq| checkpoint.begin(&message("ops", seq)).is_some()),
+            [true, false, true],
+            "the third was"
         );
-        assert_eq!(
-            checkpoint.check_continuity(&message("dev", 7)),
-            Continuity::InOrder
-        );
-        let gap = Gap {
-            channel: "ops".into(),
-            origin: "a-1".into(),
-            missed: 1,
-        };
-        assert_eq!(
-            checkpoint.check_continuity(&message("ops", 3)),
-            Continuity::AfterGap(gap)
-        );
-        assert_eq!(
-            checkpoint.check_continuity(&message("ops", 5)),
-            Continuity::InOrder,
-            "the library reports later gaps"
-        );
+    }
+
+    #[test]
+    fn failures_are_timed_across_invocations() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |seconds: i64| Timestamp::from_unix_ms(seconds * 1000);
+        let failing = message("ops", 1);
+        assert_eq!(start(dir.path()).fail(&failing, at(100)).as_secs(), 0);
+        let mut checkpoint = open(dir.path());
+        assert_eq!(checkpoint.fail(&failing, at(160)).as_secs(), 60);
+        assert_eq!(checkpoint.fail(&message("ops", 2), at(160)).as_secs(), 0);
     }
 
     #[test]
     fn least_recent_channels_are_evicted() {
         let dir = tempfile::tempdir().unwrap();
-        let mut checkpoint = open(dir.path());
-        for seq in 1..=3 * MAX_SEEN_ENTRIES as u64 {
+        let mut checkpoint = start(dir.path());
+        for seq in 1..=3000 {
             checkpoint.begin(&message(&format!("c{seq}"), seq));
             checkpoint.complete_all();
         }
         drop(checkpoint);
-        let mut checkpoint = open(dir.path());
-        assert_eq!(checkpoint.previous_seqs.len(), MAX_SEEN_ENTRIES);
-        assert_eq!(
-            checkpoint.check_continuity(&message("c3000", 3000)),
-            Continuity::Duplicate
-        );
+        let saved = saved(&open(dir.path()));
+        let channels = saved["channels"].as_object().unwrap();
+        assert!((1000..1300).contains(&channels.len()) && channels.contains_key("c3000"));
+    }
+
+    #[test]
+    fn file_of_version_0_5_keeps_its_position() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = r#"{"since":"Ve5QRQ800H39","seen":[["ops","a-1",6]]}"#;
+        std::fs::write(dir.path().join("mailer.json"), file).unwrap();
+        assert_eq!(since(&open(dir.path())), "Ve5QRQ800H39");
     }
 
     #[test]
     fn truncated_file_falls_back_to_backup() {
         let dir = tempfile::tempdir().unwrap();
         let mut checkpoint = open(dir.path());
-        checkpoint.begin(&message("ops", 1));
-        checkpoint.complete_all();
+        checkpoint.start(message("ops", 1).id.unwrap().into());
         drop(checkpoint);
         let path = dir.path().join("mailer.json");
         std::fs::write(&path, "").unwrap();
@@ -454,7 +433,7 @@ mod tests {
         );
         // Deleting the main file resets the checkpoint.
         std::fs::remove_file(path).unwrap();
-        assert!(open(dir.path()).since().is_none());
+        assert!(open(dir.path()).progress().is_none());
     }
 
     #[test]

@@ -1,18 +1,18 @@
 //! `hubbub sub`: prints messages as they arrive, or runs a command for each.
 //!
-//! After a reconnect, missed messages are replayed. Messages that are no longer available are
+//! The library fetches missed messages from the history. Those that are no longer available are
 //! reported as a gap.
 //!
 //! With both `--group` and `--exec`, messages are *jobs*: the hub redelivers a job unless it is
 //! acknowledged within the ack timeout.
 
-use crate::commands::messaging::checkpoint::{self, Checkpoint, Continuity};
+use crate::commands::messaging::checkpoint::{self, Checkpoint};
 use crate::commands::messaging::exec::{self, ShellCommand};
 use crate::commands::messaging::shutdown::Shutdown;
 use crate::commands::target;
 use async_io::Timer;
 use clap::Args;
-use futures::future::{Either, pending};
+use futures::future::pending;
 use futures::stream::{Fuse, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use hubbub_client::{
@@ -42,6 +42,14 @@ const IN_PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// so five attempts take about 20 seconds.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// With `--resume`, the delay before a failed command runs again. It doubles up to
+/// [`MAX_RERUN_DELAY`].
+const INITIAL_RERUN_DELAY: Duration = Duration::from_secs(1);
+const MAX_RERUN_DELAY: Duration = Duration::from_secs(30);
+/// With `--resume`, how long a command may keep failing before its message is skipped. That outlasts
+/// the restart of a service that the command needs, and does not block later messages for good.
+const MAX_FAILING_TIME: Duration = Duration::from_secs(600);
+
 /// Print messages as they arrive, or run a command for each
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -58,7 +66,8 @@ Examples:
 In a pattern, * matches one dot-separated part of a name and > matches the rest. Messages go to standard output and \
 everything else to standard error. With --json, notices of possible message loss (gap, disconnected, reconnected) \
 also go to standard output; filter them out with jq 'select(.event == \"message\")'. After --timeout, the command \
-exits with 4 unless it has received --count messages.
+exits with 4 unless it has received --count messages. Messages that are missed during an outage are fetched from the \
+history, and only those that it lacks are reported as a gap.
 
 A message that is edited or deleted is printed again, marked as such. --raw, --json, --exec and --count ignore \
 these changes, and skip deleted messages in a replay. --raw and --exec also skip the alerts of a device's monitor.
@@ -66,7 +75,8 @@ these changes, and skip deleted messages in a replay. --raw and --exec also skip
 --since first replays the history from an age (10m), a time (2026-05-01T09:30:00Z) or a message ID. --resume NAME \
 saves the position of the last message that was printed or processed by --exec, and continues from there the next \
 time. The first run starts now, or at --since. If the process is killed, its last few messages may be repeated. \
-Only --group retries a message whose command has failed.
+With --resume, a failed command is retried, also by the next run. After ten minutes of failures, its message is \
+reported and skipped.
 
 --exec runs the command with sh and passes the payload on standard input. The environment contains HUBBUB_CHANNEL, \
 HUBBUB_FROM, HUBBUB_SEQ, HUBBUB_ORIGIN, HUBBUB_AT, HUBBUB_PRIORITY (1 to 5) and HUBBUB_DATA (if shorter than 64 KiB \
@@ -144,12 +154,14 @@ pub(crate) async fn run(globals: &Globals, mut args: SubArgs) -> Result<(), Fail
         *channel = target::resolve(&client, channel).await?;
     }
 
-    let since = match &mut checkpoint {
-        Some(checkpoint) => Some(start_position(checkpoint, &client, &args).await?),
-        None => args.since,
-    };
-    let subscription = match (&args.group, since) {
-        (Some(group), since) if acknowledges => {
+    if let Some(checkpoint) = &mut checkpoint
+        && checkpoint.progress().is_none()
+    {
+        checkpoint.start(start_position(&client, &args).await?);
+    }
+    let progress = checkpoint.as_ref().and_then(Checkpoint::progress);
+    let subscription = match (&args.group, progress, args.since) {
+        (Some(group), _, since) if acknowledges => {
             let config = ConsumerConfig {
                 max_in_flight: args.parallel.get(),
                 since,
@@ -157,9 +169,10 @@ pub(crate) async fn run(globals: &Globals, mut args: SubArgs) -> Result<(), Fail
             };
             client.subscribe_jobs(group, &args.channels, config).await?
         }
-        (Some(group), _) => client.subscribe_group(group, &args.channels).await?,
-        (None, Some(since)) => client.subscribe_since(&args.channels, since).await?,
-        (None, None) => client.subscribe(&args.channels).await?,
+        (Some(group), ..) => client.subscribe_group(group, &args.channels).await?,
+        (None, Some(progress), _) => client.resume(&args.channels, progress).await?,
+        (None, None, Some(since)) => client.subscribe_since(&args.channels, since).await?,
+        (None, None, None) => client.subscribe(&args.channels).await?,
     };
     print_notice(&format!(
         "subscribed to {targets} on {}",
@@ -174,7 +187,6 @@ pub(crate) async fn run(globals: &Globals, mut args: SubArgs) -> Result<(), Fail
         format: globals.output_format(args.raw),
         timeout: globals.timeout.unwrap_or_default(),
         checkpoint,
-        pending_message: None,
     };
     match &args.exec {
         None => print(subscriber, args.count).await?,
@@ -183,34 +195,21 @@ pub(crate) async fn run(globals: &Globals, mut args: SubArgs) -> Result<(), Fail
 
     // Skip the graceful close if history may still be replaying, because closing would wait until
     // the hub has sent all of it.
-    if since.is_none() || args.group.is_some() {
+    let has_replay = args.since.is_some() || args.resume.is_some();
+    if !has_replay || args.group.is_some() {
         let _ = client.close().await;
     }
     Ok(())
 }
 
-/// Returns the position at which to start. An existing checkpoint takes precedence over `--since`.
-/// With neither, starts at the hub's current position.
-async fn start_position(
-    checkpoint: &mut Checkpoint,
-    client: &Client,
-    args: &SubArgs,
-) -> Result<Since, Failure> {
-    if let Some(since) = checkpoint.since() {
+/// Returns the position at which a new checkpoint starts: `--since`, or else the hub's current one.
+async fn start_position(client: &Client, args: &SubArgs) -> Result<Since, Failure> {
+    if let Some(since) = args.since {
         return Ok(since);
     }
-    let since = match args.since {
-        Some(since) => since,
-        // Subscribe briefly to obtain the hub's current position.
-        None => client
-            .subscribe(&args.channels)
-            .await?
-            .start_cursor()
-            .ok_or_else(checkpoint::unsupported_hub)?
-            .into(),
-    };
-    checkpoint.start(since);
-    Ok(since)
+    // Subscribe briefly to obtain the hub's current position.
+    let cursor = client.subscribe(&args.channels).await?.start_cursor();
+    Ok(cursor.ok_or_else(checkpoint::unsupported_hub)?.into())
 }
 
 /// Merges a subscription's deliveries with the events of its connection.
@@ -225,8 +224,6 @@ struct Subscriber {
     format: OutputFormat,
     /// Present with `--resume`.
     checkpoint: Option<Checkpoint>,
-    /// A message that follows a gap. It is held back until the gap notice has been returned.
-    pending_message: Option<Message>,
 }
 
 /// An item produced by a [`Subscriber`].
@@ -246,9 +243,6 @@ impl Subscriber {
         if self.is_expired() {
             return Some(Err(self.timeout_failure()));
         }
-        if let Some(message) = self.pending_message.take() {
-            return Some(Ok(Received::Message(message)));
-        }
         while let Some(delivery) = self.subscription.next().now_or_never() {
             if let Some(result) = self.handle_delivery(delivery).transpose() {
                 return Some(result);
@@ -262,9 +256,6 @@ impl Subscriber {
         loop {
             if self.is_expired() {
                 return Err(self.timeout_failure());
-            }
-            if let Some(message) = self.pending_message.take() {
-                return Ok(Received::Message(message));
             }
             let next_save = self.checkpoint.as_ref().and_then(Checkpoint::next_save);
             let save = next_save.map_or_else(Timer::never, Timer::at);
@@ -284,6 +275,12 @@ impl Subscriber {
         }
     }
 
+    /// Waits for the deadline, and returns the failure to report.
+    async fn expired(&self) -> Failure {
+        self.deadline.map_or_else(Timer::never, Timer::at).await;
+        self.timeout_failure()
+    }
+
     /// Discards the queued messages, and prints how many there were.
     fn report_unprocessed(&mut self) {
         let mut count = 0u64;
@@ -300,27 +297,21 @@ impl Subscriber {
 
     fn save_checkpoint(&mut self) {
         if let Some(checkpoint) = &mut self.checkpoint {
+            checkpoint.catch_up(self.subscription.get_ref());
             checkpoint.save();
         }
     }
 
     fn handle_delivery(&mut self, delivery: Option<Delivery>) -> Result<Option<Received>, Failure> {
         match delivery {
-            Some(Delivery::Message(message)) => {
-                let continuity = match &mut self.checkpoint {
-                    Some(checkpoint) => checkpoint.check_continuity(&message),
-                    None => Continuity::InOrder,
-                };
-                match continuity {
-                    Continuity::InOrder => Ok(Some(Received::Message(message))),
-                    Continuity::Duplicate => Ok(None),
-                    Continuity::AfterGap(gap) => {
-                        self.pending_message = Some(message);
-                        Ok(Some(gap_notice(&gap)))
-                    }
+            Some(Delivery::Message(message)) => Ok(Some(Received::Message(message))),
+            Some(Delivery::Gap(gap)) => {
+                let notice = gap_notice(&gap);
+                if let Some(checkpoint) = &mut self.checkpoint {
+                    checkpoint.add_gap(gap);
                 }
+                Ok(Some(notice))
             }
-            Some(Delivery::Gap(gap)) => Ok(Some(gap_notice(&gap))),
             // These are reported through the event stream, which includes the reason.
             Some(Delivery::Disconnected | Delivery::Reconnected) => Ok(None),
             None => Err(Failure::stream_ended(self.subscription.get_ref().error())),
@@ -363,7 +354,13 @@ fn gap_notice(gap: &Gap) -> Received {
 /// messages.
 fn event_notice(event: &Event) -> Option<Received> {
     let mut json_line = None;
-    if let Event::Disconnected { .. } | Event::Reconnected { .. } = event {
+    let is_gap = matches!(event, Event::Notice(notice) if notice.code == "gap");
+    if is_gap
+        || matches!(
+            event,
+            Event::Disconnected { .. } | Event::Reconnected { .. }
+        )
+    {
         let (code, text) = render::event_as_notice(event)?;
         json::push_notice(code, &text, json_line.insert(Vec::new()));
     }
@@ -374,6 +371,7 @@ async fn print(mut subscriber: Subscriber, count: Option<NonZeroU64>) -> Result<
     let mut out = Output::lock();
     let result = print_to(&mut out, &mut subscriber, count).await;
     flush(&mut out, &mut subscriber)?;
+    subscriber.save_checkpoint();
     result
 }
 
@@ -421,7 +419,9 @@ async fn print_to(
         match item {
             Received::Message(message) => {
                 if let Some(checkpoint) = &mut subscriber.checkpoint {
-                    checkpoint.begin(&message);
+                    if checkpoint.begin(&message).is_none() {
+                        continue;
+                    }
                     is_save_due = checkpoint.is_save_overdue();
                 }
                 let is_skipped = match format {
@@ -448,6 +448,24 @@ async fn print_to(
     Ok(())
 }
 
+/// A message for which the command has to run.
+struct Task {
+    message: Message,
+    /// The result of [`Checkpoint::begin`], or `None` without `--resume`.
+    ticket: Option<u64>,
+    /// The delay before the next attempt, if this one fails.
+    rerun_delay: Duration,
+}
+
+/// What [`execute`] waits for.
+enum Step {
+    Received(Result<Received, Failure>),
+    /// The command has exited, successfully or not.
+    Exited(Task, bool),
+    /// A failed command is due to run again.
+    Rerun(Task),
+}
+
 /// Runs the command for each message, until `--count` is reached, the deadline passes or a signal
 /// arrives.
 async fn execute(
@@ -458,48 +476,65 @@ async fn execute(
 ) -> Result<(), Failure> {
     let mut shutdown = Shutdown::listen()?;
     let mut running = FuturesUnordered::new();
+    let mut waiting = FuturesUnordered::new();
     let mut remaining = args.count.map_or(u64::MAX, NonZeroU64::get);
+    let format = subscriber.format;
+    let run = |task: Task| async move {
+        let succeeded = process_message(command, task.message.clone(), format, client).await;
+        (task, succeeded)
+    };
 
     let result = loop {
-        if remaining == 0 {
+        // A task that waits for its next attempt keeps its slot, which preserves the order.
+        let tasks = running.len() + waiting.len();
+        if remaining == 0 && tasks == 0 {
             break Ok(());
         }
-        // `Ok` holds the subscriber's next item. `Err` means that a command has exited, and holds
-        // the checkpoint ticket of its message.
-        let item = {
-            let next = if running.len() < args.parallel.get() {
-                Either::Left(subscriber.next().boxed_local())
+        let step = {
+            let next = if remaining > 0 && tasks < args.parallel.get() {
+                subscriber.next().boxed_local()
+            } else if waiting.is_empty() {
+                pending().boxed_local()
             } else {
-                Either::Right(pending())
+                subscriber.expired().map(Err).boxed_local()
             };
             futures::select_biased! {
                 () = shutdown.requested().fuse() => break Ok(()),
-                ticket = running.select_next_some() => Err(ticket),
-                item = FutureExt::fuse(next) => Ok(item),
+                (task, succeeded) = running.select_next_some() => Step::Exited(task, succeeded),
+                task = waiting.select_next_some() => Step::Rerun(task),
+                item = FutureExt::fuse(next) => Step::Received(item),
             }
         };
-        let item = match item {
-            Ok(item) => item,
-            Err(ticket) => {
-                complete(&mut subscriber.checkpoint, ticket);
-                continue;
-            }
-        };
-        match item {
-            Ok(Received::Message(message)) => {
+
+        match step {
+            Step::Received(Ok(Received::Message(message))) => {
+                let ticket = match &mut subscriber.checkpoint {
+                    Some(checkpoint) => match checkpoint.begin(&message) {
+                        None => continue,
+                        ticket => ticket,
+                    },
+                    None => None,
+                };
                 remaining -= u64::from(!is_hidden_from_scripts(&message));
-                let ticket = subscriber
-                    .checkpoint
-                    .as_mut()
-                    .map(|checkpoint| checkpoint.begin(&message));
-                running.push(
-                    process_message(command, message, subscriber.format, client)
-                        .map(move |()| ticket),
-                );
+                running.push(run(Task {
+                    message,
+                    ticket,
+                    rerun_delay: INITIAL_RERUN_DELAY,
+                }));
             }
-            Ok(Received::Amended(_)) => {}
-            Ok(Received::Notice(text, _)) => print_notice(&text),
-            Err(failure) => break Err(failure),
+            Step::Received(Ok(Received::Amended(_))) => {}
+            Step::Received(Ok(Received::Notice(text, _))) => print_notice(&text),
+            Step::Received(Err(failure)) => break Err(failure),
+            Step::Exited(mut task, succeeded) => {
+                let must_rerun = record_exit(&mut subscriber.checkpoint, &task, succeeded);
+                subscriber.save_checkpoint();
+                if must_rerun {
+                    let delay = task.rerun_delay;
+                    task.rerun_delay = MAX_RERUN_DELAY.min(delay * 2);
+                    waiting.push(FutureExt::map(Timer::after(delay), move |_| task));
+                }
+            }
+            Step::Rerun(task) => running.push(run(task)),
         }
     };
 
@@ -510,38 +545,65 @@ async fn execute(
     }
     // This unsubscribes, and hands back the queued jobs.
     drop(subscriber.subscription);
-    let on_exit = |ticket| complete(&mut subscriber.checkpoint, ticket);
+    let on_exit = |(task, succeeded)| {
+        record_exit(&mut subscriber.checkpoint, &task, succeeded);
+        if let Some(checkpoint) = &mut subscriber.checkpoint {
+            checkpoint.save();
+        }
+    };
     shutdown.finish(running, on_exit).await?;
     result
 }
 
-/// Records in the checkpoint that the command for a message has exited. `ticket` comes from
-/// [`Checkpoint::begin`], and is `None` without `--resume`.
-fn complete(checkpoint: &mut Option<Checkpoint>, ticket: Option<u64>) {
-    if let (Some(checkpoint), Some(ticket)) = (checkpoint, ticket) {
-        checkpoint.complete(ticket);
-        checkpoint.save();
+/// Records in the checkpoint that the command for a task has exited. Returns `true` if it has to run
+/// again, in this invocation or the next.
+fn record_exit(checkpoint: &mut Option<Checkpoint>, task: &Task, succeeded: bool) -> bool {
+    let (Some(checkpoint), Some(ticket)) = (checkpoint, task.ticket) else {
+        return false;
+    };
+    if !succeeded {
+        if checkpoint.fail(&task.message, clock::timestamp()) < MAX_FAILING_TIME {
+            return true;
+        }
+        print_notice(&format!(
+            "{}: skipped, because the command has been failing for {}",
+            label(&task.message),
+            humantime::format_duration(MAX_FAILING_TIME)
+        ));
+    }
+    checkpoint.complete(ticket);
+    false
+}
+
+/// Returns the name of a message or a job in notices.
+fn label(message: &Message) -> String {
+    let Message { seq, attempt, .. } = message;
+    let channel = render::channel_label(&message.channel);
+    match message.delivery {
+        Some(_) => format!("job {seq} on {channel}, attempt {attempt}"),
+        None => format!("message {seq} on {channel}"),
     }
 }
 
-/// Runs the command for a message. If the message is a job, then sends an ack or a nack.
-async fn process_message(command: &str, message: Message, format: OutputFormat, client: &Client) {
-    let channel = render::channel_label(&message.channel).into_owned();
+/// Runs the command for a message and returns `true` if it succeeded. If the message is a job, then
+/// sends an ack or a nack.
+async fn process_message(
+    command: &str,
+    message: Message,
+    format: OutputFormat,
+    client: &Client,
+) -> bool {
+    let label = label(&message);
     if message.delivery.is_none() {
-        let label = format!("message {} on {channel}", message.seq);
-        run_command(command, message, format, &label).await;
-        return;
+        return run_command(command, message, format, &label).await;
     }
 
-    let label = format!(
-        "job {} on {channel}, attempt {}",
-        message.seq, message.attempt
-    );
     // While the job was queued here, it may have timed out and gone to another member.
     if let Err(error @ (Error::Rejected(_) | Error::Disconnected { .. })) =
         client.in_progress(&message).await
     {
-        return print_notice(&format!("{label}: skipped: {error}"));
+        print_notice(&format!("{label}: skipped: {error}"));
+        return false;
     }
 
     let mut running = pin!(run_command(command, message.clone(), format, &label).fuse());
@@ -565,6 +627,7 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
             "{label}: the message will be redelivered: {error}"
         ));
     }
+    succeeded
 }
 
 /// Returns `true` for the messages that `--raw` and `--exec` skip: tombstones, and those about the
