@@ -3,7 +3,7 @@
 use crate::alerts::page_lines;
 use crate::stream::StreamItem;
 use hubbub_client::conversation::ConversationChange;
-use hubbub_client::{Event, Message};
+use hubbub_client::{Code, Event, Message};
 use hubbub_console::output::{OutputFormat, push_json};
 use hubbub_console::render;
 use hubbub_console::style::Style;
@@ -42,6 +42,16 @@ pub(crate) fn push_incoming(
     }
 }
 
+/// Returns `true` if `event` only announces that the server is stopping. The disconnect that follows
+/// gives the same reason.
+pub(crate) fn announces_restart(event: &Event) -> bool {
+    match event {
+        Event::Notice(notice) => notice.code == "drain",
+        Event::Closing(closing) => closing.error.code == Code::Draining,
+        _ => false,
+    }
+}
+
 /// Appends the new form of a message. Its text form says that it was edited or deleted.
 fn push_amended(message: &Message, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
     if format != OutputFormat::Json {
@@ -56,6 +66,9 @@ fn push_amended(message: &Message, format: OutputFormat, style: Style, out: &mut
 fn push_event(event: &Event, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
     if let (OutputFormat::Json, Some((code, message))) = (format, render::event_as_notice(event)) {
         return push_notice(code, &message, format, style, out);
+    }
+    if announces_restart(event) {
+        return;
     }
     if let Some(line) = render::event(event, style) {
         out.extend_from_slice(line.as_bytes());

@@ -42,7 +42,6 @@ fn failover_preserves_drafts_and_conversations() {
     bob.wait_for_input("› half a sentence");
 
     cluster.kill(0);
-    bob.wait_for_text("* │ disconnected: ");
     bob.wait_for("another server in the status line", |screen| {
         let status = status_line(screen);
         (status.starts_with(" bob@")
@@ -50,7 +49,6 @@ fn failover_preserves_drafts_and_conversations() {
             && status.contains("· connected"))
         .then_some(())
     });
-    bob.wait_for_text("* │ connected to ");
     bob.wait_for_input("› half a sentence");
     wait_for_status(&bob, " · 2 servers");
 
@@ -101,8 +99,7 @@ fn outage_shows_elapsed_time_and_allows_typing() {
         .data_dir(data.path())
         .listen(addr)
         .start();
-    wait_for_status(&bob, "· connected");
-    bob.wait_for_text("* │ reconnected to alpha as bob");
+    wait_for_status(&bob, "reconnected to alpha as bob");
     bob.wait_for_input("› typed in the dark");
     wait_for_subscribers(&hub, "ops", 1);
     let mut eve = hub.named(Encoding::Json, "eve");
@@ -133,7 +130,7 @@ fn missed_messages_are_shown_in_order() {
         eve.call(&format!("publish ops {word}")).ok();
     }
     cluster.kill(0);
-    bob.wait_for_text("* │ connected to beta");
+    wait_for_status(&bob, " bob@beta · ");
     eve.call("publish ops five").ok();
     bob.wait_for("all messages in order", |screen| {
         let rows = screen
@@ -141,19 +138,13 @@ fn missed_messages_are_shown_in_order() {
             .map(|row| row.trim_end().to_owned())
             .collect::<Vec<_>>()
             .join("\n");
-        let offsets = [
-            "one",
-            "disconnected",
-            "two",
-            "three",
-            "four",
-            "connected to beta",
-            "five",
-        ]
-        .map(|word| rows.find(&format!("│ {word}")));
+        let offsets =
+            ["one", "two", "three", "four", "five"].map(|word| rows.find(&format!("│ {word}")));
         (offsets.iter().all(Option::is_some) && offsets.is_sorted()).then_some(())
     });
-    bob.wait_until_absent("missed");
+    // Nothing is missing, so the outage leaves no trace in the conversation.
+    bob.wait_until_absent("miss");
+    bob.wait_until_absent("* │");
 }
 
 #[test]
@@ -163,7 +154,8 @@ fn unresponsive_server_triggers_failover() {
     wait_for_status(&bob, " bob@alpha · ");
     wait_for_status(&bob, " · 2 servers");
     cluster.hub(0).pause();
-    bob.wait_for_text("disconnected: no data from the hub");
     wait_for_status(&bob, " bob@beta · ");
+    bob.press("alt-1");
+    bob.wait_for_text("disconnected: no data from the hub");
     cluster.hub(0).process().resume();
 }

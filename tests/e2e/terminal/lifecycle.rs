@@ -28,7 +28,6 @@ fn hub_shutdown_is_shown_and_ui_keeps_running() {
     let bob = start_user(&hub, "bob");
     wait_for_status(&bob, "· connected");
     hub.terminate();
-    bob.wait_for_text("* │ closing: ");
     wait_for_status(&bob, "offline for ");
     assert!(hub.wait_exit().success());
     bob.type_text("still here");

@@ -2,6 +2,7 @@
 
 use super::{App, HubQuery, SessionIdentity};
 use crate::alerts::page_lines;
+use crate::format::announces_restart;
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::{ChatMessage, EntryKind, parse_timestamp, text_payload};
@@ -295,21 +296,29 @@ impl App {
             Event::Rejected(error) => {
                 return self.report_error(&render::label_direct_channels(&error.to_string()));
             }
+            // The status line shows an outage, so the conversations need no notice of it.
             Event::Disconnected { .. } => {
                 self.connection.lost_at = Some(self.connection.lost_at.unwrap_or(self.now));
                 self.cancel_queries();
+                self.flash = None;
+                let text = render::event_text(&event).unwrap_or_default();
+                return self.conversations[0].push_notice(self.now, text);
             }
-            // The notice may announce that a server is leaving the cluster, so refresh the server
-            // list on the next tick.
+            Event::Reconnected { .. } => {
+                self.handle_reconnect();
+                return self.flash(render::event_text(&event).unwrap_or_default());
+            }
+            _ if announces_restart(&event) => return,
             Event::Notice(ref notice) => {
-                self.poll_times.servers = 0;
+                if notice.code == "backfill" {
+                    return self.flash(&notice.message);
+                }
                 if notice.code == "access" {
                     // Losing access may close the conversation that displays the notice, so show
                     // the notice in the status line too.
                     self.flash(render::label_direct_channels(&notice.message));
                 }
             }
-            Event::Reconnected { .. } => self.handle_reconnect(),
             _ => {}
         }
 

@@ -54,7 +54,7 @@ impl Scrollback {
         id
     }
 
-    /// Appends a live message. Returns `false` if it duplicates a message fetched from history.
+    /// Adds a live message. Returns `false` if it duplicates a message fetched from history.
     pub(crate) fn push_live(&mut self, timestamp: i64, message: ChatMessage) -> bool {
         if let Some(id) = message.id
             && message.id <= self.max_fetched
@@ -65,8 +65,35 @@ impl Scrollback {
         if let Some((id, state)) = message.alert {
             self.set_alert_state(id, state);
         }
-        self.push(timestamp, EntryKind::Message(message));
+        match self.first_successor(&message) {
+            Some(index) => {
+                let entry = self.new_entry(timestamp, EntryKind::Message(message));
+                self.entries.insert(index, entry);
+                self.trim_to(MAX_BYTES);
+            }
+            None => drop(self.push(timestamp, EntryKind::Message(message))),
+        }
         true
+    }
+
+    /// Returns the index of the first later message from the same channel and origin. There is one
+    /// if the history could not be read when `late` was missed.
+    fn first_successor(&self, late: &ChatMessage) -> Option<usize> {
+        let (origin, _) = late.origin_seq.as_ref()?;
+        let mut successor = None;
+        for (index, entry) in self.entries.iter().enumerate().rev() {
+            let Some(other) = entry.message() else {
+                continue;
+            };
+            if other.id <= late.id {
+                break;
+            }
+            let other_origin = other.origin_seq.as_ref().map(|(origin, _)| origin);
+            if other.channel == late.channel && other_origin == Some(origin) {
+                successor = Some(index);
+            }
+        }
+        successor
     }
 
     /// Makes the messages about the alert `id` show `state`.

@@ -144,10 +144,10 @@ fn narrow_screen_hides_sidebars() {
             "",
             "",
             "",
+            "",
             "─── Thu 30 Apr 2026 ────────────────────",
             "12:00 eve Build 512 failed, see the log",
             "  of the third step",
-            "12:00 * disconnected: gone",
             " bob@alpha · offline for 0 s, reconnecti",
             "!",
         ]

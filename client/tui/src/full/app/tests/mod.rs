@@ -405,6 +405,25 @@ fn notification_shows_metadata_and_rings_by_priority() {
 }
 
 #[test]
+fn late_message_precedes_later_ones_from_its_origin() {
+    let mut app = app_in_ops();
+    for seq in [1, 4, 2, 3, 5] {
+        let id = hubbub_client::MessageId {
+            hlc: hubbub_client::Hlc::new(seq),
+            server: 1,
+        };
+        let message = json!({
+            "channel": "ops", "from": "eve", "seq": seq, "origin": "beta-0000bb", "id": id,
+            "at": "2026-04-30T12:00:00Z", "data": seq,
+        });
+        let message = serde_json::from_value(message).unwrap();
+        app.handle_incoming(StreamItem::Message(message));
+    }
+    let expected = [1, 2, 3, 4, 5].map(|seq| format!("eve: {seq}"));
+    assert_eq!(entry_texts(&app), expected);
+}
+
+#[test]
 fn disconnect_and_missed_messages_are_reported() {
     let mut app = app_in_ops();
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
@@ -434,13 +453,11 @@ fn disconnect_and_missed_messages_are_reported() {
     }));
     assert_eq!(
         entry_texts(&app),
-        [
-            "eve: one",
-            "* disconnected: connection reset",
-            "* 2 messages missed",
-            "eve: four",
-            "* connected to gamma at 127.0.0.1:7413 as bob",
-        ]
+        ["eve: one", "* 2 messages missed", "eve: four"]
+    );
+    assert_eq!(
+        app.flash.as_ref().unwrap().0,
+        "connected to gamma at 127.0.0.1:7413 as bob"
     );
     assert_eq!(app.active().draft.text(), "half");
     app.activate_target(&Addressee::User("eve".into()));
