@@ -2,9 +2,11 @@
 // views.
 
 /** @import { DeepReadonly } from "../lib/types.js" */
+/** @import { HubEvent } from "./protocol.js" */
 /** @import { On, State } from "./store.js" */
 
 import { Attention } from "./attention.js";
+import { Backfill } from "./backfill.js";
 import { Changes } from "./changes.js";
 import { Connection } from "./connection.js";
 import { AdminController } from "./controllers/admin.js";
@@ -95,16 +97,9 @@ export function createApp(isScrolledToEnd) {
       setup.refresh();
       delivery.handleReady();
       device.renew();
+      backfill.resume();
     },
-    onEvent(event, size) {
-      if (changes.handleEvent(event)) return;
-      if (!sync.handleEvent(event)) messages.handleEvent(event, size);
-      session.handleEvent(event);
-      delivery.handleEvent(event);
-      channels.handleEvent(event);
-      scripts.handleEvent(event);
-      store.notify();
-    },
+    onEvent: handleEvent,
     onWarning: (text) => store.emit("warning", text),
     onStatusChange: () => store.notify(),
   });
@@ -114,6 +109,10 @@ export function createApp(isScrolledToEnd) {
   const changes = new Changes(connection);
   const subscriptions = new SubscriptionController(store, connection);
   const sync = new SyncController(store, connection, subscriptions);
+  const backfill = new Backfill(store.conversations, connection, {
+    isOnline: () => store.state.connection.isOnline,
+    deliver: (event) => handleEvent(event, JSON.stringify(event).length),
+  });
   const history = new HistoryController(store, connection, sync);
   const search = new SearchController(store, connection);
   const loaders = { subscriptions, sync, history };
@@ -148,6 +147,21 @@ export function createApp(isScrolledToEnd) {
     messages,
     delivery,
   });
+
+  /**
+   * @param {HubEvent} event
+   * @param {number} size In characters.
+   */
+  function handleEvent(event, size) {
+    if (changes.handleEvent(event) || backfill.handleNotice(event)) return;
+    if (!sync.handleEvent(event)) messages.handleEvent(event, size);
+    backfill.handleMessage(event);
+    session.handleEvent(event);
+    delivery.handleEvent(event);
+    channels.handleEvent(event);
+    scripts.handleEvent(event);
+    store.notify();
+  }
 
   function start() {
     const ssoLogin = sso.finish();

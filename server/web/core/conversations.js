@@ -65,6 +65,18 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  */
 /** @typedef {Message | CommandOutput | Notice} Item */
 /**
+ * Consecutive messages that a subscription has skipped, and that the history may still have.
+ * @typedef {object} Hole
+ * @property {Conversation} conversation
+ * @property {string} channel
+ * @property {string} origin
+ * @property {string} after The ID of the message before the hole.
+ * @property {number} firstSeq
+ * @property {number} count
+ * @property {Set<number>} filled The sequence numbers that have arrived since.
+ * @property {{ id: string, content: Gap }} notice Counts the missing messages as lost.
+ */
+/**
  * @typedef {object} ConversationState
  * @property {string} key A channel name, a pattern, or `@` followed by a user name.
  * @property {string} [channel] The hub's channel or pattern. A direct conversation has one only if
@@ -73,6 +85,7 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {string} lastId The greatest ID that the subscription has reached.
  * @property {string} [lastDurableId] The greatest ID of a durable message. This ID and `lastId`
  *   form the cursor from which a subscription resumes.
+ * @property {string} [startId] The ID after which this page has subscribed to all messages.
  * @property {string} newestId The ID of the newest message that is known to exist.
  * @property {string} lastReadId The read marker.
  * @property {string} [countedId] The newest message in the hub's counts, once it has sent any.
@@ -89,7 +102,7 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  *   later one about the same alert has replaced. The hub counts them, but they are not displayed.
  * @property {number} offlineSeconds How long the client was offline. Nonzero only while the hub
  *   replays the missed messages.
- * @property {Gap} [gap] The counters of the latest notice about missed messages.
+ * @property {Hole["notice"]} [gapNotice] The latest notice about missed messages.
  * @property {GroupOptions} [group] The consumer group that the subscription joins.
  * @property {number} [revision] Changes on the hub when a message is edited or deleted.
  * @property {string | null} [topic]
@@ -127,6 +140,7 @@ export const MAX_UNOPENED = 100;
 /** The entry count at which a lookup table is cleared to bound its memory. */
 const MAX_TABLE_ENTRIES = 10_000;
 const MAX_AMENDMENTS = 200;
+const MAX_HOLES = 200;
 /** How many of the newest items are searched for a local echo. */
 const ECHO_SEARCH_DEPTH = 50;
 
@@ -207,16 +221,29 @@ const isRedelivered = (conversation, { from, at, data }) =>
       other.at === at && other.from === from && JSON.stringify(other.data) === JSON.stringify(data),
   );
 
+/**
+ * Whether a message is one that a hole still lacks.
+ * @param {Hole} hole
+ * @param {StoredMessage} message
+ */
+export function isInHole({ channel, origin, firstSeq, count, filled }, message) {
+  const { seq = 0 } = message;
+  if (message.channel !== channel || message.origin !== origin) return false;
+  return seq >= firstSeq && seq < firstSeq + count && !filled.has(seq);
+}
+
 export class Conversations {
   /** @type {Map<string, Conversation>} */
   byKey = new Map();
   /** @type {Set<string>} The names of senders that appear to be automated. */
   bots = new Set();
+  /** @type {Set<Hole>} The holes for which the history has yet to be searched. */
+  holes = new Set();
 
   #user;
   /**
-   * The last sequence number, by channel and then by origin (the server process that assigned it).
-   * @type {Map<string, Map<string, number>>}
+   * The last message, by channel and then by origin (the server process that numbered it).
+   * @type {Map<string, Map<string, { seq: number, id: string }>>}
    */
   #lastSeq = new Map();
   /**
@@ -293,6 +320,7 @@ export class Conversations {
   clear() {
     this.byKey.clear();
     this.#lastSeq.clear();
+    this.holes.clear();
     this.#amendments.clear();
     this.#directChannels.clear();
   }
@@ -503,6 +531,7 @@ export class Conversations {
    */
   setSubscribed(conversation, { id, position }) {
     conversation.isSubscribed = true;
+    conversation.startId ??= id;
     conversation.lastDurableId = position;
     if (id > conversation.lastId) conversation.lastId = id;
     conversation.lastReadId ||= id;
@@ -514,8 +543,9 @@ export class Conversations {
    * @param {number} offlineSeconds
    */
   beginReplay(conversation, offlineSeconds) {
+    conversation.startId ??= toHubId(conversation.lastId);
     conversation.offlineSeconds = offlineSeconds;
-    conversation.gap = undefined;
+    conversation.gapNotice = undefined;
   }
 
   /** @param {Conversation} conversation */
@@ -644,27 +674,52 @@ export class Conversations {
    * @param {ChannelMessageEvent} event
    * @param {number} now
    */
-  #detectGap(conversation, { channel, origin, seq }, now) {
-    if (seq === 0) return;
+  #detectGap(conversation, event, now) {
+    const { id, channel, origin, seq } = event;
+    if (seq === 0 || conversation.group) return;
     if (this.#lastSeq.size > MAX_TABLE_ENTRIES) this.#lastSeq.clear();
     const byOrigin = this.#lastSeq.get(channel) ?? new Map();
     this.#lastSeq.set(channel, byOrigin);
 
-    const previous = byOrigin.get(origin) ?? seq;
-    byOrigin.set(origin, Math.max(previous, seq));
-    const lost = Math.max(0, seq - previous - 1);
+    const previous = byOrigin.get(origin) ?? { seq, id };
+    if (seq < previous.seq) this.#fillHole(event);
+    else byOrigin.set(origin, { seq, id });
+    const count = Math.max(0, seq - previous.seq - 1);
     const { offlineSeconds } = conversation;
-    if (!lost && !offlineSeconds) return;
+    if (!count && !offlineSeconds) return;
 
-    if (!conversation.gap || !offlineSeconds) {
-      conversation.gap = { offlineSeconds, recovered: 0, lost: 0 };
+    if (!conversation.gapNotice || !offlineSeconds) {
       // The hub's counts may already include the messages that are being replayed, so `newestId`
       // would place the notice after them.
-      const id = this.#localId({ ...conversation, newestId: "", lastReadId: "" }, now);
-      this.#addLocal(conversation, { type: "notice", id, content: conversation.gap });
+      conversation.gapNotice = {
+        id: this.#localId({ ...conversation, newestId: "", lastReadId: "" }, now),
+        content: { offlineSeconds, recovered: 0, lost: 0 },
+      };
+      this.#addLocal(conversation, { type: "notice", ...conversation.gapNotice });
     }
-    conversation.gap.lost += lost;
-    if (offlineSeconds) conversation.gap.recovered++;
+    const notice = conversation.gapNotice;
+    notice.content.lost += count;
+    if (offlineSeconds) notice.content.recovered++;
+    if (count && this.holes.size < MAX_HOLES) {
+      const range = { after: previous.id, firstSeq: previous.seq + 1, count };
+      this.holes.add({ conversation, channel, origin, ...range, filled: new Set(), notice });
+    }
+  }
+
+  /**
+   * Stops counting a late message as lost, and removes a notice that has nothing left to report.
+   * @param {ChannelMessageEvent} event
+   */
+  #fillHole(event) {
+    const hole = [...this.holes].find((candidate) => isInHole(candidate, event));
+    if (!hole) return;
+    hole.filled.add(event.seq);
+    if (hole.filled.size === hole.count) this.holes.delete(hole);
+
+    const { id, content } = hole.notice;
+    content.lost--;
+    if (content.offlineSeconds) content.recovered++;
+    else if (!content.lost) remove(hole.conversation, id);
   }
 
   /**
