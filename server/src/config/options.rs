@@ -229,8 +229,7 @@ options! {
 
     # "Retention";
     "keep" "CHANNEL=TIME" ["none"] (many) KEEP: Vec<(Pattern, Retention)> = retention_rules(),
-        "Durable channels and their retention, such as alerts.>=30d or audit=forever/1GiB. Their \
-         messages are committed to disk before they are acknowledged";
+        "Durable channels and their retention, such as alerts.>=30d or audit=forever/1GiB";
     "history-age" "TIME" ["30days"] HISTORY_AGE: u64 = seconds(1..=MAX_DURATION.as_secs()),
         "Maximum age of messages in the history of non-durable channels";
     "history-messages" "N" ["10000"] HISTORY_MESSAGES: usize = count(0..=10_000_000),
@@ -364,8 +363,8 @@ options! {
         "Maximum number of channels. At the limit, unused channels are evicted, longest idle first";
     "history-total-bytes" "BYTES" ["256MiB, at most an eighth of --max-memory"]
         HISTORY_TOTAL_BYTES: usize = memory_bytes(0..=TIB),
-        "Total memory for the history cache. Above the limit, busy channels lose messages that \
-         have not been saved yet";
+        "Total memory for the history cache. Above the limit, busy channels lose \
+         unacknowledged messages that have not been saved yet";
     "stall-timeout" "DURATION" ["10s"] STALL_TIMEOUT: u64 = seconds(1..=3600),
         "How long a client may leave queued output unread before it is disconnected as a slow \
          consumer";

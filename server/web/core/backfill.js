@@ -61,6 +61,8 @@ export class Backfill {
    */
   handleNotice(event) {
     if (event.event !== "notice" || event.code !== "gap") return false;
+    // This warning is for programs. It follows a crash whether or not anything was lost.
+    if (event.message.includes("a server has crashed")) return true;
     if (!RECOVERABLE_GAP.test(event.message)) return false;
     this.#isRequested = true;
     this.resume();

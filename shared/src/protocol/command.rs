@@ -245,8 +245,8 @@ commands! {
     Lookup "lookup" [] "NAME" "show the channel that an MQTT topic such as home/door stands for"
         [req("name", Word)] AnyPermission + Scripts -> Lookup, ReadOnly;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
-        "create a permanent channel; keep=30d makes it durable: each message is stored before it \
-         is acknowledged, and retained for 30 days"
+        "create a permanent channel; keep=30d makes it durable, and retains its messages for 30 \
+         days"
         [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine), opt("dry_run", JsonOnly)]
         Write(Channel) + Scripts + SharedDatabase + RateLimited -> Create;
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"

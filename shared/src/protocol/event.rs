@@ -332,6 +332,16 @@ pub struct Notice {
     pub service: Option<String>,
 }
 
+impl Notice {
+    /// The cause that ends a `gap` notice if a crash may have lost unacknowledged messages.
+    pub const CRASH_CAUSE: &str = "a server has crashed, and had not acknowledged them";
+
+    /// Returns `true` for the `gap` notice that follows a crash, whether or not anything was lost.
+    pub fn is_crash_warning(&self) -> bool {
+        self.code == "gap" && self.message.ends_with(Notice::CRASH_CAUSE)
+    }
+}
+
 /// The last event before the hub closes the connection.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Closing {

@@ -309,6 +309,8 @@ impl App {
                 return self.flash(render::event_text(&event).unwrap_or_default());
             }
             _ if announces_restart(&event) => return,
+            // This warning is for programs. What people write is acknowledged, and so never lost.
+            Event::Notice(ref notice) if notice.is_crash_warning() => return,
             Event::Notice(ref notice) => {
                 if notice.code == "backfill" {
                     return self.flash(&notice.message);

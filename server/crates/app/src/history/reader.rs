@@ -78,7 +78,7 @@ where
     // The acknowledged messages of a server that has not responded may be only in its journal.
     if let Ok((_, journals)) = &stored
         && !is_fully_stored(server, patterns)
-        && server.store.needs_recovery(journals, &remote.origins)
+        && (journals.iter()).any(|span| server.store.is_orphaned(span, &remote.origins))
     {
         let recovery = server.store.recover_journals(&remote.origins);
         match with_deadline(clock::now() + READ_TIMEOUT, recovery).await {

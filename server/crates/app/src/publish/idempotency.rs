@@ -186,7 +186,7 @@ impl Server {
             ..
         } = messages;
         let queue_count = self.queue_count(channel, items);
-        let form = if self.must_save(channel, DeliveryScope::Cluster, acknowledgment) {
+        let form = if self.must_save(channel, items, DeliveryScope::Cluster, acknowledgment) {
             SavedForm::Rows
         } else if queue_count > 0 {
             SavedForm::Nothing
@@ -214,7 +214,7 @@ impl Server {
     }
 
     /// Returns the number of consumer groups and routes that take each of `items`.
-    fn queue_count(&self, channel: &Channel, items: &[Item<'_>]) -> usize {
+    pub(super) fn queue_count(&self, channel: &Channel, items: &[Item<'_>]) -> usize {
         let is_private = self.access.is_private(&channel.name);
         let (groups, _) = self.broker.groups.matching(&channel.name, is_private);
         groups.len() + self.delivery.jobs_per_message(channel, items)

@@ -387,7 +387,8 @@ impl Server {
             return Ok(Published::Committing);
         }
 
-        publisher.will_journal = self.must_save(channel, publisher.scope, messages.acknowledgment);
+        publisher.will_journal =
+            self.must_save(channel, items, publisher.scope, messages.acknowledgment);
         if publisher.will_journal && !self.store.has_capacity(total_bytes(items)) {
             return Err(memory::exhausted_error());
         }

@@ -11,18 +11,22 @@ use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_store::messages::keys;
-use hubbub_store::{ALL_CHANNELS, READ_TIMEOUT};
+use hubbub_store::{ALL_CHANNELS, Pending, READ_TIMEOUT, journal};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The most ranges of keys that one lookup reads from the database. It exceeds the number of lines
 /// that the client library can have to resend.
 const MAX_STORED_RANGES: usize = 20_000;
+/// The peers are asked again if the database has taken longer than this. The client may have given up
+/// meanwhile, and retried on one of them.
+const MAX_ANSWER_AGE: Duration = Duration::from_millis(100);
 
 /// Returns the receipts in a peer's deduplication cache, from one key on.
 const RECEIPTS: Procedure<FirstKey, Vec<RemoteReceipt>> = Procedure::new("receipts");
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct FirstKey {
     channel: String,
     /// The common prefix of the keys.
@@ -85,39 +89,62 @@ impl Server {
             prefix: prefix.to_owned(),
             number,
         };
-        let peers = self.cluster.peers.all().into();
-        let timeout = self.cluster.peer_timeout;
-        let responses = self.rpc.gather(&RECEIPTS, &first, peers, timeout).await;
-        let rows = responses.results.into_iter().flatten().collect();
-        record(&self.broker, &first, rows);
+        let reachable = self.ask_peers(&first).await;
         if self.store.is_in_memory {
             return;
         }
 
-        let read = async {
-            // The keys that are in the table are still of use if a journal cannot be recovered.
-            if !self.store.is_down() {
-                let _ = self.store.recover_journals(&responses.origins).await;
-            }
-            let query = self.store.query(Tenant::default().id, move |sql| {
-                keys::starting_at(
-                    sql,
-                    &first.channel,
-                    &first.prefix,
-                    number,
-                    MAX_STORED_RANGES,
-                )
-            });
-            query.await
-        };
+        let started = clock::now();
         let timeout = if self.store.is_down() {
-            timeout
+            self.cluster.peer_timeout
         } else {
             READ_TIMEOUT
         };
-        if let Some(Ok(ranges)) = rt::timeout_at(clock::now() + timeout, read).await {
+        let read = self.read_keys(first.clone(), reachable);
+        if let Some(Ok(ranges)) = rt::timeout_at(started + timeout, read).await {
             self.cache_keys(ranges).await;
         }
+        if clock::since(started) > MAX_ANSWER_AGE {
+            self.ask_peers(&first).await;
+        }
+    }
+
+    /// Caches the peers' receipts. Returns the origins of the peers that have responded.
+    async fn ask_peers(&self, first: &FirstKey) -> Vec<Arc<str>> {
+        let peers = self.cluster.peers.all().into();
+        let timeout = self.cluster.peer_timeout;
+        let responses = self.rpc.gather(&RECEIPTS, first, peers, timeout).await;
+        let rows = responses.results.into_iter().flatten().collect();
+        record(&self.broker, first, rows);
+        responses.origins
+    }
+
+    /// Reads keys from their table, and from the journals of the servers that are not `reachable`.
+    /// This needs no commit, so it also works on a full disk.
+    fn read_keys(&self, first: FirstKey, reachable: Vec<Arc<str>>) -> Pending<Vec<PublishedKeys>> {
+        let store = self.store.clone();
+        self.store.query(Tenant::default().id, move |sql| {
+            let FirstKey {
+                channel,
+                prefix,
+                number,
+            } = &first;
+            // The journals come first, so that a concurrent recovery cannot hide a key from both.
+            let mut ranges = Vec::new();
+            for span in journal::spans(sql)? {
+                if store.is_orphaned(&span, &reachable) {
+                    ranges.extend(journal::find_keys(sql, span, channel, prefix)?);
+                }
+            }
+            ranges.extend(keys::starting_at(
+                sql,
+                channel,
+                prefix,
+                *number,
+                MAX_STORED_RANGES,
+            )?);
+            Ok(ranges)
+        })
     }
 
     /// Caches the stored idempotency keys of all channels. Fails with `storage`.

@@ -93,12 +93,16 @@ impl Server {
     pub(super) fn must_save(
         &self,
         channel: &Channel,
+        items: &[Item<'_>],
         scope: DeliveryScope,
         acknowledgment: Acknowledgment,
     ) -> bool {
         let is_wanted = match acknowledgment {
             Acknowledgment::None => false,
-            Acknowledgment::Written => !self.store.is_down(),
+            // Jobs wait for a commit even during an outage.
+            Acknowledgment::Written => {
+                !self.store.is_down() || self.queue_count(channel, items) > 0
+            }
             Acknowledgment::Flushed => true,
         };
         is_wanted
@@ -139,7 +143,13 @@ impl SaveBatch {
     }
 
     /// Saves the messages under the IDs of their first attempt, unless they have rows already.
-    fn write_rows(&self, transaction: &mut dyn Transaction, origin: &str) -> Result<(), Error> {
+    /// Skips those that exceed `max_bytes`, as the history does.
+    fn write_rows(
+        &self,
+        transaction: &mut dyn Transaction,
+        origin: &str,
+        max_bytes: usize,
+    ) -> Result<(), Error> {
         let channel = &self.batch.channel.name;
         let PublishOutcome {
             first_seq,
@@ -148,6 +158,9 @@ impl SaveBatch {
         } = self.receipt.published;
         transaction.merge_staged()?;
         for (index, (_, record)) in self.batch.messages.iter().enumerate() {
+            if record.content_len() > max_bytes {
+                continue;
+            }
             let id = first_id.offset_by(index);
             let record = Record {
                 hlc: id.hlc,
@@ -199,7 +212,7 @@ impl WriteOp for SaveBatch {
         }
         let origin = self.receipt.origin.as_deref().unwrap_or(&broker.origin);
         if matches!(self.form, SavedForm::Rows) {
-            self.write_rows(transaction, origin)?;
+            self.write_rows(transaction, origin, broker.channels.history.limits.bytes)?;
         }
         if let Some(jobs) = &mut self.jobs {
             let published = self.receipt.published;

@@ -126,7 +126,7 @@ impl Server {
             Some(_) => Acknowledgment::Flushed,
             None => Acknowledgment::None,
         };
-        publisher.will_journal = self.must_save(channel, message.scope, acknowledgment);
+        publisher.will_journal = self.must_save(channel, &items, message.scope, acknowledgment);
         let (published, queue_count) =
             self.deliver_and_route(channel, &mut publisher, &items, turn)?;
         if channel.is_monitored() {

@@ -18,12 +18,19 @@ pub struct UnsavedState {
     pub records: Option<Arc<RecordBuffer>>,
     /// If messages were dropped before they could be saved, the HLC value of the last of them.
     pub dropped_until: Option<Hlc>,
-    /// Whether those messages were dropped for lack of memory, and the journal has all of them.
-    pub is_recoverable: bool,
+    /// Whether the cache has dropped the messages before `records` for lack of memory.
+    pub has_loss: bool,
     /// Whether any of the unsaved messages has no copy in the journal.
     pub has_write_behind: bool,
     /// Whether the channel was removed from memory.
     pub is_removed: bool,
+}
+
+impl UnsavedState {
+    /// Returns `true` if messages are missing, but the journal has all of them.
+    pub fn is_recoverable(&self) -> bool {
+        self.has_loss && !self.has_write_behind
+    }
 }
 
 impl Channel {
@@ -50,19 +57,23 @@ impl Channel {
         } else {
             index.dropped_until()
         };
-        let follows_loss = records
-            .as_ref()
-            .is_some_and(|records| records.first_seq() == index.lost_seq + 1);
-        let lacked_memory = dropped_until.is_some() && (state.is_removed || follows_loss);
-        let has_write_behind = state.write_behind_seq > Seq::ZERO;
+        let last_missing = match &records {
+            Some(records) => records.first_seq() - 1,
+            None => state.seq,
+        };
+        let has_loss = if state.is_removed {
+            dropped_until.is_some()
+        } else {
+            index.is_lost(last_missing)
+        };
         UnsavedState {
             last_seq: state.seq,
             message_count: self.count_messages(&state),
             epoch: state.epoch,
             records,
             dropped_until,
-            is_recoverable: lacked_memory && !has_write_behind,
-            has_write_behind,
+            has_loss,
+            has_write_behind: state.write_behind_seq > Seq::ZERO,
             is_removed: state.is_removed,
         }
     }

@@ -201,6 +201,11 @@ impl HistoryIndex {
         self.lost_before(self.spilled.as_ref()?)
     }
 
+    /// Returns `true` if `seq` is unsaved, and the last message that was dropped for lack of memory.
+    pub(crate) fn is_lost(&self, seq: Seq) -> bool {
+        seq == self.lost_seq && seq > self.saved_seq
+    }
+
     /// If there is a gap between the last saved message and the first record of `buffer`, returns
     /// the HLC value just before that record.
     fn lost_before(&self, buffer: &RecordBuffer) -> Option<Hlc> {

@@ -192,7 +192,7 @@ impl History {
     /// Returns `true` if the non-durable channel `name` has a history.
     #[inline]
     pub fn is_kept(&self, name: &str) -> bool {
-        self.limits.messages > 0 && !is_inbox(name)
+        self.limits.messages > 0 && self.limits.bytes > 0 && !is_inbox(name)
     }
 
     /// Allocates `messages` consecutive IDs and returns the first.

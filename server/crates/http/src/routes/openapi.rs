@@ -195,6 +195,10 @@ impl Builder {
             header("At", "When to publish the message: a time, or a delay."),
             header("Alert", "The alert's new state: open, acked or resolved."),
             header("Alert-For", "How long an acknowledgment lasts, such as 2h."),
+            header(
+                "Idempotency-Key",
+                "Unique to the message, so that a retry does not repeat it."
+            ),
         ]);
         let publish = "publish a message (ntfy-compatible)";
         let replace = "publish a message that replaces a notification";

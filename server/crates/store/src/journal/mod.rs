@@ -15,6 +15,7 @@ use crate::messages::{keys, retention};
 use crate::{
     BatchSize, Database, Durability, Error, Sql, SqlExt, Transaction, WriteIntent, count_fitting,
 };
+use hubbub_broker::dedup::PublishedKeys;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
@@ -30,6 +31,13 @@ const SEGMENT_BYTES: usize = 256 << 10;
 pub struct Span {
     pub origin: String,
     pub(crate) ids: RangeInclusive<i64>,
+}
+
+impl Span {
+    /// Returns the number of the server.
+    fn server(&self) -> u16 {
+        (self.ids.start() >> COUNTER_BITS) as u16
+    }
 }
 
 /// Returns the rows of each server's oldest run that has any.
@@ -49,6 +57,25 @@ pub fn spans(sql: &mut dyn Sql) -> Result<Vec<Span>, Error> {
         ids: first..=last,
     };
     Ok(rows.into_iter().map(span).collect())
+}
+
+/// Returns the idempotency keys in `span` that have this channel and prefix.
+pub fn find_keys(
+    sql: &mut dyn Sql,
+    mut span: Span,
+    channel: &str,
+    prefix: &str,
+) -> Result<Vec<PublishedKeys>, Error> {
+    let mut ranges = Vec::new();
+    while let Some(segment) = Segment::read(sql, &span)? {
+        let rows = segment.rows.iter().flat_map(|row| Entry::decode_all(row));
+        for entry in rows.flatten().filter(|entry| entry.channel == channel) {
+            let keys = entry.keys(&span.origin, span.server());
+            ranges.extend(keys.filter(|range| range.keys.prefix == prefix));
+        }
+        span.ids = segment.span.ids.end() + 1..=*span.ids.end();
+    }
+    Ok(ranges)
 }
 
 /// Returns the ID for the next row of the server with this number.
@@ -149,7 +176,7 @@ impl Segment {
         recovery: &Recovery<'_>,
     ) -> Result<(), Error> {
         let origin = &self.span.origin;
-        let server = (self.span.ids.start() >> COUNTER_BITS) as u16;
+        let server = self.span.server();
         // Deleting first frees pages for the messages.
         delete(transaction, &self.span)?;
         // A message that is about to be deleted must leave no copy in the files.
@@ -169,7 +196,13 @@ impl Segment {
             }
             let mut last = None;
             for record in entry.records(origin, server) {
-                transaction.save(name, &record)?;
+                // The history skips a message that exceeds its limit alone.
+                if recovery
+                    .limits
+                    .is_none_or(|(_, bytes)| record.bytes() <= bytes)
+                {
+                    transaction.save(name, &record)?;
+                }
                 last = Some(record);
             }
             // Each server has its own counters.

@@ -143,12 +143,16 @@ impl FileLock {
     /// WRITE PID MAJOR:MINOR:INODE 0 EOF` (see proc_locks(5)).
     fn holder_pid(&self) -> Option<u32> {
         let inode = format!(":{}", self.shared.file.metadata().ok()?.ino());
-        let locks = fs::read_to_string("/proc/locks").ok()?;
-        let mut lines = locks.lines().map(str::split_whitespace);
-        lines.find_map(|fields| match Vec::from_iter(fields)[..] {
-            [_, "FLOCK", _, _, pid, file, ..] if file.ends_with(&inode) => pid.parse().ok(),
-            _ => None,
-        })
+        let find = |_| {
+            let locks = fs::read_to_string("/proc/locks").ok()?;
+            let mut lines = locks.lines().map(str::split_whitespace);
+            lines.find_map(|fields| match Vec::from_iter(fields)[..] {
+                [_, "FLOCK", _, _, pid, file, ..] if file.ends_with(&inode) => pid.parse().ok(),
+                _ => None,
+            })
+        };
+        // The file takes several reads, and skips a line if another lock is released between them.
+        (0..5).find_map(find)
     }
 }
 

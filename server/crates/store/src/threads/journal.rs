@@ -270,13 +270,9 @@ impl Store {
         self.shared.wakeup.wake();
     }
 
-    /// Returns `true` if any of `spans` belongs neither to this server nor to one of the `reachable`
-    /// origins, whose caches have their messages.
-    pub fn needs_recovery(&self, spans: &[Span], reachable: &[Arc<str>]) -> bool {
-        spans.iter().any(|span| self.is_orphaned(span, reachable))
-    }
-
-    fn is_orphaned(&self, span: &Span, reachable: &[Arc<str>]) -> bool {
+    /// Returns `true` if `span` belongs neither to this server nor to one of the `reachable` origins,
+    /// whose caches have their messages.
+    pub fn is_orphaned(&self, span: &Span, reachable: &[Arc<str>]) -> bool {
         span.origin != self.broker.origin && !reachable.iter().any(|peer| **peer == span.origin)
     }
 

@@ -319,7 +319,9 @@ impl Store {
         let url = database.postgres_url().cloned();
 
         let mut writer = DatabaseWriter::new(database, broker, shared.clone(), marker, callbacks);
-        writer.journal = journal::Journal::new(crate::journal::next_id(&mut *reader, server)?);
+        if !is_in_memory {
+            writer.journal = journal::Journal::new(crate::journal::next_id(&mut *reader, server)?);
+        }
         if let Some(database) = writer.database.concurrent_writer()
             && let Some(indexer) = writer.indexer.take()
         {

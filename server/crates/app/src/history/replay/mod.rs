@@ -33,7 +33,7 @@ use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::event::{Message, Notice};
 use hubbub_shared::protocol::limits::MAX_REPLAYED_PATTERNS;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::{Timestamp, clock};
@@ -400,8 +400,7 @@ impl<'a> Replay<'a> {
         let suspects = suspects.unwrap_or_default();
         let names = suspects.iter().map(String::as_str);
         let channels = names.filter(|name| !self.is_hidden(name)).collect();
-        let cause = "a server has crashed, and had not acknowledged them";
-        self.report_gap(channels, cause);
+        self.report_gap(channels, Notice::CRASH_CAUSE);
         Ok(())
     }
 

@@ -122,7 +122,7 @@ impl DatabaseWriter {
     fn mark_written(&mut self, channels: &[(Arc<Channel>, UnsavedState)], is_saved: bool) {
         let history = &self.broker.channels.history;
         for (channel, unsaved) in channels {
-            if unsaved.is_recoverable {
+            if unsaved.has_loss {
                 // The history has a hole until the truncation recovers the messages.
                 self.journal.expedite();
             }
@@ -228,7 +228,7 @@ impl DatabaseWriter {
                 } else {
                     Hlc::ZERO
                 };
-                if unsaved.is_recoverable && !is_discarded {
+                if unsaved.is_recoverable() && !is_discarded {
                     continue;
                 }
                 if last_stored_hlc > Hlc::ZERO || unsaved.dropped_until.is_some() {
@@ -318,7 +318,7 @@ fn write_channel(
         .iter()
         .try_for_each(|record| transaction.save(name, record))?;
     if let Some(hlc) = unsaved.dropped_until
-        && !unsaved.is_recoverable
+        && !unsaved.is_recoverable()
     {
         history::record_eviction(transaction, name, hlc)?;
     }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::journal::JournalEntry;
 use crate::messages::channels::for_each_row;
 use crate::threads::{StoreShared, WriteOp};
 use crate::{BatchSize, Durability, SqlExt, Sqlite, Transaction};
@@ -266,6 +267,75 @@ fn small_batches_of_large_messages_are_short_and_trim_all_channels() {
     let largest = reader.query_one("SELECT max(messages) FROM channel", &[]);
     let largest: usize = largest.unwrap();
     assert!((LIMIT..=LIMIT * 3 / 2).contains(&largest), "{largest}");
+}
+
+/// An operation that only appends to the journal.
+struct Append(JournalEntry);
+
+impl WriteOp for Append {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn journal_entry(&self) -> Option<&JournalEntry> {
+        Some(&self.0)
+    }
+
+    fn write(&mut self, _: &mut dyn Transaction, _: &Broker) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, _: Result<(), ProtocolError>, _: &Broker, _: &mut TurnContext) {}
+}
+
+/// Publishes a message, and returns the operation that appends it to the journal.
+fn publish_journaled(broker: &Broker, channel: &Arc<Channel>, text: &str) -> Box<dyn WriteOp> {
+    let items = [Item::new(Payload::Text(text))];
+    let publisher = Publisher {
+        will_journal: true,
+        ..Publisher::named("a", DeliveryScope::Cluster)
+    };
+    let mut turn = TurnContext::new(Now::read());
+    let delivered = broker.publish(channel, &publisher, &items, &mut turn);
+    let published = delivered.unwrap().outcome;
+    let entry = JournalEntry::new(channel, &publisher, &items, published, turn.now.wall);
+    Box::new(Append(entry))
+}
+
+#[test]
+fn journal_restores_a_channel_that_was_evicted_for_lack_of_memory() {
+    let (broker, mut writer) = broker_and_writer(Limits::default());
+    let channel = broker.channels.open("ops", Now::read()).unwrap();
+    writer.commit(vec![publish_journaled(&broker, &channel, "x")]);
+    channel.try_evict(true, &Default::default());
+    broker.channels.history.mark_changed(&channel);
+    writer.flush_all().unwrap();
+
+    assert_eq!(stored(&writer, "ops"), 1);
+    let mut reader = writer.database.reader().unwrap();
+    assert!(
+        !reader
+            .exists("SELECT 1 FROM eviction_watermark", &[])
+            .unwrap()
+    );
+}
+
+#[test]
+fn full_journal_holds_back_publishers_until_its_truncation_begins() {
+    let (broker, mut writer) = broker_and_writer(Limits::default());
+    let channel = broker.channels.open("ops", Now::read()).unwrap();
+    let text = "x".repeat(1 << 20);
+    while !writer.journal.is_congested() {
+        writer.commit(vec![publish_journaled(&broker, &channel, &text)]);
+    }
+    let op = publish_journaled(&broker, &channel, "held");
+    writer.shared.queue.lock().ops.push(op);
+    writer.yield_to_commits();
+    assert_eq!(writer.shared.queue.lock().ops.len(), 1);
+
+    writer.truncate_journal().unwrap();
+    writer.yield_to_commits();
+    assert!(writer.shared.queue.lock().ops.is_empty());
 }
 
 #[test]
