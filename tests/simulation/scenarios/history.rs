@@ -392,9 +392,9 @@ fn channel_that_is_queued_twice_is_saved_once(world: &World) {
 
     // The failed flush queues the channel, and so does the next message.
     world.set_database_fault(Some(DatabaseFault::Down));
-    f.run("publish ops second");
+    assert_eq!(f.operator.call("publish ops second").code(), "storage");
     world.advance(SECOND / 2);
-    f.run("publish ops third");
+    assert_eq!(f.operator.call("publish ops third").code(), "storage");
     world.set_database_fault(None);
     f.hub.stop();
     assert_eq!(
@@ -442,7 +442,8 @@ fn late_flush_does_not_bring_back_a_deleted_channel(world: &World) {
     alpha.run("create ops");
 
     beta.hub.stall_database(20 * SECOND);
-    beta.run("publish ops unsaved");
+    beta.operator.send("publish ops unsaved");
+    world.advance(SECOND / 10);
     world.partition();
     alpha.run("delete ops");
     // The writer flushes the message before the server has applied the deletion.

@@ -10,6 +10,7 @@ simulate!(
     open_hub_accepts_only_its_own_addresses,
     address_or_login_carries_the_credentials,
     mail_is_accepted_only_after_the_commit,
+    retried_mail_is_one_message,
     only_a_real_terminator_ends_the_mail,
     dot_with_a_bare_line_feed_ends_the_mail_and_the_connection,
     attachment_is_forwarded_as_a_link,
@@ -238,6 +239,21 @@ fn mail_is_accepted_only_after_the_commit(world: &World) {
         history_texts(&mut start().operator(), "ops"),
         ["crash", "drain"]
     );
+}
+
+fn retried_mail_is_one_message(world: &World) {
+    let hub = world.hub().start();
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    let send =
+        |id: u32| Sender::connect(&hub).send("ops@hub", &format!("Message-ID: <{id}>\r\n\r\nx"));
+    assert_eq!([1, 2].map(send), [451; 2]);
+    world.set_database_fault(None);
+    world.fast_forward(30 * MINUTE);
+    assert_eq!([3, 4].map(send), [250; 2]);
+    hub.kill();
+
+    let hub = world.hub().start();
+    assert_eq!(history_texts(&mut hub.operator(), "ops"), ["x"; 2]);
 }
 
 fn only_a_real_terminator_ends_the_mail(world: &World) {

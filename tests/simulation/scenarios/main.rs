@@ -15,6 +15,7 @@ mod mqtt;
 mod paging;
 mod queues;
 mod random;
+mod saved;
 mod schedules;
 mod sso;
 mod texts;

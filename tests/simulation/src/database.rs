@@ -36,6 +36,10 @@ pub(crate) struct Injector {
     pub fault: Option<DatabaseFault>,
     pub disk: Option<DiskSpace>,
     pub commits: u64,
+    /// Whether the database goes down when a server next tries to flush it to disk.
+    pub fails_at_flush: bool,
+    /// Whether rows of the journal are discarded instead of inserted.
+    pub discards_journal: bool,
     /// The milliseconds that were skipped while the hub was available, and by which its liveness
     /// stamp must advance before a server next reads it.
     pub skipped_ms: i64,
@@ -65,13 +69,16 @@ impl Injector {
             fault: None,
             disk: None,
             commits: 0,
+            fails_at_flush: false,
+            discards_journal: false,
             skipped_ms: 0,
-            postgres_clock: is_postgres.then(|| {
-                (
-                    database.reader().expect("failed to connect"),
-                    Timestamp::EPOCH,
-                )
-            }),
+            postgres_clock: is_postgres.then(|| (connect(&*database), Timestamp::EPOCH)),
+        }
+    }
+
+    fn before_flush(&mut self) {
+        if self.fails_at_flush {
+            self.fault = Some(DatabaseFault::Down);
         }
     }
 
@@ -87,6 +94,17 @@ impl Injector {
         }
         Ok(())
     }
+}
+
+/// Opens a connection for the simulator itself, which no fault affects.
+pub(crate) fn connect(database: &dyn Database) -> Box<dyn Reader> {
+    let mut reader = database.reader().expect("failed to connect");
+    if database.postgres_url().is_some() {
+        let rename = "SELECT set_config('application_name', 'simulation', false)";
+        let renamed = reader.query_rows(rename, &[]);
+        renamed.expect("failed to name the connection");
+    }
+    reader
 }
 
 /// Undoes the changes of [`Injector::new`] to the schema.
@@ -110,6 +128,8 @@ fn injected(kind: ErrorKind) -> Error {
 pub(crate) struct Faulty<T: ?Sized> {
     inner: Box<T>,
     injector: Arc<Mutex<Injector>>,
+    /// Whether this is a transaction whose commit flushes the database to disk.
+    is_sync: bool,
 }
 
 impl<T: ?Sized> Faulty<T> {
@@ -117,6 +137,7 @@ impl<T: ?Sized> Faulty<T> {
         Box::new(Faulty {
             inner,
             injector: injector.clone(),
+            is_sync: false,
         })
     }
 }
@@ -164,10 +185,9 @@ impl Database for Faulty<dyn Database> {
             transaction.execute("UPDATE hub SET alive_ms = alive_ms + $1", &[&skipped_ms])?;
             transaction.commit()?;
         }
-        Ok(Faulty::new(
-            self.inner.begin(durability, intents)?,
-            &self.injector,
-        ))
+        let mut transaction = Faulty::new(self.inner.begin(durability, intents)?, &self.injector);
+        transaction.is_sync = durability == Durability::Sync;
+        Ok(transaction)
     }
 
     fn cleanup_batch(&self, size: BatchSize) -> usize {
@@ -184,8 +204,14 @@ impl Database for Faulty<dyn Database> {
         self.inner.clean(expiry, budget, limit)
     }
 
+    fn sync(&mut self) -> Result<()> {
+        let mut injector = self.injector.lock();
+        injector.before_flush();
+        injector.before_statement()?;
+        self.inner.sync()
+    }
+
     delegate! {
-        fn sync() -> ();
         fn checkpoint() -> ();
         fn scrub() -> ();
         fn finish() -> ();
@@ -207,6 +233,10 @@ impl<T: Sql + ?Sized> Sql for Faulty<T> {
 }
 
 impl Reader for Faulty<dyn Reader> {
+    fn generation(&self) -> u64 {
+        self.inner.generation()
+    }
+
     fn set_expiry(&mut self, expiry: Expiry) {
         self.inner.set_expiry(expiry);
     }
@@ -233,9 +263,24 @@ impl Transaction for Faulty<dyn Transaction + '_> {
         Ok(self.injector.lock().disk)
     }
 
+    fn append_to_journal(&mut self, id: i64, origin: &str, entries: &[u8]) -> Result<()> {
+        let mut injector = self.injector.lock();
+        injector.before_statement()?;
+        if injector.discards_journal {
+            return Ok(());
+        }
+        // Servers flush every journal row on PostgreSQL. Here they take it for SQLite, because
+        // `postgres_url` is not delegated: they would connect to it outside the simulation.
+        self.is_sync |= injector.postgres_clock.is_some();
+        self.inner.append_to_journal(id, origin, entries)
+    }
+
     fn commit(self: Box<Self>) -> Result<()> {
         let mut injector = self.injector.lock();
         injector.commits += 1;
+        if self.is_sync {
+            injector.before_flush();
+        }
         match injector.fault {
             None => self.inner.commit(),
             Some(DatabaseFault::Down | DatabaseFault::RejectsCommits) => {
@@ -256,7 +301,6 @@ impl Transaction for Faulty<dyn Transaction + '_> {
         fn save(channel: &str, record: &Record<'_>) -> ();
         fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64)) -> bool;
         fn merge_staged() -> ();
-        fn append_to_journal(id: i64, origin: &str, entries: &[u8]) -> ();
         fn update_counters(channel: &str, last_seq: Seq, published: u64, now: Timestamp) -> ();
         fn channel_state(name: &str) -> ChannelState;
         fn flush_channel(name: &str) -> ();

@@ -64,7 +64,7 @@ fn run(command: &mut Command) -> String {
     String::from_utf8(output.stdout).expect("the output is UTF-8")
 }
 
-fn open_sqlite(storage: &Storage) -> Connection {
+pub(crate) fn open_sqlite(storage: &Storage) -> Connection {
     Connection::open(storage.path().join("hubbub.db")).expect("failed to open the database")
 }
 

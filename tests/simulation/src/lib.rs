@@ -15,6 +15,7 @@ mod logger;
 mod mesh;
 mod pipe;
 mod receiver;
+mod snapshot;
 pub mod wait;
 mod world;
 

@@ -1,10 +1,11 @@
 //! The environment of the servers: time, the database and the network.
 
-use crate::database::{Injector, remove_virtual_clock};
+use crate::database::{Injector, connect, remove_virtual_clock};
 use crate::executor::{self, ProcessId};
 use crate::logger::FailureReport;
 use crate::mesh::Mesh;
-use crate::{Builder, DatabaseFault, SECOND, dump, receiver};
+use crate::snapshot::Snapshot;
+use crate::{Builder, DatabaseFault, Hub, SECOND, dump, receiver};
 use hubbub_shared::Timestamp;
 use hubbub_shared::clock::{self, Reading};
 use hubbub_store::{DiskSpace, Reader, SqlExt};
@@ -19,6 +20,10 @@ use std::time::Duration;
 
 /// The time after which every server has polled the database, and has acted on the result.
 const POLL_ROUND: Duration = Duration::from_millis(1_100);
+/// How long PostgreSQL leaves a commit unflushed: three times the default `wal_writer_delay`.
+const POSTGRES_WRITEBACK: Duration = Duration::from_millis(600);
+/// How long Linux leaves a write of SQLite unflushed: the default `vm.dirty_expire_centisecs`.
+const SQLITE_WRITEBACK: Duration = Duration::from_secs(30);
 
 /// Returns the seeds to run: `HUBBUB_SEED`, or the first `HUBBUB_SEEDS`, or the first `count`.
 pub fn seeds(count: u64) -> Range<u64> {
@@ -73,10 +78,7 @@ impl World {
         if let Some(path) = dump {
             dump::restore(&storage, path);
         }
-        let reader = storage
-            .open("simulation")
-            .reader()
-            .expect("failed to connect");
+        let reader = connect(&*storage.open("simulation"));
         let world = World {
             injector: Arc::new(Mutex::new(Injector::new(&storage))),
             mesh: Rc::default(),
@@ -98,6 +100,14 @@ impl World {
             name: name.to_owned(),
             args: Vec::new(),
             tls: None,
+        }
+    }
+
+    /// Returns the kind of the database.
+    pub fn backend(&self) -> Backend {
+        match self.storage.postgres_url() {
+            Some(_) => Backend::Postgres,
+            None => Backend::Sqlite,
         }
     }
 
@@ -192,6 +202,55 @@ impl World {
     pub fn set_database_fault(&self, fault: Option<DatabaseFault>) {
         log::info!("database fault: {fault:?}");
         self.injector.lock().fault = fault;
+    }
+
+    /// Cuts the power at the worst moment: runs the servers until one tries to flush the database to
+    /// disk, and then kills them all and undoes the commits since this call.
+    ///
+    /// `hubs` must return all running servers. It is called when the power fails.
+    pub fn cut_power<H: IntoIterator<Item = Hub>>(&self, hubs: impl FnOnce() -> H) {
+        self.lose_unflushed_commits();
+        log::info!("the power fails");
+        hubs().into_iter().for_each(Hub::kill);
+        self.set_database_fault(None);
+    }
+
+    /// Fails over to a synchronous replica of PostgreSQL, which lacks the commits that
+    /// [`World::cut_power`] would undo. The servers keep running, and lose their connections. The
+    /// database is down until [`World::set_database_fault`] ends that.
+    pub fn fail_over(&self) {
+        self.lose_unflushed_commits();
+        log::info!("the database fails over");
+        self.sql(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+            WHERE datname = current_database() AND pid <> pg_backend_pid()
+                AND application_name <> 'simulation'",
+        );
+    }
+
+    /// Runs the servers until just before the next flush, takes the database down, and undoes the
+    /// commits since this call.
+    fn lose_unflushed_commits(&self) {
+        let snapshot = Snapshot::take(&self.storage);
+        log::info!("commits from now on will be lost");
+        let writeback = match self.backend() {
+            Backend::Sqlite => SQLITE_WRITEBACK,
+            Backend::Postgres => POSTGRES_WRITEBACK,
+        };
+        self.injector.lock().fails_at_flush = true;
+        executor::run_until(writeback, || {
+            self.injector.lock().fault == Some(DatabaseFault::Down)
+        });
+        self.injector.lock().fails_at_flush = false;
+
+        self.set_database_fault(Some(DatabaseFault::Down));
+        snapshot.restore(&self.storage);
+    }
+
+    /// Makes the database silently discard new rows of the journal, so that servers acknowledge
+    /// messages that are only in memory. This tests whether a check detects their loss.
+    pub fn discard_journal(&self) {
+        self.injector.lock().discards_journal = true;
     }
 
     /// Makes the database report that `percent` of a disk of 100 MiB are available.

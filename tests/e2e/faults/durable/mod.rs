@@ -5,6 +5,7 @@
 //! waits until clients have observed everything that the hub acknowledged.
 
 pub(crate) mod checker;
+mod kills;
 mod raw_clients;
 mod rig;
 mod tests;

@@ -176,7 +176,7 @@ fn readings_count_once_the_database_is_back(world: &World) {
     world.set_database_fault(Some(DatabaseFault::Down));
     for _ in 0..6 {
         world.advance(8 * SECOND);
-        publish_reading(&f.hub);
+        f.reading(world, "cellar", "12.5");
     }
     world.set_database_fault(None);
     world.advance(5 * SECOND);

@@ -235,7 +235,9 @@ fn late_reading_does_not_replace_a_newer_verdict(world: &World) {
     for (older, newer, state) in [("9", "1", "up"), ("1", "9", "down")] {
         beta.reading(world, "fridge", newer);
         alpha.hub.stall_database(2 * SECOND);
-        alpha.reading(world, "fridge", older);
+        let mut device = Connect::default().connect_on(alpha.hub.socket());
+        device.start_publish("fridge", older, false);
+        world.advance(SECOND / 2);
         beta.reading(world, "fridge", newer);
         world.advance(5 * SECOND);
         assert_eq!(alpha.monitor_state("fridge"), state);

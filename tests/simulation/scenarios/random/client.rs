@@ -44,6 +44,21 @@ impl Connection {
         self.reply().await
     }
 
+    /// Sends a command without waiting for its reply.
+    pub(super) fn send(&mut self, command: &Value) -> Option<()> {
+        self.pipe.write_all(format!("{command}\n").as_bytes()).ok()
+    }
+
+    /// Returns the `id` of the next command that is answered, and whether it has succeeded.
+    pub(super) async fn outcome(&mut self) -> Option<(u64, bool)> {
+        loop {
+            let object = self.receive().await?;
+            if let Some(id) = object["re"].as_u64() {
+                return Some((id, object.get("ok").is_some()));
+            }
+        }
+    }
+
     /// Returns the next message, skipping other events.
     pub(super) async fn message(&mut self) -> Option<Value> {
         loop {

@@ -11,6 +11,7 @@ mod queues;
 mod replay;
 mod retained;
 mod revocation;
+mod saved;
 mod schedules;
 
 use hubbub_net::rt;
@@ -81,10 +82,13 @@ fn seed_determines_the_trace() {
 #[derive(Default)]
 struct Run {
     hubs: RefCell<BTreeMap<&'static str, Hub>>,
+    /// The command-line arguments of every server.
+    args: Vec<String>,
     /// The token of an admin.
     token: String,
     /// Set when clients must stop creating work.
     is_ending: Cell<bool>,
+    faults: RefCell<Vec<nemesis::Injection>>,
     trace: RefCell<Vec<Observation>>,
 }
 
@@ -96,6 +100,29 @@ struct Observation {
 }
 
 impl Run {
+    /// Starts the servers, and creates an admin.
+    fn start(world: &World, names: &[&'static str], args: Vec<String>) -> Rc<Run> {
+        let mut run = Run {
+            args,
+            ..Run::default()
+        };
+        run.start_missing(world, names);
+        let mut operator = run.operator();
+        operator.call("account add root role=admin").ok();
+        run.token = client::text(&operator.call("token create root").json()["token"]);
+        Rc::new(run)
+    }
+
+    /// Starts those of the servers that are not running.
+    fn start_missing(&self, world: &World, names: &[&'static str]) {
+        for name in names {
+            if !self.hubs.borrow().contains_key(name) {
+                let hub = world.hub_named(name).args(&self.args).start();
+                self.hubs.borrow_mut().insert(name, hub);
+            }
+        }
+    }
+
     fn record(&self, kind: &'static str, value: impl Display) {
         log::info!("{kind}: {value}");
         self.trace.borrow_mut().push(Observation {
@@ -186,22 +213,12 @@ fn up_to(max: Duration) -> Duration {
 fn simulate(seed: u64, workloads: &[Workload]) -> Vec<Observation> {
     World::run(Backend::Sqlite, seed, |world| {
         let names = &SERVERS[..=seed as usize % SERVERS.len()];
-        let hubs: BTreeMap<_, _> = names
-            .iter()
-            .map(|name| (*name, world.hub_named(name).start()))
-            .collect();
-        let mut operator = hubs[SERVERS[0]].operator();
-        operator.call("account add root role=admin").ok();
-        let run = Rc::new(Run {
-            hubs: hubs.into(),
-            token: client::text(&operator.call("token create root").json()["token"]),
-            ..Run::default()
-        });
+        let run = Run::start(world, names, Vec::new());
 
         let checks: Vec<_> = workloads.iter().map(|start| start(world, &run)).collect();
         world.advance(5 * SECOND);
         for _ in 0..FAULTS_PER_RUN {
-            nemesis::inject(world, &run);
+            nemesis::inject(world, &run, &nemesis::FAULTS);
             world.advance(up_to(4 * SECOND));
         }
 

@@ -1,10 +1,13 @@
 //! The fault injector.
 
 use super::{Run, up_to};
+use hubbub_shared::clock;
 use hubbub_simulation::{DatabaseFault, SECOND, World};
+use std::ops::Range;
+use std::time::Instant;
 
-#[derive(Debug, Clone, Copy)]
-enum Fault {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
     Crash,
     CrashAll,
     Restart,
@@ -15,9 +18,20 @@ enum Fault {
     Database(DatabaseFault),
     /// The server never finds out whether its last commit was applied.
     CrashInDoubt,
+    PowerCut,
+    /// A synchronous replica replaces PostgreSQL's primary.
+    Failover,
 }
 
-const FAULTS: [Fault; 13] = [
+/// A fault that has begun.
+pub(super) struct Injection {
+    pub fault: Fault,
+    /// When it began, and when it is repaired.
+    pub period: Range<Instant>,
+}
+
+/// The faults after which the database has all its commits.
+pub(super) const FAULTS: [Fault; 13] = [
     Fault::Crash,
     Fault::CrashAll,
     Fault::Restart,
@@ -33,12 +47,12 @@ const FAULTS: [Fault; 13] = [
     Fault::CrashInDoubt,
 ];
 
-/// Injects a random fault in the middle of some operation, and repairs it after a while.
-pub(super) fn inject(world: &World, run: &Run) {
+/// Injects one of `faults` in the middle of some operation, and repairs it after a while.
+pub(super) fn inject(world: &World, run: &Run, faults: &[Fault]) {
     let names: Vec<_> = run.hubs.borrow().keys().copied().collect();
     let victim = *fastrand::choice(&names).unwrap();
     let remove_victim = || run.hubs.borrow_mut().remove(victim).unwrap();
-    let fault = fastrand::choice(FAULTS).unwrap();
+    let fault = *fastrand::choice(faults).unwrap();
     // Some faults outlast a lease.
     let duration = SECOND / 10 + up_to(fastrand::choice([1, 4, 20]).unwrap() * SECOND);
 
@@ -47,6 +61,7 @@ pub(super) fn inject(world: &World, run: &Run) {
         world.advance(up_to(SECOND / 500));
     }
     run.record("fault", format!("{fault:?} of {victim} for {duration:?}"));
+    let mut began_at = clock::now();
     match fault {
         Fault::Crash => remove_victim().kill(),
         Fault::CrashAll => drop(run.hubs.take()),
@@ -62,16 +77,21 @@ pub(super) fn inject(world: &World, run: &Run) {
             world.advance(SECOND / 100);
             remove_victim().kill();
         }
+        Fault::PowerCut => {
+            world.cut_power(|| run.hubs.take().into_values());
+            began_at = clock::now();
+        }
+        Fault::Failover => {
+            world.fail_over();
+            began_at = clock::now();
+        }
     }
+    let period = began_at..clock::now() + duration;
+    run.faults.borrow_mut().push(Injection { fault, period });
     world.advance(duration);
 
     world.set_database_fault(None);
     world.heal();
-    for name in names {
-        if !run.hubs.borrow().contains_key(name) {
-            let hub = world.hub_named(name).start();
-            run.hubs.borrow_mut().insert(name, hub);
-        }
-    }
+    run.start_missing(world, &names);
     run.record("repaired", format!("{fault:?}"));
 }

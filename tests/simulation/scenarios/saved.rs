@@ -1,0 +1,535 @@
+//! An acknowledgment means saved: the journal, its recovery, and retries.
+
+use crate::fixture::{Fixture, NOTHING, history_texts, text};
+use hubbub_simulation::{DatabaseFault, Hub, MINUTE, SECOND, World, simulate, wait};
+use hubbub_tests::client::brokers::{self, Connect, packet};
+use hubbub_tests::client::http;
+use hubbub_tests::{Client, Encoding};
+use serde_json::{Value, json};
+
+simulate!(
+    restart_recovers_messages_and_their_counters,
+    reply_waits_for_the_commit_and_delivery_does_not,
+    pipelined_publishes_to_many_channels_share_a_commit,
+    messages_without_a_history_need_no_database,
+    peer_recovers_the_journal_before_each_kind_of_read,
+    frozen_server_does_not_repeat_recovered_messages,
+    failed_recovery_is_reported_and_repeated,
+    damaged_journal_row_spares_the_others,
+    journal_is_truncated_and_keeps_no_deleted_message,
+    recovery_does_not_bring_back_a_deleted_channel,
+    journal_restores_what_the_cache_has_dropped,
+    due_schedule_survives_a_crash,
+    idempotency_key_holds_across_servers_and_crashes,
+    idempotency_key_names_one_message_of_one_sender,
+    idempotency_key_covers_schedules_and_alerts,
+    retry_saves_a_message_that_died_with_its_server,
+    refused_message_is_flushed_with_its_key,
+    resumed_server_knows_the_keys_of_its_peers,
+    request_without_a_key_is_a_retry_only_after_a_refusal,
+    retry_without_a_key_is_recognized_by_a_peer,
+    retry_after_a_timeout_is_recognized,
+    retry_enqueues_the_jobs_of_a_refused_message_once,
+    mqtt_is_acknowledged_while_the_database_is_down,
+    pipelined_readings_of_a_monitor_stay_non_durable,
+    replay_after_a_crash_suspects_only_write_behind_channels,
+);
+
+/// Uses up the flushes that a quiet server does at once, so that its next messages stay in the journal
+/// for over a second.
+fn delay_flush(world: &World, hub: &Hub) {
+    for _ in 0..4 {
+        hub.http("POST /noise", &[], "x").ok();
+        world.advance(SECOND / 4);
+    }
+}
+
+/// Returns the texts of a channel's rows.
+fn rows(world: &World, channel: &str) -> Vec<String> {
+    world.sql(&format!(
+        "SELECT message FROM history WHERE channel = '{channel}' ORDER BY hlc"
+    ))
+}
+
+/// Publishes messages to `ops` that are acknowledged, and have no row yet.
+fn publish_to_journal(world: &World, hub: &Hub, texts: &[&str]) -> Vec<Value> {
+    delay_flush(world, hub);
+    let mut client = hub.operator();
+    let publish = |text| client.call(&format!("publish ops {text}")).json().clone();
+    let replies = texts.iter().map(publish).collect();
+    let saved = rows(world, "ops");
+    assert!(
+        !saved.iter().any(|row| texts.contains(&&**row)),
+        "{saved:?}"
+    );
+    replies
+}
+
+fn history(hub: &Hub) -> Vec<String> {
+    history_texts(&mut hub.operator(), "ops")
+}
+
+fn received(subscriber: &mut Client) -> Vec<String> {
+    let events = subscriber.drain_events().into_iter();
+    let messages = events.filter(|event| event.is_message());
+    messages.map(|event| text(event.get("data"))).collect()
+}
+
+/// Sends a POST to `ops` without waiting for its response.
+fn start_post(hub: &Hub, body: &str) -> hubbub_tests::Socket {
+    let mut socket = hub.socket();
+    let length = body.len();
+    socket.send(format!(
+        "POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
+    ));
+    socket
+}
+
+fn restart_recovers_messages_and_their_counters(world: &World) {
+    let hub = world.hub().start();
+    let replies = publish_to_journal(world, &hub, &["one", "two"]);
+    let before = hub.operator().call("history ops").json()["messages"].clone();
+    hub.kill();
+
+    let mut f = Fixture::start(world.hub());
+    assert_eq!(f.run("history ops")["messages"], before);
+    assert_eq!(f.run("channels ops")["channels"][0]["messages"], 2);
+    let next = f.run("publish ops three");
+    assert_eq!(next["seq"], replies[1]["seq"].as_u64().unwrap() + 1);
+}
+
+fn reply_waits_for_the_commit_and_delivery_does_not(world: &World) {
+    let f = Fixture::start(world.hub());
+    let mut subscriber = f.subscriber("ops");
+    let mut text_client = f.hub.client(Encoding::Text);
+    let mut keyed = f.hub.client(Encoding::Json);
+    let mut mqtt = Connect::default().connect_on(f.hub.socket());
+
+    f.hub.stall_database(SECOND);
+    let mut post = start_post(&f.hub, "post");
+    text_client.send("publish ops text");
+    // The library confirms publishes without an ID by a later ping.
+    let publish = r#"{"op":"publish","channel":"ops","data":"keyed","once":"k1"}"#;
+    (keyed.socket()).send(format!("{publish}\n{{\"op\":\"ping\",\"id\":1}}\n"));
+    mqtt.start_publish("ops", "mqtt", false);
+    world.advance(SECOND / 2);
+    assert_eq!(received(&mut subscriber).len(), 4);
+
+    f.hub.kill();
+    for socket in [&mut post, text_client.socket(), keyed.socket()] {
+        assert_eq!(socket.read_lines_to_end(), NOTHING);
+    }
+    assert!(mqtt.socket.read_to_end().is_empty());
+}
+
+fn pipelined_publishes_to_many_channels_share_a_commit(world: &World) {
+    let f = Fixture::start(world.hub());
+    let mut subscriber = f.subscriber("ops.*");
+    let mut client = f.hub.client(Encoding::Json);
+    f.hub.stall_database(SECOND);
+    for n in 0..200 {
+        client.send(&format!("publish ops.{n} x"));
+    }
+    world.advance(SECOND / 2);
+    assert_eq!(received(&mut subscriber).len(), 200);
+
+    world.advance(SECOND);
+    assert_eq!(world.sql("SELECT count(*) FROM journal"), ["1"]);
+}
+
+fn messages_without_a_history_need_no_database(world: &World) {
+    let alpha = world.hub().start();
+    let beta = world.hub_named("beta").args(["--history-messages=0"]);
+    let beta = beta.start();
+    world.set_database_fault(Some(DatabaseFault::Down));
+    alpha.http("POST /ops", &["Cache: no"], "transient").ok();
+    beta.http("POST /ops", &[], "no history").ok();
+    assert_eq!(alpha.http("POST /ops", &[], "kept").status, 503);
+}
+
+fn peer_recovers_the_journal_before_each_kind_of_read(world: &World) {
+    let mut beta = Fixture::start(world.hub_named("beta"));
+    let reads = [
+        "history ops",
+        "history ops before=now",
+        "history ops after=1h",
+        "history *",
+        "search WORD",
+    ];
+    for (n, read) in reads.into_iter().enumerate() {
+        let alpha = world.hub().start();
+        let word = format!("word{n}");
+        publish_to_journal(world, &alpha, &[&word]);
+        alpha.kill();
+
+        let command = read.replace("WORD", &word);
+        let reply = beta.run(&command);
+        let messages = reply["messages"].as_array().unwrap().iter();
+        let count = messages.filter(|message| message["data"] == word).count();
+        assert_eq!(count, 1, "{command}: {reply}");
+    }
+}
+
+fn frozen_server_does_not_repeat_recovered_messages(world: &World) {
+    let alpha = world.hub().start();
+    let beta = world.hub_named("beta").start();
+    // SQLite stages the flushes of a channel that has a row.
+    alpha.http("POST /ops", &[], "first").ok();
+    publish_to_journal(world, &alpha, &["second", "third"]);
+    alpha.freeze(5 * SECOND);
+    let expected = ["first", "second", "third"];
+    assert_eq!(history(&beta), expected);
+
+    world.advance(MINUTE);
+    assert_eq!(rows(world, "ops"), expected);
+    alpha.stop();
+    let count = world.sql("SELECT messages FROM channel WHERE name = 'ops'");
+    assert_eq!(count, ["3"]);
+}
+
+fn failed_recovery_is_reported_and_repeated(world: &World) {
+    let hub = world.hub().start();
+    hub.http("POST /ops", &[], "flushed").ok();
+    publish_to_journal(world, &hub, &["journaled"]);
+    hub.kill();
+
+    world.set_database_fault(Some(DatabaseFault::Full));
+    let mut f = Fixture::start(world.hub());
+    assert_eq!(f.run("history ops")["missing"], json!(["the database"]));
+
+    // The new run's truncation leaves the old run's rows alone.
+    world.set_database_fault(None);
+    f.run("publish ops new");
+    world.advance(MINUTE);
+    assert_eq!(history(&f.hub), ["flushed", "journaled", "new"]);
+}
+
+fn damaged_journal_row_spares_the_others(world: &World) {
+    let hub = world.hub().start();
+    publish_to_journal(world, &hub, &["one", "two", "three"]);
+    hub.kill();
+    world.sql(
+        "UPDATE journal SET entries = substr(entries, 1, 9)
+        WHERE id = (SELECT max(id) - 1 FROM journal)",
+    );
+
+    assert_eq!(history(&world.hub().start()), ["one", "three"]);
+    let log = world.log();
+    assert!(
+        log.iter()
+            .any(|line| line.contains("invalid journal entry"))
+    );
+}
+
+fn journal_is_truncated_and_keeps_no_deleted_message(world: &World) {
+    let alpha = world.hub().start();
+    let mut beta = Fixture::start(world.hub_named("beta"));
+    let journal = || world.sql("SELECT origin FROM journal");
+    let replies = publish_to_journal(world, &alpha, &["secret"]);
+    beta.run(&format!("redact ops {}", text(&replies[0]["id"])));
+    world.advance(SECOND / 10);
+    assert_eq!(journal(), NOTHING);
+
+    publish_to_journal(world, &alpha, &["also secret"]);
+    beta.run("delete ops");
+    world.advance(SECOND / 10);
+    assert_eq!(journal(), NOTHING);
+
+    publish_to_journal(world, &alpha, &["ordinary"]);
+    world.advance(10 * SECOND);
+    assert_eq!(journal(), NOTHING);
+    assert_eq!(rows(world, "ops"), ["ordinary"]);
+}
+
+fn recovery_does_not_bring_back_a_deleted_channel(world: &World) {
+    let alpha = world.hub().start();
+    let mut beta = Fixture::start(world.hub_named("beta"));
+    beta.run("create ops");
+    publish_to_journal(world, &alpha, &["deleted"]);
+    alpha.kill();
+    beta.run("delete ops");
+
+    let _alpha = world.hub().start();
+    world.advance(MINUTE);
+    assert_eq!(rows(world, "ops"), NOTHING);
+}
+
+fn journal_restores_what_the_cache_has_dropped(world: &World) {
+    let hub = world.hub().args(["--history-total-bytes=1MiB"]).start();
+    let mut client = hub.client(Encoding::Json);
+    let texts = Vec::from_iter((0..300).map(|n| format!("{n:>10000}")));
+    hub.stall_database(SECOND);
+    for text in &texts {
+        client.send_json(json!({"op": "publish", "channel": "ops", "data": text, "id": 1}));
+    }
+    for _ in &texts {
+        client.reply("publish").ok();
+    }
+
+    world.advance(SECOND);
+    assert_eq!(rows(world, "ops").len(), texts.len());
+    let evicted = world.sql("SELECT evicted_hlc FROM channel WHERE name = 'ops'");
+    assert_eq!(evicted, ["0"]);
+}
+
+fn due_schedule_survives_a_crash(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let mut subscriber = f.subscriber("ops");
+    f.run("schedule ops 1.2s reminder");
+    delay_flush(world, &f.hub);
+    subscriber.message();
+    wait::until("the schedule's deletion", || {
+        world.sql("SELECT 1 FROM schedule").is_empty().then_some(())
+    });
+    assert_eq!(rows(world, "ops"), NOTHING);
+    f.hub.kill();
+
+    assert_eq!(history(&world.hub().start()), ["reminder"]);
+}
+
+fn idempotency_key_holds_across_servers_and_crashes(world: &World) {
+    let post = |hub: &Hub, key: &str| {
+        let header = format!("Idempotency-Key: {key}");
+        hub.http("POST /ops", &[&header], "done").ok()["id"].clone()
+    };
+    let alpha = world.hub().start();
+    let beta = world.hub_named("beta").start();
+    delay_flush(world, &alpha);
+    let first = post(&alpha, "run-1");
+    assert_eq!(post(&alpha, "\"run-1\""), first);
+    let second = post(&alpha, "run-2");
+    assert_eq!(post(&beta, "run-2"), second);
+    let third = post(&alpha, "run-3");
+    alpha.kill();
+    assert_eq!(post(&beta, "run-3"), third);
+    beta.kill();
+
+    let alpha = world.hub().start();
+    assert_eq!(post(&alpha, "run-1"), first);
+    assert_eq!(history(&alpha).len(), 3);
+
+    world.advance(5 * MINUTE);
+    assert_eq!(world.sql("SELECT prefix FROM publish_key"), NOTHING);
+    assert_ne!(post(&alpha, "run-1"), first);
+}
+
+fn idempotency_key_names_one_message_of_one_sender(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.run("account add ann role=member");
+    let [root, ann] =
+        ["root", "ann"].map(|name| format!("Authorization: Bearer {}", f.token(name)));
+    let key = "Idempotency-Key: k";
+    f.hub.http("POST /ops", &[&root, key], "one").ok();
+    f.hub.http("POST /ops", &[&ann, key], "two").ok();
+    f.hub.http("POST /other", &[&root, key], "three").ok();
+    assert_eq!(f.hub.http("POST /ops", &[key], "one").status, 401);
+
+    assert_eq!(f.hub.http("POST /ops", &[&root, key], "1").code(), 42201);
+    let titled = f.hub.http("POST /ops", &[&root, key, "Title: t"], "one");
+    assert_eq!(titled.code(), 42201);
+
+    let command = "POST /v1/publish?channel=ops&data=four";
+    let headers = [&root, "Idempotency-Key: other"];
+    let reply = f.hub.http(command, &headers, "").ok();
+    assert_eq!(f.hub.http(command, &headers, "").ok(), reply);
+    assert_eq!(history(&f.hub), ["one", "two", "four"]);
+}
+
+fn idempotency_key_covers_schedules_and_alerts(world: &World) {
+    let hub = world.hub().args(["--keep=ops=1d"]).start();
+    for _ in 0..2 {
+        let headers = ["Idempotency-Key: a", "Alert: open"];
+        hub.http("POST /ops", &headers, "alert").ok();
+        let headers = ["Idempotency-Key: b", "Delay: 30s"];
+        hub.http("POST /ops", &headers, "later").ok();
+    }
+    world.advance(MINUTE);
+    assert_eq!(history(&hub), ["alert", "later"]);
+}
+
+fn retry_saves_a_message_that_died_with_its_server(world: &World) {
+    let alpha = world.hub().start();
+    let beta = Fixture::start(world.hub_named("beta"));
+    let mut subscriber = beta.subscriber("ops");
+    let publish = |number: u32, is_retry: bool| {
+        let key = format!("k{number}");
+        json!({"op": "publish", "channel": "ops", "data": key, "once": key, "repeat": is_retry})
+    };
+    let mut client = alpha.operator();
+    client.call_json(publish(1, false)).ok();
+    subscriber.message();
+    world.advance(SECOND);
+    alpha.stall_database(MINUTE);
+    client.send_json(publish(2, false));
+    let live = subscriber.message();
+    alpha.kill();
+
+    let reply = beta.hub.operator().call_json(publish(2, true));
+    assert_eq!(reply.json()["origin"], *live.get("origin"));
+    assert_eq!(reply.json()["seq"], *live.get("seq"));
+    assert_eq!(received(&mut subscriber), NOTHING);
+    assert_eq!(rows(world, "ops"), ["k1", "k2"]);
+}
+
+fn refused_message_is_flushed_with_its_key(world: &World) {
+    let post = |hub: &Hub| hub.http("POST /ops", &["Idempotency-Key: k"], "x").status;
+    let hub = world.hub().start();
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    assert_eq!([post(&hub), post(&hub)], [503; 2]);
+    world.set_database_fault(None);
+    wait::until("the flush", || rows(world, "ops").pop());
+    hub.kill();
+
+    let hub = world.hub().start();
+    assert_eq!(post(&hub), 200);
+    assert_eq!(history(&hub), ["x"]);
+}
+
+fn resumed_server_knows_the_keys_of_its_peers(world: &World) {
+    let alpha = world.hub().start();
+    let beta = world.hub_named("beta").start();
+    let mut publish =
+        json!({"op": "publish", "channel": "ops", "data": "x", "once": "k1", "id": 1});
+    let mut client = alpha.operator();
+    alpha.freeze(10 * SECOND);
+    client.send_json(publish.clone());
+    world.advance(5 * SECOND);
+
+    publish["repeat"] = true.into();
+    beta.operator().call_json(publish).ok();
+    client.reply("publish").ok();
+    assert_eq!(history(&beta), ["x"]);
+}
+
+fn request_without_a_key_is_a_retry_only_after_a_refusal(world: &World) {
+    let f = Fixture::start(world.hub());
+    let mut subscriber = f.subscriber("ops");
+    let post = |text: &str| f.hub.http("POST /ops", &[], text).status;
+    assert_eq!(["ON", "ON"].map(post), [200; 2]);
+
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    assert_eq!(["ON", "ON", "OFF", "ON", "ON"].map(post), [503; 5]);
+    world.set_database_fault(None);
+    assert_eq!(["ON", "ON"].map(post), [200; 2]);
+    let expected = ["ON", "ON", "ON", "OFF", "ON", "ON"];
+    assert_eq!(received(&mut subscriber), expected);
+    assert_eq!(history(&f.hub), expected);
+
+    // The next run of a job that never retries is a new message.
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    assert_eq!(post("done"), 503);
+    world.set_database_fault(None);
+    world.fast_forward(20 * MINUTE);
+    assert_eq!(post("done"), 200);
+    assert_eq!(received(&mut subscriber), ["done"; 2]);
+}
+
+fn retry_without_a_key_is_recognized_by_a_peer(world: &World) {
+    let alpha = Fixture::start(world.hub());
+    let beta = world.hub_named("beta").start();
+    let mut subscriber = alpha.subscriber("ops");
+    let post = |hub: &Hub| {
+        let status = hub.http("POST /ops", &[], "x").status;
+        world.advance(SECOND / 10);
+        status
+    };
+    world.set_database_fault(Some(DatabaseFault::Down));
+    assert_eq!([post(&alpha.hub), post(&beta)], [503; 2]);
+    world.set_database_fault(None);
+    assert_eq!(post(&beta), 200);
+    assert_eq!(received(&mut subscriber), ["x"]);
+
+    assert_eq!(post(&alpha.hub), 200);
+    world.advance(MINUTE);
+    assert_eq!(rows(world, "ops"), ["x"; 2]);
+}
+
+fn retry_after_a_timeout_is_recognized(world: &World) {
+    let hub = world.hub().start();
+    hub.stall_database(5 * SECOND);
+    // Concurrent requests are separate messages.
+    let mut sockets = vec![start_post(&hub, "x"), start_post(&hub, "x")];
+    world.advance(3 * SECOND);
+    sockets.push(start_post(&hub, "x"));
+    for socket in &mut sockets {
+        http::read(socket).ok();
+    }
+    assert_eq!(history(&hub), ["x"; 2]);
+}
+
+fn retry_enqueues_the_jobs_of_a_refused_message_once(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let webhook = f.webhook("ops", "hook", "");
+    for (text, headers) in [("keyed", &["Idempotency-Key: k"][..]), ("plain", &[])] {
+        world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+        assert_eq!(f.hub.http("POST /ops", headers, text).status, 503);
+        world.set_database_fault(None);
+        // The flush saves the message and its key, but not its job.
+        world.advance(5 * SECOND);
+        f.hub.http("POST /ops", headers, text).ok();
+        assert_eq!(f.sent(&webhook).len(), 1, "{text}");
+    }
+    f.hub
+        .http("POST /ops", &["Idempotency-Key: k"], "keyed")
+        .ok();
+    assert_eq!(f.sent(&webhook), NOTHING);
+    assert_eq!(history(&f.hub), ["keyed", "plain"]);
+}
+
+fn mqtt_is_acknowledged_while_the_database_is_down(world: &World) {
+    let f = Fixture::start(world.hub());
+    let _subscriber = f.subscriber("ops");
+    let mut device = Connect::default().connect_on(f.hub.socket());
+    for fault in [DatabaseFault::Down, DatabaseFault::Full] {
+        world.set_database_fault(Some(fault));
+        assert_eq!(device.publish("ops", "first", false), 0);
+        // Once the outage is known, nothing waits for the database's timeouts.
+        f.hub.stall_database(10 * SECOND);
+        let started = hubbub_shared::clock::now();
+        assert_eq!(device.publish("ops", "second", false), 0);
+        assert!(hubbub_shared::clock::since(started) < SECOND);
+        world.set_database_fault(None);
+        world.advance(15 * SECOND);
+    }
+    assert_eq!(rows(world, "ops"), ["first", "second"].repeat(2));
+}
+
+fn pipelined_readings_of_a_monitor_stay_non_durable(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("monitor add ops kind=activity every=1h");
+    let mut subscriber = f.subscriber("ops");
+    let mut device = Connect::default().connect_on(f.hub.socket());
+    f.hub.stall_database(SECOND);
+    for reading in ["1", "2"] {
+        device.start_publish("ops", reading, false);
+        world.advance(SECOND / 10);
+    }
+    assert_eq!(received(&mut subscriber), ["1", "2"]);
+}
+
+fn replay_after_a_crash_suspects_only_write_behind_channels(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let cursor = text(&f.run("publish home.door open")["id"]);
+    let mut device = Connect::default().connect_on(f.hub.socket());
+    let reading = packet(0x30, &[&brokers::text("home/heat"), &[0], b"21"]);
+    device.socket.send(reading);
+    world.advance(5 * SECOND);
+    let has_gap = |f: &Fixture, pattern: &str, cursor: &str| {
+        let events = f
+            .subscriber(&format!("{pattern} since={cursor}"))
+            .drain_events();
+        events.iter().any(|event| event.json["code"] == "gap")
+    };
+    f.hub.stop();
+
+    let f = Fixture::start(world.hub());
+    assert!(!has_gap(&f, "home.*", &cursor));
+    f.hub.kill();
+
+    let mut f = Fixture::start(world.hub());
+    assert!(has_gap(&f, "home.heat", &cursor));
+    assert!(has_gap(&f, "home.*", &cursor));
+    assert!(!has_gap(&f, "home.door", &cursor));
+    let later = text(&f.run("publish home.door closed")["id"]);
+    assert!(!has_gap(&f, "home.*", &later));
+}
