@@ -145,6 +145,15 @@ pub struct ProtocolError {
 }
 
 impl ProtocolError {
+    /// The message of [`ProtocolError::unsaved`].
+    pub const UNSAVED: &str = "the message has reached live subscribers, but is not saved yet, \
+                               because the database is unavailable or full";
+
+    /// Creates the `storage` error for a message that was delivered, but whose commit has failed.
+    pub fn unsaved() -> Self {
+        ProtocolError::new(Code::Storage, ProtocolError::UNSAVED)
+    }
+
     /// Parses a text line such as `* closing: too-many: this server is full`.
     ///
     /// The server sends such a line when it rejects a connection before detecting its protocol.

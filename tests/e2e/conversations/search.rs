@@ -407,7 +407,8 @@ fn search_continues_after_a_step_of_costly_comparisons() {
 fn staged_messages_are_found_before_and_after_the_merge() {
     let storage = Backend::Sqlite.storage();
     let mut model = Model::new(storage.open("alpha"));
-    model.store(0..1_200);
+    // Only a channel's newest message can be staged.
+    model.store((0..1_200).filter(|n| n % 4 < 2 || *n < 4));
     model.index();
 
     let late = Stored {

@@ -224,10 +224,12 @@ fn commands_fail_rather_than_overlook_unsaved_messages() {
     let database = rusqlite::Connection::open(storage.path().join("hubbub.db")).unwrap();
     database.execute_batch("BEGIN IMMEDIATE").unwrap();
 
-    let id = publish(&mut ann, "ops", "unsaved");
+    ann.publish_without_reply("ops", "unsaved");
+    let page = ann.call("history ops");
+    assert_eq!(texts(page.json()), ["unsaved"]);
+    let id = page.json()["messages"][0]["id"].as_str().unwrap();
     assert_eq!(ann.call(&format!("redact ops {id}")).code(), "storage");
     assert_eq!(ann.call("history ops before=now").code(), "storage");
-    assert_eq!(texts(ann.call("history ops").json()), ["unsaved"]);
     let found = ann.call("search channel=ops unsaved");
     assert_eq!(*found.json(), json!({"messages": [], "incomplete": true}));
 

@@ -53,8 +53,7 @@ define_guarantees! {
     CLUSTER_EVENTS "Each server reports the events of the whole cluster to its own clients.",
     "reference/guarantees.md":
     LOSS_DETECTABLE
-        "A subscriber that misses messages observes a jump in `seq`, a `gap` notice, or a \
-         disconnect.",
+        "a jump in `seq`, a `gap` notice or a disconnect",
     "reference/server.md":
     CLUSTER_DELIVERY
         "A message published on one server is delivered once to each subscriber on every server",

@@ -132,7 +132,7 @@ fn native_commands_work_over_websocket() {
 }
 
 #[test]
-fn pipelined_frames_get_replies_in_order() {
+fn pipelined_frames_are_answered_before_the_close() {
     let hub = Hub::start();
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
     let publish = |id| {
@@ -151,14 +151,13 @@ fn pipelined_frames_get_replies_in_order() {
         frame(CLOSE, ""),
     ];
     socket.send(frames.concat());
-    assert_eq!(
-        [1, 2].map(|_| read_json(&mut socket)["ok"]["seq"].clone()),
-        [1, 2]
-    );
+    // The replies to the publishes wait for their commit.
     assert_eq!(read_frame(&mut socket), (PONG, "?".into()));
-    assert_eq!(read_json(&mut socket)["re"], 3);
-    assert_eq!(read_json(&mut socket)["error"]["code"], "bad-json");
-    assert_eq!(read_json(&mut socket)["re"], 4);
+    let mut replies = [(); 5].map(|()| read_json(&mut socket));
+    replies.sort_by_key(|reply| reply["re"].as_u64());
+    assert_eq!(replies[0]["error"]["code"], "bad-json");
+    let seqs = replies[1..].iter().map(|reply| reply["ok"]["seq"].clone());
+    assert_eq!(Vec::from_iter(seqs), [1, 2, 3, 4]);
     assert_eq!(read_frame(&mut socket).0, CLOSE);
 }
 

@@ -94,7 +94,7 @@ fn fail_over(messages_before_kill: u64, replica_lags: bool) {
         assert!(
             hubbub(cluster.hub(0), ["servers"])
                 .ok()
-                .contains("durable channels reject messages")
+                .contains("publishers get an error")
         );
         let mut bob = cluster.client(0, Encoding::Text);
         assert!(

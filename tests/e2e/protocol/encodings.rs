@@ -139,25 +139,24 @@ fn commands_before_reset_are_processed(encoding: Encoding) {
 
 #[test]
 fn kick_stops_commands_of_reset_connection() {
-    let hub = Hub::with(["--keep", "ops=1d"]);
+    let hub = Hub::start();
     let mut operator = hub.client(Encoding::Json);
     operator.call(&format!("login {}", hub.token())).ok();
     operator.call("subscribe ops chat").ok();
-    // While the test holds this lock, the script waits for the commit of its durable message.
+    // While the test holds this lock, the script waits for the commit of its first message.
     let database = hub.ready()["database"].as_str().unwrap();
     let write_lock = std::fs::File::open(format!("{database}.lock")).unwrap();
     write_lock.lock().unwrap();
 
     let mut socket = hub.socket();
     hub.process().pause();
-    socket.send("name cron\npublish chat first\npublish ops second\npublish chat never\n");
+    socket.send("name cron\npublish chat first\npublish ops never\n");
     socket.reset();
     hub.process().resume();
     assert_eq!(operator.message().get("data"), "first");
     operator.call("kick cron").ok();
 
     write_lock.unlock().unwrap();
-    assert_eq!(operator.message().get("data"), "second");
     operator.call("publish ops marker").ok();
     assert_eq!(operator.message().get("data"), "marker");
 }

@@ -598,7 +598,7 @@ fn stalled_lock_holder_is_logged_and_live_traffic_continues() {
     let lock = fs::File::open(hub.data_dir().join("hubbub.db.lock")).unwrap();
     lock.lock().unwrap();
 
-    client.call("publish chat live").ok();
+    client.publish_without_reply("chat", "live");
     assert_eq!(client.event().get("data"), "live");
     assert_eq!(client.call("publish orders refused").code(), "storage");
     hub.wait_for_log(&format!(

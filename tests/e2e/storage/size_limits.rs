@@ -27,7 +27,7 @@ fn publish_after_recovery(client: &mut Client, text: &str) -> u64 {
 fn assert_delivers_live_messages(hub: &Hub) {
     let mut subscriber = hub.operator();
     subscriber.call("subscribe chat").ok();
-    hub.operator().call("publish chat live").ok();
+    hub.operator().publish_without_reply("chat", "live");
     assert_eq!(subscriber.message().get("data"), "live");
 }
 

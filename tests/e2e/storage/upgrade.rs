@@ -187,13 +187,12 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     let mut alpha = new_alpha().start();
     let mut beta = new_beta().start();
     beta.operator().call("create orders keep=1d").ok();
-    // Undoing the latest migration turns the running servers into those of an older release.
+    // An earlier version turns the running servers into those of an older release.
     let (select, update) = match storage.postgres_url() {
-        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 111"),
-        None => ("PRAGMA user_version", "PRAGMA user_version = 111"),
+        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 112"),
+        None => ("PRAGMA user_version", "PRAGMA user_version = 112"),
     };
-    assert_eq!(storage.sql(select), ["112"], "undo the new migration here");
-    storage.sql("DROP INDEX monitor_ping_key");
+    assert_eq!(storage.sql(select), ["113"], "undo the new migration below");
     storage.sql(update);
 
     alpha.terminate();
@@ -207,11 +206,20 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     });
     beta.operator().call("publish orders before").ok();
 
+    for undo in [
+        "DROP TABLE journal",
+        "DROP TABLE publish_key",
+        "DROP TABLE running_server",
+        "ALTER TABLE hub DROP COLUMN unclean_stop_hlc",
+        "ALTER TABLE channel DROP COLUMN has_write_behind",
+    ] {
+        storage.sql(undo);
+    }
     beta.terminate();
     beta.wait_exit();
     let _beta = new_beta().start();
     let alpha = starting.join().unwrap();
-    storage.sql("SELECT channel FROM monitor_activity");
+    storage.sql("SELECT id FROM journal");
     let history = alpha.operator().call("history orders");
     assert_eq!(history.json()["messages"][0]["data"], "before");
     wait::until("both servers to show their version", || {

@@ -11,6 +11,7 @@ simulate!(
     address_or_login_carries_the_credentials,
     mail_is_accepted_only_after_the_commit,
     retried_mail_is_one_message,
+    retried_queue_of_mails_repeats_none,
     only_a_real_terminator_ends_the_mail,
     dot_with_a_bare_line_feed_ends_the_mail_and_the_connection,
     attachment_is_forwarded_as_a_link,
@@ -254,6 +255,17 @@ fn retried_mail_is_one_message(world: &World) {
 
     let hub = world.hub().start();
     assert_eq!(history_texts(&mut hub.operator(), "ops"), ["x"; 2]);
+}
+
+fn retried_queue_of_mails_repeats_none(world: &World) {
+    let hub = world.hub().start();
+    let send =
+        |id| Sender::connect(&hub).send("ops@hub", &format!("Message-ID: <{id}>\r\n\r\n{id}"));
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    assert_eq!(["a", "b", "a", "b"].map(send), [451; 4]);
+    world.set_database_fault(None);
+    assert_eq!(["a", "b"].map(send), [250; 2]);
+    assert_eq!(history_texts(&mut hub.operator(), "ops").len(), 2);
 }
 
 fn only_a_real_terminator_ends_the_mail(world: &World) {

@@ -4,7 +4,7 @@ use crate::fixture::{Fixture, NOTHING, history_texts, text};
 use hubbub_simulation::{DatabaseFault, Hub, MINUTE, SECOND, World, simulate, wait};
 use hubbub_tests::client::brokers::{self, Connect, packet};
 use hubbub_tests::client::http;
-use hubbub_tests::{Client, Encoding};
+use hubbub_tests::{Backend, Client, Encoding};
 use serde_json::{Value, json};
 
 simulate!(
@@ -22,6 +22,9 @@ simulate!(
     due_schedule_survives_a_crash,
     idempotency_key_holds_across_servers_and_crashes,
     idempotency_key_names_one_message_of_one_sender,
+    idempotency_key_expires_on_a_quiet_hub,
+    idempotency_keys_outlast_a_long_outage,
+    duplicate_does_not_replace_its_original,
     idempotency_key_covers_schedules_and_alerts,
     retry_saves_a_message_that_died_with_its_server,
     refused_message_is_flushed_with_its_key,
@@ -204,6 +207,25 @@ fn failed_recovery_is_reported_and_repeated(world: &World) {
     assert_eq!(history(&f.hub), ["flushed", "journaled", "new"]);
 }
 
+#[test]
+#[ignore = "system test"]
+fn failover_that_undoes_a_flush_or_a_truncation_loses_nothing() {
+    World::run(Backend::Postgres, 0, |world| {
+        let hub = world.hub().start();
+        // A failover undoes over half a second.
+        for n in 0..22 {
+            let text = n.to_string();
+            publish_to_journal(world, &hub, &[&text]);
+            world.advance(n * SECOND / 2);
+            world.fail_over();
+            world.set_database_fault(None);
+            world.advance(25 * SECOND);
+            assert_eq!(rows(world, "ops").last(), Some(&text));
+            assert_eq!(world.sql("SELECT origin FROM journal"), NOTHING);
+        }
+    });
+}
+
 fn damaged_journal_row_spares_the_others(world: &World) {
     let hub = world.hub().start();
     publish_to_journal(world, &hub, &["one", "two", "three"]);
@@ -333,6 +355,47 @@ fn idempotency_key_names_one_message_of_one_sender(world: &World) {
     let reply = f.hub.http(command, &headers, "").ok();
     assert_eq!(f.hub.http(command, &headers, "").ok(), reply);
     assert_eq!(history(&f.hub), ["one", "two", "four"]);
+}
+
+fn idempotency_key_expires_on_a_quiet_hub(world: &World) {
+    let alpha = world.hub().start();
+    let beta = world.hub_named("beta").start();
+    for (hub, text) in [(&alpha, "one"), (&beta, "one"), (&beta, "two")] {
+        hub.http("POST /ops", &["Idempotency-Key: k"], text).ok();
+        world.advance(3 * MINUTE);
+    }
+    assert_eq!(rows(world, "ops"), ["one", "one", "two"]);
+}
+
+fn idempotency_keys_outlast_a_long_outage(world: &World) {
+    let f = Fixture::start(world.hub());
+    let mut subscriber = f.subscriber("ops");
+    let post = |key: &str| {
+        let header = format!("Idempotency-Key: {key}");
+        f.hub.http("POST /ops", &[&header], key).status
+    };
+    world.set_database_fault(Some(DatabaseFault::Down));
+    for _ in 0..2 {
+        assert_eq!(["a", "b"].map(post), [503; 2]);
+        world.advance(3 * MINUTE);
+    }
+    world.set_database_fault(None);
+    world.advance(5 * MINUTE);
+    assert_eq!(["a", "b", "a"].map(post), [200; 3]);
+    assert_eq!(received(&mut subscriber), ["a", "b"]);
+    assert_eq!(rows(world, "ops"), ["a", "b"]);
+}
+
+fn duplicate_does_not_replace_its_original(world: &World) {
+    let hub = world.hub().start();
+    delay_flush(world, &hub);
+    let mut client = hub.operator();
+    for data in ["91 %", "92 %"] {
+        let publish = json!({"op": "publish", "channel": "ops", "data": data, "once": "disk"});
+        client.call_json(publish).ok();
+    }
+    world.advance(MINUTE);
+    assert_eq!(rows(world, "ops"), ["91 %"]);
 }
 
 fn idempotency_key_covers_schedules_and_alerts(world: &World) {

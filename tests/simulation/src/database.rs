@@ -161,6 +161,10 @@ impl Database for Faulty<dyn Database> {
         self.inner.last_hlc()
     }
 
+    fn reconnects(&self) -> u64 {
+        self.inner.reconnects()
+    }
+
     fn origin(&self) -> &str {
         self.inner.origin()
     }

@@ -94,7 +94,6 @@ pub fn serve_procedures(server: &Arc<Server>) {
     clients::serve_procedures(server);
     history::serve_procedures(server);
     publish::receipts::serve_procedures(server);
-    publish::retries::serve_procedures(server);
     queues::serve_procedures(server);
     services::serve_procedures(server);
 }

@@ -27,6 +27,7 @@ use idempotency::IdempotencyState;
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The protocol state of one native connection.
@@ -745,6 +746,7 @@ impl Protocol for NativeSession {
             && (self.encoding() == Encoding::Text
                 || self.client.is_pipeline_full()
                 || self.is_awaiting_peers())
+            || self.client.is_input_stopped.load(Ordering::Relaxed)
     }
 
     fn last_frame_was_large(&self) -> bool {

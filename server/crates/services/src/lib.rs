@@ -231,10 +231,9 @@ impl Services {
             .unwrap_or_default()
     }
 
-    /// Returns `true` if a client is waiting for a reply, or has yet to respond to a request that
-    /// was assigned to it.
-    pub fn is_busy(&self, client: &Client) -> bool {
-        client.is_waiting() || self.dispatcher.lock().pending.has_assigned(client.key)
+    /// Returns `true` if a client has yet to respond to a request that was assigned to it.
+    pub fn has_assigned(&self, client: &Client) -> bool {
+        self.dispatcher.lock().pending.has_assigned(client.key)
     }
 
     /// Fails all pending requests of local clients with `error`.

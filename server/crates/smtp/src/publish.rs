@@ -125,7 +125,11 @@ impl Smtp {
             // A device that retries may write a new date and message ID.
             let files = Vec::from_iter(mail.files.iter().map(|file| &file.content));
             let content = (&mail.from, &mail.subject, &mail.text, files);
-            let attempt = Attempt::new(content, RETRY_WINDOW);
+            let mut attempt = Attempt::new(content, RETRY_WINDOW);
+            // A mail server retries its whole queue.
+            if let Some(id) = &mail.message_id {
+                attempt = attempt.with_key(id);
+            }
             Ok((mail, attempt))
         };
         let parsed = BlockingTask::start(&self.parser_pool, client, parse)?.join();

@@ -100,6 +100,11 @@ pub trait Database: Send {
     fn concurrent_writer(&self) -> Option<Box<dyn Database>> {
         None
     }
+    /// Returns how often the writer has reconnected. A failover may have undone its earlier commits,
+    /// unless they were [`Durability::Sync`].
+    fn reconnects(&self) -> u64 {
+        0
+    }
     /// Returns the path of the file if this is SQLite.
     fn path(&self) -> Option<&std::path::Path> {
         None

@@ -13,7 +13,7 @@ define_guarantees! {
     CURSOR "receives the missed messages and then the new ones, without a gap",
     "reference/rust-client.md":
     DELIVERED_ONCE "no message is delivered twice",
-    ORDER "Messages to durable channels stay in order and are stored exactly once.",
+    ORDER "Retried messages stay in order and are stored exactly once.",
     "reference/protocol.md":
     JOB_AT_LEAST_ONCE "Every job is processed at least once.",
     ACK_IS_FINAL "The replies to `ack` and `nack` are sent after the commit.",

@@ -66,7 +66,7 @@ fn unflushed_messages_do_not_survive_channel_recreation(storage: &Storage) {
         keys: Vec::new(),
     }];
     let mut transaction = database.begin(Durability::Sync, &intents).unwrap();
-    client.call("publish ops old").ok();
+    client.publish_without_reply("ops", "old");
     channels::delete(transaction.lock_hub().unwrap(), "ops").unwrap();
     channels::put(
         &mut *transaction,

@@ -235,7 +235,7 @@ fn replayed(hub: &Hub, pattern: &str, since: MessageId) -> Vec<Value> {
 /// channels.
 fn flood(client: &mut Client) {
     for n in 0..60 {
-        client.call(&format!("publish flood.{n} x")).ok();
+        client.publish_without_reply(&format!("flood.{n}"), "x");
     }
 }
 
@@ -284,8 +284,9 @@ fn gap_is_reported_before_eviction_watermark_is_stored(storage: &Storage) {
     let transaction = database
         .begin(hubbub_store::Durability::Relaxed, &intents)
         .unwrap();
-    let [seen, _] = ["seen", "missed"]
-        .map(|text| parse_id(&bob.call(&format!("publish ops.a {text}")).json()["id"]));
+    bob.publish_without_reply("ops.a", "seen");
+    let seen = parse_id(&bob.call("history ops.a").json()["messages"][0]["id"]);
+    bob.publish_without_reply("ops.a", "missed");
     flood(&mut bob);
     assert_eq!(replayed(&hub, "ops.a", seen), ["gap"]);
     assert_eq!(replayed(&hub, "ops.*", seen), ["gap"]);

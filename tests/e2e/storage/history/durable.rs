@@ -330,7 +330,7 @@ fn pipelined_lines_are_retried_in_order_and_stored_once(storage: &Storage) {
 
     set_failing(storage, true);
     writeln!(input, "{}", lines[..600].join("\n")).unwrap();
-    hub.wait_for_log("durable channels reject messages");
+    hub.wait_for_log("their publishers get an error");
     set_failing(storage, false);
     writeln!(input, "{}", lines[600..].join("\n")).unwrap();
     drop(input);

@@ -95,6 +95,13 @@ impl Client {
         self.reply(&request)
     }
 
+    /// Publishes in the JSON encoding without an ID, so that nothing waits for the database.
+    pub fn publish_without_reply(&mut self, channel: &str, data: &str) {
+        let command = serde_json::json!({"op": "publish", "channel": channel, "data": data});
+        self.socket.send(format!("{command}\n"));
+        self.call("ping").ok();
+    }
+
     /// Waits for the next reply, buffering events. `request` is used only in panic messages.
     pub fn reply(&mut self, request: &str) -> Reply {
         loop {

@@ -57,6 +57,7 @@ use read_queue::ReadQueue;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -361,8 +362,16 @@ impl Server {
 
         for client in broker.clients.all() {
             if skip_busy
-                && (services.is_busy(&client) || broker.groups.deliveries.has_in_flight(&client))
+                && (services.has_assigned(&client)
+                    || broker.groups.deliveries.has_in_flight(&client))
             {
+                continue;
+            }
+            if skip_busy && client.is_waiting() {
+                // A busy publisher would otherwise never stop waiting.
+                if client.has_pipeline() {
+                    client.is_input_stopped.store(true, Ordering::Relaxed);
+                }
                 continue;
             }
 

@@ -5,10 +5,9 @@
 //! suppress another's messages or read the cached replies to its requests. A scoped key has the
 //! form `SCOPE<TAB>KEY`. A client cannot forge one, because its own keys cannot contain a tab.
 
-use super::retries::SenderId;
 use super::save::{SaveBatch, SavedForm};
 use super::submission::{Submission, submit};
-use super::{Messages, PublishGrant, Published, Segment, total_bytes};
+use super::{Messages, PublishGrant, Published, Segment, sender_id, total_bytes};
 use crate::context::{Caller, Result, Server};
 use hubbub_auth::digest;
 use hubbub_broker::dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
@@ -132,7 +131,7 @@ impl Server {
         answered
     }
 
-    /// Accepts a message that repeats its sender's latest one, which has this `receipt`.
+    /// Accepts a message that repeats a refused one, which has this `receipt`.
     pub(super) fn accept_retry(
         &self,
         caller: &Caller,
@@ -141,8 +140,14 @@ impl Server {
         receipt: PublishReceipt,
         turn: &mut TurnContext,
     ) -> Result<Published> {
+        let scope = self.key_scope(caller);
+        let keys = Vec::from_iter(messages.keys.iter().map(|keys| scope_keys(&scope, keys)));
+        let messages = Messages {
+            keys: &keys,
+            ..messages
+        };
         let published = receipt.published;
-        let Some(mut save) = self.save_again(caller, grant, messages, 0, &receipt, turn)? else {
+        let Some(save) = self.save_again(caller, grant, messages, 0, &receipt, turn)? else {
             return Ok(Published::Delivered(published));
         };
         // A device that repeats its reading without ever retrying looks the same, and is alive.
@@ -157,7 +162,6 @@ impl Server {
                 turn,
             );
         }
-        save.sender = Some(SenderId::new(caller, grant.name()));
         submit(save, self)?;
         Ok(Published::Enqueuing(published))
     }
@@ -209,7 +213,9 @@ impl Server {
         let batch = Submission::new(channel, items.len(), acks, turn.timestamp);
         let batch = batch.copy_messages(&publisher, items);
         let receipt = receipt.clone();
-        let save = SaveBatch::new(self, batch, receipt, form, queue_count, acknowledgment);
+        let mut save = SaveBatch::new(self, batch, receipt, form, queue_count, acknowledgment);
+        let sender = || sender_id(caller, grant);
+        save.attempt = messages.attempt.map(|attempt| (sender(), attempt));
         Ok(Some(save))
     }
 

@@ -93,7 +93,7 @@ pub struct Messages<'a> {
     /// The messages to acknowledge to the caller's connection if they have to wait for a commit.
     pub acks: Acks<'a>,
     pub acknowledgment: Acknowledgment,
-    /// Identifies the only message of the batch, if its retries are recognized by their content.
+    /// Identifies the only message of the batch, if a refusal has to be remembered for its retry.
     pub attempt: Option<Attempt>,
     /// Whether the publisher also receives the messages if it is subscribed.
     pub echo: bool,
@@ -273,7 +273,7 @@ impl Server {
     ) -> Result<Published, ProtocolError> {
         if let Some(attempt) = messages.attempt
             && messages.delivery_scope == DeliveryScope::Cluster
-            && let sender = SenderId::new(caller, grant.name())
+            && let sender = sender_id(caller, grant)
             && let Some(receipt) = self.retries.find(sender, attempt, turn.now.instant)
         {
             return self.accept_retry(caller, grant, messages, receipt, turn);
@@ -382,7 +382,7 @@ impl Server {
             let batch = batch.copy_messages(&publisher, items);
             self.submit_durable(caller, batch, items, messages.session)?;
             if messages.attempt.is_some() {
-                self.retries.supersede(SenderId::new(caller, grant.name()));
+                self.retries.supersede(sender_id(caller, grant));
             }
             return Ok(Published::Committing);
         }
@@ -413,9 +413,9 @@ impl Server {
         };
         let mut save = delivered.to_op(self, batch, messages.acknowledgment);
         if let Some(attempt) = messages.attempt {
-            let sender = SenderId::new(caller, grant.name());
+            let sender = sender_id(caller, grant);
             (self.retries).begin(sender, attempt, published, turn.now.instant);
-            save.sender = Some(sender);
+            save.attempt = Some((sender, attempt));
         }
         if queue_count == 0 {
             self.store.write(Box::new(save));
@@ -526,6 +526,11 @@ impl Server {
         };
         AlertAuthor::publisher(tenant, Some(caller.actor()))
     }
+}
+
+fn sender_id(caller: &Caller, grant: &PublishGrant) -> SenderId {
+    let address = caller.client.as_ref().map(|client| client.ip());
+    SenderId::new((caller.principal().namespace(), address, grant.name()))
 }
 
 /// Charges `items` to the caller's rate limit, and counts them for its connection.

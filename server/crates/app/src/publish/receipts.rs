@@ -2,6 +2,7 @@
 //! on another server or after a crash.
 
 use super::idempotency::scope_keys;
+use super::retries;
 use crate::context::{Caller, Result, Server};
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt, PublishedKeys};
 use hubbub_broker::quota::Tenant;
@@ -52,6 +53,14 @@ struct RemoteReceipt {
 /// Registers the procedures that peers call.
 pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&RECEIPTS, local_receipts);
+    server.serve_procedure(&retries::REFUSED, |server, (sender, latest)| async move {
+        server.retries.record_refusal(sender, latest);
+        Ok(())
+    });
+    server.serve_procedure(&retries::SETTLED, |server, (sender, id)| async move {
+        server.retries.forget_until(sender, id);
+        Ok(())
+    });
 }
 
 impl Server {
@@ -187,6 +196,7 @@ async fn local_receipts(server: Arc<Server>, first: FirstKey) -> Result<Vec<Remo
         &first.prefix,
         first.number,
         MAX_LIST_ROWS,
+        clock::now(),
     );
     let rows = entries
         .into_iter()

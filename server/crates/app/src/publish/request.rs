@@ -1,13 +1,14 @@
 //! Publishes the single message of an HTTP request, and recognizes the request's retries.
 
 use super::idempotency::scope_keys;
-use super::retries::{Attempt, SenderId};
+use super::retries::Attempt;
 use super::submission::Acks;
 use super::{Acknowledgment, Messages, parse_message};
 use crate::context::{Call, Caller, Outcome, Result, Server};
 use hubbub_auth::digest;
 use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::{DeliveryScope, Now};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::reply::{PublishedReply, Reply};
 use std::time::Duration;
 
@@ -54,8 +55,8 @@ impl Server {
         let grant = self.authorize_publish(caller, channel, Now::read())?;
         let keys = scope_keys(&self.key_scope(caller), &key.0);
         let find_number = || {
-            let dedup = self.broker.dedup.lock();
-            let entries = dedup.entries_from(grant.name(), &keys.prefix, 0, 1);
+            let mut dedup = self.broker.dedup.lock();
+            let entries = dedup.entries_from(grant.name(), &keys.prefix, 0, 1, clock::now());
             entries.first().map(|(number, ..)| *number)
         };
         if find_number().is_none() {
@@ -87,19 +88,22 @@ pub fn publish_command(
         Some(once) => Some(IdempotencyKeys::new(once, 0)?),
         None => key.map(|key| key.0.clone()),
     };
-    let attempt = if key.is_some() {
-        (server.retries).supersede(SenderId::new(caller, grant.name()));
-        None
-    } else {
-        let [item] = &items;
-        let content = (item.payload.as_bytes(), item.headers, &item.reply);
-        Some(Attempt::new(content, RETRY_WINDOW))
+    let attempt = match &key {
+        // A key alone expires too soon for a sender that backs off during a long outage.
+        Some(IdempotencyKeys { prefix, number, .. }) => {
+            Attempt::new((prefix, number), RETRY_WINDOW).with_key((prefix, number))
+        }
+        None => {
+            let [item] = &items;
+            let content = (item.payload.as_bytes(), item.headers, &item.reply);
+            Attempt::new(content, RETRY_WINDOW)
+        }
     };
     let messages = Messages {
         keys: key.as_slice(),
         acks: Acks::All(command.id),
         acknowledgment: Acknowledgment::Flushed,
-        attempt,
+        attempt: Some(attempt),
         delivery_scope,
         ..Messages::new(&items)
     };

@@ -1,11 +1,10 @@
-//! Recognizes the retries of HTTP requests and mails that have no idempotency key.
+//! Recognizes the retries of HTTP requests and mails that were refused.
 //!
 //! While the database is down, a message is delivered and its sender gets an error. A message is a
 //! retry if it equals its sender's latest one on the channel, and that was refused. So ON, OFF, ON
-//! stays three messages. Refusals are shared with the peers, because a load balancer may send the
-//! retry to any of them.
+//! stays three messages. A message with a key is also recognized after later ones. Refusals are
+//! shared with the peers, because a load balancer may send the retry to any of them.
 
-use crate::context::{Caller, Server};
 use hubbub_broker::PublishOutcome;
 use hubbub_broker::dedup::PublishReceipt;
 use hubbub_cluster::ClusterView;
@@ -26,14 +25,15 @@ use std::time::{Duration, Instant};
 const MAX_COMMIT_WAIT: Duration = Duration::from_secs(2);
 
 /// Tells a peer that a sender's latest message was refused.
-const REFUSED: Procedure<(SenderId, Latest), ()> = Procedure::new("refused");
+pub(super) const REFUSED: Procedure<(SenderId, Latest), ()> = Procedure::new("refused");
 /// Tells a peer that a sender's message with this ID, or a later one, needs no retry.
-const SETTLED: Procedure<(SenderId, MessageId), ()> = Procedure::new("settled");
+pub(super) const SETTLED: Procedure<(SenderId, MessageId), ()> = Procedure::new("settled");
 
 /// Describes a message whose retries are recognized by their content.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Attempt {
     fingerprint: u64,
+    key: Option<u64>,
     window: Duration,
 }
 
@@ -42,8 +42,23 @@ impl Attempt {
     pub fn new(content: impl Hash, window: Duration) -> Attempt {
         Attempt {
             fingerprint: hash(content),
+            key: None,
             window,
         }
+    }
+
+    /// Adds a key, by which a retry is recognized even if other messages have followed.
+    pub fn with_key(self, key: impl Hash) -> Attempt {
+        Attempt {
+            key: Some(hash(key)),
+            ..self
+        }
+    }
+
+    /// Returns the IDs under which the message is recorded. Each key counts as a sender of its own.
+    fn senders(self, sender: SenderId) -> impl Iterator<Item = SenderId> {
+        let keyed = self.key.map(|key| SenderId::new((sender, key)));
+        keyed.into_iter().chain([sender])
     }
 }
 
@@ -52,15 +67,14 @@ impl Attempt {
 pub(super) struct SenderId(u64);
 
 impl SenderId {
-    pub(super) fn new(caller: &Caller, channel: &str) -> SenderId {
-        let address = caller.client.as_ref().map(|client| client.ip());
-        SenderId(hash((caller.principal().namespace(), address, channel)))
+    pub(super) fn new(sender: impl Hash) -> SenderId {
+        SenderId(hash(sender))
     }
 }
 
 /// A sender's latest message on a channel.
 #[derive(Clone, Serialize, Deserialize)]
-struct Latest {
+pub(super) struct Latest {
     attempt: Attempt,
     /// The origin of the server that has delivered it, or `None` for this one.
     origin: Option<String>,
@@ -105,10 +119,13 @@ impl Retries {
         now: Instant,
     ) -> Option<PublishReceipt> {
         let senders = self.senders.lock();
-        let entry = senders.get(&sender)?;
-        let has_failed = entry.is_refused || now >= entry.since + MAX_COMMIT_WAIT;
-        let is_same = entry.latest.attempt.fingerprint == attempt.fingerprint;
-        (has_failed && is_same && !entry.has_expired(now)).then(|| PublishReceipt {
+        let mut entries = attempt.senders(sender).filter_map(|id| senders.get(&id));
+        let entry = entries.find(|entry| {
+            let has_failed = entry.is_refused || now >= entry.since + MAX_COMMIT_WAIT;
+            let is_same = entry.latest.attempt.fingerprint == attempt.fingerprint;
+            has_failed && is_same && !entry.has_expired(now)
+        })?;
+        Some(PublishReceipt {
             origin: entry.latest.origin.as_deref().map(Arc::from),
             published: entry.latest.published,
         })
@@ -127,13 +144,15 @@ impl Retries {
             origin: None,
             published,
         };
-        let entry = Unacknowledged {
-            latest,
-            is_refused: false,
-            since: now,
-        };
-        let previous = self.insert(sender, entry);
-        self.announce_settled(sender, previous);
+        for sender in attempt.senders(sender) {
+            let entry = Unacknowledged {
+                latest: latest.clone(),
+                is_refused: false,
+                since: now,
+            };
+            let previous = self.insert(sender, entry);
+            self.announce_settled(sender, previous);
+        }
     }
 
     /// Records that a sender has published a message that is not an [`Attempt`].
@@ -143,7 +162,13 @@ impl Retries {
     }
 
     /// Records the result of the commit for a sender's message `id`.
-    pub(super) fn finish(&self, sender: SenderId, id: MessageId, is_saved: bool) {
+    pub(super) fn finish(&self, sender: SenderId, attempt: Attempt, id: MessageId, is_saved: bool) {
+        for sender in attempt.senders(sender) {
+            self.record_result(sender, id, is_saved);
+        }
+    }
+
+    fn record_result(&self, sender: SenderId, id: MessageId, is_saved: bool) {
         let mut senders = self.senders.lock();
         let Some(entry) = senders.get_mut(&sender) else {
             return;
@@ -196,7 +221,7 @@ impl Retries {
     }
 
     /// Removes a sender's entry, unless its message is newer than `id`. Returns `false` if it is.
-    fn forget_until(&self, sender: SenderId, id: MessageId) -> bool {
+    pub(super) fn forget_until(&self, sender: SenderId, id: MessageId) -> bool {
         let mut senders = self.senders.lock();
         let is_newer = |entry: &Unacknowledged| entry.latest.published.first_id > id;
         if senders.get(&sender).is_some_and(is_newer) {
@@ -205,25 +230,18 @@ impl Retries {
         senders.remove(&sender);
         true
     }
-}
 
-/// Registers the procedures that peers call.
-pub(crate) fn serve_procedures(server: &Arc<Server>) {
-    server.serve_procedure(&REFUSED, |server, (sender, latest)| async move {
-        if (server.retries).forget_until(sender, latest.published.first_id) {
+    /// Records a refusal by a peer.
+    pub(super) fn record_refusal(&self, sender: SenderId, latest: Latest) {
+        if self.forget_until(sender, latest.published.first_id) {
             let entry = Unacknowledged {
                 latest,
                 is_refused: true,
                 since: clock::now(),
             };
-            server.retries.insert(sender, entry);
+            self.insert(sender, entry);
         }
-        Ok(())
-    });
-    server.serve_procedure(&SETTLED, |server, (sender, id)| async move {
-        server.retries.forget_until(sender, id);
-        Ok(())
-    });
+    }
 }
 
 /// Returns a hash that all servers of one release agree on.

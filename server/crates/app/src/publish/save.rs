@@ -6,14 +6,14 @@
 
 use super::Acknowledgment;
 use super::jobs::Jobs;
-use super::retries::{Retries, SenderId};
+use super::retries::{Attempt, Retries, SenderId};
 use super::submission::{Submission, shed_sender};
 use crate::context::Server;
 use hubbub_broker::dedup::PublishReceipt;
 use hubbub_broker::{
     Broker, Channel, DeliveryScope, Item, PendingCommand, PublishOutcome, Publisher, TurnContext,
 };
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::journal::JournalEntry;
 use hubbub_store::messages::keys;
 use hubbub_store::{Durability, Error, Record, Transaction, WriteIntent, WriteOp};
@@ -31,8 +31,8 @@ pub(super) struct SaveBatch {
     /// Whether the messages are acknowledged even if the commit fails.
     is_best_effort: bool,
     retries: Arc<Retries>,
-    /// The sender whose retries are recognized by their content.
-    pub(super) sender: Option<SenderId>,
+    /// Identifies the only message, if a refusal has to be remembered.
+    pub(super) attempt: Option<(SenderId, Attempt)>,
 }
 
 /// The form in which a [`SaveBatch`] saves its messages.
@@ -138,30 +138,44 @@ impl SaveBatch {
             durability,
             is_best_effort,
             retries: server.retries.clone(),
-            sender: None,
+            attempt: None,
         }
     }
 
     /// Saves the messages under the IDs of their first attempt, unless they have rows already.
-    /// Skips those that exceed `max_bytes`, as the history does.
     fn write_rows(
         &self,
         transaction: &mut dyn Transaction,
         origin: &str,
-        max_bytes: usize,
+        broker: &Broker,
     ) -> Result<(), Error> {
+        let history = &broker.channels.history;
         let channel = &self.batch.channel.name;
         let PublishOutcome {
             first_seq,
             first_id,
             ..
         } = self.receipt.published;
+
+        // A duplicate may differ from its original, which is what the subscribers have received.
+        let mut cached = None;
+        if origin == broker.origin && self.batch.channel.has_unsaved() {
+            history.prepare_early_save(&self.batch.channel);
+            cached = self.batch.channel.unsaved().records;
+            history.mark_changed(&self.batch.channel);
+        }
+        let cached = cached.iter().flat_map(|records| records.iter());
+        let mut originals = cached.skip_while(|(seq, _)| *seq < first_seq).peekable();
+
         transaction.merge_staged()?;
-        for (index, (_, record)) in self.batch.messages.iter().enumerate() {
-            if record.content_len() > max_bytes {
+        for (index, (_, duplicate)) in self.batch.messages.iter().enumerate() {
+            let id = first_id.offset_by(index);
+            let original = originals.next_if(|(_, record)| record.hlc == id.hlc);
+            let record = original.map_or(duplicate, |(_, record)| record);
+            // The history skips a message that exceeds its limit alone.
+            if record.content_len() > history.limits.bytes {
                 continue;
             }
-            let id = first_id.offset_by(index);
             let record = Record {
                 hlc: id.hlc,
                 server: Some(id.server),
@@ -212,7 +226,7 @@ impl WriteOp for SaveBatch {
         }
         let origin = self.receipt.origin.as_deref().unwrap_or(&broker.origin);
         if matches!(self.form, SavedForm::Rows) {
-            self.write_rows(transaction, origin, broker.channels.history.limits.bytes)?;
+            self.write_rows(transaction, origin, broker)?;
         }
         if let Some(jobs) = &mut self.jobs {
             let published = self.receipt.published;
@@ -229,8 +243,8 @@ impl WriteOp for SaveBatch {
     ) {
         let batch = self.batch;
         let mut published = self.receipt.published;
-        if let Some(sender) = self.sender {
-            (self.retries).finish(sender, published.first_id, result.is_ok());
+        if let Some((sender, attempt)) = self.attempt {
+            (self.retries).finish(sender, attempt, published.first_id, result.is_ok());
         }
         if result.is_err() && matches!(self.form, SavedForm::Journal(_)) {
             let last = published.advanced_by(batch.len - 1);
@@ -239,11 +253,11 @@ impl WriteOp for SaveBatch {
 
         if result.is_err() && !self.is_best_effort {
             let client = batch.client().cloned();
-            batch.finish(Err(unsaved_error()), broker, turn);
+            batch.finish(Err(ProtocolError::unsaved()), broker, turn);
             if let Some(client) = client {
                 shed_sender(
                     &client,
-                    unsaved_error(),
+                    ProtocolError::unsaved(),
                     &self.retries.cluster,
                     broker,
                     turn,
@@ -258,12 +272,4 @@ impl WriteOp for SaveBatch {
         batch.acknowledge(&(0..batch.len), published, origin, broker, turn);
         batch.finish(Ok(Some(published)), broker, turn);
     }
-}
-
-/// Returns the error for a batch that was delivered, but whose commit has failed.
-fn unsaved_error() -> ProtocolError {
-    let message = "the message has reached live subscribers, but the database is unavailable or \
-                   full, and has not saved it; try again later, with the same idempotency key if it \
-                   had one";
-    ProtocolError::new(Code::Storage, message)
 }

@@ -54,6 +54,8 @@ pub struct Client {
     pub(crate) pending: [AtomicU32; 4],
     /// Whether a command with a lot of output is waiting for the outbox to drain.
     pub awaits_drain: AtomicBool,
+    /// Whether a stopping server only waits for the pending replies, and runs no further command.
+    pub is_input_stopped: AtomicBool,
     /// Woken when the client is closed, a pending command ends, or the outbox has drained.
     pub waker: ClientWaker,
     /// The client's quota, and the parts of it that this connection is using. No other client lock
@@ -370,6 +372,7 @@ impl Client {
             pending_bytes: AtomicU64::new(0),
             pending: Default::default(),
             awaits_drain: AtomicBool::new(false),
+            is_input_stopped: AtomicBool::new(false),
             waker: ClientWaker::default(),
             admission: Mutex::default(),
             is_over_quota: AtomicBool::new(false),

@@ -389,12 +389,14 @@ impl DedupCache {
     /// Returns up to `limit` entries that contain keys numbered `number` or higher, newest first.
     /// Each entry consists of its first key number, its number of keys, and its receipt.
     pub fn entries_from(
-        &self,
+        &mut self,
         channel: &str,
         prefix: &str,
         number: u64,
         limit: usize,
+        now: Instant,
     ) -> Vec<(u64, u64, PublishReceipt)> {
+        self.evict(now);
         let hash = self.hasher.hash_one((channel, prefix));
         let entries = self.entries.range((hash, 0)..=(hash, u64::MAX)).rev();
         let entries = entries
@@ -541,8 +543,11 @@ mod tests {
         cache.record("ops", &[keys], &receipt(5), now);
         cache.record("ops", &[key("a11", 0)], &receipt(8), now);
         assert_eq!(cache.entries.len(), 1);
-        assert_eq!(cache.entries_from("ops", "a", 10, 9), [(8, 4, receipt(5))]);
-        assert_eq!(cache.entries_from("ops", "a", 12, 9), []);
+        assert_eq!(
+            cache.entries_from("ops", "a", 10, 9, now),
+            [(8, 4, receipt(5))]
+        );
+        assert_eq!(cache.entries_from("ops", "a", 12, 9, now), []);
         // Only the middle of this batch is a duplicate.
         let keys_in_batch = IdempotencyKeys {
             index: 1,

@@ -125,7 +125,7 @@ struct WebSocketTunnel {
     /// The memory quota held for `pending` and for the fragments in `decoder`.
     permit: QuotaPermit,
     /// Whether the client has sent a close frame or an invalid frame. Earlier commands are still
-    /// executed.
+    /// executed and answered.
     is_closing: bool,
 }
 
@@ -292,7 +292,8 @@ impl Protocol for WebSocketTunnel {
     }
 
     fn is_finished(&self) -> bool {
-        self.is_closing && !self.has_commands || self.inner.is_finished()
+        self.is_closing && !self.has_commands && !self.client.has_pipeline()
+            || self.inner.is_finished()
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -313,7 +314,8 @@ impl Protocol for WebSocketTunnel {
     }
 
     fn is_blocked(&self) -> bool {
-        self.inner.is_blocked()
+        let awaits_replies = self.is_closing && !self.has_commands && self.client.has_pipeline();
+        awaits_replies || self.inner.is_blocked()
     }
 
     fn has_work(&self) -> bool {

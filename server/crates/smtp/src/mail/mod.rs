@@ -35,6 +35,7 @@ pub struct InboundMail {
     pub text: String,
     pub(crate) from: String,
     pub(crate) to: String,
+    pub(crate) message_id: Option<String>,
     pub(crate) priority: Option<u8>,
     /// Explicit attachments come first, and embedded images such as logos last.
     pub(crate) files: Vec<MailFile>,
@@ -98,6 +99,7 @@ impl InboundMail {
             subject: line("subject"),
             from: line("from"),
             to: root.header("to").unwrap_or_default(),
+            message_id: root.header("message-id"),
             text,
             priority: priority(&root),
             files: reader.files,

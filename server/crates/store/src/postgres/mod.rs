@@ -44,6 +44,7 @@ pub struct Postgres {
     url: PostgresUrl,
     /// `None` after a connection failure. The next transaction reconnects.
     connection: Option<PgConnection>,
+    reconnects: u64,
     /// The number that identifies this server in message ids.
     server: u16,
     /// The pid of the PostgreSQL backend process that served the latest session, or `None` for a
@@ -100,6 +101,7 @@ impl Postgres {
         Ok(Postgres {
             url,
             connection: Some(connection),
+            reconnects: 0,
             server,
             backend_pid: Some(backend_pid),
             last_hlc,
@@ -127,7 +129,7 @@ impl Postgres {
         self.connection.take_if(|connection| !connection.is_open());
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.reconnect()?,
+            None => self.reconnect().inspect(|_| self.reconnects += 1)?,
         };
         Ok(self.connection.insert(connection))
     }
@@ -191,6 +193,10 @@ impl Database for Postgres {
         Ok(Box::new(PostgresReader::new(self.url.clone())))
     }
 
+    fn reconnects(&self) -> u64 {
+        self.reconnects
+    }
+
     fn postgres_url(&self) -> Option<&PostgresUrl> {
         Some(&self.url)
     }
@@ -199,6 +205,7 @@ impl Database for Postgres {
         Some(Box::new(Postgres {
             url: self.url.clone(),
             connection: None,
+            reconnects: 0,
             server: self.server,
             backend_pid: None,
             last_hlc: self.last_hlc,

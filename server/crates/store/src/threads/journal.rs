@@ -15,7 +15,7 @@ use hubbub_shared::message::Seq;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_DEDUP_ENTRIES;
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -36,7 +36,13 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// The writer's record of the rows that this server has appended and not deleted.
 pub(super) struct Journal {
-    next_id: i64,
+    /// The IDs of the rows that this run has appended.
+    appended: Range<i64>,
+    /// The last known value of [`crate::Database::reconnects`].
+    reconnects: u64,
+    /// The rows from before a reconnect. They are recovered, because a failover may have undone their
+    /// flush, which is not repeated.
+    unverified: Option<RangeInclusive<i64>>,
     current: Option<Generation>,
     /// The previous generation, while it is being truncated.
     previous: Option<Generation>,
@@ -65,7 +71,9 @@ struct Generation {
 impl Journal {
     pub(super) fn new(next_id: i64) -> Journal {
         Journal {
-            next_id,
+            appended: next_id..next_id,
+            reconnects: 0,
+            unverified: None,
             current: None,
             previous: None,
             retry_at: None,
@@ -74,8 +82,20 @@ impl Journal {
 
     /// Returns when to call [`DatabaseWriter::truncate_journal`], or `None` if there are no rows.
     pub(super) fn next_step(&self) -> Option<Instant> {
+        if self.unverified.is_some() {
+            return Some(self.retry_at.unwrap_or_else(clock::now));
+        }
         let oldest = self.previous.as_ref().or(self.current.as_ref())?;
         Some(self.retry_at.unwrap_or(oldest.due_at))
+    }
+
+    /// Records the value of [`crate::Database::reconnects`].
+    pub(super) fn set_reconnects(&mut self, reconnects: u64) {
+        if std::mem::replace(&mut self.reconnects, reconnects) != reconnects
+            && !self.appended.is_empty()
+        {
+            self.unverified = Some(self.appended.start..=self.appended.end - 1);
+        }
     }
 
     /// Returns `true` if publishers have outrun the truncation, and must wait for it. They do not
@@ -164,14 +184,26 @@ impl DatabaseWriter {
             row.extend_from_slice(&entry.bytes);
             generation.add_entry(entry);
         }
-        let id = journal.next_id;
-        journal.next_id += 1;
+        let id = journal.appended.end;
+        journal.appended.end += 1;
         generation.add_row(id, row.len());
         Some((id, row))
     }
 
-    /// Takes the next step of truncating the oldest generation.
+    /// Takes the next step of truncating the journal.
     pub(super) fn truncate_journal(&mut self) -> Result<(), Error> {
+        let result = match self.journal.unverified.clone() {
+            Some(ids) => self.recover_own(ids, None).map(|has_rows| {
+                self.journal.unverified.take_if(|_| !has_rows);
+            }),
+            None => self.truncate_generation(),
+        };
+        self.journal.retry_at = result.is_err().then(|| clock::now() + RETRY_DELAY);
+        result
+    }
+
+    /// Takes the next step of truncating the oldest generation.
+    fn truncate_generation(&mut self) -> Result<(), Error> {
         let journal = &mut self.journal;
         let Some(mut generation) = journal.previous.take().or_else(|| journal.current.take())
         else {
@@ -185,7 +217,6 @@ impl DatabaseWriter {
         } else {
             self.flush_generation(&mut generation)
         };
-        self.journal.retry_at = result.is_err().then(|| clock::now() + RETRY_DELAY);
         if !generation.chunks.is_empty() {
             self.journal.previous = Some(generation);
         }
@@ -218,14 +249,17 @@ impl DatabaseWriter {
         let Some((ids, _)) = generation.chunks.front() else {
             return Ok(());
         };
-        let span = Span {
-            origin: self.broker.origin.clone(),
-            ids: ids.clone(),
-        };
-        if !generation.lost.is_empty() && self.recover_lost(&span, &generation.lost)? {
+        if !generation.lost.is_empty() && self.recover_own(ids.clone(), Some(&generation.lost))? {
+            return Ok(());
+        }
+        // This reconnects if necessary, which must not happen unnoticed in the deletion.
+        self.transact(Durability::Relaxed, &[], |_| Ok(()))?;
+        self.journal.set_reconnects(self.database.reconnects());
+        if self.journal.unverified.is_some() {
             return Ok(());
         }
 
+        let span = self.own_span(ids.clone());
         let needs_scrub = generation.needs_scrub && generation.chunks.len() == 1;
         self.transact(Durability::Relaxed, &[], |transaction| {
             if needs_scrub {
@@ -238,12 +272,22 @@ impl DatabaseWriter {
         Ok(())
     }
 
-    /// Recovers the messages of the `lost` channels from one segment of `span`. Returns `false` if it
-    /// had no rows left.
-    fn recover_lost(&mut self, span: &Span, lost: &BTreeSet<String>) -> Result<bool, Error> {
+    fn own_span(&self, ids: RangeInclusive<i64>) -> Span {
+        let origin = self.broker.origin.clone();
+        Span { origin, ids }
+    }
+
+    /// Recovers the messages of `channels`, or of all, from one segment of this server's rows.
+    /// Returns `false` if none of `ids` was left.
+    fn recover_own(
+        &mut self,
+        ids: RangeInclusive<i64>,
+        channels: Option<&BTreeSet<String>>,
+    ) -> Result<bool, Error> {
+        let span = self.own_span(ids);
         let mut segment = None;
         self.transact(Durability::Relaxed, &[], |transaction| {
-            segment = Segment::read(transaction, span)?;
+            segment = Segment::read(transaction, &span)?;
             Ok(())
         })?;
         let Some(segment) = segment else {
@@ -253,7 +297,7 @@ impl DatabaseWriter {
         let recovery = Recovery {
             server: self.database.server(),
             limits: Some(history_limits(&self.broker)),
-            channels: Some(lost),
+            channels,
         };
         let intents = segment.intents(&recovery);
         self.transact(Durability::Relaxed, &intents, |transaction| {

@@ -569,6 +569,7 @@ impl WriterThread {
             self.writer.next_cleanup = next.at;
         }
         let journal = &mut self.writer.journal;
+        journal.set_reconnects(self.writer.database.reconnects());
         if std::mem::take(&mut queue.purge_requested) {
             journal.purge();
         }
