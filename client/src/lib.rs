@@ -42,13 +42,11 @@
 //! numbers, so the client detects missing messages. It fetches them from the history, as it does when
 //! the hub warns of a loss between its servers, and reports only the rest as a [`Gap`].
 //!
-//! A message is delivered twice only if the server that accepted it was killed and the publisher
-//! then resends it. For at-least-once processing, use a consumer group with acknowledgments
+//! For at-least-once processing, use a consumer group with acknowledgments
 //! ([`Client::subscribe_jobs`]).
 //!
 //! While the hub's database is unavailable, publishes, direct messages and idempotent commands are
-//! retried until they time out. Retried messages to durable channels keep their order and are
-//! stored once.
+//! retried until they time out. Retried messages keep their order and are stored once.
 //!
 //! # Runtime
 //!

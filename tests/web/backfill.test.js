@@ -99,3 +99,13 @@ test("notice about expired messages is displayed", () => {
   const text = "messages of ops may be missing: they are outside the retention limits";
   assert.ok(!setUp("ops").backfill.handleNotice({ ...NOTICE, message: text }));
 });
+
+test("a partition that outlasts the record of received messages is reported", async () => {
+  const { backfill, deliver } = setUp("ops");
+  const down = { ...NOTICE, message: "messages from beta may be missing: the server is down" };
+  assert.ok(backfill.handleNotice(down) && backfill.handleNotice(NOTICE));
+  backfill.handleNotice(down);
+  await settle();
+  for (let n = 1; n <= 1100; n++) deliver(message(n, { origin: "alpha-1" }));
+  assert.equal(backfill.handleNotice(NOTICE), false);
+});

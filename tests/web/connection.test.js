@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { Connection } from "../../server/web/core/connection.js";
+import { Connection, isUnsaved } from "../../server/web/core/connection.js";
 
 test("a request reports the warning in its reply", async (t) => {
   t.mock.method(globalThis, "setInterval", () => 0);
@@ -72,4 +72,50 @@ test("a cause is named once two attempts have failed alike, until a socket opens
   connection.connect();
   socket.onopen();
   assert.equal(connection.status.failure, null);
+});
+
+test("an unsaved message is retried under its key, and then reported as sent", async (t) => {
+  t.mock.timers.enable({ apis: ["setInterval", "setTimeout", "Date"], now: 1 });
+  const error = { code: "storage", message: "the message has reached live subscribers, but …" };
+  const keys = [];
+  let socket;
+  let isDown = true;
+  Object.assign(globalThis, {
+    addEventListener() {},
+    document: new EventTarget(),
+    WebSocket: class {
+      constructor() {
+        socket = this;
+      }
+      async send(text) {
+        const { id, once } = JSON.parse(text);
+        if (once) keys.push(once);
+        await null;
+        const reply = once && isDown ? { error } : { ok: {} };
+        this.onmessage({ data: JSON.stringify({ re: id, ...reply }) });
+      }
+    },
+  });
+  const connection = new Connection("", { async handshake() {}, onReady() {}, onStatusChange() {} });
+  connection.connect();
+  await socket.onopen();
+  const publish = () => connection.requestIdempotent("publish", { channel: "ops", data: "x" });
+  const wait = async (seconds) => {
+    for (let second = 0; second < seconds; second++) {
+      await setImmediate();
+      t.mock.timers.tick(1000);
+    }
+  };
+
+  const saved = publish();
+  await wait(4);
+  isDown = false;
+  await wait(4);
+  assert.deepEqual(await saved, {});
+  assert.deepEqual(keys, Array(3).fill(keys[0]));
+
+  isDown = true;
+  const unsaved = publish().catch(isUnsaved);
+  await wait(120);
+  assert.equal(await unsaved, true);
 });

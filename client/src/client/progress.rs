@@ -1,14 +1,15 @@
 //! A record of processed messages, from which a later process can resume.
 
 use crate::client::since::Since;
-use crate::client::subscription::Subscription;
 use crate::events::Gap;
 use crate::session::gaps::SeqTracker;
 use hubbub_shared::message::TRANSIENT_SEQ;
+use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::event::Message;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of (channel, origin) pairs that are retained. The least recently active pairs are
 /// evicted, and duplicates and gaps are no longer detected for them.
@@ -28,11 +29,23 @@ pub struct Progress {
     /// The point before which nothing is missing, except what `channels` lists. It defaults to
     /// `since`, which is all that the checkpoints of version 0.5 have.
     horizon: Option<Since>,
+    /// The patterns that `horizon` applies to, once they are known.
+    patterns: Option<BTreeSet<String>>,
     #[serde(default)]
     pub(crate) channels: BTreeMap<String, SeqTracker>,
     /// The number of pairs that this process has added.
     #[serde(skip)]
     added: usize,
+}
+
+/// The state of a subscription that has yielded every stored message.
+#[derive(Debug)]
+pub(crate) struct Settled {
+    pub patterns: BTreeSet<String>,
+    /// The point before which nothing is missing.
+    pub horizon: Since,
+    /// The greatest ID that the subscription has reached.
+    pub latest: MessageId,
 }
 
 impl Progress {
@@ -41,9 +54,15 @@ impl Progress {
         Progress {
             since: since.into().to_absolute(),
             horizon: None,
+            patterns: None,
             channels: BTreeMap::new(),
             added: 0,
         }
+    }
+
+    /// Returns the point after the newest message.
+    pub fn since(&self) -> Since {
+        self.since
     }
 
     /// Records that `message` has been processed.
@@ -77,19 +96,32 @@ impl Progress {
         }
     }
 
-    /// Shortens the part of the history that [`Client::resume`](crate::Client::resume) searches for
-    /// missed messages. Call it only when everything that `subscription` has yielded is recorded.
-    ///
-    /// Returns `false`, and has no effect, if the subscription has yet to yield stored messages.
-    pub fn catch_up(&mut self, subscription: &Subscription) -> bool {
-        let Some(horizon) = subscription.horizon() else {
-            return false;
-        };
-        self.advance_horizon(horizon);
-        true
+    /// Implements [`Progress::catch_up`].
+    pub(crate) fn settle(&mut self, settled: Settled) {
+        self.horizon = Some(self.horizon());
+        self.advance_horizon(settled.horizon);
+        self.patterns = Some(settled.patterns);
+        // Otherwise, the replay of a quiet channel would warn of the same crash in every run.
+        if let Some(cursor) = self.since.cursor() {
+            let id = cursor.id.max(settled.latest);
+            self.since = Cursor { id, ..cursor }.into();
+        }
     }
 
-    pub(crate) fn horizon(&self) -> Since {
+    /// Returns where a subscription to `patterns` starts its search for missed messages.
+    pub(crate) fn horizon_for(&self, patterns: &[Pattern]) -> Since {
+        let is_new = |pattern: &Pattern| {
+            let known = self.patterns.as_ref();
+            known.is_some_and(|known| !known.contains(&pattern.to_string()))
+        };
+        // All earlier messages of a new pattern would appear to have been missed.
+        if patterns.iter().any(is_new) {
+            return self.since;
+        }
+        self.horizon()
+    }
+
+    fn horizon(&self) -> Since {
         self.horizon.unwrap_or(self.since)
     }
 

@@ -70,7 +70,8 @@ impl<'a> PublishBuilder<'a> {
     ///
     /// # Errors
     /// - [`Error::Rejected`] if the hub rejects the message. A `storage` error is first retried
-    ///   until the command timeout.
+    ///   until the command timeout. Subscribers may have received the message nevertheless, and
+    ///   another call would repeat it.
     /// - [`Error::Timeout`] or [`Error::Disconnected`], in which case the message may or may not
     ///   have been published.
     pub async fn send(self) -> Result<PublishedReply, Error> {

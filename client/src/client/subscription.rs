@@ -1,7 +1,7 @@
 //! The receiving end of a subscription.
 
 use crate::client::Client;
-use crate::client::since::Since;
+use crate::client::progress::Progress;
 use crate::connection::line::CommandLine;
 use crate::error::Error;
 use crate::events::Delivery;
@@ -75,15 +75,20 @@ impl Subscription {
         drop(self);
         client.ping().await
     }
+}
 
-    /// Returns a point before which every message has been yielded, or `None` while messages are
-    /// queued, replayed or fetched.
-    pub(crate) fn horizon(&self) -> Option<Since> {
+impl Progress {
+    /// Shortens the part of the history that [`Client::resume`](crate::Client::resume) searches for
+    /// missed messages. Call it only when everything that `subscription` has yielded is recorded.
+    ///
+    /// Returns `false`, and has no effect, if the subscription has yet to yield stored messages.
+    pub fn catch_up(&mut self, subscription: &Subscription) -> bool {
         // The session's lock keeps the router from queuing a message between the two checks.
-        self.client.with_session(|session| {
-            let horizon = session.router.settled_horizon(self.id)?;
-            self.receiver.is_empty().then_some(horizon)
-        })
+        let settled = subscription.client.with_session(|session| {
+            let settled = session.router.settled(subscription.id)?;
+            subscription.receiver.is_empty().then_some(settled)
+        });
+        settled.map(|settled| self.settle(settled)).is_some()
     }
 }
 

@@ -13,7 +13,7 @@ use crate::events::Delivery;
 use crate::queue::QueueItem;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// The minimum distance from the horizon to the newest message, in milliseconds. Servers notice a
@@ -37,8 +37,11 @@ pub(crate) struct Backfill {
     horizon: Since,
     /// The next horizon, and the number of messages received since.
     next_horizon: Option<(MessageId, u32)>,
+    /// The horizon at which each server was declared down. It may only be cut off, and keep accepting
+    /// messages.
+    outages: BTreeMap<String, Since>,
     /// The greatest ID that the subscription has reached.
-    latest: MessageId,
+    pub(super) latest: MessageId,
     /// The channels in which holes have been found.
     pub(super) holed_channels: BTreeSet<String>,
     /// How far the next round must read, if one is needed.
@@ -97,6 +100,7 @@ impl Backfill {
         Backfill {
             horizon,
             next_horizon: None,
+            outages: BTreeMap::new(),
             latest: MessageId::default(),
             holed_channels: BTreeSet::new(),
             requested: None,
@@ -141,6 +145,20 @@ impl Backfill {
     /// messages, which a round would then deliver again.
     pub(crate) fn skip_to_latest(&mut self) {
         self.horizon = self.horizon.advance(self.latest);
+        self.outages.clear();
+    }
+
+    /// Requests a round for a `gap` notice with this text. If its server has been down, the round
+    /// covers the whole outage.
+    pub(crate) fn handle_notice(&mut self, text: &str) {
+        let (subject, cause) = text.split_once(": ").unwrap_or_default();
+        if let Some(horizon) = self.outages.remove(subject) {
+            self.horizon = horizon;
+        }
+        if cause == "the server is down" {
+            self.outages.insert(subject.to_owned(), self.horizon);
+        }
+        self.request(Extent::All);
     }
 
     /// Requests a round. One that is in progress may have passed the missing messages already.

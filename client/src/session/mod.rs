@@ -306,7 +306,7 @@ impl ClientSession {
                 self.handle_request(request, &mut effects.lines)
             }
             Incoming::Event(event::ServerEvent::Notice(notice)) if is_recoverable_gap(&notice) => {
-                if !self.router.backfill_all() {
+                if !self.router.backfill_all(&notice.message) {
                     self.emit(Event::Notice(notice));
                 }
             }

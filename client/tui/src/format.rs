@@ -42,11 +42,11 @@ pub(crate) fn push_incoming(
     }
 }
 
-/// Returns `true` if `event` only announces that the server is stopping. The disconnect that follows
-/// gives the same reason.
-pub(crate) fn announces_restart(event: &Event) -> bool {
+/// Returns `true` if `event` tells a person nothing. The disconnect that follows the announcement of a
+/// restart gives the same reason, and a crash loses nothing that people have written.
+pub(crate) fn is_for_programs(event: &Event) -> bool {
     match event {
-        Event::Notice(notice) => notice.code == "drain",
+        Event::Notice(notice) => notice.code == "drain" || notice.is_crash_warning(),
         Event::Closing(closing) => closing.error.code == Code::Draining,
         _ => false,
     }
@@ -67,7 +67,7 @@ fn push_event(event: &Event, format: OutputFormat, style: Style, out: &mut Vec<u
     if let (OutputFormat::Json, Some((code, message))) = (format, render::event_as_notice(event)) {
         return push_notice(code, &message, format, style, out);
     }
-    if announces_restart(event) {
+    if is_for_programs(event) {
         return;
     }
     if let Some(line) = render::event(event, style) {

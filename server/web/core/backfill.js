@@ -39,6 +39,8 @@ export class Backfill {
   /** @type {Set<string>} The IDs of the messages received after `#horizon`, oldest first. */
   #recent = new Set();
   #horizon = "";
+  /** @type {Map<string, string>} The horizon at which each server was declared down. */
+  #outages = new Map();
   #isRequested = false;
   #isRunning = false;
 
@@ -66,6 +68,12 @@ export class Backfill {
     if (!RECOVERABLE_GAP.test(event.message)) return false;
     this.#isRequested = true;
     this.resume();
+
+    // A server that was only cut off may have accepted messages that the horizon has passed.
+    const [subject = "", cause] = event.message.split(": ");
+    const isTooLate = (this.#outages.get(subject) ?? this.#horizon) !== this.#horizon;
+    if (cause === "the server is down") this.#outages.set(subject, this.#horizon);
+    else if (this.#outages.delete(subject) && isTooLate) return false;
     // A member of a group cannot tell which messages were its own, so it has to be warned.
     return ![...this.#conversations.byKey.values()].some(({ group }) => group && !group.ack);
   }

@@ -55,6 +55,9 @@ const WAKE_PING_TIMEOUT_MS = 3000;
 const IDLE_TIMEOUT_MS = 15_000;
 /** Slightly less than the two minutes for which the hub retains idempotency keys. */
 const RETRY_WINDOW_MS = 110_000;
+/** Matches the error for a message that was delivered, but that the database has not saved. */
+const UNSAVED = /^the message has reached live subscribers/;
+const UNSAVED_RETRY_DELAY_MS = 3000;
 const BACKOFF_MS = [500, 1000, 2000, 4000, 8000, 15_000];
 const MAX_BACKOFF_MS = 30_000;
 const TRANSIENT_CODES = ["storage", "timeout", "too-many", "rate-limited"];
@@ -80,6 +83,18 @@ export class ProtocolError extends Error {
  * @param {string} code
  */
 export const hasCode = (error, code) => error instanceof ProtocolError && error.code === code;
+
+/**
+ * Whether it is too late to retry a command.
+ * @param {PendingCommand} command
+ */
+const isExpired = ({ firstSentAt }) => !!firstSentAt && Date.now() - firstSentAt >= RETRY_WINDOW_MS;
+
+/**
+ * Whether a caught error says that the message was delivered, so that it must not be sent again.
+ * @param {unknown} error
+ */
+export const isUnsaved = (error) => error instanceof ProtocolError && UNSAVED.test(error.message);
 
 export class Connection {
   /** @type {ConnectionStatus} */
@@ -265,6 +280,13 @@ export class Connection {
   /** @param {Reply} reply */
   #settle({ re: id, ok, error }) {
     const command = this.#pending.get(id);
+    if (error && UNSAVED.test(error.message) && command?.idempotencyKey && !isExpired(command)) {
+      // Only a retry can notify the channel's routes.
+      setTimeout(() => {
+        if (this.#pending.has(id) && !command.isQueued) this.#send(id, command);
+      }, UNSAVED_RETRY_DELAY_MS);
+      return;
+    }
     this.#pending.delete(id);
     if (error && TRANSIENT_CODES.includes(error.code)) this.transientErrors++;
     if (error) command?.reject(new ProtocolError(error));
@@ -292,8 +314,7 @@ export class Connection {
     this.#failedAttempts = 0;
     for (const [id, command] of this.#pending) {
       if (!command.isQueued) continue;
-      const isExpired = command.firstSentAt && Date.now() - command.firstSentAt >= RETRY_WINDOW_MS;
-      if (isExpired) this.#settle({ re: id, error: CONNECTION_LOST });
+      if (isExpired(command)) this.#settle({ re: id, error: CONNECTION_LOST });
       else this.#send(id, command);
     }
     // Measures the latency.

@@ -1,8 +1,7 @@
 //! Connects each subscription's [`Backfill`] to its record of received messages and to its stream.
 
 use super::{Router, SubscriptionId, SubscriptionStage};
-use crate::client::progress::Progress;
-use crate::client::since::Since;
+use crate::client::progress::{Progress, Settled};
 use crate::connection::line::CommandLine;
 use crate::events::{Delivery, Event, Gap};
 use crate::session::backfill::{Backfill, Extent, PageEnd};
@@ -20,7 +19,11 @@ impl Router {
 
     /// Makes the new subscription `id` continue from `progress`.
     pub(crate) fn resume(&mut self, id: SubscriptionId, progress: &Progress) {
-        let mut backfill = Backfill::new(progress.horizon());
+        let Some(sub) = self.subscriptions.get(&id) else {
+            return;
+        };
+        let horizon = progress.horizon_for(&sub.patterns);
+        let mut backfill = Backfill::new(horizon);
         for (channel, recorded) in &progress.channels {
             self.cache_channel(channel);
             let Some(tracker) = self.tracker(id, channel) else {
@@ -35,7 +38,7 @@ impl Router {
 
         // The earlier subscription may have ended before it learned of a loss.
         if let Some(cursor) = progress.since.cursor()
-            && progress.horizon().precedes(cursor.id)
+            && horizon.precedes(cursor.id)
         {
             backfill.request(Extent::Until(cursor.id));
         }
@@ -47,9 +50,9 @@ impl Router {
         }
     }
 
-    /// Requests a round for every subscription. Returns `false` if some subscription cannot recover
-    /// the messages that it may have missed.
-    pub(crate) fn backfill_all(&mut self) -> bool {
+    /// Requests a round for every subscription, after a `gap` notice with this text. Returns `false`
+    /// if some subscription cannot recover the messages that it may have missed.
+    pub(crate) fn backfill_all(&mut self, notice: &str) -> bool {
         let mut is_covered = true;
         for (id, sub) in &self.subscriptions {
             let Some(backfill) = self.backfills.get_mut(id) else {
@@ -57,7 +60,7 @@ impl Router {
                 is_covered &= sub.is_job_consumer() || sub.stage == SubscriptionStage::Unconfirmed;
                 continue;
             };
-            backfill.request(Extent::All);
+            backfill.handle_notice(notice);
             if sub.stage == SubscriptionStage::Live {
                 backfill.start_holding();
             }
@@ -125,11 +128,16 @@ impl Router {
         events
     }
 
-    /// Returns the horizon of the subscription `id`, unless a replay or a round may still deliver
+    /// Returns how far the subscription `id` has come, unless a replay or a round may still deliver
     /// stored messages.
-    pub(crate) fn settled_horizon(&self, id: SubscriptionId) -> Option<Since> {
+    pub(crate) fn settled(&self, id: SubscriptionId) -> Option<Settled> {
         let backfill = self.backfills.get(&id)?;
-        (self.is_live(id) && !backfill.is_active()).then(|| backfill.horizon())
+        let patterns = self.subscriptions.get(&id)?.patterns.iter();
+        (self.is_live(id) && !backfill.is_active()).then(|| Settled {
+            patterns: patterns.map(ToString::to_string).collect(),
+            horizon: backfill.horizon(),
+            latest: backfill.latest,
+        })
     }
 
     /// Delivers all held messages after a disconnect. The rounds start over on the next connection.

@@ -12,6 +12,8 @@ use hubbub_shared::{Timestamp, clock};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
+const UNREACHABLE: &str = "messages from b may be missing: the server was unreachable";
+
 /// A router with one subscription, and a model of the hub.
 struct Fixture {
     router: Router,
@@ -148,11 +150,11 @@ fn notice_fetches_unseen_channels_and_origins_in_order() {
     ] {
         hub.lose(channel, "b");
     }
-    assert!(hub.router.backfill_all());
+    assert!(hub.router.backfill_all(UNREACHABLE));
     hub.deliver("ops.eu", "b");
     assert_eq!(hub.received(), "0 1 2 3 5 6 7 8");
 
-    assert!(hub.router.backfill_all());
+    assert!(hub.router.backfill_all(UNREACHABLE));
     assert_eq!(hub.received(), "", "a false alarm repeats nothing");
     assert!(!hub.router.is_backfilling());
 }
@@ -161,7 +163,7 @@ fn notice_fetches_unseen_channels_and_origins_in_order() {
 fn fetched_message_names_its_pattern() {
     let mut hub = Fixture::new(&["ops.*"]);
     hub.lose("ops.eu", "a");
-    hub.router.backfill_all();
+    hub.router.backfill_all(UNREACHABLE);
     hub.answer();
     let delivery = hub.receiver.next().now_or_never().flatten();
     assert!(
@@ -190,7 +192,7 @@ fn only_what_the_history_lacks_is_reported() {
 fn hole_that_opens_during_a_round_gets_its_own() {
     let mut hub = Fixture::new(&["a", "b"]);
     hub.deliver("a", "x");
-    hub.router.backfill_all();
+    hub.router.backfill_all(UNREACHABLE);
     hub.answer();
     hub.lose("a", "x");
     hub.deliver("a", "x");
@@ -211,7 +213,7 @@ fn live_messages_wait_only_briefly_for_unreadable_history() {
     assert_eq!(hub.received(), "2");
     hub.deliver("ops", "a");
     assert_eq!(hub.received(), "3");
-    assert_eq!(hub.router.settled_horizon(1), None);
+    assert!(hub.router.settled(1).is_none());
 
     hub.is_readable = true;
     hub.wait();
@@ -222,7 +224,7 @@ fn live_messages_wait_only_briefly_for_unreadable_history() {
 fn round_starts_over_after_reconnect() {
     let mut hub = Fixture::new(&["ops"]);
     hub.lose("ops", "a");
-    hub.router.backfill_all();
+    hub.router.backfill_all(UNREACHABLE);
     assert_eq!(hub.router.poll_backfills(hub.now).len(), 1);
     hub.router.on_disconnected(true);
     assert_eq!(hub.received(), "", "the round waits for the replay");
@@ -275,13 +277,50 @@ fn round_reads_recent_history_and_older_holes() {
 }
 
 #[test]
+fn round_after_a_long_partition_covers_all_of_it() {
+    let mut hub = Fixture::new(&["*"]);
+    (hub.router).backfill_all("messages from b may be missing: the server is down");
+    assert_eq!(hub.received(), "");
+    hub.lose("door", "b");
+    for _ in 0..2000 {
+        hub.deliver("busy", "a");
+    }
+    hub.received();
+    hub.router.backfill_all(UNREACHABLE);
+    assert_eq!(hub.received(), "0");
+}
+
+#[test]
+fn pattern_that_is_added_starts_where_the_others_resume() {
+    let mut hub = Fixture::new(&["ops"]);
+    hub.lose("dev", "a");
+    hub.deliver("ops", "a");
+    assert_eq!(hub.received(), "1");
+    hub.progress.settle(hub.router.settled(1).unwrap());
+    hub.restart(&["ops", "dev"]);
+    assert_eq!(hub.received(), "");
+}
+
+#[test]
+fn quiet_subscription_resumes_where_its_replay_ended() {
+    let mut hub = Fixture::new(&["ops"]);
+    hub.deliver("ops", "a");
+    hub.lose("dev", "a");
+    hub.received();
+    hub.restart(&["ops"]);
+    hub.received();
+    hub.progress.settle(hub.router.settled(1).unwrap());
+    assert_eq!(hub.progress.since.cursor().unwrap().id, id_at(1));
+}
+
+#[test]
 fn evicted_origins_are_not_delivered_again() {
     let mut hub = Fixture::new(&["ops"]);
     for restart in 0..100 {
         hub.deliver("ops", &format!("a-{restart}"));
     }
     hub.received();
-    hub.router.backfill_all();
+    hub.router.backfill_all(UNREACHABLE);
     assert_eq!(hub.received(), "");
 }
 
@@ -295,6 +334,9 @@ fn group_member_is_not_backfilled() {
     };
     router.add(1, parse(&["jobs"]), Some(membership), None, sender);
     router.confirm(1, Some(id_at(0).into()));
-    assert!(!router.backfill_all(), "the notice must be passed on");
+    assert!(
+        !router.backfill_all(UNREACHABLE),
+        "the notice must be passed on"
+    );
     assert!(router.poll_backfills(clock::now()).is_empty());
 }

@@ -10,6 +10,7 @@ import { errorMessage } from "../../lib/format.js";
 import { Priority, sanitizePayload } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
 import { escapeCommand } from "../command-parser.js";
+import { isUnsaved } from "../connection.js";
 import { uploadFile } from "../http.js";
 import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
 import { isSilent } from "../notifications.js";
@@ -229,7 +230,8 @@ export class MessageController {
       }
     } catch (error) {
       conversations.removePending(conversation, echo);
-      this.#onSendError(conversation, content, error);
+      if (isUnsaved(error)) this.#store.setError(`Sent: ${errorMessage(error)}`);
+      else this.#onSendError(conversation, content, error);
     }
     this.#store.notify();
   }

@@ -23,8 +23,8 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum interval between writes of a backup copy of the file. Only the backup is synced to
 /// disk, so after a power failure, the messages since the last backup may be received again.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum size of [`CheckpointFile::done`]. The next invocation repeats any further messages.
-const MAX_DONE: usize = 1000;
+/// How far processing may run ahead of the first unfinished message, which limits the file's size.
+const MAX_IN_FLIGHT: usize = 1000;
 
 /// The serialized form of a checkpoint.
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,6 +38,25 @@ struct CheckpointFile {
     /// When the command first failed for each message that is being retried, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     failing_since: BTreeMap<MessageId, i64>,
+    /// In a file of version 0.5, the last processed messages, as (channel, origin, sequence number).
+    #[serde(default, skip_serializing)]
+    seen: Vec<(String, String, u64)>,
+}
+
+impl CheckpointFile {
+    /// Returns `None` if the file is corrupt.
+    fn parse(text: &[u8]) -> Option<CheckpointFile> {
+        let mut file: CheckpointFile = serde_json::from_slice(text).ok()?;
+        let id = file.progress.since().cursor().map(|cursor| cursor.id);
+        for (channel, origin, seq) in std::mem::take(&mut file.seen) {
+            let message = serde_json::json!({
+                "channel": channel, "origin": origin, "seq": seq, "id": id,
+                "from": "", "at": "", "data": null,
+            });
+            file.progress.record(&serde_json::from_value(message).ok()?);
+        }
+        Some(file)
+    }
 }
 
 /// The persistent read position of a named subscriber.
@@ -113,8 +132,8 @@ impl Checkpoint {
         let file: Option<CheckpointFile> = match std::fs::read(&path) {
             Ok(text) => {
                 let read_backup =
-                    || serde_json::from_slice(&std::fs::read(backup_path(&path)).ok()?).ok();
-                let saved = serde_json::from_slice(&text).ok().or_else(read_backup);
+                    || CheckpointFile::parse(&std::fs::read(backup_path(&path)).ok()?);
+                let saved = CheckpointFile::parse(&text).or_else(read_backup);
                 Some(saved.ok_or_else(|| file_error(&"file is corrupt; delete it to start over"))?)
             }
             Err(e) if e.kind() == ErrorKind::NotFound => None,
@@ -144,6 +163,7 @@ impl Checkpoint {
             progress: Progress::new(since),
             done: BTreeSet::new(),
             failing_since: BTreeMap::new(),
+            seen: Vec::new(),
         });
         self.is_dirty = true;
         self.save();
@@ -160,6 +180,11 @@ impl Checkpoint {
             .push_back(InFlight::Message { message, is_done });
         self.commit();
         (!is_done).then_some(ticket)
+    }
+
+    /// Returns `true` if no further message should begin until an earlier one is complete.
+    pub(crate) fn is_full(&self) -> bool {
+        self.in_flight.len() >= MAX_IN_FLIGHT
     }
 
     /// Records that `gap` has been reported.
@@ -181,9 +206,7 @@ impl Checkpoint {
         *is_done = true;
         if let Some(id) = message.id {
             file.failing_since.remove(&id);
-            if file.done.len() < MAX_DONE {
-                file.done.insert(id);
-            }
+            file.done.insert(id);
         }
         self.is_dirty = true;
         self.commit();
@@ -215,10 +238,12 @@ impl Checkpoint {
     /// Records how far `subscription` is known to have missed nothing. Every item that it has
     /// yielded must have been passed to this checkpoint.
     pub(crate) fn catch_up(&mut self, subscription: &Subscription) {
-        if let Some(file) = &mut self.file
-            && self.in_flight.is_empty()
-            && file.progress.catch_up(subscription)
-        {
+        let Some(file) = self.file.as_mut().filter(|_| self.in_flight.is_empty()) else {
+            return;
+        };
+        let since = file.progress.since().cursor();
+        if file.progress.catch_up(subscription) {
+            self.is_dirty |= file.progress.since().cursor() != since;
             // These messages have not been replayed, so they have expired.
             file.done.clear();
             file.failing_since.clear();
@@ -412,11 +437,15 @@ mod tests {
     }
 
     #[test]
-    fn file_of_version_0_5_keeps_its_position() {
+    fn file_of_version_0_5_opens_whole() {
         let dir = tempfile::tempdir().unwrap();
         let file = r#"{"since":"Ve5QRQ800H39","seen":[["ops","a-1",6]]}"#;
         std::fs::write(dir.path().join("mailer.json"), file).unwrap();
-        assert_eq!(since(&open(dir.path())), "Ve5QRQ800H39");
+        let checkpoint = open(dir.path());
+        assert_eq!(since(&checkpoint), "Ve5QRQ800H39");
+        let received = &saved(&checkpoint)["channels"]["ops"]["origins"][0];
+        assert_eq!(received["origin"], "a-1");
+        assert_eq!(received["seqs"][1], 6);
     }
 
     #[test]

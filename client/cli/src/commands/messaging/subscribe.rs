@@ -490,8 +490,12 @@ async fn execute(
         if remaining == 0 && tasks == 0 {
             break Ok(());
         }
+        let is_full = subscriber
+            .checkpoint
+            .as_ref()
+            .is_some_and(Checkpoint::is_full);
         let step = {
-            let next = if remaining > 0 && tasks < args.parallel.get() {
+            let next = if remaining > 0 && tasks < args.parallel.get() && !is_full {
                 subscriber.next().boxed_local()
             } else if waiting.is_empty() {
                 pending().boxed_local()
@@ -543,6 +547,7 @@ async fn execute(
     if remaining > 0 && !is_redelivered {
         subscriber.report_unprocessed();
     }
+    subscriber.save_checkpoint();
     // This unsubscribes, and hands back the queued jobs.
     drop(subscriber.subscription);
     let on_exit = |(task, succeeded)| {

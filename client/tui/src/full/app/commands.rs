@@ -18,6 +18,7 @@ use hubbub_console::render::level_name;
 use hubbub_shared::encoding::text::quoted;
 use hubbub_shared::encoding::text::split_command;
 use hubbub_shared::protocol::command::Op;
+use hubbub_shared::protocol::error::ProtocolError;
 
 /// The result of executing an input line.
 #[derive(Debug, Default)]
@@ -285,17 +286,20 @@ impl App {
             self.conversations[index].push_notice(now, summary);
         }
 
-        // `line` is empty for the automatic joins at startup.
-        let is_message_text = !line.is_empty() && is_message(line);
+        // `line` is empty for the automatic joins at startup. A message that is merely unsaved has
+        // been sent.
+        let is_unsaved = |failure: &String| failure.contains(ProtocolError::UNSAVED);
+        let is_unsent =
+            !line.is_empty() && is_message(line) && !result.failures.iter().any(is_unsaved);
         for failure in &result.failures {
-            let text = match (is_message_text, result.in_doubt) {
+            let text = match (is_unsent, result.in_doubt) {
                 (true, true) => format!("{failure}; may not have been sent: {line}"),
                 (true, false) => format!("{failure}; not sent: {line}"),
                 (false, _) => failure.clone(),
             };
             self.conversations[index].push_error(now, &text);
         }
-        if !is_message_text || result.failures.is_empty() {
+        if !is_unsent || result.failures.is_empty() {
             return;
         }
 

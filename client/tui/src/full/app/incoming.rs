@@ -2,7 +2,7 @@
 
 use super::{App, HubQuery, SessionIdentity};
 use crate::alerts::page_lines;
-use crate::format::announces_restart;
+use crate::format::is_for_programs;
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::{ChatMessage, EntryKind, parse_timestamp, text_payload};
@@ -308,9 +308,7 @@ impl App {
                 self.handle_reconnect();
                 return self.flash(render::event_text(&event).unwrap_or_default());
             }
-            _ if announces_restart(&event) => return,
-            // This warning is for programs. What people write is acknowledged, and so never lost.
-            Event::Notice(ref notice) if notice.is_crash_warning() => return,
+            _ if is_for_programs(&event) => return,
             Event::Notice(ref notice) => {
                 if notice.code == "backfill" {
                     return self.flash(&notice.message);

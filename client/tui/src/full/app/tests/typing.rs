@@ -218,6 +218,19 @@ fn unsent_line_is_restored_to_draft() {
 }
 
 #[test]
+fn delivered_but_unsaved_message_does_not_return_to_the_draft() {
+    let mut app = app_in_ops();
+    let error = hubbub_shared::protocol::error::ProtocolError::unsaved().to_string();
+    let result = LineResult {
+        failures: vec![error.clone()],
+        ..LineResult::default()
+    };
+    app.handle_line_result(&app.active().kind.clone(), "hello", result);
+    assert!(app.active().draft.is_empty());
+    assert!(entry_texts(&app)[0].ends_with(&error));
+}
+
+#[test]
 fn reply_appears_in_source_conversation_with_summary_first() {
     let mut app = app_in_ops();
     let result = |lines: &str| LineResult {
