@@ -103,7 +103,7 @@ fn fail_over(messages_before_kill: u64, replica_lags: bool) {
                 .1
                 .contains("is not accepting writes")
         );
-        bob.call("publish chat still here").ok();
+        assert_eq!(bob.call("publish chat still here").code(), "storage");
         assert_eq!(eve.message().get("data"), "still here");
 
         replica.promote();

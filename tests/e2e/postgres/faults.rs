@@ -132,7 +132,7 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
 
 #[test]
 #[ignore = "system test"]
-fn slow_database_blocks_only_durable_channels() {
+fn slow_database_delays_only_durable_deliveries() {
     let pg = postgres::shared();
     let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
@@ -160,7 +160,7 @@ fn slow_database_blocks_only_durable_channels() {
             "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = \
              current_database()",
         );
-        eve.call("publish chat quick").ok();
+        eve.publish_without_reply("chat", "quick");
         assert_eq!(eve.event().get("data"), "quick");
     });
 

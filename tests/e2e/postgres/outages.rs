@@ -55,7 +55,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
     let mut hub = with_postgres(&url, hub::builder()).start();
     let mut bob = hub.client(Encoding::Json);
     start_outage(pg, &url, &hub);
-    bob.call("publish chat unsaved").ok();
+    assert_eq!(bob.call("publish chat unsaved").code(), "storage");
 
     assert_eq!(bob.call("history chat").code(), "storage");
     assert_eq!(
@@ -82,7 +82,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
         events[2]["message"],
         "no response from the database; earlier messages may be missing"
     );
-    bob.call("publish chat live").ok();
+    assert_eq!(bob.call("publish chat live").code(), "storage");
     assert_eq!(next()["message"], "live");
 
     let list = bob.call("channels").json().clone();
@@ -126,7 +126,7 @@ fn outage_delays_only_durable_messages() {
     let subscription = TimedStream::spawn(
         block_on(reader.client.subscribe_since(["*", "logs.*"], cursor)).unwrap(),
     );
-    bob.call("publish chat live").ok();
+    assert_eq!(bob.call("publish chat live").code(), "storage");
     assert_eq!(next_texts(&subscription), ["live"]);
 
     allow_connections(pg, &url, /* is_allowed */ true);

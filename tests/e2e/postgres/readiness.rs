@@ -70,6 +70,6 @@ fn server_sheds_its_senders_only_while_a_peer_can_store() {
     }
     let mut bob = cut_off.client(Encoding::Json);
     assert_eq!(bob.call_json(keyed_publish("lost")).code(), "storage");
-    bob.call("publish chat live").ok();
+    assert_eq!(bob.call("publish chat live").code(), "storage");
     assert_eq!(eve.message().get("data"), "live");
 }
