@@ -96,7 +96,11 @@ test("an unsaved message is retried under its key, and then reported as sent", a
       }
     },
   });
-  const connection = new Connection("", { async handshake() {}, onReady() {}, onStatusChange() {} });
+  const connection = new Connection("", {
+    async handshake() {},
+    onReady() {},
+    onStatusChange() {},
+  });
   connection.connect();
   await socket.onopen();
   const publish = () => connection.requestIdempotent("publish", { channel: "ops", data: "x" });
