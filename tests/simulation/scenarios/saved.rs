@@ -577,6 +577,10 @@ fn replay_after_a_crash_suspects_only_write_behind_channels(world: &World) {
     let reading = packet(0x30, &[&brokers::text("home/heat"), &[0], b"21"]);
     device.socket.send(reading);
     world.advance(5 * SECOND);
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    assert_eq!(f.hub.http("POST /home.door", &[], "ajar").status, 503);
+    world.set_database_fault(None);
+    world.advance(5 * SECOND);
     let has_gap = |f: &Fixture, pattern: &str, cursor: &str| {
         let events = f
             .subscriber(&format!("{pattern} since={cursor}"))

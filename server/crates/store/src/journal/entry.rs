@@ -20,6 +20,7 @@ const ENTRY_OVERHEAD: usize = 128;
 pub struct JournalEntry {
     pub(crate) channel: Arc<Channel>,
     pub(crate) first_seq: Seq,
+    pub(crate) len: usize,
     pub(crate) has_keys: bool,
     pub(crate) bytes: Vec<u8>,
 }
@@ -52,6 +53,7 @@ impl JournalEntry {
         JournalEntry {
             channel: channel.clone(),
             first_seq: published.first_seq,
+            len: items.len(),
             has_keys: !keys.is_empty(),
             bytes: bytes.expect("an entry serializes to a vector"),
         }

@@ -123,8 +123,8 @@ impl DatabaseWriter {
                 self.schedule_sync();
             }
             self.transact(durability, &intents, |transaction| {
-                if let Some((id, entries)) = &journal_row {
-                    transaction.append_to_journal(*id, &broker.origin, entries)?;
+                if let Some(row) = &journal_row {
+                    row.apply(transaction, &broker.origin)?;
                 }
                 for op in &mut ops {
                     // No operation inherits the urgency of the previous one.
@@ -137,6 +137,7 @@ impl DatabaseWriter {
         };
 
         if let Err(error) = &commit_result {
+            self.journal.record_failure();
             self.in_doubt.extend(ops.drain(..in_doubt_count));
             let may_be_one_op = matches!(
                 error.kind,

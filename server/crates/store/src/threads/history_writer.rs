@@ -4,6 +4,7 @@
 //! Flushes are rate-limited. If publishers outrun the database, each channel is flushed less often,
 //! and its older messages may be evicted from memory without ever being written.
 
+use super::flush::is_in_journaled_burst;
 use super::indexer::{INDEX_INTERVAL, Indexer};
 use super::journal::Journal;
 use super::pacer::{MAX_PAUSE, Pacer};
@@ -236,7 +237,7 @@ impl DatabaseWriter {
         let deadline = self.background_time() + TIME_SLICE;
         let result = self
             .flush_newest()
-            .and_then(|()| self.flush_until(deadline));
+            .and_then(|()| self.flush_except(is_in_journaled_burst, deadline));
         self.flush_pacer
             .pause(started + (self.yielded - yielded), &self.broker);
         let now = clock::now();

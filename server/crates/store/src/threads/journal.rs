@@ -3,11 +3,12 @@
 //! The rows since the last truncation are a *generation*. A truncation ends it, flushes its channels,
 //! and deletes its rows. It proceeds in steps, between which the writer commits.
 
+use super::flood::Flood;
 use super::flush::history_limits;
 use super::history_writer::{DatabaseWriter, RETRY_DELAY};
 use super::{Store, WriteOp};
 use crate::journal::{self, JournalEntry, Recovery, Segment, Span};
-use crate::{Durability, Error};
+use crate::{Durability, Error, Transaction};
 use hubbub_broker::Channel;
 use hubbub_broker::quota::Tenant;
 use hubbub_shared::clock;
@@ -66,6 +67,28 @@ struct Generation {
     lost: BTreeSet<String>,
     /// Whether the rows may hold content that somebody has deleted.
     needs_scrub: bool,
+    flood: Flood,
+}
+
+/// What one commit changes in the journal.
+pub(super) struct JournalWrite {
+    id: i64,
+    entries: Vec<u8>,
+    /// The rows that the new one makes obsolete.
+    obsolete: Option<Span>,
+}
+
+impl JournalWrite {
+    pub(super) fn apply(
+        &self,
+        transaction: &mut dyn Transaction,
+        origin: &str,
+    ) -> Result<(), Error> {
+        if let Some(span) = &self.obsolete {
+            journal::delete(transaction, span)?;
+        }
+        transaction.append_to_journal(self.id, origin, &self.entries)
+    }
 }
 
 impl Journal {
@@ -105,6 +128,13 @@ impl Journal {
         is_full && self.retry_at.is_none()
     }
 
+    /// Records that the latest row may not have been committed, and so makes no other obsolete.
+    pub(super) fn record_failure(&mut self) {
+        if let Some(generation) = &mut self.current {
+            generation.flood = Flood::default();
+        }
+    }
+
     /// Makes the truncation of all rows due.
     pub(super) fn expedite(&mut self) {
         if let Some(generation) = &mut self.current {
@@ -133,6 +163,7 @@ impl Generation {
             addresses: HashSet::default(),
             lost: BTreeSet::new(),
             needs_scrub: false,
+            flood: Flood::default(),
         }
     }
 
@@ -163,13 +194,10 @@ impl Generation {
 }
 
 impl DatabaseWriter {
-    /// Returns the ID and the content of the row for the journal entries of `ops`, if they have any.
+    /// Prepares the row for the journal entries of `ops`, if they have any.
     ///
     /// The row is recorded whatever the outcome of its commit, which may remain unknown.
-    pub(super) fn prepare_journal_row(
-        &mut self,
-        ops: &[Box<dyn WriteOp>],
-    ) -> Option<(i64, Vec<u8>)> {
+    pub(super) fn prepare_journal_row(&mut self, ops: &[Box<dyn WriteOp>]) -> Option<JournalWrite> {
         let entries = Vec::from_iter(ops.iter().filter_map(|op| op.journal_entry()));
         if entries.is_empty() {
             return None;
@@ -180,14 +208,22 @@ impl DatabaseWriter {
             .current
             .get_or_insert_with(|| Generation::new(self.database.available_bytes()));
         let mut row = Vec::with_capacity(entries.iter().map(|entry| entry.size()).sum());
-        for entry in entries {
+        for entry in &entries {
             row.extend_from_slice(&entry.bytes);
             generation.add_entry(entry);
         }
         let id = journal.appended.end;
         journal.appended.end += 1;
-        generation.add_row(id, row.len());
-        Some((id, row))
+
+        let limit = self.broker.channels.history.limits.messages;
+        let obsolete = generation.flood.add(id, &entries, limit);
+        let freed = obsolete.as_ref().map_or(0, |rows| rows.bytes);
+        generation.add_row(id, row.len().saturating_sub(freed));
+        Some(JournalWrite {
+            id,
+            entries: row,
+            obsolete: obsolete.map(|rows| self.own_span(rows.ids)),
+        })
     }
 
     /// Takes the next step of truncating the journal.

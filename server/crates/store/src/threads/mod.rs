@@ -6,6 +6,7 @@
 //! Results return to the async executor as [`Callback`]s.
 
 mod commit;
+mod flood;
 pub(crate) mod flush;
 mod health;
 mod history_writer;
@@ -205,6 +206,18 @@ pub async fn run_store_callbacks(store: Arc<Store>, writer: Arc<SocketWriter>) {
     }
 }
 
+/// Wakes the writer thread for each signal, once the tasks that are ready have run.
+///
+/// Their messages then share a commit. On one core, the writer would otherwise preempt the executor
+/// after the first message, and before its delivery.
+async fn wake_writer_last(signals: async_channel::Receiver<()>, shared: Arc<StoreShared>) {
+    while signals.recv().await.is_ok() {
+        rt::yield_now().await;
+        let _ = signals.try_recv();
+        shared.wakeup.wake();
+    }
+}
+
 /// A handle to a database's writer and reader threads.
 pub struct Store {
     /// Whether the database is in memory and therefore lost on exit.
@@ -219,6 +232,8 @@ pub struct Store {
     broker: Arc<Broker>,
     /// Wakes the reader thread, once per entry in [`StoreShared::reads`].
     read_signal: async_channel::Sender<()>,
+    /// Wakes the writer thread by way of the executor. See [`wake_writer_last`].
+    journal_signal: async_channel::Sender<()>,
     next_read_id: AtomicU64,
     /// Held while a segment of another server's journal is recovered.
     recovery_permit: rt::Mutex<()>,
@@ -314,6 +329,8 @@ impl Store {
         let is_in_memory = marker.is_none();
         let (callbacks, callback_receiver) = async_channel::unbounded();
         let (read_signal, pending_reads) = async_channel::unbounded();
+        let (journal_signal, journal_signals) = async_channel::bounded(1);
+        rt::spawn(wake_writer_last(journal_signals, shared.clone()));
         let mut reader = database.reader()?;
         let server = database.server();
         let url = database.postgres_url().cloned();
@@ -367,6 +384,7 @@ impl Store {
             shared,
             broker: broker.clone(),
             read_signal,
+            journal_signal,
             next_read_id: AtomicU64::new(0),
             recovery_permit: rt::Mutex::default(),
             callbacks: callback_receiver,
@@ -376,12 +394,17 @@ impl Store {
 
     /// Queues an operation for the next group commit.
     pub fn write(&self, op: Box<dyn WriteOp>) {
+        let is_journaled = op.journal_entry().is_some();
         let mut queue = self.shared.queue.lock();
         queue.bytes += op.bytes();
         queue.ops.push(op);
         // The writer may preempt this thread, and would then find the queue locked.
         drop(queue);
-        self.shared.wakeup.wake();
+        if is_journaled {
+            let _ = self.journal_signal.try_send(());
+        } else {
+            self.shared.wakeup.wake();
+        }
     }
 
     /// Installs the hook for all later transactions. Only the first call has an effect.

@@ -41,8 +41,8 @@ const CHURN_DURATION_FACTOR: f64 = 2.0;
 const TARGET_DURATION_FACTOR: f64 = 2.0;
 
 /// How long the hub must be idle before its deferred work counts as done. It pauses its background
-/// work, such as search indexing, for up to 5 s.
-const HUB_MIN_IDLE: Duration = Duration::from_secs(6);
+/// work, such as search indexing, for up to 5 s, and truncates its journal 10 s after the first message.
+const HUB_MIN_IDLE: Duration = Duration::from_secs(8);
 /// The same for other servers. Redis starts a rewrite of its log within 100 ms, and does not pause it.
 const PEER_MIN_IDLE: Duration = Duration::from_secs(1);
 

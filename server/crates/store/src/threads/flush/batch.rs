@@ -26,6 +26,8 @@ const SMALL_FLUSH: usize = 200;
 /// The [`cost`] after which a small batch trims no further channel. It is more than the batch
 /// writes, so the remaining channels catch up in later flushes.
 const SMALL_TRIM: usize = 2 * SMALL_FLUSH;
+/// A pause of this length ends a channel's burst of messages.
+const MAX_BURST_PAUSE_MS: i64 = 100;
 /// The number of changed channels that takes a quiet server about half a second to save.
 pub(super) const LONG_BACKLOG: usize = 10_000;
 
@@ -44,10 +46,26 @@ impl DatabaseWriter {
     /// Flushes the channels that have changed so far, stopping when
     /// [`DatabaseWriter::background_time`] passes `deadline`. Returns `true` if all were flushed.
     pub(crate) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
+        self.flush_except(|_| false, deadline)
+    }
+
+    /// Like [`DatabaseWriter::flush_until`], but leaves the channels that `can_wait` in the backlog.
+    pub(crate) fn flush_except(
+        &mut self,
+        can_wait: fn(&Channel) -> bool,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
         let broker = self.broker.clone();
-        let mut backlog = broker.channels.history.backlog();
+        let history = &broker.channels.history;
+        let mut backlog = history.backlog();
         loop {
-            self.flush_batch(&mut backlog)?;
+            self.flush_batch(&mut backlog.by_ref().filter(|channel| {
+                let is_skipped = can_wait(channel);
+                if is_skipped {
+                    history.mark_changed(channel);
+                }
+                !is_skipped
+            }))?;
             if backlog.is_empty() || self.background_time() > deadline {
                 return Ok(backlog.is_empty());
             }
@@ -248,6 +266,22 @@ impl DatabaseWriter {
 fn unsaved_cost(unsaved: &UnsavedState) -> usize {
     let records = unsaved.records.as_deref();
     records.map_or(0, |records| cost(records.len(), records.content_len()))
+}
+
+/// Returns `true` if the channel is in a burst of messages that the journal has. Its retention would
+/// soon drop most of their rows, so they can wait for the burst's end or the journal's truncation.
+pub(crate) fn is_in_journaled_burst(channel: &Channel) -> bool {
+    let unsaved = channel.unsaved();
+    let Some(records) = &unsaved.records else {
+        return false;
+    };
+    let is_recent = |(_, record): (Seq, CachedRecord<'_>)| {
+        (0..MAX_BURST_PAUSE_MS).contains(&clock::timestamp().ms_since(record.at))
+    };
+    !unsaved.has_write_behind
+        && !unsaved.has_loss
+        && records.len() > LARGE_FLUSH
+        && records.iter().last().is_some_and(is_recent)
 }
 
 /// Takes records from `source` until their [`cost`] reaches `max_cost`.

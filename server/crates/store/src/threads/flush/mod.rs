@@ -6,8 +6,8 @@
 
 mod batch;
 
-pub(crate) use self::batch::history_limits;
 pub use self::batch::to_stored_record;
+pub(crate) use self::batch::{history_limits, is_in_journaled_burst};
 use super::Store;
 use super::history_writer::{DatabaseWriter, RETRY_DELAY};
 use crate::Error;
