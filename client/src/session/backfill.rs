@@ -152,7 +152,10 @@ impl Backfill {
     /// covers the whole outage.
     pub(crate) fn handle_notice(&mut self, text: &str) {
         let (subject, cause) = text.split_once(": ").unwrap_or_default();
-        if let Some(horizon) = self.outages.remove(subject) {
+        // Another server's outage may have begun earlier.
+        if let Some(horizon) = self.outages.remove(subject)
+            && (self.horizon.cursor()).is_some_and(|current| horizon.precedes(current.id))
+        {
             self.horizon = horizon;
         }
         if cause == "the server is down" {

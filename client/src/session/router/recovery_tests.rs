@@ -291,6 +291,25 @@ fn round_after_a_long_partition_covers_all_of_it() {
 }
 
 #[test]
+fn round_covers_the_earliest_of_several_partitions() {
+    let mut hub = Fixture::new(&["*"]);
+    let notice = |server, cause| format!("messages from {server} may be missing: {cause}");
+    for server in ["b", "c"] {
+        (hub.router).backfill_all(&notice(server, "the server is down"));
+        hub.received();
+        hub.lose("door", server);
+        for _ in 0..2000 {
+            hub.deliver("busy", "a");
+        }
+        hub.received();
+    }
+    for server in ["b", "c"] {
+        (hub.router).backfill_all(&notice(server, "the server was unreachable"));
+    }
+    assert_eq!(hub.received().split(' ').count(), 2);
+}
+
+#[test]
 fn pattern_that_is_added_starts_where_the_others_resume() {
     let mut hub = Fixture::new(&["ops"]);
     hub.lose("dev", "a");
