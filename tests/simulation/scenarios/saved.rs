@@ -19,6 +19,10 @@ simulate!(
     journal_is_truncated_and_keeps_no_deleted_message,
     recovery_does_not_bring_back_a_deleted_channel,
     journal_restores_what_the_cache_has_dropped,
+    refused_messages_that_the_cache_has_dropped_leave_a_gap,
+    flood_keeps_only_its_retention_in_the_journal,
+    refused_flood_makes_no_message_obsolete,
+    burst_gets_its_rows_when_it_ends,
     due_schedule_survives_a_crash,
     idempotency_key_holds_across_servers_and_crashes,
     idempotency_key_names_one_message_of_one_sender,
@@ -292,6 +296,82 @@ fn journal_restores_what_the_cache_has_dropped(world: &World) {
     assert_eq!(rows(world, "ops").len(), texts.len());
     let evicted = world.sql("SELECT evicted_hlc FROM channel WHERE name = 'ops'");
     assert_eq!(evicted, ["0"]);
+}
+
+fn refused_messages_that_the_cache_has_dropped_leave_a_gap(world: &World) {
+    let hub = world.hub().args(["--history-total-bytes=1MiB"]).start();
+    let mut client = hub.operator();
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    for n in 0..300 {
+        let reply = client.call(&format!("publish ops {n:0>10000}"));
+        assert_eq!(reply.code(), "storage");
+    }
+    world.set_database_fault(None);
+    client.call("publish ops saved").ok();
+
+    world.advance(5 * SECOND);
+    assert!(rows(world, "ops").len() < 300);
+    let evicted = world.sql("SELECT name FROM channel WHERE name = 'ops' AND evicted_hlc > 0");
+    assert_eq!(evicted, ["ops"]);
+}
+
+fn flood_keeps_only_its_retention_in_the_journal(world: &World) {
+    let start = || world.hub().args(["--history-messages=8"]).start();
+    let hub = start();
+    let texts = Vec::from_iter((0..60).map(|n| n.to_string()));
+    let texts = Vec::from_iter(texts.iter().map(String::as_str));
+    let replies = publish_to_journal(world, &hub, &texts);
+    let journal_rows = world.sql("SELECT id FROM journal").len();
+    assert!(journal_rows < 30, "{journal_rows}");
+    hub.kill();
+
+    let hub = start();
+    assert_eq!(history(&hub), texts[52..]);
+    // Recovery has not seen this message, nor the next ones.
+    let mut reader = hub.client(Encoding::Json);
+    let cursor = text(&replies[20]["id"]);
+    reader.call(&format!("subscribe ops since={cursor}")).ok();
+    let events = reader.drain_events();
+    assert!(events.iter().any(|event| event.json["code"] == "gap"));
+}
+
+fn refused_flood_makes_no_message_obsolete(world: &World) {
+    let start = || world.hub().args(["--history-messages=8"]).start();
+    let hub = start();
+    publish_to_journal(world, &hub, &["a", "b", "c"]);
+    let mut client = hub.operator();
+    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
+    for _ in 0..16 {
+        assert_eq!(client.call("publish ops refused").code(), "storage");
+    }
+    world.set_database_fault(None);
+    client.call("publish ops d").ok();
+    hub.kill();
+
+    assert_eq!(history(&start()), ["a", "b", "c", "d"]);
+}
+
+fn burst_gets_its_rows_when_it_ends(world: &World) {
+    let hub = world.hub().start();
+    delay_flush(world, &hub);
+    let mut client = hub.client(Encoding::Json);
+    let mut publish = |count| {
+        for _ in 0..count {
+            client.send_json(json!({"op": "publish", "channel": "ops", "data": "x", "id": 1}));
+        }
+        for _ in 0..count {
+            client.reply("publish").ok();
+        }
+    };
+    publish(2_500);
+    for _ in 0..60 {
+        world.advance(SECOND / 20);
+        publish(1);
+    }
+    assert_eq!(rows(world, "ops").len(), 0);
+
+    world.advance(3 * SECOND);
+    assert_eq!(rows(world, "ops").len(), 2_560);
 }
 
 fn due_schedule_survives_a_crash(world: &World) {

@@ -246,9 +246,9 @@ impl WriteOp for SaveBatch {
         if let Some((sender, attempt)) = self.attempt {
             (self.retries).finish(sender, attempt, published.first_id, result.is_ok());
         }
-        if result.is_err() && self.is_best_effort && matches!(self.form, SavedForm::Journal(_)) {
+        if result.is_err() && matches!(self.form, SavedForm::Journal(_)) {
             let last = published.advanced_by(batch.len - 1);
-            batch.channel.mark_write_behind(last.first_seq);
+            batch.channel.mark_refused(last.first_seq);
         }
 
         if result.is_err() && !self.is_best_effort {

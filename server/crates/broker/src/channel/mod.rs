@@ -105,8 +105,10 @@ struct ChannelInner {
     /// The hybrid logical clock (HLC) value of the last non-durable message, or 0 once that message
     /// is saved.
     unsaved_hlc: Hlc,
-    /// The last unsaved message that has no copy in the database's journal, or 0.
+    /// The last unsaved message that was not meant for the database's journal, or 0.
     write_behind_seq: Seq,
+    /// The last unsaved message whose commit to the journal has failed, or 0.
+    refused_seq: Seq,
     /// The channel's key in the [`ActivityIndex`], or 0.
     activity_key: Hlc,
     /// The highest sequence number seen on a durable message. The database assigns these.
@@ -482,6 +484,7 @@ impl Channel {
         }
         state.unsaved_hlc = Hlc::ZERO;
         state.write_behind_seq = Seq::ZERO;
+        state.refused_seq = Seq::ZERO;
         state.clear_history()
     }
 

@@ -20,8 +20,10 @@ pub struct UnsavedState {
     pub dropped_until: Option<Hlc>,
     /// Whether the cache has dropped the messages before `records` for lack of memory.
     pub has_loss: bool,
-    /// Whether any of the unsaved messages has no copy in the journal.
+    /// Whether any of the unsaved messages was not meant for the journal.
     pub has_write_behind: bool,
+    /// Whether the journal has a copy of every unsaved message.
+    pub is_journaled: bool,
     /// Whether the channel was removed from memory.
     pub is_removed: bool,
 }
@@ -29,7 +31,7 @@ pub struct UnsavedState {
 impl UnsavedState {
     /// Returns `true` if messages are missing, but the journal has all of them.
     pub fn is_recoverable(&self) -> bool {
-        self.has_loss && !self.has_write_behind
+        self.has_loss && self.is_journaled
     }
 }
 
@@ -74,6 +76,7 @@ impl Channel {
             dropped_until,
             has_loss,
             has_write_behind: state.write_behind_seq > Seq::ZERO,
+            is_journaled: state.write_behind_seq.max(state.refused_seq) == Seq::ZERO,
             is_removed: state.is_removed,
         }
     }
@@ -89,10 +92,10 @@ impl Channel {
     }
 
     /// Records that the message `seq` has not reached the journal after all.
-    pub fn mark_write_behind(&self, seq: Seq) {
+    pub fn mark_refused(&self, seq: Seq) {
         let mut state = self.state.lock();
         if state.unsaved_hlc > Hlc::ZERO {
-            state.write_behind_seq = state.write_behind_seq.max(seq);
+            state.refused_seq = state.refused_seq.max(seq);
         }
     }
 
@@ -107,6 +110,9 @@ impl Channel {
         }
         if seq >= state.write_behind_seq {
             state.write_behind_seq = Seq::ZERO;
+        }
+        if seq >= state.refused_seq {
+            state.refused_seq = Seq::ZERO;
         }
         state.history_index.memory() as isize - before as isize
     }

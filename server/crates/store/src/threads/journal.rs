@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 const MAX_AGE: Duration = Duration::from_secs(10);
 /// The size at which a generation ends. A larger one lets the retention drop more messages of a busy
 /// channel before they need a row, and takes longer to recover.
-const MAX_BYTES: usize = 32 << 20;
+const MAX_BYTES: usize = 64 << 20;
 /// On a nearly full disk, a generation leaves this many times its size for its rows.
 const DISK_HEADROOM: u64 = 8;
 /// The number of entries with idempotency keys at which a generation ends. The keys are thus saved

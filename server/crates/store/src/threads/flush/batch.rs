@@ -278,10 +278,11 @@ pub(crate) fn is_in_journaled_burst(channel: &Channel) -> bool {
     let is_recent = |(_, record): (Seq, CachedRecord<'_>)| {
         (0..MAX_BURST_PAUSE_MS).contains(&clock::timestamp().ms_since(record.at))
     };
-    !unsaved.has_write_behind
+    unsaved.is_journaled
         && !unsaved.has_loss
         && records.len() > LARGE_FLUSH
-        && records.iter().last().is_some_and(is_recent)
+        // If the channel has later messages, the backlog yields it again with them.
+        && (records.last_seq() < unsaved.last_seq || records.iter().last().is_some_and(is_recent))
 }
 
 /// Takes records from `source` until their [`cost`] reaches `max_cost`.
