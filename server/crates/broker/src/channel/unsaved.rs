@@ -54,19 +54,19 @@ impl Channel {
         let state = self.state.lock();
         let index = &state.history_index;
         let records = index.unsaved();
-        let dropped_until = if state.is_removed {
-            Some(state.unsaved_hlc).filter(|hlc| *hlc > Hlc::ZERO)
-        } else {
-            index.dropped_until()
-        };
         let last_missing = match &records {
             Some(records) => records.first_seq() - 1,
             None => state.seq,
         };
         let has_loss = if state.is_removed {
-            dropped_until.is_some()
+            state.unsaved_hlc > Hlc::ZERO
         } else {
             index.is_lost(last_missing)
+        };
+        let dropped_until = if state.is_removed || records.is_none() {
+            has_loss.then_some(state.unsaved_hlc)
+        } else {
+            index.dropped_until()
         };
         UnsavedState {
             last_seq: state.seq,
