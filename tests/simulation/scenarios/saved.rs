@@ -25,6 +25,7 @@ simulate!(
     burst_gets_its_rows_when_it_ends,
     due_schedule_survives_a_crash,
     idempotency_key_holds_across_servers_and_crashes,
+    concurrent_requests_with_one_key_are_one_message,
     idempotency_key_names_one_message_of_one_sender,
     idempotency_key_expires_on_a_quiet_hub,
     idempotency_keys_outlast_a_long_outage,
@@ -82,12 +83,12 @@ fn received(subscriber: &mut Client) -> Vec<String> {
     messages.map(|event| text(event.get("data"))).collect()
 }
 
-/// Sends a POST to `ops` without waiting for its response.
-fn start_post(hub: &Hub, body: &str) -> hubbub_tests::Socket {
+/// Sends a POST to `ops` without waiting for its response. Each of the `headers` ends with CRLF.
+fn start_post(hub: &Hub, headers: &str, body: &str) -> hubbub_tests::Socket {
     let mut socket = hub.socket();
     let length = body.len();
     socket.send(format!(
-        "POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
+        "POST /ops HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
     ));
     socket
 }
@@ -113,7 +114,7 @@ fn reply_waits_for_the_commit_and_delivery_does_not(world: &World) {
     let mut mqtt = Connect::default().connect_on(f.hub.socket());
 
     f.hub.stall_database(SECOND);
-    let mut post = start_post(&f.hub, "post");
+    let mut post = start_post(&f.hub, "", "post");
     text_client.send("publish ops text");
     // The library confirms publishes without an ID by a later ping.
     let publish = r#"{"op":"publish","channel":"ops","data":"keyed","once":"k1"}"#;
@@ -415,6 +416,18 @@ fn idempotency_key_holds_across_servers_and_crashes(world: &World) {
     assert_ne!(post(&alpha, "run-1"), first);
 }
 
+fn concurrent_requests_with_one_key_are_one_message(world: &World) {
+    let hubs = ["alpha", "beta", "gamma"].map(|name| world.hub_named(name).start());
+    world.advance(SECOND);
+    let texts = Vec::from_iter((0..10).map(|n| n.to_string()));
+    for text in &texts {
+        let key = format!("Idempotency-Key: {text}\r\n");
+        let _requests = hubs.each_ref().map(|hub| start_post(hub, &key, text));
+        world.advance(SECOND / 10);
+    }
+    assert_eq!(history(&hubs[0]), texts);
+}
+
 fn idempotency_key_names_one_message_of_one_sender(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     f.run("account add ann role=member");
@@ -591,9 +604,9 @@ fn retry_after_a_timeout_is_recognized(world: &World) {
     let hub = world.hub().start();
     hub.stall_database(5 * SECOND);
     // Concurrent requests are separate messages.
-    let mut sockets = vec![start_post(&hub, "x"), start_post(&hub, "x")];
+    let mut sockets = vec![start_post(&hub, "", "x"), start_post(&hub, "", "x")];
     world.advance(3 * SECOND);
-    sockets.push(start_post(&hub, "x"));
+    sockets.push(start_post(&hub, "", "x"));
     for socket in &mut sockets {
         http::read(socket).ok();
     }

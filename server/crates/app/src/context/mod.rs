@@ -22,6 +22,7 @@ use crate::clients::state::Watchers;
 use crate::paging::delivery::DeliveryService;
 use crate::paging::monitors::cache::MonitorCache;
 use crate::paging::state::PagingState;
+use crate::publish::claims::Claims;
 use crate::publish::retries::Retries;
 use crate::schedules::timers::Schedules;
 use event_listener::Event;
@@ -127,6 +128,7 @@ pub struct Server {
     pub effects: Arc<EffectContext>,
     /// Recognizes retries that have no idempotency key.
     pub(crate) retries: Arc<Retries>,
+    pub(crate) claims: Arc<Claims>,
     /// Runs transactions and queries.
     pub store: Arc<Store>,
     /// Logins, tokens and invitations.
@@ -211,6 +213,7 @@ impl Server {
         Ok(Arc::new(Server {
             rpc: Rpc::new(&cluster, &writer),
             retries: Arc::new(Retries::new(cluster.clone(), Rpc::new(&cluster, &writer))),
+            claims: Arc::default(),
             pre_login_limits: Limits {
                 max_line: broker.limits.max_line.min(MAX_PRE_LOGIN_BYTES),
                 max_frame,

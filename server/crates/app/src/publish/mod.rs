@@ -7,6 +7,7 @@
 //!   its acknowledgments are sent to the connection afterwards.
 //! - A task or a command passes one message to [`Server::publish_message`], and awaits the commit.
 
+pub(crate) mod claims;
 pub(crate) mod database_watcher;
 pub(crate) mod durable;
 pub(crate) mod effects;

@@ -1,6 +1,7 @@
 //! Completes the deduplication cache from the peers and the database, for clients that retry a publish
 //! on another server or after a crash.
 
+use super::claims::Ticket;
 use super::idempotency::scope_keys;
 use super::retries;
 use crate::context::{Caller, Result, Server};
@@ -34,6 +35,8 @@ struct FirstKey {
     prefix: String,
     /// The numeric suffix of the first key.
     number: u64,
+    /// The asking server's claim to the keys, if it has one.
+    ticket: Option<Ticket>,
 }
 
 /// The publish receipt for a range of idempotency keys in a peer's deduplication cache.
@@ -85,18 +88,25 @@ impl Server {
         let channel = channel.to_owned();
         let server = self.clone();
         self.spawn_pending(client, async move {
-            (server.look_up_keys(&channel, &keys.prefix, keys.number)).await;
+            (server.look_up_keys(&channel, &keys.prefix, keys.number, None)).await;
         });
         true
     }
 
     /// Caches the receipts of a channel's keys with this scoped prefix, from `number` on. Skips the
     /// sources that do not respond in time, because live delivery must go on without them.
-    pub(super) async fn look_up_keys(&self, channel: &str, prefix: &str, number: u64) {
+    pub(super) async fn look_up_keys(
+        &self,
+        channel: &str,
+        prefix: &str,
+        number: u64,
+        ticket: Option<Ticket>,
+    ) {
         let first = FirstKey {
             channel: channel.to_owned(),
             prefix: prefix.to_owned(),
             number,
+            ticket,
         };
         let reachable = self.ask_peers(&first).await;
         if self.store.is_in_memory {
@@ -137,6 +147,7 @@ impl Server {
                 channel,
                 prefix,
                 number,
+                ..
             } = &first;
             // The journals come first, so that a concurrent recovery cannot hide a key from both.
             let mut ranges = Vec::new();
@@ -190,6 +201,13 @@ impl Server {
 }
 
 async fn local_receipts(server: Arc<Server>, first: FirstKey) -> Result<Vec<RemoteReceipt>> {
+    if let Some(ticket) = &first.ticket {
+        let claims = &server.claims;
+        claims
+            .wait_for_earlier(&first.channel, &first.prefix, ticket)
+            .await;
+    }
+
     let broker = &server.broker;
     let entries = broker.dedup.lock().entries_from(
         &first.channel,

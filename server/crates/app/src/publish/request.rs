@@ -1,5 +1,6 @@
 //! Publishes the single message of an HTTP request, and recognizes the request's retries.
 
+use super::claims::Claim;
 use super::idempotency::scope_keys;
 use super::retries::Attempt;
 use super::submission::Acks;
@@ -19,24 +20,29 @@ const RETRY_WINDOW: Duration = Duration::from_secs(15 * 60);
 ///
 /// Its prefix is a hash of the header, and its number a fingerprint of the message. Another message
 /// under the same header is thus never taken for a duplicate.
-pub struct RequestKey(IdempotencyKeys<'static>);
+pub struct RequestKey {
+    keys: IdempotencyKeys<'static>,
+    /// Set by [`Server::check_request_key`], and released by [`publish_command`].
+    claim: Option<Claim>,
+}
 
 impl RequestKey {
     /// `content` is whatever a retry of the request repeats.
     pub fn new(header: &str, content: &[&str]) -> RequestKey {
         // 14 hexadecimal digits are within the range of a key's number.
         let fingerprint = u64::from_str_radix(&digest(content)[..14], 16);
-        RequestKey(IdempotencyKeys {
+        let keys = IdempotencyKeys {
             index: 0,
             count: 1,
             prefix: digest(&[header]).into(),
             number: fingerprint.expect("a digest is hexadecimal"),
-        })
+        };
+        RequestKey { keys, claim: None }
     }
 
     /// Returns an identifier that is the same for all requests with this header.
     pub fn id(&self) -> &str {
-        &self.0.prefix
+        &self.keys.prefix
     }
 }
 
@@ -50,28 +56,31 @@ impl Server {
         &self,
         caller: &Caller,
         channel: &str,
-        key: &RequestKey,
+        key: &mut RequestKey,
     ) -> Result<bool> {
         let grant = self.authorize_publish(caller, channel, Now::read())?;
-        let keys = scope_keys(&self.key_scope(caller), &key.0);
+        let keys = scope_keys(&self.key_scope(caller), &key.keys);
         let find_number = || {
             let mut dedup = self.broker.dedup.lock();
             let entries = dedup.entries_from(grant.name(), &keys.prefix, 0, 1, clock::now());
             entries.first().map(|(number, ..)| *number)
         };
         if find_number().is_none() {
-            self.look_up_keys(grant.name(), &keys.prefix, 0).await;
+            let claim = (self.claims).claim(grant.name(), &keys.prefix, &self.broker.origin);
+            let ticket = key.claim.insert(claim).ticket().clone();
+            self.look_up_keys(grant.name(), &keys.prefix, 0, Some(ticket))
+                .await;
         }
         Ok(find_number().is_none_or(|number| number == keys.number))
     }
 }
 
-/// Runs a single `publish` command. Its retries are recognized by `key`, by the argument `once`, or
+/// Runs a single `publish` command. Its retries are recognized by `request_key`, by the argument `once`, or
 /// else by their content.
 pub fn publish_command(
     call: Call<'_>,
     delivery_scope: DeliveryScope,
-    key: Option<&RequestKey>,
+    request_key: Option<RequestKey>,
 ) -> Result<Outcome> {
     let Call {
         server,
@@ -86,7 +95,7 @@ pub fn publish_command(
     // `once` is the protocol's name for the idempotency key.
     let key = match command.text("once")? {
         Some(once) => Some(IdempotencyKeys::new(once, 0)?),
-        None => key.map(|key| key.0.clone()),
+        None => request_key.as_ref().map(|key| key.keys.clone()),
     };
     let attempt = match &key {
         // A key alone expires too soon for a sender that backs off during a long outage.

@@ -27,8 +27,8 @@ impl HttpSession {
             Some(Value::Text(raw) | Value::Json(raw)) => raw,
             None => "",
         });
-        let key = request_key(request, &content);
-        if let Some(key) = &key {
+        let mut key = request_key(request, &content);
+        if let Some(key) = &mut key {
             let channel = command.required("channel")?;
             self.check_request_key(&channel, key).await?;
         }
@@ -40,7 +40,7 @@ impl HttpSession {
     pub(super) async fn check_request_key(
         &self,
         channel: &str,
-        key: &RequestKey,
+        key: &mut RequestKey,
     ) -> Result<(), HttpError> {
         let check = (self.shared.server).check_request_key(&self.caller, channel, key);
         if self.wait_for(check).await? {

@@ -646,14 +646,14 @@ impl HttpSession {
             publication.headers.as_json().unwrap_or_default(),
             publication.filename.as_deref().unwrap_or_default(),
         ];
-        let key = request_key(request, &content);
+        let mut key = request_key(request, &content);
         let mut file = None;
         if publication.filename.is_some() {
             file = Some(Box::pin(self.attach_file(&mut publication, request, body)).await?);
         }
 
         let due = publication.due.take();
-        if let Some(key) = &key {
+        if let Some(key) = &mut key {
             if due.is_none() {
                 Box::pin(self.check_request_key(&publication.channel, key)).await?;
             } else if publication.headers.get("sequence").is_none() {
@@ -681,7 +681,7 @@ impl HttpSession {
             }
             match due {
                 Some(due) => hubbub_app::schedule_notification(call, due),
-                None => hubbub_app::publish_command(call, scope, key.as_ref()),
+                None => hubbub_app::publish_command(call, scope, key),
             }
         });
         let result = published.await;
@@ -786,7 +786,7 @@ impl HttpSession {
         }
         let result = self.execute(command, |call| match spec.op {
             // `hubbub_app::run` leaves this command to the protocols.
-            Op::Publish => hubbub_app::publish_command(call, DeliveryScope::Cluster, key.as_ref()),
+            Op::Publish => hubbub_app::publish_command(call, DeliveryScope::Cluster, key),
             _ => hubbub_app::run(call),
         });
         Ok(response::reply(result.await?))
