@@ -1,7 +1,7 @@
 //! Completes the deduplication cache from the peers and the database, for clients that retry a publish
 //! on another server or after a crash.
 
-use super::claims::Ticket;
+use super::claims::{Claim, Ticket};
 use super::idempotency::scope_keys;
 use super::retries;
 use crate::context::{Caller, Result, Server};
@@ -15,18 +15,19 @@ use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_store::messages::keys;
 use hubbub_store::{ALL_CHANNELS, Pending, READ_TIMEOUT, journal};
 use serde::{Deserialize, Serialize};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The most ranges of keys that one lookup reads from the database. It exceeds the number of lines
 /// that the client library can have to resend.
 const MAX_STORED_RANGES: usize = 20_000;
-/// The peers are asked again if the database has taken longer than this. The client may have given up
-/// meanwhile, and retried on one of them.
-const MAX_ANSWER_AGE: Duration = Duration::from_millis(100);
+/// If the database takes longer than this, a lookup gives up its claim, and asks the peers again
+/// afterwards. The client may have retried on one of them, which must not wait for this database.
+const MAX_CLAIM_TIME: Duration = Duration::from_millis(100);
 
 /// Returns the receipts in a peer's deduplication cache, from one key on.
-const RECEIPTS: Procedure<FirstKey, Vec<RemoteReceipt>> = Procedure::new("receipts");
+const RECEIPTS: Procedure<(FirstKey, Ticket), Vec<RemoteReceipt>> = Procedure::new("receipts");
 
 #[derive(Clone, Serialize, Deserialize)]
 struct FirstKey {
@@ -35,8 +36,6 @@ struct FirstKey {
     prefix: String,
     /// The numeric suffix of the first key.
     number: u64,
-    /// The asking server's claim to the keys, if it has one.
-    ticket: Option<Ticket>,
 }
 
 /// The publish receipt for a range of idempotency keys in a peer's deduplication cache.
@@ -88,29 +87,23 @@ impl Server {
         let channel = channel.to_owned();
         let server = self.clone();
         self.spawn_pending(client, async move {
-            (server.look_up_keys(&channel, &keys.prefix, keys.number, None)).await;
+            (server.look_up_keys(&channel, &keys.prefix, keys.number)).await;
         });
         true
     }
 
     /// Caches the receipts of a channel's keys with this scoped prefix, from `number` on. Skips the
-    /// sources that do not respond in time, because live delivery must go on without them.
-    pub(super) async fn look_up_keys(
-        &self,
-        channel: &str,
-        prefix: &str,
-        number: u64,
-        ticket: Option<Ticket>,
-    ) {
+    /// sources that do not respond in time, because live delivery must go on without them. No peer
+    /// finds the keys new while the returned claim is held.
+    pub(super) async fn look_up_keys(&self, channel: &str, prefix: &str, number: u64) -> Claim {
         let first = FirstKey {
             channel: channel.to_owned(),
             prefix: prefix.to_owned(),
             number,
-            ticket,
         };
-        let reachable = self.ask_peers(&first).await;
+        let (claim, reachable) = self.ask_peers(&first).await;
         if self.store.is_in_memory {
-            return;
+            return claim;
         }
 
         let started = clock::now();
@@ -119,23 +112,31 @@ impl Server {
         } else {
             READ_TIMEOUT
         };
-        let read = self.read_keys(first.clone(), reachable);
-        if let Some(Ok(ranges)) = rt::timeout_at(started + timeout, read).await {
-            self.cache_keys(ranges).await;
+        let mut read = pin!(async {
+            let read = self.read_keys(first.clone(), reachable);
+            if let Some(Ok(ranges)) = rt::timeout_at(started + timeout, read).await {
+                self.cache_keys(ranges).await;
+            }
+        });
+        if (rt::timeout_at(started + MAX_CLAIM_TIME, &mut read).await).is_some() {
+            return claim;
         }
-        if clock::since(started) > MAX_ANSWER_AGE {
-            self.ask_peers(&first).await;
-        }
+        drop(claim);
+        read.await;
+        self.ask_peers(&first).await.0
     }
 
-    /// Caches the peers' receipts. Returns the origins of the peers that have responded.
-    async fn ask_peers(&self, first: &FirstKey) -> Vec<Arc<str>> {
+    /// Claims the keys, and caches the peers' receipts. Also returns the origins of the peers that have
+    /// responded.
+    async fn ask_peers(&self, first: &FirstKey) -> (Claim, Vec<Arc<str>>) {
+        let claim = (self.claims).claim(&first.channel, &first.prefix, &self.broker.origin);
+        let request = (first.clone(), claim.ticket().clone());
         let peers = self.cluster.peers.all().into();
         let timeout = self.cluster.peer_timeout;
-        let responses = self.rpc.gather(&RECEIPTS, first, peers, timeout).await;
+        let responses = self.rpc.gather(&RECEIPTS, &request, peers, timeout).await;
         let rows = responses.results.into_iter().flatten().collect();
         record(&self.broker, first, rows);
-        responses.origins
+        (claim, responses.origins)
     }
 
     /// Reads keys from their table, and from the journals of the servers that are not `reachable`.
@@ -147,7 +148,6 @@ impl Server {
                 channel,
                 prefix,
                 number,
-                ..
             } = &first;
             // The journals come first, so that a concurrent recovery cannot hide a key from both.
             let mut ranges = Vec::new();
@@ -200,13 +200,13 @@ impl Server {
     }
 }
 
-async fn local_receipts(server: Arc<Server>, first: FirstKey) -> Result<Vec<RemoteReceipt>> {
-    if let Some(ticket) = &first.ticket {
-        let claims = &server.claims;
-        claims
-            .wait_for_earlier(&first.channel, &first.prefix, ticket)
-            .await;
-    }
+async fn local_receipts(
+    server: Arc<Server>,
+    (first, ticket): (FirstKey, Ticket),
+) -> Result<Vec<RemoteReceipt>> {
+    (server.claims)
+        .wait_for_earlier(&first.channel, &first.prefix, &ticket)
+        .await;
 
     let broker = &server.broker;
     let entries = broker.dedup.lock().entries_from(

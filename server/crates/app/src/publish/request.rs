@@ -66,10 +66,7 @@ impl Server {
             entries.first().map(|(number, ..)| *number)
         };
         if find_number().is_none() {
-            let claim = (self.claims).claim(grant.name(), &keys.prefix, &self.broker.origin);
-            let ticket = key.claim.insert(claim).ticket().clone();
-            self.look_up_keys(grant.name(), &keys.prefix, 0, Some(ticket))
-                .await;
+            key.claim = Some(self.look_up_keys(grant.name(), &keys.prefix, 0).await);
         }
         Ok(find_number().is_none_or(|number| number == keys.number))
     }
