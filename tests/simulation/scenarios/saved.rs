@@ -20,6 +20,7 @@ simulate!(
     recovery_does_not_bring_back_a_deleted_channel,
     journal_restores_what_the_cache_has_dropped,
     refused_messages_that_the_cache_has_dropped_leave_a_gap,
+    unconfirmed_flush_does_not_shorten_the_history,
     flood_keeps_only_its_retention_in_the_journal,
     refused_flood_makes_no_message_obsolete,
     burst_gets_its_rows_when_it_ends,
@@ -314,6 +315,21 @@ fn refused_messages_that_the_cache_has_dropped_leave_a_gap(world: &World) {
     assert!(rows(world, "ops").len() < 300);
     let evicted = world.sql("SELECT name FROM channel WHERE name = 'ops' AND evicted_hlc > 0");
     assert_eq!(evicted, ["ops"]);
+}
+
+fn unconfirmed_flush_does_not_shorten_the_history(world: &World) {
+    let hub = world.hub().args(["--history-messages=8"]).start();
+    let mut client = hub.operator();
+    let texts = Vec::from_iter((0..8).map(|n| n.to_string()));
+    for (index, text) in texts.iter().enumerate() {
+        if index == 1 {
+            world.set_database_fault(Some(DatabaseFault::LosesConfirmations));
+        }
+        client.call(&format!("publish ops {text}"));
+        world.advance(10 * SECOND);
+        world.set_database_fault(None);
+    }
+    assert_eq!(rows(world, "ops"), texts);
 }
 
 fn flood_keeps_only_its_retention_in_the_journal(world: &World) {

@@ -109,6 +109,8 @@ pub(super) struct DatabaseWriter {
     next_flush: Instant,
     /// The earliest time at which a flush may stage messages.
     pub(super) next_staging: Instant,
+    /// Whether the last flush may have staged its messages although it has failed.
+    pub(super) is_flush_in_doubt: bool,
     /// Limits complete flushes to [`FLUSH_RATE`].
     flushes: TokenBucket,
     flush_pacer: Pacer,
@@ -173,6 +175,7 @@ impl DatabaseWriter {
             logged_errors: Vec::new(),
             next_flush: clock::now(),
             next_staging: clock::now(),
+            is_flush_in_doubt: false,
             flushes: TokenBucket::new(clock::now()),
             flush_pacer: Pacer::new(&PAUSE_FACTORS),
             indexer: Some(Indexer::new()),

@@ -3,7 +3,7 @@
 use crate::messages::retention::{self, cost};
 use crate::messages::{history, keys, unclean_stop};
 use crate::threads::history_writer::DatabaseWriter;
-use crate::{BatchSize, Durability, Error, Record, Transaction, WriteIntent};
+use crate::{BatchSize, Durability, Error, ErrorKind, Record, Transaction, WriteIntent};
 use hubbub_broker::{Broker, CachedRecord, Channel, RecordBuffer, UnsavedState};
 use hubbub_shared::clock;
 use hubbub_shared::message::Seq;
@@ -207,7 +207,12 @@ impl DatabaseWriter {
             unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)
         };
 
-        self.transact(Durability::Relaxed, &intents, |transaction| {
+        let follows_doubt = self.is_flush_in_doubt;
+        let result = self.transact(Durability::Relaxed, &intents, |transaction| {
+            if follows_doubt {
+                // Staged twice, a message would count twice towards its channel's limit.
+                transaction.merge_staged()?;
+            }
             let is_at_channel_limit = channels.iter().any(is_evicted)
                 && retention::exceeds_channel_limit(transaction, broker.limits.max_channels)?;
             let mut losses = Vec::new();
@@ -256,7 +261,11 @@ impl DatabaseWriter {
             }
             unclean_stop::mark_write_behind(transaction, &write_behind)?;
             history::record_evicted_channels(transaction, &losses)
-        })?;
+        });
+        self.is_flush_in_doubt = result.as_ref().is_err_and(|error| {
+            follows_doubt || matches!(error.kind, ErrorKind::InDoubt | ErrorKind::Io)
+        });
+        result?;
 
         self.schedule_sync();
         Ok(())
