@@ -758,6 +758,7 @@ mod tests {
             size_of::<F>()
         }
         let task = future_size(ConnectionHandler::serve);
+        // With the counters of its `Arc`, a client fills an allocation of 512 bytes.
         let client = size_of::<Client>();
         assert!(
             task <= 240 && client <= 496,

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
@@ -80,12 +80,16 @@ pub struct Client {
     stream_format: AtomicCell<Option<&'static Format>>,
     /// Whether the client has requested message IDs.
     wants_ids: AtomicBool,
-    /// Whether this connection has opted out of direct messages.
-    direct_disabled: AtomicBool,
-    /// Whether the principal is authorized to receive direct messages.
-    direct_allowed: AtomicBool,
+    /// Why the connection receives no direct messages, as a set of [`DirectBlock`] bits.
+    direct_blocks: AtomicU8,
     closed: Event,
     state: Mutex<ClientInner>,
+}
+
+/// A reason why a connection receives no direct messages.
+enum DirectBlock {
+    OptedOut = 0b01,
+    Unauthorized = 0b10,
 }
 
 struct ClientInner {
@@ -384,8 +388,7 @@ impl Client {
             is_protocol_detected: AtomicBool::new(false),
             stream_format: AtomicCell::new(None),
             wants_ids: AtomicBool::new(false),
-            direct_disabled: AtomicBool::new(false),
-            direct_allowed: AtomicBool::new(true),
+            direct_blocks: AtomicU8::new(0),
             closed: Event::new(),
             state: Mutex::new(ClientInner {
                 name,
@@ -470,20 +473,26 @@ impl Client {
 
     /// Returns `true` if direct messages can be delivered to this connection.
     pub fn accepts_direct(&self) -> bool {
-        self.format().receives_messages
-            && !self.direct_disabled.load(Ordering::Relaxed)
-            && self.direct_allowed.load(Ordering::Relaxed)
+        self.format().receives_messages && self.direct_blocks.load(Ordering::Relaxed) == 0
     }
 
     /// Sets whether the principal is authorized to receive direct messages.
     pub fn set_direct_allowed(&self, is_allowed: bool) {
-        self.direct_allowed.store(is_allowed, Ordering::Relaxed);
+        self.set_direct_block(DirectBlock::Unauthorized, !is_allowed);
     }
 
     /// Opts this connection in to or out of direct messages.
     pub fn set_accepts_direct(&self, accepts_direct: bool) {
-        self.direct_disabled
-            .store(!accepts_direct, Ordering::Relaxed);
+        self.set_direct_block(DirectBlock::OptedOut, !accepts_direct);
+    }
+
+    fn set_direct_block(&self, block: DirectBlock, is_set: bool) {
+        let bit = block as u8;
+        if is_set {
+            self.direct_blocks.fetch_or(bit, Ordering::Relaxed);
+        } else {
+            self.direct_blocks.fetch_and(!bit, Ordering::Relaxed);
+        }
     }
 
     /// Sets the format once the protocol is detected. Later calls have no effect.
