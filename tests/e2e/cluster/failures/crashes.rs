@@ -1,7 +1,7 @@
 //! How peers and clients handle a server that crashes or hangs.
 
 use crate::cluster::library::library_client;
-use crate::cluster::{SequenceTracker, report_time, wait_resolvable};
+use crate::cluster::{SequenceTracker, report_time, sys_events, wait_resolvable};
 use hubbub_client::Delivery;
 use hubbub_tests::cluster::{NAMES, missing, view};
 use hubbub_tests::{Client, Cluster, Encoding, Program, wait};
@@ -157,9 +157,10 @@ fn crash_is_reported_once_and_clients_fail_over() {
     }
 }
 
-/// Suspends the last of three servers for `duration`, and checks that its peers declare it dead if
-/// and only if `expect_dead` is set.
-fn check_suspended_server(duration: Duration, expect_dead: bool) {
+/// Suspends the last of three servers until its peers have declared it dead if `expect_dead` is set,
+/// and otherwise for a time that they must tolerate.
+fn check_suspended_server(expect_dead: bool) {
+    const TOLERATED: Duration = Duration::from_secs(3);
     let cluster = Cluster::with_default_peer_timeout(3);
     let names = ["ann", "bob", "carl"];
     let mut clients: Vec<Client> = (0..3)
@@ -191,11 +192,19 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
             && listed.iter().any(|client| client["name"] == "bob")
     );
 
+    // An overloaded server takes several times as long to declare a peer dead.
+    let mut server_events = Vec::new();
     let mut n = 0;
-    while paused_at.elapsed() < duration {
-        // The remaining servers keep delivering.
+    while paused_at.elapsed() < TOLERATED || (expect_dead && server_events.is_empty()) {
+        assert!(
+            paused_at.elapsed() < wait::DEFAULT_TIMEOUT,
+            "gamma was not declared dead"
+        );
+        server_events.extend(sys_events(&mut watcher));
+
+        // The remaining servers keep delivering. Waiting for the disk would prolong the suspension.
         let (ann, other_clients) = clients.split_at_mut(1);
-        ann[0].call(&format!("publish room {n}")).ok();
+        ann[0].publish_without_reply("room", &n.to_string());
         loop {
             let event = other_clients[0].message();
             trackers[1].record(&event);
@@ -260,7 +269,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
         }
     }
 
-    let server_events: Vec<String> = crate::cluster::sys_events(&mut watcher);
+    server_events.extend(sys_events(&mut watcher));
     if expect_dead {
         assert_eq!(
             server_events,
@@ -301,10 +310,10 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
 
 #[test]
 fn briefly_suspended_server_loses_nothing() {
-    check_suspended_server(Duration::from_secs(3), /* expect_dead */ false);
+    check_suspended_server(/* expect_dead */ false);
 }
 
 #[test]
 fn server_is_declared_dead_during_long_suspension_and_rejoins() {
-    check_suspended_server(Duration::from_secs(12), /* expect_dead */ true);
+    check_suspended_server(/* expect_dead */ true);
 }
