@@ -381,6 +381,8 @@ fn burst_gets_its_rows_when_it_ends(world: &World) {
 fn due_schedule_survives_a_crash(world: &World) {
     let mut f = Fixture::start(world.hub());
     let mut subscriber = f.subscriber("ops");
+    // The scheduler postpones what it finds at its start.
+    world.advance(SECOND);
     f.run("schedule ops 1.2s reminder");
     delay_flush(world, &f.hub);
     subscriber.message();

@@ -1,8 +1,8 @@
 //! Uses, through the protocols, everything that [`super::record`] has stored.
 
 use super::{
-    CALENDAR_SECRET, INVITATION, JOIN_GROUP, MQTT_SESSION, PASSWORD, PING_KEY, RECORDING_TIME,
-    RESTRICTED_TOKEN, TOKEN,
+    CALENDAR_SECRET, INVITATION, JOIN_GROUP, KEYED_TEXTS, MQTT_SESSION, PASSWORD, PING_KEY,
+    RECORDING_TIME, RESTRICTED_TOKEN, TOKEN, post_with_key,
 };
 use crate::fixture::{Fixture, NOTHING, history_texts, is_notice, summary, text};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -45,6 +45,19 @@ pub(super) fn added_in_0_5(world: &World) {
     assert_eq!(events[2]["note"], "a new hinge is ordered");
     f.run("alert open lab.door key=ajar the door is ajar");
     assert_eq!(f.alert("lab.door", "ajar")["state"], "acked");
+}
+
+/// Like [`everything`], for what the fixtures before 0.6.0 lack.
+pub(super) fn added_in_0_6(world: &World) {
+    world.suspend(RECORDING_TIME + MINUTE);
+    let f = Fixture::start(world.hub());
+    let mut bob = f.login(TOKEN);
+    assert_eq!(history_texts(&mut bob, "builds"), KEYED_TEXTS);
+
+    for text in KEYED_TEXTS {
+        post_with_key(&f.hub, TOKEN, text);
+    }
+    assert_eq!(history_texts(&mut bob, "builds"), KEYED_TEXTS);
 }
 
 fn conversations(f: &Fixture) {

@@ -5,7 +5,7 @@
 mod check;
 mod record;
 
-use hubbub_simulation::{MINUTE, World, migrated_schema};
+use hubbub_simulation::{Hub, MINUTE, World, migrated_schema};
 use hubbub_tests::Backend;
 use hubbub_tests::client::brokers::Connect;
 use std::path::{Path, PathBuf};
@@ -32,6 +32,14 @@ const MQTT_SESSION: Connect<'_> = Connect {
     will: None,
     token: TOKEN,
 };
+/// The messages in `builds`. Each text is also its message's idempotency key.
+const KEYED_TEXTS: [&str; 5] = ["queued", "started", "compiled", "tested", "shipped"];
+
+fn post_with_key(hub: &Hub, token: &str, text: &str) {
+    let authorization = format!("Authorization: Bearer {token}");
+    let key = format!("Idempotency-Key: {text}");
+    hub.http("POST /builds", &[&authorization, &key], text).ok();
+}
 
 macro_rules! on_backend {
     ($backend:ident: $($(#[$attribute:meta])* $name:ident),*) => {$(
@@ -67,8 +75,12 @@ fn released_databases_are_usable(backend: Backend) {
         println!("checking {}", path.display());
         World::run_on_dump(backend, &path, check::everything);
         let release = path.parent().unwrap();
-        if !release.ends_with("0.3.0") && !release.ends_with("0.4.0") {
-            World::run_on_dump(backend, &path, check::added_in_0_5);
+        if release.ends_with("0.3.0") || release.ends_with("0.4.0") {
+            continue;
+        }
+        World::run_on_dump(backend, &path, check::added_in_0_5);
+        if !release.ends_with("0.5.0") {
+            World::run_on_dump(backend, &path, check::added_in_0_6);
         }
     }
 }
@@ -206,6 +218,7 @@ fn recorder_works(backend: Backend) {
     std::fs::write(&file, &dump).unwrap();
     World::run_on_dump(backend, file.path(), check::everything);
     World::run_on_dump(backend, file.path(), check::added_in_0_5);
+    World::run_on_dump(backend, file.path(), check::added_in_0_6);
 
     if let Some(version) = std::env::var_os("RECORD_FIXTURE") {
         assert_eq!(

@@ -1,8 +1,8 @@
 //! Fills a hub with one of everything, and dumps its database.
 
 use super::{
-    CALENDAR_SECRET, INVITATION, JOIN_GROUP, MQTT_SESSION, PASSWORD, PING_KEY, RECORDING_TIME,
-    RESTRICTED_TOKEN, TOKEN,
+    CALENDAR_SECRET, INVITATION, JOIN_GROUP, KEYED_TEXTS, MQTT_SESSION, PASSWORD, PING_KEY,
+    RECORDING_TIME, RESTRICTED_TOKEN, TOKEN, post_with_key,
 };
 use crate::fixture::{Fixture, NOTHING, device, text};
 use hubbub_auth::{digest, token_id_and_hash};
@@ -91,7 +91,8 @@ pub(super) fn everything(world: &World) -> String {
         world.advance(3 * SECOND);
     }
     added_in_0_5(&mut f);
-    world.advance(end.duration_since(clock::now()));
+    world.advance((end - 2 * SECOND).duration_since(clock::now()));
+    added_in_0_6(world, &f, &token);
     f.hub.kill();
 
     let dump = world.dump();
@@ -290,6 +291,16 @@ fn added_in_0_5(f: &mut Fixture) {
     ] {
         f.run(command);
     }
+}
+
+/// Leaves messages with idempotency keys, the last of which is only in the journal.
+fn added_in_0_6(world: &World, f: &Fixture, token: &str) {
+    for text in KEYED_TEXTS {
+        world.advance(SECOND / 4);
+        post_with_key(&f.hub, token, text);
+    }
+    let rows = world.sql("SELECT message FROM history WHERE channel = 'builds'");
+    assert!(rows.len() < KEYED_TEXTS.len(), "{rows:?}");
 }
 
 /// Leaves a retained message, and a session with a queued message and an unreleased packet ID.
