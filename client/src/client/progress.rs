@@ -20,7 +20,7 @@ const EVICTION_INTERVAL: usize = 256;
 /// The messages of a subscription that a program has processed. Serialize it, and pass it to
 /// [`Client::resume`](crate::Client::resume) after a restart.
 ///
-/// Unlike a [`Cursor`](crate::Cursor), it also knows which earlier messages are still missing.
+/// Unlike a [`Cursor`], it also knows which earlier messages are still missing.
 /// Record messages and gaps in the order in which the subscription yields them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Progress {
