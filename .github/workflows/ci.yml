@@ -64,7 +64,7 @@ jobs:
       # Debian 12's Node is too old.
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

@@ -11,6 +11,7 @@ use hubbub_server::app::{self, systemd};
 use hubbub_server::config::{self, HostInfo, LoadedConfig, RESERVED_FDS, ServerSelector};
 use hubbub_server::control;
 use hubbub_shared::host;
+use hubbub_workspace_hack as _;
 use log::LevelFilter;
 use rustix::process::{Resource, getrlimit, getuid};
 use std::alloc::System;

@@ -5,6 +5,7 @@ mod cli;
 mod commands;
 mod text_args;
 
+use hubbub_workspace_hack as _;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

@@ -141,7 +141,7 @@ fn initial_connect_skips_unresponsive_address() {
     run(async {
         let beta = Hub::start("beta");
         let unresponsive = black_hole().await;
-        let both = Options::from_servers(&format!("{},{}", &unresponsive, beta.addr()));
+        let both = Options::from_servers(&format!("{unresponsive},{}", beta.addr()));
         let client = both
             .connect_timeout(Duration::from_secs(10))
             .connect()

@@ -13,6 +13,7 @@ use crate::protocol::event::StoredDirect;
 use crate::protocol::limits::{MAX_COMMAND_KEYS, MAX_ID_BYTES};
 use crate::protocol::reply::Reply;
 use std::borrow::Cow;
+use std::fmt::NumBuffer;
 use std::ops::Range;
 
 /// An error from parsing a command.
@@ -335,7 +336,7 @@ pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) -
     out.extend_from_slice(br#"","from":""#);
     out.extend_from_slice(message.from.as_bytes());
     out.extend_from_slice(br#"","seq":"#);
-    out.extend_from_slice(itoa::Buffer::new().format(message.seq.get()).as_bytes());
+    write_number(out, message.seq.get());
     let last_digit = out.len() - 1;
     out.extend_from_slice(br#","origin":""#);
     out.extend_from_slice(message.origin.as_bytes());
@@ -462,12 +463,11 @@ fn push_published(id: Option<&str>, published: &PublishedRef<'_>, out: &mut Vec<
     out.extend_from_slice(br#","ok":{"origin":""#);
     out.extend_from_slice(published.origin.as_bytes());
     out.extend_from_slice(br#"","seq":"#);
-    let mut digits = itoa::Buffer::new();
-    out.extend_from_slice(digits.format(published.seq.get()).as_bytes());
+    write_number(out, published.seq.get());
     out.extend_from_slice(br#","id":""#);
     out.extend_from_slice(&published.id.to_text());
     out.extend_from_slice(br#"","subscribers":"#);
-    out.extend_from_slice(digits.format(published.subscribers).as_bytes());
+    write_number(out, published.subscribers);
     out.extend_from_slice(b"}}");
 }
 
@@ -539,6 +539,11 @@ fn push_member(key: &str, value: &str, out: &mut Vec<u8>) {
     push_json_string(key, out);
     out.push(b':');
     push_json_string(value, out);
+}
+
+#[inline]
+fn write_number(out: &mut Vec<u8>, number: u64) {
+    out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
 }
 
 #[cfg(test)]

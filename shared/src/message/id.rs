@@ -161,8 +161,8 @@ impl MessageId {
             low,
         ];
         let mut text = [0; LENGTH];
-        for (chunk, pair) in text.chunks_exact_mut(2).zip(pairs) {
-            chunk.copy_from_slice(&DIGIT_PAIRS[(pair % PAIR_COUNT) as usize]);
+        for (chunk, pair) in text.as_chunks_mut().0.iter_mut().zip(pairs) {
+            *chunk = DIGIT_PAIRS[(pair % PAIR_COUNT) as usize];
         }
         text
     }

@@ -146,7 +146,7 @@ fn switch_to(terminal: &Terminal, name: &str) {
     terminal.press("ctrl-k");
     terminal.type_line(name);
     terminal.wait_for(&format!("{name} in the header"), |screen| {
-        let header = screen.rows(0, screen.size().1).next()?;
+        let header = screen.rows(0, screen.size().1.get()).next()?;
         header.contains(name).then_some(())
     });
 }
@@ -155,7 +155,7 @@ fn switch_to(terminal: &Terminal, name: &str) {
 #[track_caller]
 fn wait_for_sidebar_entry(terminal: &Terminal, expected: &str) {
     terminal.wait_for(&format!("{expected:?} in the sidebar"), |screen| {
-        let mut rows = screen.rows(0, screen.size().1);
+        let mut rows = screen.rows(0, screen.size().1.get());
         rows.any(|row| {
             let cell = row.split('│').next().unwrap_or_default();
             let words: Vec<_> = cell.split_whitespace().skip(1).collect();

@@ -66,7 +66,7 @@ fn child_that_appends() {
     };
     let mut database = open(Path::new(&dir));
     let mut out = std::io::stdout();
-    for count in 0.. {
+    for count in 0..usize::MAX {
         let durability = if count % 8 == 0 {
             Durability::Relaxed
         } else {

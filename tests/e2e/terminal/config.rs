@@ -60,7 +60,7 @@ fn config_errors_are_reported_with_location_before_startup() {
     let bob = start_with_home(&hub, &home);
     assert_eq!(bob.exit_code(), EXIT_USAGE);
     bob.wait_for("one line per error", |screen| {
-        let rows: Vec<String> = screen.rows(0, screen.size().1).collect();
+        let rows: Vec<String> = screen.rows(0, screen.size().1.get()).collect();
         (rows
             .iter()
             .filter(|row| row.starts_with("hubbub: "))
@@ -95,7 +95,7 @@ fn config_errors_are_reported_with_location_before_startup() {
 
 /// Returns the screen's rows joined without separators, so that wrapped text can be matched.
 fn unwrapped_text(screen: &vt100::Screen) -> String {
-    screen.rows(0, screen.size().1).collect()
+    screen.rows(0, screen.size().1.get()).collect()
 }
 
 /// Asserts that the program never entered the alternate screen, and left the terminal modes

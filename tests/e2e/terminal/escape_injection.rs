@@ -63,7 +63,10 @@ impl Layout {
 /// is intact.
 fn find_defect(screen: &vt100::Screen, layout: &Layout) -> Option<String> {
     let row = usize::from(screen.cursor_position().0);
-    let input = screen.rows(0, screen.size().1).nth(row).unwrap_or_default();
+    let input = screen
+        .rows(0, screen.size().1.get())
+        .nth(row)
+        .unwrap_or_default();
     let misplaced_cursor = (!input.contains(DRAFT)).then(|| format!("the cursor is in {input:?}"));
     layout.find_damage(screen).or(misplaced_cursor)
 }
@@ -256,7 +259,7 @@ fn find_defect_detects_damaged_border_and_misplaced_cursor() {
     };
     let intact = format!("ab │     │ x\r\n漢字│  \r\x1b[2;4H├     ┤\r\n> {DRAFT}");
     let defect_after = |bytes: &str| {
-        let mut parser = vt100::Parser::new(4, 40, 0);
+        let mut parser = vt100::Parser::default();
         parser.process(bytes.as_bytes());
         find_defect(parser.screen(), &LAYOUT)
     };

@@ -83,7 +83,7 @@ pub(crate) fn wait_for_header(terminal: &Terminal, text: &str) {
 pub(crate) fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
     let start = format!("{number} ");
     terminal.wait_for(&format!("{number} {text:?} in the sidebar"), |screen| {
-        let rows = (1..screen.size().0).map(|row| row_text(screen, row));
+        let rows = (1..screen.size().0.get()).map(|row| row_text(screen, row));
         let sidebar_rows =
             rows.filter_map(|row| row.split_once('│').map(|(left, _)| left.to_owned()));
         sidebar_rows
@@ -104,12 +104,12 @@ pub(crate) fn wait_for_status(terminal: &Terminal, text: &str) -> String {
 
 /// Returns the status line, assuming that the input below it is one row high.
 pub(crate) fn status_line(screen: &vt100::Screen) -> String {
-    row_text(screen, screen.size().0.saturating_sub(2))
+    row_text(screen, screen.size().0.get().saturating_sub(2))
 }
 
 /// Returns one row of the screen without trailing spaces.
 pub(crate) fn row_text(screen: &vt100::Screen, row: u16) -> String {
-    let (_, columns) = screen.size();
+    let columns = screen.size().1.get();
     screen
         .rows(0, columns)
         .nth(usize::from(row))

@@ -96,8 +96,8 @@ mod tests {
 
     fn response_with(numbers: [u32; 4]) -> [u8; RESPONSE_LEN] {
         let mut random = [0; RANDOM_LEN];
-        for (bytes, number) in random.chunks_exact_mut(4).zip(numbers) {
-            bytes.copy_from_slice(&number.to_le_bytes());
+        for (bytes, number) in random.as_chunks_mut().0.iter_mut().zip(numbers) {
+            *bytes = number.to_le_bytes();
         }
         encode_response(&random)
     }

@@ -41,7 +41,7 @@ use hubbub_shared::protocol::access::{
 };
 use hubbub_shared::protocol::error::{Code, DenialReason, LOGIN_ADVICE, ProtocolError};
 use operator::OperatorToken;
-use parking_lot::RwLock;
+use parking_lot::RecursiveRwLock;
 use records::{AclChanges, Ban, EVERYONE, Role};
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -78,7 +78,9 @@ pub struct AccessControl {
     pub quota: TenantLimits,
     /// The names of the private channels in the cache, shared with the code that matches patterns.
     pub private: Arc<PrivateChannels>,
-    cache: RwLock<AclCache>,
+    /// Callers nest read locks. With an ordinary lock, the inner read would deadlock if a writer were
+    /// waiting.
+    cache: RecursiveRwLock<AclCache>,
     /// Incremented whenever permissions may have changed.
     version: AtomicU32,
     /// Whether access control has never been configured, so that every client has full access.
@@ -111,7 +113,7 @@ impl AccessControl {
             has_sso: false,
             quota: TenantLimits::default(),
             private: Arc::default(),
-            cache: RwLock::default(),
+            cache: RecursiveRwLock::default(),
             version: AtomicU32::new(0),
             is_open: AtomicBool::new(anonymous == AnonymousPolicy::Open),
             last_login_id: AtomicU32::new(0),
@@ -143,9 +145,7 @@ impl AccessControl {
 
     /// Locks the cache for reading.
     pub fn cache(&self) -> impl std::ops::Deref<Target = AclCache> + '_ {
-        // Callers nest read locks. With a non-recursive lock, the inner read would deadlock if a
-        // writer were waiting.
-        self.cache.read_recursive()
+        self.cache.read()
     }
 
     /// Applies the committed changes that lead from the cached version to `version`.

@@ -405,7 +405,7 @@ mod tests {
                 &Outgoing::Response(None, "factor", Payload::Json(payload)),
                 &mut out,
             );
-            String::from_utf8_lossy(&out).into_owned()
+            String::from_utf8_lossy_owned(out)
         };
         assert_eq!(encode("[3,5,5]"), "\x09\0\0\0[3, 5, 5]");
         assert_eq!(

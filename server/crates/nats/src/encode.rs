@@ -5,6 +5,7 @@ use hubbub_app::interop::translate::{SUBJECTS, original_header_name};
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::{ONLY_BASE64, unpack};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use std::fmt::NumBuffer;
 
 /// Appends a `MSG` or `HMSG`. Headers are omitted unless the client supports them.
 #[inline]
@@ -140,7 +141,7 @@ fn push_control_line_and_headers(
 #[inline]
 fn push_length(length: usize, out: &mut Vec<u8>) {
     out.push(b' ');
-    out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
+    out.extend_from_slice(length.format_into(&mut NumBuffer::new()).as_bytes());
 }
 
 /// Replaces line breaks with spaces.

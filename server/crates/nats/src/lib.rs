@@ -28,6 +28,7 @@ use hubbub_shared::protocol::limits::{MAX_ID_BYTES, MAX_PENDING_COMMANDS};
 use options::NatsOptions;
 use services::SERVICE_DESCRIPTION;
 use std::collections::HashMap;
+use std::fmt::NumBuffer;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -267,7 +268,7 @@ impl NatsSession {
             numeric_sid: sid
                 .parse()
                 .ok()
-                .filter(|number: &u32| itoa::Buffer::new().format(*number) == sid),
+                .filter(|number: &u32| number.format_into(&mut NumBuffer::new()) == sid),
             number: self.last_subscription_number,
             pattern: pattern.clone(),
             acl: ReadFilter::new(&self.server.access, &self.client, &pattern),

@@ -13,6 +13,7 @@ use hubbub_net::websocket::{push_binary, rewrite_binary};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Revocation};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::Reply;
+use std::fmt::NumBuffer;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -27,7 +28,7 @@ pub static FORMAT: Format = Format {
         encode_envelope: |message, encoding_key, length, out| {
             push_envelope(
                 message,
-                itoa::Buffer::new().format(encoding_key / 2),
+                (encoding_key / 2).format_into(&mut NumBuffer::new()),
                 length,
                 out,
             )
@@ -75,7 +76,7 @@ pub(super) fn send(
 fn push_for_encoding_key(message: &MessageRef<'_>, encoding_key: u64, out: &mut Vec<u8>) {
     push_message(
         message,
-        itoa::Buffer::new().format(encoding_key / 2),
+        (encoding_key / 2).format_into(&mut NumBuffer::new()),
         encoding_key % 2 == 1,
         out,
     );

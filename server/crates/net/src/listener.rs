@@ -118,7 +118,7 @@ impl Listener {
 
     /// Accepts clients forever. Dropping the future closes the socket.
     pub async fn run(mut self, port: Arc<Port>, writer: Arc<SocketWriter>) {
-        for attempt in 1_u64.. {
+        for attempt in 1..u64::MAX {
             // `accept` never yields while connections are pending, which would starve other tasks.
             if attempt % ACCEPTS_PER_YIELD == 0 {
                 rt::yield_now().await;

@@ -359,7 +359,7 @@ static WHEEL: [Event; 64] = [const { Event::new() }; 64];
 /// tick, because async-io's own thread polls with a backoff after each.
 static FIRST_TICK: LazyLock<Instant> = LazyLock::new(|| {
     let run = || {
-        for second in 1.. {
+        for second in 1..u64::MAX {
             std::thread::sleep(time_to_tick(second));
             slot(second).notify(usize::MAX);
         }

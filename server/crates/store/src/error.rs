@@ -94,7 +94,7 @@ impl From<ProtocolError> for Error {
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Error {
         use rusqlite::Error::{FromSqlConversionFailure, InvalidColumnType, Utf8Error};
-        let extended = error.sqlite_error().map(|cause| cause.extended_code);
+        let extended = error.sqlite_error().map(|cause| cause.extended_code.get());
         let (kind, summary) = match (&error, error.sqlite_error_code()) {
             (_, Some(ErrorCode::DiskFull)) => (ErrorKind::Full, "the database disk is full"),
             // SQLite does not say why the `-shm` file cannot grow.

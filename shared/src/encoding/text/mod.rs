@@ -27,6 +27,7 @@ use crate::protocol::reply::{
     AccessReply, ClientInfo, CommandHelp, HelpReply, HistoryReply, Reply, SearchReply,
 };
 use std::borrow::Cow;
+use std::fmt::NumBuffer;
 
 /// Parses a non-blank command line, without its terminator.
 #[inline]
@@ -373,7 +374,7 @@ fn content(headers: &Headers<'_>, json: &str) -> String {
     let mut line = Vec::new();
     push_title_and_attachment(headers.as_json(), &mut line);
     push_payload(Payload::Json(json), &mut line);
-    String::from_utf8_lossy(&line).into_owned()
+    String::from_utf8_lossy_owned(line)
 }
 
 fn message_row(message: &Message, at: &str) -> String {
@@ -453,7 +454,7 @@ pub fn push_published(channel: &str, subscribers: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(b"ok published ");
     out.extend_from_slice(channel.as_bytes());
     out.extend_from_slice(b" to ");
-    out.extend_from_slice(itoa::Buffer::new().format(subscribers).as_bytes());
+    out.extend_from_slice(subscribers.format_into(&mut NumBuffer::new()).as_bytes());
     out.push(b'\n');
 }
 

@@ -17,7 +17,7 @@ fn start_narrow(columns: u16, args: &[&str]) -> Terminal {
 /// Returns the number of progress bars on the screen.
 fn count_bars(screen: &vt100::Screen) -> usize {
     screen
-        .rows(0, screen.size().1)
+        .rows(0, screen.size().1.get())
         .filter(|row| row.contains("[#") || row.contains("[."))
         .count()
 }

@@ -38,12 +38,12 @@ fn product(name: &str) -> PathBuf {
     profile_dir().join(name)
 }
 
-fn profile_dir() -> PathBuf {
+/// Returns `target/<profile>`.
+pub(super) fn profile_dir() -> PathBuf {
     let test = std::env::current_exe().expect("failed to locate the test executable");
-    // target/<profile>/deps/<test>
     test.ancestors()
-        .nth(2)
-        .expect("test executable is not in target/<profile>/deps")
+        .nth(5)
+        .expect("test executable is not in target/<profile>/build/<package>/<hash>/out")
         .to_owned()
 }
 

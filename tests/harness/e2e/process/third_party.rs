@@ -9,11 +9,7 @@ pub use crate::prerequisite::program;
 
 /// Returns `target/clients`, the directory that `tests/system/install` installs into.
 pub fn install_dir() -> PathBuf {
-    let test = std::env::current_exe().expect("failed to locate the test executable");
-    test.ancestors()
-        .nth(3)
-        .expect("test executable is not in target/<profile>/deps")
-        .join("clients")
+    super::binaries::profile_dir().with_file_name("clients")
 }
 
 /// Looks for a program in `PATH`, in [`install_dir`] and in the `sbin` directories.

@@ -155,9 +155,11 @@ fn decode_base64(data: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::terminal::screen::dimension;
 
     fn emulate(bytes: &[u8]) -> Xterm {
-        let mut parser = vt100::Parser::new_with_callbacks(24, 80, 0, Xterm::default());
+        let mut parser =
+            vt100::Parser::new_with_callbacks(dimension(24), dimension(80), 0, Xterm::default());
         parser.process(bytes);
         std::mem::take(parser.callbacks_mut())
     }

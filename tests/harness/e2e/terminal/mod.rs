@@ -250,7 +250,8 @@ impl Terminal {
 
     /// Returns the number of rows and columns.
     pub fn size(&self) -> (u16, u16) {
-        self.with_screen(vt100::Screen::size)
+        let (rows, columns) = self.with_screen(vt100::Screen::size);
+        (rows.get(), columns.get())
     }
 
     /// Returns the window title.

@@ -3,6 +3,7 @@
 use super::callbacks::Xterm;
 use super::{Input, lock};
 use std::io::{Read, Write};
+use std::num::NonZeroU16;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -90,11 +91,15 @@ impl View {
     }
 }
 
+pub(super) fn dimension(cells: u16) -> NonZeroU16 {
+    NonZeroU16::new(cells).expect("a terminal has at least one cell")
+}
+
 /// Returns the rows of `screen`, without trailing spaces.
 pub(super) fn lines(screen: &vt100::Screen) -> Vec<String> {
     let (_, columns) = screen.size();
     screen
-        .rows(0, columns)
+        .rows(0, columns.get())
         .map(|line| line.trim_end().to_owned())
         .collect()
 }
@@ -113,8 +118,8 @@ impl SharedView {
         light_background: bool,
     ) -> SharedView {
         let parser = vt100::Parser::new_with_callbacks(
-            rows,
-            columns,
+            dimension(rows),
+            dimension(columns),
             SCROLLBACK,
             Xterm::new(light_background),
         );
@@ -136,7 +141,9 @@ impl SharedView {
     }
 
     pub(super) fn resize(&self, rows: u16, columns: u16) {
-        self.view().parser.screen_mut().set_size(rows, columns);
+        self.view()
+            .parser
+            .set_size(dimension(rows), dimension(columns));
         self.changed.notify_all();
     }
 

@@ -160,7 +160,7 @@ fn print_schedules(list: &SchedulesReply, out: &mut Output) -> Result<(), Failur
             let mut message = Vec::new();
             push_title_and_attachment(entry.headers.as_json(), &mut message);
             push_payload(&entry.data, OutputFormat::Raw, &mut message);
-            String::from_utf8_lossy(&message).into_owned()
+            String::from_utf8_lossy_owned(message)
         });
     print_list(
         out,

@@ -51,7 +51,7 @@ pub(crate) fn start(driver: &Arc<NodeDriver>, config: &ClusterConfig) -> io::Res
 /// Multicasts this server's peer address periodically.
 async fn send_beacons(driver: Arc<NodeDriver>, socket: Arc<DatagramSocket>, peer_addr: SocketAddr) {
     let beacon = beacon::encode(&driver.cluster, driver.view.id, peer_addr);
-    for sent in 0.. {
+    for sent in 0..u32::MAX {
         rt::sleep(multicast::beacon_delay(sent)).await;
         let Some(sealed) = driver.keys.seal_with_random_nonce(BEACON_AAD, &beacon) else {
             continue;

@@ -18,6 +18,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::{Timestamp, clock};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use std::fmt::NumBuffer;
 
 const QOS_HEADER: &str = "mqtt-qos";
 const RETAIN_HEADER: &str = "mqtt-retain";
@@ -74,7 +75,7 @@ pub(crate) fn to_hub_message<'a>(
     let mut headers = HeadersBuilder::default();
     let mut reply = None;
     headers.reserve(CONTENT_TYPE_HEADER);
-    headers.append_protocol_header(QOS_HEADER, itoa::Buffer::new().format(incoming.qos));
+    headers.append_protocol_header(QOS_HEADER, incoming.qos.format_into(&mut NumBuffer::new()));
     if incoming.retain {
         headers.append_protocol_header(RETAIN_HEADER, "1");
     }

@@ -133,5 +133,5 @@ impl<'a> Task<'a> {
 pub(crate) fn to_json(payload: Payload<'_>) -> String {
     let mut out = Vec::new();
     json::push_payload(payload, &mut out);
-    String::from_utf8_lossy(&out).into_owned()
+    String::from_utf8_lossy_owned(out)
 }

@@ -49,13 +49,14 @@ impl JournalEntry {
 
         let sizes = items.iter().map(|item| item.byte_len() + MESSAGE_OVERHEAD);
         let capacity = ENTRY_OVERHEAD + channel.name.len() + sizes.sum::<usize>();
-        let bytes = postcard::to_extend(&entry, Vec::with_capacity(capacity));
+        let mut bytes = Vec::with_capacity(capacity);
+        postcard::to_extend(&entry, &mut bytes).expect("an entry serializes to a vector");
         JournalEntry {
             channel: channel.clone(),
             first_seq: published.first_seq,
             len: items.len(),
             has_keys: !keys.is_empty(),
-            bytes: bytes.expect("an entry serializes to a vector"),
+            bytes,
         }
     }
 
@@ -211,7 +212,9 @@ mod tests {
         let entries = Entry::decode_all(&row).unwrap();
         assert_eq!(entries.len(), 2);
         let entry = &entries[1];
-        assert_eq!(postcard::to_extend(entry, Vec::new()).unwrap(), STORED);
+        let mut encoded = Vec::new();
+        postcard::to_extend(entry, &mut encoded).unwrap();
+        assert_eq!(encoded, STORED);
         assert_eq!((entry.channel, entry.epoch), ("ops", 7));
         assert_eq!(entry.message_count, 9);
 

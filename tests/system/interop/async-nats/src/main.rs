@@ -8,6 +8,7 @@
 use async_nats::service::ServiceExt;
 use async_nats::{ConnectErrorKind, ConnectOptions, Event, HeaderMap};
 use futures::StreamExt;
+use hubbub_workspace_hack as _;
 
 #[tokio::main]
 async fn main() {

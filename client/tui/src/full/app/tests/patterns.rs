@@ -49,7 +49,7 @@ fn take_replay(app: &mut App) -> Option<(MessageId, u64)> {
             UiEffect::Replay { since, serial, .. } => Some((since, serial)),
             _ => None,
         });
-    replays.last()
+    Vec::from_iter(replays).pop()
 }
 
 #[test]

@@ -99,11 +99,7 @@ impl NameSyntax {
     pub fn push(&self, channel: &str, out: &mut Vec<u8>) {
         let separator = self.separator as u8;
         // Use the slow path if the channel has an escape or a character that the protocol reserves.
-        let [reserved_a, reserved_b] = if separator == b'.' {
-            [b' '; 2]
-        } else {
-            [b'/', b'+']
-        };
+        let [reserved_a, reserved_b] = if separator == b'.' { [b' '; 2] } else { *b"/+" };
         if memchr::memchr3(b'%', reserved_a, reserved_b, channel.as_bytes()).is_some() {
             return out.extend_from_slice(self.name(channel).as_bytes());
         }

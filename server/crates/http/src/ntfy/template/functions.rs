@@ -337,10 +337,9 @@ fn printf(args: &[Value]) -> Result {
 
 /// Decodes Base64. As in Sprig, invalid input returns the error message as an ordinary result.
 fn decode_base64(text: &str) -> String {
-    BASE64_STANDARD.decode(text).map_or_else(
-        |cause| cause.to_string(),
-        |bytes| String::from_utf8_lossy(&bytes).into_owned(),
-    )
+    BASE64_STANDARD
+        .decode(text)
+        .map_or_else(|cause| cause.to_string(), String::from_utf8_lossy_owned)
 }
 
 fn title(text: &str) -> String {
@@ -420,7 +419,7 @@ fn pretty_json(args: &[Value]) -> Result {
     let mut out = ChargingWriter(Vec::new());
     serde_json::to_writer_pretty(&mut out, &to_json(value))
         .map_err(|cause| error(&cause.to_string()))?;
-    Ok(String::from_utf8_lossy(&out.0).into_owned().into())
+    Ok(String::from_utf8_lossy_owned(out.0).into())
 }
 
 fn plural(args: &[Value]) -> Result {
