@@ -57,7 +57,8 @@ fn apprise_sends_notification_and_attachment() {
         );
     }
 
-    // Apprise's longest message must not be turned into an attachment.
+    // A long message that Apprise leaves to the server must not be turned into an attachment.
+    let target = format!("{target}&overflow=upstream");
     apprise(&target, &["--body", &"x".repeat(7_800)]).ok();
     assert_eq!(next_message()["message"], "x".repeat(7_800));
 }
