@@ -49,7 +49,7 @@ pub use paging::monitors::pings::{MAX_PING_BYTES, PingSignal};
 pub use paging::oncall::calendar::CalendarFeed;
 pub use publish::database_watcher::watch_database;
 pub use publish::effects::EffectContext;
-pub use publish::request::{RequestKey, publish_command};
+pub use publish::request::{RequestIdentity, publish_command};
 pub use publish::retries::Attempt;
 pub use publish::single::SingleMessage;
 pub use publish::submission::Acks;

@@ -16,38 +16,50 @@ use std::time::Duration;
 /// How long after a refusal the same request is its retry. `curl --retry` backs off to ten minutes.
 const RETRY_WINDOW: Duration = Duration::from_secs(15 * 60);
 
-/// The `Idempotency-Key` of a request.
-///
-/// Its prefix is a hash of the header, and its number a fingerprint of the message. Another message
-/// under the same header is thus never taken for a duplicate.
-pub struct RequestKey {
-    keys: IdempotencyKeys<'static>,
+/// Identifies a request, so that its retries are recognized.
+pub struct RequestIdentity {
+    attempt: Attempt,
+    /// The `Idempotency-Key`. Its prefix is a hash of the header, and its number a fingerprint of the
+    /// message. Another message under the same header is thus never taken for a duplicate.
+    key: Option<IdempotencyKeys<'static>>,
     /// Set by [`Server::check_request_key`], and released by [`publish_command`].
     claim: Option<Claim>,
 }
 
-impl RequestKey {
-    /// `content` is whatever a retry of the request repeats.
-    pub fn new(header: &str, content: &[&str]) -> RequestKey {
-        // 14 hexadecimal digits are within the range of a key's number.
-        let fingerprint = u64::from_str_radix(&digest(content)[..14], 16);
-        let keys = IdempotencyKeys {
-            index: 0,
-            count: 1,
-            prefix: digest(&[header]).into(),
-            number: fingerprint.expect("a digest is hexadecimal"),
+impl RequestIdentity {
+    /// `content` is whatever a retry of the request repeats. It must not include anything that the hub
+    /// adds to the message, such as the URL of a file.
+    pub fn new(idempotency_key: Option<&str>, content: &[&str]) -> RequestIdentity {
+        let key = idempotency_key.map(|header| {
+            // 14 hexadecimal digits are within the range of a key's number.
+            let fingerprint = u64::from_str_radix(&digest(content)[..14], 16);
+            IdempotencyKeys {
+                index: 0,
+                count: 1,
+                prefix: digest(&[header]).into(),
+                number: fingerprint.expect("a digest is hexadecimal"),
+            }
+        });
+        let attempt = match &key {
+            Some(key) => keyed_attempt(key),
+            None => Attempt::new(content, RETRY_WINDOW),
         };
-        RequestKey { keys, claim: None }
+        RequestIdentity {
+            attempt,
+            key,
+            claim: None,
+        }
     }
 
-    /// Returns an identifier that is the same for all requests with this header.
-    pub fn id(&self) -> &str {
-        &self.keys.prefix
+    /// Returns an identifier that is the same for all requests with this `Idempotency-Key`, if the
+    /// request has one.
+    pub fn key_id(&self) -> Option<&str> {
+        Some(&self.key.as_ref()?.prefix)
     }
 }
 
 impl Server {
-    /// Finds out whether any server has published a message under `key`, so that
+    /// Finds out whether any server has published a message under the key of `request`, so that
     /// [`publish_command`] recognizes a duplicate. Returns `false` if it was a different message.
     ///
     /// # Errors
@@ -56,28 +68,31 @@ impl Server {
         &self,
         caller: &Caller,
         channel: &str,
-        key: &mut RequestKey,
+        request: &mut RequestIdentity,
     ) -> Result<bool> {
+        let Some(key) = &request.key else {
+            return Ok(true);
+        };
         let grant = self.authorize_publish(caller, channel, Now::read())?;
-        let keys = scope_keys(&self.key_scope(caller), &key.keys);
+        let keys = scope_keys(&self.key_scope(caller), key);
         let find_number = || {
             let mut dedup = self.broker.dedup.lock();
             let entries = dedup.entries_from(grant.name(), &keys.prefix, 0, 1, clock::now());
             entries.first().map(|(number, ..)| *number)
         };
         if find_number().is_none() {
-            key.claim = Some(self.look_up_keys(grant.name(), &keys.prefix, 0).await);
+            request.claim = Some(self.look_up_keys(grant.name(), &keys.prefix, 0).await);
         }
         Ok(find_number().is_none_or(|number| number == keys.number))
     }
 }
 
-/// Runs a single `publish` command. Its retries are recognized by `request_key`, by the argument `once`, or
-/// else by their content.
+/// Runs a single `publish` command. Its retries are recognized by the argument `once`, or else by
+/// `request`.
 pub fn publish_command(
     call: Call<'_>,
     delivery_scope: DeliveryScope,
-    request_key: Option<RequestKey>,
+    request: RequestIdentity,
 ) -> Result<Outcome> {
     let Call {
         server,
@@ -90,20 +105,12 @@ pub fn publish_command(
     let items = [message.item()];
 
     // `once` is the protocol's name for the idempotency key.
-    let key = match command.text("once")? {
-        Some(once) => Some(IdempotencyKeys::new(once, 0)?),
-        None => request_key.as_ref().map(|key| key.keys.clone()),
-    };
-    let attempt = match &key {
-        // A key alone expires too soon for a sender that backs off during a long outage.
-        Some(IdempotencyKeys { prefix, number, .. }) => {
-            Attempt::new((prefix, number), RETRY_WINDOW).with_key((prefix, number))
+    let (attempt, key) = match command.text("once")? {
+        Some(once) => {
+            let key = IdempotencyKeys::new(once, 0)?;
+            (keyed_attempt(&key), Some(key))
         }
-        None => {
-            let [item] = &items;
-            let content = (item.payload.as_bytes(), item.headers, &item.reply);
-            Attempt::new(content, RETRY_WINDOW)
-        }
+        None => (request.attempt, request.key),
     };
     let messages = Messages {
         keys: key.as_slice(),
@@ -129,4 +136,11 @@ pub fn publish_command(
         id: published.first_id,
         subscribers: published.receivers,
     })))
+}
+
+/// Describes a request with an idempotency key. The key alone expires too soon for a sender that backs
+/// off during a long outage.
+fn keyed_attempt(key: &IdempotencyKeys<'_>) -> Attempt {
+    let key = (&key.prefix, key.number);
+    Attempt::new(key, RETRY_WINDOW).with_key(key)
 }

@@ -8,6 +8,7 @@ use crate::error::HttpError;
 use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use crate::session::HttpSession;
+use flate2::Crc;
 use hubbub_app::attachments::{
     Attachments, CHUNK_BYTES, StoredAttachment, UNKNOWN_TYPE, UPLOAD_IDLE_TIMEOUT_MS, Upload,
     UploadTarget,
@@ -49,6 +50,14 @@ pub(crate) struct NewFile<'a> {
     pub message_bytes: usize,
 }
 
+/// A file that has been uploaded. Call [`Upload::accept`] to keep it.
+pub(crate) struct StoredFile {
+    pub attachment: Attachment,
+    pub upload: Upload,
+    /// The CRC-32 of the content, which tells a retry from another file of the same name.
+    pub checksum: u32,
+}
+
 impl HttpSession {
     /// Checks that the caller may store a file for the given channel or user.
     pub(crate) fn authorize_file(&self, kind: SubjectKind, name: &str) -> Result<(), HttpError> {
@@ -66,7 +75,7 @@ impl HttpSession {
     }
 
     /// Streams a request body into the database, one chunk at a time. Permissions and quotas are
-    /// checked up front and again for each chunk. Call [`Upload::accept`] to keep the file.
+    /// checked up front and again for each chunk.
     ///
     /// Fails with 413 if the file is too large or exceeds the tenant's quota, 429 if it exceeds
     /// another limit, and 503 on a database error.
@@ -75,7 +84,7 @@ impl HttpSession {
         file: NewFile<'_>,
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
-    ) -> Result<(Attachment, Upload), HttpError> {
+    ) -> Result<StoredFile, HttpError> {
         let NewFile { kind, subject, .. } = file;
         let shared = self.shared.clone();
         let tenant = self.client.tenant();
@@ -116,6 +125,7 @@ impl HttpSession {
             .await?;
 
         let mut size = 0;
+        let mut crc = Crc::new();
         let attachment = loop {
             // The number of unfinished uploads is limited. Without a deadline, a slow sender could
             // hold one of those slots indefinitely.
@@ -125,6 +135,7 @@ impl HttpSession {
             let chunk =
                 chunk.ok_or_else(|| HttpError::bad_request("upload timed out; please retry"))??;
             size += chunk.len();
+            crc.update(&chunk);
             body::check_length(size, max)?;
             if size > charged_bytes {
                 self.throttle(size - std::mem::replace(&mut charged_bytes, size))
@@ -140,7 +151,11 @@ impl HttpSession {
             self.wait_for(upload.write(chunk)).await?;
         };
 
-        Ok((attachment, upload))
+        Ok(StoredFile {
+            attachment,
+            upload,
+            checksum: crc.sum(),
+        })
     }
 
     /// Waits until the rate limit allows `bytes` more bytes of a chunked upload. Failing instead of

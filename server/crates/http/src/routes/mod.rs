@@ -17,9 +17,9 @@ mod redirect;
 mod sso;
 pub(crate) mod websocket;
 
-use self::attachments::NewFile;
+use self::attachments::{NewFile, StoredFile};
 use self::commands::Arguments;
-use self::idempotency::request_key;
+use self::idempotency::{identify_command, identify_publication};
 use self::inbound::{gotify, pagerduty};
 use self::websocket::handshake_response;
 use super::body::RequestBody;
@@ -37,8 +37,8 @@ use crate::ntfy::publication::{self, Publication, PublishDraft};
 use crate::ntfy::stream::{self, StreamRequest};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use hubbub_app::attachments::{RETENTION_MS, Upload};
-use hubbub_app::{BlockingTask, Call, Outcome};
+use hubbub_app::attachments::RETENTION_MS;
+use hubbub_app::{BlockingTask, Call, Outcome, RequestIdentity};
 use hubbub_broker::{DeliveryScope, HttpReply, Now, TurnContext};
 use hubbub_net::rt;
 use hubbub_shared::names::direct::is_private_topic;
@@ -357,7 +357,9 @@ impl HttpSession {
             subject: &pattern,
             message_bytes: 0,
         };
-        let (attachment, upload) = self.store_file(file, request, body).await?;
+        let StoredFile {
+            attachment, upload, ..
+        } = self.store_file(file, request, body).await?;
         self.wait_for(upload.accept()).await;
         Ok(response::json(&attachments::UploadResponse { attachment }))
     }
@@ -637,29 +639,40 @@ impl HttpSession {
     /// The two errors are those of [`HttpSession::execute`].
     async fn publish(
         &mut self,
-        mut publication: Publication<'_>,
+        publication: Publication<'_>,
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Result<Response, ProtocolError>, HttpError> {
-        let content = [
-            &publication.text,
-            publication.headers.as_json().unwrap_or_default(),
-            publication.filename.as_deref().unwrap_or_default(),
-        ];
-        let mut key = request_key(request, &content);
         let mut file = None;
         if publication.filename.is_some() {
-            file = Some(Box::pin(self.attach_file(&mut publication, request, body)).await?);
+            file = Some(Box::pin(self.store_attachment(&publication, request, body)).await?);
+        }
+        let checksum = file.as_ref().map(|file| file.checksum);
+        let identity = identify_publication(request, &publication, checksum);
+        self.publish_with_file(publication, file, identity).await
+    }
+
+    /// Like [`HttpSession::publish`], once any file has been stored.
+    async fn publish_with_file(
+        &mut self,
+        mut publication: Publication<'_>,
+        file: Option<StoredFile>,
+        mut identity: RequestIdentity,
+    ) -> Result<Result<Response, ProtocolError>, HttpError> {
+        if let Some(file) = &file {
+            let attachment = serde_json::to_string(&file.attachment).unwrap_or_default();
+            publication.headers.set("attachment", &attachment);
         }
 
         let due = publication.due.take();
-        if let Some(key) = &mut key {
-            if due.is_none() {
-                Box::pin(self.check_request_key(&publication.channel, key)).await?;
-            } else if publication.headers.get("sequence").is_none() {
-                // A retry then replaces the schedule.
-                publication.headers.set("sequence", key.id());
-            }
+        if due.is_none() {
+            self.check_request_key(&publication.channel, &mut identity)
+                .await?;
+        } else if let Some(id) = identity.key_id()
+            && publication.headers.get("sequence").is_none()
+        {
+            // A retry then replaces the schedule.
+            publication.headers.set("sequence", id);
         }
         let scope = if publication.is_transient {
             DeliveryScope::Transient
@@ -681,7 +694,7 @@ impl HttpSession {
             }
             match due {
                 Some(due) => hubbub_app::schedule_notification(call, due),
-                None => hubbub_app::publish_command(call, scope, key),
+                None => hubbub_app::publish_command(call, scope, identity),
             }
         });
         let result = published.await;
@@ -693,21 +706,21 @@ impl HttpSession {
             Ok(Err(error)) => HttpError::from(error.clone()).status(),
             Err(error) => error.status(),
         };
-        if let Some(upload) = file
+        if let Some(file) = file
             && !(400..500).contains(&status)
         {
-            Box::pin(self.wait_for(upload.accept())).await;
+            Box::pin(self.wait_for(file.upload.accept())).await;
         }
         Ok(result?.map(|reply| echo(&reply, &publication)))
     }
 
-    /// Stores `body` as the file of `publication`, and describes it in the header `attachment`.
-    async fn attach_file(
+    /// Stores `body` as the file of `publication`.
+    async fn store_attachment(
         &mut self,
-        publication: &mut Publication<'_>,
+        publication: &Publication<'_>,
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
-    ) -> Result<Upload, HttpError> {
+    ) -> Result<StoredFile, HttpError> {
         if let Some(due) = &publication.due
             && due.at >= clock::timestamp().add_ms(RETENTION_MS)
         {
@@ -724,10 +737,7 @@ impl HttpSession {
             subject: grant.name(),
             message_bytes: publication.text.len() + publication.headers.byte_len(),
         };
-        let (attachment, upload) = self.store_file(file, request, body).await?;
-        let attachment = serde_json::to_string(&attachment).unwrap_or_default();
-        publication.headers.set("attachment", &attachment);
-        Ok(upload)
+        self.store_file(file, request, body).await
     }
 
     /// Cancels any scheduled message with the given sequence id. Then publishes an event that makes
@@ -742,7 +752,8 @@ impl HttpSession {
             if was_never_published {
                 return hubbub_app::reply_done("");
             }
-            hubbub_app::publish_command(call, DeliveryScope::Cluster, None)
+            let identity = RequestIdentity::new(None, &["message_delete", sequence_id]);
+            hubbub_app::publish_command(call, DeliveryScope::Cluster, identity)
         });
         Ok(match deleted.await? {
             Ok(reply) => echo(&reply, &event),
@@ -780,16 +791,19 @@ impl HttpSession {
                 format!("send a POST request to change the {}", spec.name),
             ));
         }
-        let mut key = None;
-        if spec.op == Op::Publish {
-            key = Box::pin(self.prepare_publish_command(command, request)).await?;
-        }
-        let result = self.execute(command, |call| match spec.op {
+        let result = if spec.op == Op::Publish {
             // `hubbub_app::run` leaves this command to the protocols.
-            Op::Publish => hubbub_app::publish_command(call, DeliveryScope::Cluster, key),
-            _ => hubbub_app::run(call),
-        });
-        Ok(response::reply(result.await?))
+            let mut identity = identify_command(request, command);
+            self.check_request_key(&command.required("channel")?, &mut identity)
+                .await?;
+            self.execute(command, |call| {
+                hubbub_app::publish_command(call, DeliveryScope::Cluster, identity)
+            })
+            .await
+        } else {
+            self.execute(command, hubbub_app::run).await
+        };
+        Ok(response::reply(result?))
     }
 }
 

@@ -12,6 +12,7 @@ mod markup;
 pub(super) mod pagerduty;
 mod slack;
 
+use super::idempotency::identify_publication;
 use super::metrics::REJECTED_WEBHOOKS;
 use crate::body::MAX_TEXT;
 use crate::body::RequestBody;
@@ -26,6 +27,7 @@ use crate::request::{HttpRequest, check_json_size, is_truthy};
 use crate::response::{self, Response};
 use crate::session::HttpSession;
 use bytes::Bytes;
+use flate2::Crc;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::notification::{MAX_TITLE_BYTES, is_url, shorten};
@@ -115,24 +117,35 @@ impl HttpSession {
         for (name, _) in files.iter().skip(1) {
             message.push_line(&format!("{name}: not stored: a message has only one file"));
         }
-        let mut published = None;
-        if let Some((name, content)) = files.into_iter().next() {
-            let mut with_file = message.clone();
-            with_file.push_line(&message.image);
+        let file = files.into_iter().next();
+        // A retry is the same request, even if the hub could not store the file the first time.
+        let checksum = file.as_ref().map(|(_, content)| {
+            let mut crc = Crc::new();
+            crc.update(content);
+            crc.sum()
+        });
+        let mut publication = message.clone().into_publication(channel);
+        let identity = identify_publication(request, &publication, checksum);
+
+        let mut stored = None;
+        if let Some((name, content)) = file {
             body.replace(content);
-            let mut publication = with_file.into_publication(channel);
             publication.filename = Some(name.clone().into());
-            // If the hub cannot store the file, the message still arrives.
-            match self.publish(publication, request, body).await {
-                Ok(result) => published = Some(result),
+            match Box::pin(self.store_attachment(&publication, request, body)).await {
+                Ok(file) => {
+                    stored = Some(file);
+                    // A message has only one attachment.
+                    let image = std::mem::take(&mut message.image);
+                    message.push_line(&image);
+                }
+                // The message still arrives.
                 Err(error) => message.push_line(&format!("{name}: not stored: {}", error.message)),
             }
+            publication = message.into_publication(channel);
         }
-        let publication = message.into_publication(channel);
-        let echo = match published {
-            Some(result) => result?,
-            None => self.publish(publication, request, body).await??,
-        };
+        let echo = self
+            .publish_with_file(publication, stored, identity)
+            .await??;
         Ok(converted.response.unwrap_or(echo))
     }
 
