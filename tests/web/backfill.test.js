@@ -6,6 +6,8 @@ import { setImmediate as settle } from "node:timers/promises";
 import { Backfill } from "../../server/web/core/backfill.js";
 import { ProtocolError } from "../../server/web/core/connection.js";
 import { Conversations } from "../../server/web/core/conversations.js";
+import { idAt } from "../../server/web/core/ids.js";
+import { Received } from "../../server/web/core/received.js";
 
 const NOTICE = {
   event: "notice",
@@ -33,14 +35,20 @@ function setUp(...keys) {
     conversation.isJoined = true;
     model.setSubscribed(conversation, { id: id(0) });
   }
-  const hub = { stored: [], error: undefined };
+  const hub = { stored: [], error: undefined, delivered: [], fetched: 0 };
   const request = async (_, { channel, after }) => {
     if (hub.error) throw hub.error;
     const matches = (stored) => channel === "#*" || channel === `#${stored.channel}`;
     const rest = hub.stored.filter((stored) => matches(stored) && stored.id > after);
-    return { messages: rest.slice(0, 2), until: rest.length > 2 ? rest[1].id : undefined };
+    hub.fetched += Math.min(rest.length, 2);
+    return {
+      messages: rest.slice(0, 2),
+      until: rest.length > 2 ? rest[1].id : undefined,
+      partition_start: hub.partitionStart < after ? hub.partitionStart : undefined,
+    };
   };
   const deliver = (event) => {
+    hub.delivered.push(event.id);
     model.receive({ event: "message", ...event }, 100, 0);
     backfill.handleMessage({ event: "message", ...event });
   };
@@ -100,12 +108,39 @@ test("notice about expired messages is displayed", () => {
   assert.ok(!setUp("ops").backfill.handleNotice({ ...NOTICE, message: text }));
 });
 
-test("a partition that outlasts the record of received messages is reported", async () => {
-  const { backfill, deliver } = setUp("ops");
-  const down = { ...NOTICE, message: "messages from beta may be missing: the server is down" };
-  assert.ok(backfill.handleNotice(down) && backfill.handleNotice(NOTICE));
-  backfill.handleNotice(down);
-  await settle();
-  for (let n = 1; n <= 1100; n++) deliver(message(n, { origin: "alpha-1" }));
-  assert.equal(backfill.handleNotice(NOTICE), false);
+for (const [when, end] of Object.entries({
+  "while it is connected": (backfill) => assert.ok(backfill.handleNotice(NOTICE)),
+  "during a disconnect": (backfill) => backfill.handleReady(["alpha", "beta"]),
+})) {
+  test(`a long partition that ends ${when} is covered`, async () => {
+    const { model, hub, backfill, deliver } = setUp("*");
+    backfill.handleReady(["alpha"]);
+    const at = (n) => new Date(Date.UTC(2026, 4, 1, 9, 30, n)).toISOString();
+    const idOf = (n) => `${idAt(at(n)).slice(0, -1)}1`;
+    model.get("*").startId = idOf(0);
+    const missed = message(1, { channel: "door", id: idOf(1500), at: at(1500) });
+    for (let n = 1; n <= 3000; n++) {
+      const local = message(n, { origin: "alpha-1", id: idOf(n).replace(/1$/, "2"), at: at(n) });
+      if (n === 1500) hub.stored.push(missed);
+      hub.stored.push(local);
+      deliver(local);
+    }
+    hub.partitionStart = idOf(1499);
+    hub.delivered = [];
+
+    end(backfill);
+    await settle();
+    assert.deepEqual(hub.delivered, [missed.id]);
+    assert.ok(hub.fetched < 1600, `${hub.fetched} messages were fetched`);
+  });
+}
+
+test("received messages are recorded in any order", () => {
+  const received = new Received();
+  const has = () => [1, 2, 3, 4, 5, 6, 7].filter((seq) => received.has(message(seq)));
+  for (const seq of [5, 2, 6, 5]) received.add(message(seq));
+  assert.deepEqual([has(), received.size], [[2, 5, 6], 2]);
+  for (const seq of [4, 3]) received.add(message(seq));
+  assert.deepEqual([has(), received.size], [[2, 3, 4, 5, 6], 1]);
+  assert.ok(!received.has(message(2, { origin: "alpha-1" })));
 });

@@ -2,6 +2,7 @@
 
 use crate::client::since::Since;
 use crate::events::Gap;
+use crate::session::backfill::Backfill;
 use crate::session::gaps::SeqTracker;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::message::cursor::Cursor;
@@ -29,6 +30,8 @@ pub struct Progress {
     /// The point before which nothing is missing, except what `channels` lists. It defaults to
     /// `since`, which is all that the checkpoints of version 0.5 have.
     horizon: Option<Since>,
+    /// The point from which `channels` lists all processed messages. It defaults to `horizon`.
+    floor: Option<Since>,
     /// The patterns that `horizon` applies to, once they are known.
     patterns: Option<BTreeSet<String>>,
     #[serde(default)]
@@ -42,6 +45,8 @@ pub struct Progress {
 #[derive(Debug)]
 pub(crate) struct Settled {
     pub patterns: BTreeSet<String>,
+    /// The point from which the subscription has a record of its messages.
+    pub floor: Since,
     /// The point before which nothing is missing.
     pub horizon: Since,
     /// The greatest ID that the subscription has reached.
@@ -54,6 +59,7 @@ impl Progress {
         Progress {
             since: since.into().to_absolute(),
             horizon: None,
+            floor: None,
             patterns: None,
             channels: BTreeMap::new(),
             added: 0,
@@ -67,7 +73,7 @@ impl Progress {
 
     /// Records that `message` has been processed.
     pub fn record(&mut self, message: &Message) {
-        self.horizon = Some(self.horizon());
+        self.fix_defaults();
         if let Some(id) = message.id {
             self.since = self.since.advance(id);
         }
@@ -98,8 +104,9 @@ impl Progress {
 
     /// Implements [`Progress::catch_up`].
     pub(crate) fn settle(&mut self, settled: Settled) {
-        self.horizon = Some(self.horizon());
-        self.advance_horizon(settled.horizon);
+        self.fix_defaults();
+        self.floor = Some(later(self.floor(), settled.floor));
+        self.horizon = Some(later(self.horizon(), settled.horizon));
         self.patterns = Some(settled.patterns);
         // Otherwise, the replay of a quiet channel would warn of the same crash in every run.
         if let Some(cursor) = self.since.cursor() {
@@ -108,29 +115,31 @@ impl Progress {
         }
     }
 
-    /// Returns where a subscription to `patterns` starts its search for missed messages.
-    pub(crate) fn horizon_for(&self, patterns: &[Pattern]) -> Since {
+    /// Returns the state in which a subscription to `patterns` resumes its search for missed messages.
+    pub(crate) fn to_backfill(&self, patterns: &[Pattern]) -> Backfill {
         let is_new = |pattern: &Pattern| {
             let known = self.patterns.as_ref();
             known.is_some_and(|known| !known.contains(&pattern.to_string()))
         };
         // All earlier messages of a new pattern would appear to have been missed.
         if patterns.iter().any(is_new) {
-            return self.since;
+            return Backfill::new(self.since);
         }
-        self.horizon()
+        Backfill::resume(self.floor(), self.horizon())
     }
 
     fn horizon(&self) -> Since {
         self.horizon.unwrap_or(self.since)
     }
 
-    fn advance_horizon(&mut self, to: Since) {
-        if let Some(cursor) = to.cursor()
-            && self.horizon().precedes(cursor.id)
-        {
-            self.horizon = Some(cursor.id.into());
-        }
+    fn floor(&self) -> Since {
+        self.floor.unwrap_or(self.horizon())
+    }
+
+    /// Keeps the horizon and the floor from following `since`. Call this before that advances.
+    fn fix_defaults(&mut self) {
+        self.floor = Some(self.floor());
+        self.horizon = Some(self.horizon());
     }
 
     /// Evicts all but the [`MAX_ORIGINS`] most recently active pairs.
@@ -147,6 +156,15 @@ impl Progress {
             tracker.len() > 0
         });
         // The evicted messages would otherwise appear to have been missed.
-        self.advance_horizon(newest_evicted.into());
+        self.floor = Some(later(self.floor(), newest_evicted.into()));
+        self.horizon = Some(later(self.horizon(), newest_evicted.into()));
+    }
+}
+
+/// Returns `candidate` if it is a message ID after `current`, and otherwise `current`.
+fn later(current: Since, candidate: Since) -> Since {
+    match candidate.cursor() {
+        Some(cursor) if current.precedes(cursor.id) => cursor.id.into(),
+        _ => current,
     }
 }

@@ -3,7 +3,8 @@
 //! A `gap` notice does not say what was lost, and a jump in `seq` reveals only a part of it. A
 //! *round* therefore reads the recent history of all the subscription's patterns, from its
 //! *horizon* on, and the router discards what the subscription has received already. What a
-//! complete round does not find is lost. An incomplete round is repeated.
+//! complete round does not find is lost. An incomplete round is repeated. If the hub says that the
+//! horizon lies in a network partition, the round starts over from the start of that.
 //!
 //! Live messages are held back meanwhile, so that all are delivered in the order of their IDs. That
 //! lasts only briefly: an alert must not wait for a database that is down.
@@ -11,9 +12,10 @@
 use crate::client::since::Since;
 use crate::events::Delivery;
 use crate::queue::QueueItem;
+use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// The minimum distance from the horizon to the newest message, in milliseconds. Servers notice a
@@ -33,13 +35,12 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 /// The state of one subscription's backfill.
 #[derive(Debug)]
 pub(crate) struct Backfill {
-    /// Where a round starts. Nothing before it is missing, except in a known hole.
+    /// The point from which the received messages are on record. No round starts before it.
+    floor: Since,
+    /// Where a round starts. Nothing before it is missing, except in a known hole or a partition.
     horizon: Since,
     /// The next horizon, and the number of messages received since.
     next_horizon: Option<(MessageId, u32)>,
-    /// The horizon at which each server was declared down. It may only be cut off, and keep accepting
-    /// messages.
-    outages: BTreeMap<String, Since>,
     /// The greatest ID that the subscription has reached.
     pub(super) latest: MessageId,
     /// The channels in which holes have been found.
@@ -81,6 +82,8 @@ struct Round {
     /// Each unfinished channel or pattern, and the ID after which its next page starts. `None`
     /// stands for a horizon that is a time.
     reads: BTreeSet<(Option<MessageId>, String)>,
+    /// Whether the round has started over because of a partition.
+    is_rewound: bool,
     is_waiting: bool,
     is_complete: bool,
 }
@@ -90,17 +93,25 @@ struct Round {
 pub(crate) struct PageEnd {
     /// The ID after which the next page starts, if there is one.
     pub(crate) until: Option<MessageId>,
+    /// The start of a network partition that was in progress at the start of the page.
+    pub(crate) partition_start: Option<MessageId>,
     /// Whether the database and all servers have responded.
     pub(crate) is_complete: bool,
 }
 
 impl Backfill {
-    /// Creates the backfill of a subscription that has missed nothing before `horizon`.
-    pub(crate) fn new(horizon: Since) -> Self {
+    /// Creates the backfill of a subscription that starts at `start`.
+    pub(crate) fn new(start: Since) -> Self {
+        Backfill::resume(start, start)
+    }
+
+    /// Creates the backfill of a subscription that has a record of its messages since `floor`, and has
+    /// missed nothing before `horizon`.
+    pub(crate) fn resume(floor: Since, horizon: Since) -> Self {
         Backfill {
+            floor,
             horizon,
             next_horizon: None,
-            outages: BTreeMap::new(),
             latest: MessageId::default(),
             holed_channels: BTreeSet::new(),
             requested: None,
@@ -111,6 +122,10 @@ impl Backfill {
             held_bytes: 0,
             hold: Hold::Off,
         }
+    }
+
+    pub(crate) fn floor(&self) -> Since {
+        self.floor
     }
 
     pub(crate) fn horizon(&self) -> Since {
@@ -145,23 +160,7 @@ impl Backfill {
     /// messages, which a round would then deliver again.
     pub(crate) fn skip_to_latest(&mut self) {
         self.horizon = self.horizon.advance(self.latest);
-        self.outages.clear();
-    }
-
-    /// Requests a round for a `gap` notice with this text. If its server has been down, the round
-    /// covers the whole outage.
-    pub(crate) fn handle_notice(&mut self, text: &str) {
-        let (subject, cause) = text.split_once(": ").unwrap_or_default();
-        // Another server's outage may have begun earlier.
-        if let Some(horizon) = self.outages.remove(subject)
-            && (self.horizon.cursor()).is_some_and(|current| horizon.precedes(current.id))
-        {
-            self.horizon = horizon;
-        }
-        if cause == "the server is down" {
-            self.outages.insert(subject.to_owned(), self.horizon);
-        }
-        self.request(Extent::All);
+        self.floor = self.horizon;
     }
 
     /// Requests a round. One that is in progress may have passed the missing messages already.
@@ -270,6 +269,7 @@ impl Backfill {
             extent,
             started_at: self.latest,
             reads,
+            is_rewound: false,
             is_waiting: false,
             is_complete: true,
         });
@@ -282,6 +282,34 @@ impl Backfill {
         // Continue the read that is furthest behind, which merges the patterns by ID.
         let (after, pattern) = round.reads.first()?;
         Some((pattern, after.map_or(self.horizon, Since::from)))
+    }
+
+    /// Moves the horizon and the round back to the start of a partition. Returns `false` if the round
+    /// covers that already, in which case the caller proceeds with its page.
+    pub(crate) fn rewind(&mut self, partition_start: MessageId, patterns: &[Pattern]) -> bool {
+        // Any partition that overlaps only with this one has had a round of its own.
+        let Some(round) = self.round.as_mut().filter(|round| !round.is_rewound) else {
+            return false;
+        };
+        let is_earlier = |horizon: Cursor| partition_start < horizon.id;
+        if !self.horizon.cursor().is_some_and(is_earlier) {
+            return false;
+        }
+
+        self.horizon = if self.floor.precedes(partition_start) {
+            partition_start.into()
+        } else {
+            self.floor
+        };
+        let horizon = self.horizon.cursor().map(|cursor| cursor.id);
+        for pattern in patterns {
+            let pattern = pattern.to_string();
+            (round.reads).retain(|(after, name)| *name != pattern || *after < horizon);
+            round.reads.insert((horizon, pattern));
+        }
+        round.is_rewound = true;
+        round.is_waiting = false;
+        true
     }
 
     /// Records the outcome of [`Self::next_page`]. Returns `true` if that completes a round.

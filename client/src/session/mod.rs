@@ -4,7 +4,7 @@
 //! The session is sans-I/O. The connection passes it each [`Incoming`] item and carries out the
 //! resulting [`SessionEffects`].
 
-mod backfill;
+pub(crate) mod backfill;
 pub(crate) mod gaps;
 mod retry;
 pub(crate) mod router;
@@ -306,7 +306,7 @@ impl ClientSession {
                 self.handle_request(request, &mut effects.lines)
             }
             Incoming::Event(event::ServerEvent::Notice(notice)) if is_recoverable_gap(&notice) => {
-                if !self.router.backfill_all(&notice.message) {
+                if !self.router.backfill_all() {
                     self.emit(Event::Notice(notice));
                 }
             }
@@ -474,6 +474,7 @@ impl ClientSession {
         };
         let end = PageEnd {
             until: page.until,
+            partition_start: page.partition_start,
             is_complete,
         };
         for event in self.router.handle_page(id, page.messages, end) {

@@ -97,7 +97,7 @@ export function createApp(isScrolledToEnd) {
       setup.refresh();
       delivery.handleReady();
       device.renew();
-      backfill.resume();
+      backfill.handleReady(store.state.serverAddresses ?? []);
     },
     onEvent: handleEvent,
     onWarning: (text) => store.emit("warning", text),

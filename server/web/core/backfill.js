@@ -1,21 +1,25 @@
 // Fetches the messages that the subscriptions have missed from the history.
 //
 // A `gap` notice does not say what was lost. A round therefore reads the recent history of every
-// subscription, and delivers what has not been received. An incomplete round is repeated.
+// subscription, and delivers what has not been received. An incomplete round is repeated. If
+// the servers could not reach each other at the time, the hub says how much further back to read.
 
 /** @import { Connection } from "./connection.js" */
 /** @import { Conversations, Hole } from "./conversations.js" */
-/** @import { ChannelMessageEvent, HubEvent, StoredMessage } from "./protocol.js" */
+/** @import { ChannelMessageEvent, HistoryReply, HubEvent, StoredMessage } from "./protocol.js" */
 
 import { DISCONNECTED, hasCode } from "./connection.js";
 import { isInHole } from "./conversations.js";
-import { isDurableId, maxId } from "./ids.js";
+import { idAt, isDurableId, maxId } from "./ids.js";
 import { HEALTH_CHANNEL, kindOf, nameOf } from "./names.js";
+import { Received } from "./received.js";
 
-/** How many of the latest messages a round reads again. */
-const MAX_RECENT = 1000;
-/** The same while a round is needed, whose start should stay where it is. */
-const MAX_RECENT_WHILE_NEEDED = 20_000;
+/** A round reads at least this far back, in which time servers notice that a peer hangs. */
+const HORIZON_MS = 30_000;
+/** It also reads at least this many messages again, for a loss that is reported much later. */
+const HORIZON_MESSAGES = 256;
+/** The number of ranges at which the record of received messages is discarded. */
+const MAX_RANGES = 100_000;
 const PAGE_SIZE = 1000;
 const RETRY_DELAY_MS = 3000;
 const TEMPORARY_ERRORS = ["storage", "timeout", "too-many", "rate-limited", "draining", "internal"];
@@ -36,11 +40,15 @@ export class Backfill {
   #conversations;
   #connection;
   #hooks;
-  /** @type {Set<string>} The IDs of the messages received after `#horizon`, oldest first. */
-  #recent = new Set();
+  #received = new Received();
+  /** The ID from which `#received` is complete. No round starts before it. */
+  #floor = "";
+  /** The ID after which a round starts. */
   #horizon = "";
-  /** @type {Map<string, string>} The horizon at which each server was declared down. */
-  #outages = new Map();
+  /** @type {{ id: string, count: number } | undefined} Its successor, and the messages since. */
+  #nextHorizon;
+  /** @type {number | undefined} The number of servers at the latest handshake. */
+  #serverCount;
   #isRequested = false;
   #isRunning = false;
 
@@ -67,13 +75,7 @@ export class Backfill {
     if (event.message.includes("a server has crashed")) return true;
     if (!RECOVERABLE_GAP.test(event.message)) return false;
     this.#isRequested = true;
-    this.resume();
-
-    // A server that was only cut off may have accepted messages that the horizon has passed.
-    const [subject = "", cause] = event.message.split(": ");
-    const isTooLate = (this.#outages.get(subject) ?? this.#horizon) !== this.#horizon;
-    if (cause === "the server is down") this.#outages.set(subject, this.#horizon);
-    else if (this.#outages.delete(subject) && isTooLate) return false;
+    this.#resume();
     // A member of a group cannot tell which messages were its own, so it has to be warned.
     return ![...this.#conversations.byKey.values()].some(({ group }) => group && !group.ack);
   }
@@ -85,19 +87,46 @@ export class Backfill {
    */
   handleMessage(event) {
     if (event.event !== "message") return;
-    this.#recent.add(event.id);
-    this.resume();
-
-    const limit = this.#isRequested || this.#isRunning ? MAX_RECENT_WHILE_NEEDED : MAX_RECENT;
-    for (const id of this.#recent) {
-      if (this.#recent.size <= limit) break;
-      this.#recent.delete(id);
-      this.#horizon = maxId(this.#horizon, id);
+    if (isBackfilled(event)) this.#received.add(event);
+    if (this.#received.size > MAX_RANGES) {
+      this.#received = new Received();
+      const conversations = [...this.#conversations.byKey.values()];
+      this.#floor = maxId(...conversations.map(({ lastId }) => lastId));
     }
+    this.#advanceHorizon(event);
+    this.#resume();
+  }
+
+  /**
+   * Starts a round after a reconnect, because a `gap` notice may have been missed meanwhile.
+   * @param {string[]} servers The addresses of the hub's servers. Behind a proxy, there are none.
+   */
+  handleReady(servers) {
+    const previous = this.#serverCount;
+    this.#serverCount = servers.length;
+    if (previous !== undefined && (previous !== 1 || servers.length !== 1))
+      this.#isRequested = true;
+    this.#resume();
+  }
+
+  /**
+   * Lets the horizon follow the received messages at a distance.
+   * @param {ChannelMessageEvent} event
+   */
+  #advanceHorizon({ id, at }) {
+    this.#nextHorizon ??= { id, count: 0 };
+    const next = this.#nextHorizon;
+    next.count++;
+    // A replay must not move the horizon before the round that follows it.
+    const isNeeded = this.#isRequested || this.#isRunning || !this.#hooks.isOnline();
+    if (next.count < HORIZON_MESSAGES || isNeeded) return;
+    if (next.id > idAt(new Date(Date.parse(at) - HORIZON_MS).toISOString())) return;
+    this.#horizon = maxId(this.#horizon, next.id);
+    this.#nextHorizon = { id, count: 0 };
   }
 
   /** Runs rounds for as long as one is needed and the client is online. */
-  async resume() {
+  async #resume() {
     const { holes } = this.#conversations;
     if (this.#isRunning) return;
     this.#isRunning = true;
@@ -125,9 +154,10 @@ export class Backfill {
   async #runRound(holes) {
     let isComplete = true;
     for (const { pattern, startId } of this.#sources()) {
-      const isMissed = (/** @type {StoredMessage} */ { id }) => id > this.#horizon;
-      const after = maxId(startId, this.#horizon);
-      if (!(await this.#read(pattern, after, pattern, isMissed))) isComplete = false;
+      const isMissed = (/** @type {StoredMessage} */ message) =>
+        message.id > this.#floor && !this.#received.has(message);
+      const start = { after: maxId(startId, this.#horizon), earliest: startId };
+      if (!(await this.#read(pattern, start, pattern, isMissed))) isComplete = false;
     }
     // A hole may reach back beyond the horizon.
     for (const hole of holes) {
@@ -135,7 +165,8 @@ export class Backfill {
       const { conversation, channel, after } = hole;
       const isMissed = (/** @type {StoredMessage} */ message) => isInHole(hole, message);
       const pattern = nameOf(conversation.key);
-      if (!(await this.#read(channel, after, pattern, isMissed))) isComplete = false;
+      const start = { after, earliest: after };
+      if (!(await this.#read(channel, start, pattern, isMissed))) isComplete = false;
     }
     return isComplete;
   }
@@ -144,25 +175,31 @@ export class Backfill {
    * Delivers the missed messages of a channel or pattern after an ID. Resolves to whether the
    * database and all servers have responded.
    * @param {string} channel
-   * @param {string} start
+   * @param {{ after: string, earliest: string }} start A partition moves `after` back, but not
+   *   beyond `earliest`.
    * @param {string} pattern The subscription for which it is read.
    * @param {(message: StoredMessage) => boolean} isMissed
    */
   async #read(channel, start, pattern, isMissed) {
     let isComplete = true;
     /** @type {string | undefined} */
-    let after = start;
+    let after = start.after;
+    let mayRewind = start.earliest < after;
     try {
       while (after) {
-        /** @type {{ messages: StoredMessage[], until?: string, missing?: string[] }} */
+        /** @type {HistoryReply} */
         const page = await this.#connection.request("history", {
           channel: `#${channel}`,
           after,
           limit: PAGE_SIZE,
         });
+        if (mayRewind && page.partition_start && page.partition_start < start.after) {
+          mayRewind = false;
+          after = maxId(start.earliest, page.partition_start);
+          continue;
+        }
         for (const message of page.messages) {
-          if (this.#recent.has(message.id) || !isBackfilled(message)) continue;
-          if (isMissed(message)) this.#deliver(message, pattern);
+          if (isBackfilled(message) && isMissed(message)) this.#deliver(message, pattern);
         }
         if (page.missing?.length) isComplete = false;
         after = page.until;

@@ -89,7 +89,7 @@
  * `older` and `until` are the cursors of the adjacent pages.
  * @typedef {{
  *   messages: StoredMessage[], older?: string, until?: string, expired?: boolean,
- *   truncated?: boolean
+ *   truncated?: boolean, partition_start?: string, missing?: string[]
  * }} HistoryReply
  */
 /**

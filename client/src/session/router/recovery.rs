@@ -22,8 +22,7 @@ impl Router {
         let Some(sub) = self.subscriptions.get(&id) else {
             return;
         };
-        let horizon = progress.horizon_for(&sub.patterns);
-        let mut backfill = Backfill::new(horizon);
+        let mut backfill = progress.to_backfill(&sub.patterns);
         for (channel, recorded) in &progress.channels {
             self.cache_channel(channel);
             let Some(tracker) = self.tracker(id, channel) else {
@@ -38,7 +37,7 @@ impl Router {
 
         // The earlier subscription may have ended before it learned of a loss.
         if let Some(cursor) = progress.since.cursor()
-            && horizon.precedes(cursor.id)
+            && backfill.horizon().precedes(cursor.id)
         {
             backfill.request(Extent::Until(cursor.id));
         }
@@ -50,9 +49,9 @@ impl Router {
         }
     }
 
-    /// Requests a round for every subscription, after a `gap` notice with this text. Returns `false`
-    /// if some subscription cannot recover the messages that it may have missed.
-    pub(crate) fn backfill_all(&mut self, notice: &str) -> bool {
+    /// Requests a round for every subscription, after a `gap` notice. Returns `false` if some
+    /// subscription cannot recover the messages that it may have missed.
+    pub(crate) fn backfill_all(&mut self) -> bool {
         let mut is_covered = true;
         for (id, sub) in &self.subscriptions {
             let Some(backfill) = self.backfills.get_mut(id) else {
@@ -60,7 +59,7 @@ impl Router {
                 is_covered &= sub.is_job_consumer() || sub.stage == SubscriptionStage::Unconfirmed;
                 continue;
             };
-            backfill.handle_notice(notice);
+            backfill.request(Extent::All);
             if sub.stage == SubscriptionStage::Live {
                 backfill.start_holding();
             }
@@ -111,6 +110,14 @@ impl Router {
         messages: Vec<Message>,
         end: PageEnd,
     ) -> Vec<Event> {
+        if let Some(start) = end.partition_start
+            && let Some(sub) = self.subscriptions.get(&id)
+            && let Some(backfill) = self.backfills.get_mut(&id)
+            && backfill.rewind(start, &sub.patterns)
+        {
+            return Vec::new();
+        }
+
         for message in messages {
             self.hold_if_missed(id, message);
         }
@@ -135,6 +142,7 @@ impl Router {
         let patterns = self.subscriptions.get(&id)?.patterns.iter();
         (self.is_live(id) && !backfill.is_active()).then(|| Settled {
             patterns: patterns.map(ToString::to_string).collect(),
+            floor: backfill.floor(),
             horizon: backfill.horizon(),
             latest: backfill.latest,
         })

@@ -12,8 +12,6 @@ use hubbub_shared::{Timestamp, clock};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-const UNREACHABLE: &str = "messages from b may be missing: the server was unreachable";
-
 /// A router with one subscription, and a model of the hub.
 struct Fixture {
     router: Router,
@@ -22,6 +20,8 @@ struct Fixture {
     published: Vec<Message>,
     /// The indexes of the messages that the history lacks.
     expired: Vec<usize>,
+    /// The ID at which a partition began. It has ended after the last message.
+    partition_start: Option<MessageId>,
     is_readable: bool,
     page_size: usize,
     now: Instant,
@@ -55,6 +55,7 @@ impl Fixture {
             receiver,
             published: Vec::new(),
             expired: Vec::new(),
+            partition_start: None,
             is_readable: true,
             page_size: 3,
             now: clock::now(),
@@ -93,6 +94,20 @@ impl Fixture {
         self.router.route_message(message);
     }
 
+    /// Loses the message 2000 in a partition, and delivers 2,000 messages before and after it.
+    fn partition(&mut self) {
+        self.page_size = 50;
+        for index in 0..=4000 {
+            if index == 2000 {
+                self.lose("door", "b");
+            } else {
+                self.deliver("busy", "a");
+            }
+        }
+        self.received();
+        self.partition_start = Some(id_at(1999));
+    }
+
     /// Answers the commands that are due. Returns `None` if there are none.
     fn answer(&mut self) -> Option<Vec<Event>> {
         let (id, line) = self.router.poll_backfills(self.now).pop()?;
@@ -111,8 +126,11 @@ impl Fixture {
         let until = page.get(size).and_then(|_| page[size - 1].id);
         page.truncate(size);
         self.fetched += page.len();
-        let is_complete = self.is_readable;
-        let end = PageEnd { until, is_complete };
+        let end = PageEnd {
+            until,
+            partition_start: self.partition_start.filter(|start| Some(*start) < after),
+            is_complete: self.is_readable,
+        };
         Some(self.router.handle_page(id, page, end))
     }
 
@@ -150,11 +168,11 @@ fn notice_fetches_unseen_channels_and_origins_in_order() {
     ] {
         hub.lose(channel, "b");
     }
-    assert!(hub.router.backfill_all(UNREACHABLE));
+    assert!(hub.router.backfill_all());
     hub.deliver("ops.eu", "b");
     assert_eq!(hub.received(), "0 1 2 3 5 6 7 8");
 
-    assert!(hub.router.backfill_all(UNREACHABLE));
+    assert!(hub.router.backfill_all());
     assert_eq!(hub.received(), "", "a false alarm repeats nothing");
     assert!(!hub.router.is_backfilling());
 }
@@ -163,7 +181,7 @@ fn notice_fetches_unseen_channels_and_origins_in_order() {
 fn fetched_message_names_its_pattern() {
     let mut hub = Fixture::new(&["ops.*"]);
     hub.lose("ops.eu", "a");
-    hub.router.backfill_all(UNREACHABLE);
+    hub.router.backfill_all();
     hub.answer();
     let delivery = hub.receiver.next().now_or_never().flatten();
     assert!(
@@ -192,7 +210,7 @@ fn only_what_the_history_lacks_is_reported() {
 fn hole_that_opens_during_a_round_gets_its_own() {
     let mut hub = Fixture::new(&["a", "b"]);
     hub.deliver("a", "x");
-    hub.router.backfill_all(UNREACHABLE);
+    hub.router.backfill_all();
     hub.answer();
     hub.lose("a", "x");
     hub.deliver("a", "x");
@@ -224,7 +242,7 @@ fn live_messages_wait_only_briefly_for_unreadable_history() {
 fn round_starts_over_after_reconnect() {
     let mut hub = Fixture::new(&["ops"]);
     hub.lose("ops", "a");
-    hub.router.backfill_all(UNREACHABLE);
+    hub.router.backfill_all();
     assert_eq!(hub.router.poll_backfills(hub.now).len(), 1);
     hub.router.on_disconnected(true);
     assert_eq!(hub.received(), "", "the round waits for the replay");
@@ -278,35 +296,48 @@ fn round_reads_recent_history_and_older_holes() {
 
 #[test]
 fn round_after_a_long_partition_covers_all_of_it() {
-    let mut hub = Fixture::new(&["*"]);
-    (hub.router).backfill_all("messages from b may be missing: the server is down");
-    assert_eq!(hub.received(), "");
-    hub.lose("door", "b");
-    for _ in 0..2000 {
-        hub.deliver("busy", "a");
-    }
-    hub.received();
-    hub.router.backfill_all(UNREACHABLE);
-    assert_eq!(hub.received(), "0");
+    let mut hub = Fixture::new(&["busy", "door"]);
+    hub.partition();
+    hub.router.backfill_all();
+    assert_eq!(hub.received(), "2000");
+    assert!(hub.fetched < 2100, "{}", hub.fetched);
 }
 
 #[test]
-fn round_covers_the_earliest_of_several_partitions() {
+fn partition_that_ends_during_a_disconnect_is_covered() {
     let mut hub = Fixture::new(&["*"]);
-    let notice = |server, cause| format!("messages from {server} may be missing: {cause}");
-    for server in ["b", "c"] {
-        (hub.router).backfill_all(&notice(server, "the server is down"));
-        hub.received();
-        hub.lose("door", server);
-        for _ in 0..2000 {
-            hub.deliver("busy", "a");
-        }
-        hub.received();
-    }
-    for server in ["b", "c"] {
-        (hub.router).backfill_all(&notice(server, "the server was unreachable"));
-    }
-    assert_eq!(hub.received().split(' ').count(), 2);
+    hub.partition();
+    hub.router.on_disconnected(true);
+    hub.router.backfill_before_resume();
+    hub.router.on_restored();
+    assert_eq!(hub.received(), "2000");
+}
+
+#[test]
+fn partition_that_ends_between_two_runs_is_covered() {
+    let mut hub = Fixture::new(&["*"]);
+    hub.partition();
+    hub.progress.settle(hub.router.settled(1).unwrap());
+    hub.restart(&["*"]);
+    assert_eq!(hub.received(), "2000");
+    hub.restart(&["*"]);
+    assert_eq!(hub.received(), "");
+}
+
+#[test]
+fn partition_does_not_reach_back_before_the_subscription() {
+    let mut hub = Fixture::new(&["busy"]);
+    hub.partition();
+    hub.progress.settle(hub.router.settled(1).unwrap());
+    hub.restart(&["busy", "door"]);
+    hub.received();
+    hub.progress.settle(hub.router.settled(1).unwrap());
+    hub.lose("door", "b");
+    hub.deliver("busy", "a");
+    hub.received();
+
+    hub.restart(&["busy", "door"]);
+    assert_eq!(hub.received(), "4001");
 }
 
 #[test]
@@ -339,7 +370,7 @@ fn evicted_origins_are_not_delivered_again() {
         hub.deliver("ops", &format!("a-{restart}"));
     }
     hub.received();
-    hub.router.backfill_all(UNREACHABLE);
+    hub.router.backfill_all();
     assert_eq!(hub.received(), "");
 }
 
@@ -353,9 +384,6 @@ fn group_member_is_not_backfilled() {
     };
     router.add(1, parse(&["jobs"]), Some(membership), None, sender);
     router.confirm(1, Some(id_at(0).into()));
-    assert!(
-        !router.backfill_all(UNREACHABLE),
-        "the notice must be passed on"
-    );
+    assert!(!router.backfill_all(), "the notice must be passed on");
     assert!(router.poll_backfills(clock::now()).is_empty());
 }
