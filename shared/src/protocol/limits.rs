@@ -195,6 +195,9 @@ pub const DEDUP_WINDOW: Duration = Duration::from_secs(120);
 /// idempotency keys share one entry. The oldest entries are evicted first. A message that is
 /// retried after its key was evicted is delivered twice.
 pub const MAX_DEDUP_ENTRIES: usize = 1 << 17;
+
+/// Maximum number of past network partitions that a hub remembers. The oldest are forgotten first.
+pub const MAX_PARTITIONS: usize = 1_000;
 /// Maximum total size of the responses that a server caches to deduplicate requests with an
 /// idempotency key. The oldest responses are evicted first. A request that is retried after its
 /// response was evicted is executed twice.

@@ -592,6 +592,10 @@ pub struct HistoryReply {
     /// are more messages.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub until: Option<MessageId>,
+    /// Present if the request had `after`, and the servers could not reach each other at that time.
+    /// A subscriber that had come that far may have missed messages after this earlier ID.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub partition_start: Option<MessageId>,
     /// The `before` argument for the next older page. Present only if the request had `before` and
     /// there are older messages.
     #[serde(skip_serializing_if = "Option::is_none", default)]

@@ -189,10 +189,10 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     beta.operator().call("create orders keep=1d").ok();
     // An earlier version turns the running servers into those of an older release.
     let (select, update) = match storage.postgres_url() {
-        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 112"),
-        None => ("PRAGMA user_version", "PRAGMA user_version = 112"),
+        Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 113"),
+        None => ("PRAGMA user_version", "PRAGMA user_version = 113"),
     };
-    assert_eq!(storage.sql(select), ["113"], "undo the new migration below");
+    assert_eq!(storage.sql(select), ["114"], "undo the new migration below");
     storage.sql(update);
 
     alpha.terminate();
@@ -206,20 +206,13 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     });
     beta.operator().call("publish orders before").ok();
 
-    for undo in [
-        "DROP TABLE journal",
-        "DROP TABLE publish_key",
-        "DROP TABLE running_server",
-        "ALTER TABLE hub DROP COLUMN unclean_stop_hlc",
-        "ALTER TABLE channel DROP COLUMN has_write_behind",
-    ] {
-        storage.sql(undo);
-    }
+    storage.sql("DROP TABLE network_partition");
+    storage.sql("DROP TABLE unmarked_write_behind");
     beta.terminate();
     beta.wait_exit();
     let _beta = new_beta().start();
     let alpha = starting.join().unwrap();
-    storage.sql("SELECT id FROM journal");
+    storage.sql("SELECT end_hlc FROM network_partition");
     let history = alpha.operator().call("history orders");
     assert_eq!(history.json()["messages"][0]["data"], "before");
     wait::until("both servers to show their version", || {

@@ -41,6 +41,7 @@ impl Tasks {
             rt::spawn(follow_commits(server.store.clone(), writer.clone()));
             rt::spawn(history::recovery::recover_lost_members(server.clone()));
             server.load_keys().await?;
+            history::partitions::start(server).await?;
         }
         serve_procedures(server);
         services::start(server);

@@ -65,6 +65,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         sqlite: include_str!("../schema/113.sqlite.sql"),
         postgres: include_str!("../schema/113.postgres.sql"),
     },
+    Migration {
+        common: include_str!("../schema/114.sql"),
+        sqlite: "",
+        postgres: "",
+    },
 ];
 
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the

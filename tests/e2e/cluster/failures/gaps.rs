@@ -1,6 +1,8 @@
 //! Message loss between servers, and the gap notices that report it.
 
-use hubbub_tests::{Client, Cluster, Encoding, Socket, port, wait};
+use crate::cluster::library::library_client;
+use hubbub_client::Delivery;
+use hubbub_tests::{Backend, Client, Cluster, Encoding, Socket, hub, port, wait};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -151,6 +153,31 @@ fn new_subscriber_gets_no_gap_for_earlier_messages() {
             assert_eq!(client.event().json["seq"], seq);
         }
     }
+}
+
+#[test]
+#[ignore = "system test"]
+fn subscriber_fetches_the_messages_of_a_server_that_shares_only_the_database() {
+    let storage = Backend::Postgres.storage();
+    let start = |name: &str| {
+        let builder = storage.with_store(hub::builder().name(name));
+        builder.args(["--cluster", name]).start()
+    };
+    let alpha = start("alpha");
+    let beta = start("beta");
+    let subscriber = library_client(&alpha.addr().to_string(), "reader");
+    let messages = subscriber.subscribe("door");
+    let expect = |text: &str| match messages.next().1 {
+        Delivery::Message(message) => assert_eq!(message.data.get(), format!("{text:?}")),
+        other => panic!("expected {text}, not {other:?}"),
+    };
+
+    let mut publisher = beta.client(Encoding::Json);
+    publisher.call("publish door open").ok();
+    expect("open");
+    publisher.call("publish door closed").ok();
+    beta.kill();
+    expect("closed");
 }
 
 #[test]

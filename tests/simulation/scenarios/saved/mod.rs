@@ -1,10 +1,11 @@
 //! An acknowledgment means saved: the journal and its recovery.
 
+mod gaps;
 mod retries;
 
 use crate::fixture::{Fixture, NOTHING, history_texts, text};
 use hubbub_simulation::{DatabaseFault, Hub, MINUTE, SECOND, World, simulate, wait};
-use hubbub_tests::client::brokers::{self, Connect, packet};
+use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::{Backend, Client, Encoding};
 use serde_json::{Value, json};
 
@@ -28,7 +29,6 @@ simulate!(
     due_schedule_survives_a_crash,
     mqtt_is_acknowledged_while_the_database_is_down,
     pipelined_readings_of_a_monitor_stay_non_durable,
-    replay_after_a_crash_suspects_only_write_behind_channels,
 );
 
 /// Uses up the flushes that a quiet server does at once, so that its next messages stay in the journal
@@ -424,35 +424,4 @@ fn pipelined_readings_of_a_monitor_stay_non_durable(world: &World) {
         world.advance(SECOND / 10);
     }
     assert_eq!(received(&mut subscriber), ["1", "2"]);
-}
-
-fn replay_after_a_crash_suspects_only_write_behind_channels(world: &World) {
-    let mut f = Fixture::start(world.hub());
-    let cursor = text(&f.run("publish home.door open")["id"]);
-    let mut device = Connect::default().connect_on(f.hub.socket());
-    let reading = packet(0x30, &[&brokers::text("home/heat"), &[0], b"21"]);
-    device.socket.send(reading);
-    world.advance(5 * SECOND);
-    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
-    assert_eq!(f.hub.http("POST /home.door", &[], "ajar").status, 503);
-    world.set_database_fault(None);
-    world.advance(5 * SECOND);
-    let has_gap = |f: &Fixture, pattern: &str, cursor: &str| {
-        let events = f
-            .subscriber(&format!("{pattern} since={cursor}"))
-            .drain_events();
-        events.iter().any(|event| event.json["code"] == "gap")
-    };
-    f.hub.stop();
-
-    let f = Fixture::start(world.hub());
-    assert!(!has_gap(&f, "home.*", &cursor));
-    f.hub.kill();
-
-    let mut f = Fixture::start(world.hub());
-    assert!(has_gap(&f, "home.heat", &cursor));
-    assert!(has_gap(&f, "home.*", &cursor));
-    assert!(!has_gap(&f, "home.door", &cursor));
-    let later = text(&f.run("publish home.door closed")["id"]);
-    assert!(!has_gap(&f, "home.*", &later));
 }

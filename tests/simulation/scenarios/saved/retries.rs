@@ -21,6 +21,10 @@ simulate!(
     retry_without_a_key_is_recognized_by_a_peer,
     retry_after_a_timeout_is_recognized,
     retry_enqueues_the_jobs_of_a_refused_message_once,
+    peer_knows_the_keys_of_a_server_that_froze_before_its_commit,
+    peer_knows_the_keys_of_a_dead_server_without_the_database,
+    retry_of_a_webhook_is_recognized_whether_or_not_its_file_was_stored,
+    files_are_compared_by_their_content,
 );
 
 fn idempotency_key_holds_across_servers_and_crashes(world: &World) {
@@ -263,4 +267,80 @@ fn retry_enqueues_the_jobs_of_a_refused_message_once(world: &World) {
         .ok();
     assert_eq!(f.sent(&webhook), NOTHING);
     assert_eq!(history(&f.hub), ["keyed", "plain"]);
+}
+
+fn peer_knows_the_keys_of_a_server_that_froze_before_its_commit(world: &World) {
+    let alpha = world.hub().start();
+    let beta = world.hub_named("beta").start();
+    world.advance(SECOND);
+    alpha.stall_database(SECOND);
+    let publish = json!({"op": "publish", "channel": "ops", "data": "x", "once": "k1"});
+    let mut client = alpha.operator();
+    client.send_json(publish.clone());
+    world.advance(SECOND / 2);
+    alpha.freeze(20 * SECOND);
+
+    let mut retry = publish;
+    retry["repeat"] = true.into();
+    beta.operator().call_json(retry).ok();
+    world.advance(MINUTE);
+    assert_eq!(rows(world, "ops"), ["x"]);
+}
+
+fn peer_knows_the_keys_of_a_dead_server_without_the_database(world: &World) {
+    let post = |hub: &Hub| hub.http("POST /ops", &["Idempotency-Key: k"], "x").status;
+    let alpha = world.hub().start();
+    let beta = world.hub_named("beta").start();
+    assert_eq!(post(&alpha), 200);
+    alpha.kill();
+
+    world.set_database_fault(Some(DatabaseFault::Down));
+    assert_eq!(post(&beta), 503);
+    world.set_database_fault(None);
+    world.advance(5 * SECOND);
+    assert_eq!(post(&beta), 200);
+    assert_eq!(history(&beta), ["x"]);
+}
+
+fn retry_of_a_webhook_is_recognized_whether_or_not_its_file_was_stored(world: &World) {
+    let f = Fixture::start(world.hub());
+    let mut subscriber = f.subscriber("ops");
+    for (text, key) in [("keyed", "Idempotency-Key: k"), ("plain", "Accept: */*")] {
+        // Each attempt has a new boundary.
+        let post = |boundary: &str| {
+            let content_type = format!("Content-Type: multipart/form-data; boundary={boundary}");
+            let part = format!("--{boundary}\r\nContent-Disposition: form-data");
+            let body = format!(
+                "{part}; name=\"content\"\r\n\r\n{text}\r\n\
+                 {part}; name=\"file\"; filename=\"a.txt\"\r\n\r\nlog\r\n--{boundary}--\r\n"
+            );
+            let headers = [content_type.as_str(), key];
+            f.hub.http("POST /v1/discord/ops", &headers, body).status
+        };
+        world.set_database_fault(Some(DatabaseFault::Down));
+        assert_eq!(["a", "b"].map(post), [503; 2]);
+        world.set_database_fault(None);
+        world.advance(5 * SECOND);
+        assert_eq!(post("c"), 204);
+
+        let texts = received(&mut subscriber);
+        assert_eq!(texts.len(), 1, "{texts:?}");
+        assert!(texts[0].starts_with(&format!("{text}\na.txt: not stored")));
+    }
+    assert_eq!(history(&f.hub).len(), 2);
+}
+
+fn files_are_compared_by_their_content(world: &World) {
+    let hub = world.hub().start();
+    let put = |content| {
+        hub.http(
+            "PUT /ops",
+            &["Filename: a.txt", "Idempotency-Key: k"],
+            content,
+        )
+    };
+    let id = put("one").ok()["id"].clone();
+    assert_eq!(put("one").ok()["id"], id);
+    assert_eq!(put("two").code(), 42201);
+    assert_eq!(history(&hub).len(), 1);
 }

@@ -2,6 +2,7 @@
 
 mod cache_scan;
 pub(crate) mod page;
+pub(crate) mod partitions;
 pub(crate) mod reader;
 pub(crate) mod recovery;
 pub(crate) mod replay;
@@ -268,6 +269,7 @@ async fn page_after(
     Ok(HistoryReply {
         messages: page.messages,
         until: page.until,
+        partition_start: page.partition_start.map(MessageId::last_with),
         missing: merged.missing,
         ..HistoryReply::default()
     })
@@ -288,6 +290,7 @@ async fn read_visible_after(
     let patterns = std::slice::from_ref(pattern);
     let mut visible = Vec::new();
     let mut missing = BTreeSet::new();
+    let mut partition_start = None;
     loop {
         let cached = cached_after(server, patterns.to_vec(), after).await;
         let stored = ForwardRead {
@@ -308,6 +311,7 @@ async fn read_visible_after(
         visible.append(&mut page.messages);
         visible.retain(|message| !server.access.is_private(&message.channel));
         missing.extend(merged.missing);
+        partition_start = partition_start.or(page.partition_start);
         let bytes: usize = visible.iter().map(message_bytes).sum();
         let is_full = visible.len() > limit || bytes > call.client.outbox.reply_capacity();
         match page.until {
@@ -315,6 +319,7 @@ async fn read_visible_after(
             until => {
                 page.until = until.and(visible.last().and_then(|last| last.id));
                 page.messages = visible;
+                page.partition_start = partition_start;
                 merged.missing = Vec::from_iter(missing);
                 return Ok(merged);
             }
@@ -330,7 +335,8 @@ async fn cached_after(server: &Server, patterns: Vec<Pattern>, id: MessageId) ->
     let mut turn = server.writer.turn();
     let mut scan = CacheScan::new(patterns, hlc, PAGE_CHANNELS, broker, &turn);
     loop {
-        if let Some(page) = scan.next_page(hlc, broker, &mut turn) {
+        if let Some(mut page) = scan.next_page(hlc, broker, &mut turn) {
+            page.partition_start = server.cluster.peers.partitions.start_of(id.hlc);
             return page;
         }
         turn.yield_if_needed().await;

@@ -28,6 +28,8 @@ pub struct HistoryPage {
     /// The channels that have a gap, because retention removed messages that come after the start
     /// of the page. Each is paired with the ID of its last removed message.
     pub evicted: Vec<(String, MessageId)>,
+    /// The start of a network partition that was in progress at the start of the page.
+    pub partition_start: Option<Hlc>,
 }
 
 impl HistoryPage {
@@ -56,6 +58,8 @@ impl HistoryPage {
             merged.truncated |= page.truncated;
             merged.head = merged.head.max(page.head);
             merged.until = [merged.until, page.until].into_iter().flatten().min();
+            let starts = [merged.partition_start, page.partition_start];
+            merged.partition_start = starts.into_iter().flatten().min();
             merged.messages.extend(page.messages);
             merged.evicted.extend(page.evicted);
         }

@@ -55,6 +55,8 @@ impl KeyedBatch<'_> {
         for keys in messages.keys {
             self.dedup.queue_unsaved(receipt.with_keys(channel, keys));
         }
+        let peers = &self.server.cluster.peers;
+        peers.send_keys(channel, messages.keys, published, self.turn);
         Ok(None)
     }
 

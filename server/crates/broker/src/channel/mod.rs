@@ -107,6 +107,8 @@ struct ChannelInner {
     unsaved_hlc: Hlc,
     /// The last unsaved message that was not meant for the database's journal, or 0.
     write_behind_seq: Seq,
+    /// Whether any message since the channel was opened or cleared was not meant for the journal.
+    has_had_write_behind: bool,
     /// The last unsaved message whose commit to the journal has failed, or 0.
     refused_seq: Seq,
     /// The channel's key in the [`ActivityIndex`], or 0.
@@ -281,6 +283,10 @@ impl Channel {
                 history.notify_writer();
             }
             is_log_full = log.is_full();
+            if !publisher.will_journal && !std::mem::replace(&mut state.has_had_write_behind, true)
+            {
+                history.count_write_behind_channel(&self.name);
+            }
         } else {
             // The message count must still be saved.
             history.mark_changed(self);
@@ -484,6 +490,7 @@ impl Channel {
         }
         state.unsaved_hlc = Hlc::ZERO;
         state.write_behind_seq = Seq::ZERO;
+        state.has_had_write_behind = false;
         state.refused_seq = Seq::ZERO;
         state.clear_history()
     }

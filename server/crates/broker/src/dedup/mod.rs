@@ -18,6 +18,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{
     DEDUP_WINDOW, MAX_DEDUP_ENTRIES, MAX_DEDUP_RESPONSE_BYTES, MAX_IDEMPOTENCY_KEY_BYTES,
 };
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -39,7 +40,7 @@ const RESPONSE_OVERHEAD: usize = 160;
 
 /// A range of consecutively numbered idempotency keys, belonging to consecutive messages of a
 /// batch.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdempotencyKeys<'a> {
     /// The index within the batch of the message that has the first key.
     pub index: usize,

@@ -27,6 +27,7 @@ pub use record_buffer::RecordBuffer;
 
 use crate::channel::Channel;
 use crate::history::clock_monitor::ClockMonitor;
+use crate::is_server_local;
 use crate::quota::memory;
 use crate::time::Now;
 use futures::task::AtomicWaker;
@@ -116,6 +117,10 @@ pub struct History {
     /// Whether the history writer is waiting for the next change.
     is_writer_waiting: AtomicBool,
     writer_waker: AtomicWaker,
+    /// See [`History::write_behind_channels`].
+    write_behind_channels: AtomicU64,
+    /// Wakes the history writer when `write_behind_channels` grows.
+    pub write_behind_waker: AtomicWaker,
     /// Channels that need saving. Channels registered with the log need saving too, but are not
     /// listed here.
     changed: Mutex<VecDeque<Arc<Channel>>>,
@@ -145,6 +150,8 @@ impl History {
             is_persistent: AtomicBool::new(false),
             is_writer_waiting: AtomicBool::new(false),
             writer_waker: AtomicWaker::new(),
+            write_behind_channels: AtomicU64::new(0),
+            write_behind_waker: AtomicWaker::new(),
             changed: Mutex::default(),
             evicted: Mutex::default(),
         }
@@ -382,6 +389,22 @@ impl History {
             && self.is_writer_waiting.swap(false, Ordering::AcqRel)
         {
             self.writer_waker.wake();
+        }
+    }
+
+    /// Returns how many times a channel has got its first message that is not meant for the journal.
+    /// Those channels are in the [`History::backlog`], unless they have been saved.
+    pub fn write_behind_channels(&self) -> u64 {
+        self.write_behind_channels.load(Ordering::Acquire)
+    }
+
+    /// Adds the channel `name` to [`History::write_behind_channels`].
+    #[cold]
+    pub(crate) fn count_write_behind_channel(&self, name: &str) {
+        // Every server has these, so they would make every early crash suspect.
+        if !is_server_local(name) {
+            self.write_behind_channels.fetch_add(1, Ordering::Release);
+            self.write_behind_waker.wake();
         }
     }
 

@@ -4,6 +4,7 @@
 //! Each discovered address is passed to the [`NodeDriver`] as a seed: an address that the driver
 //! contacts in order to join the gossip.
 
+mod cut_off;
 pub mod db;
 pub(crate) mod multicast;
 pub(crate) mod registry;

@@ -3,6 +3,7 @@
 //! Each server registers a row under its run ID. It periodically reads the other servers' rows and
 //! the cluster secret.
 
+use super::cut_off::CutOffPeers;
 use super::db::peers::{self, PeerRow, RENEW_INTERVAL};
 use super::db::redundancy;
 use crate::Member;
@@ -15,7 +16,6 @@ use hubbub_shared::{RunId, Timestamp, clock};
 use hubbub_store::Store;
 use hubbub_store::hints::POLL_INTERVAL;
 use std::collections::HashMap;
-use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -90,7 +90,7 @@ impl PeerRegistry {
         let mut next_renewal = clock::now() + RENEW_INTERVAL;
         let mut unregistered = driver.unregistered_peer.listen();
         let mut refreshed_at = clock::now();
-        let mut unlinked = Vec::new();
+        let mut cut_off = CutOffPeers::default();
         while !driver.broker.is_draining() {
             for peer in &self.peers {
                 if let Ok(address) = peer.address.parse() {
@@ -118,8 +118,7 @@ impl PeerRegistry {
             refreshed_at = clock::now();
             if self.refresh().await.is_ok() {
                 driver.registry_refreshed.notify(usize::MAX);
-                let previous = mem::replace(&mut unlinked, self.unlinked_peers(&driver));
-                warn_about_renewals(&previous, &unlinked);
+                cut_off.update(&self.peers, &driver).await;
             }
         }
     }
@@ -161,33 +160,6 @@ impl PeerRegistry {
         rows.retain(|peer| peer.id != self.own_row.id);
         self.peers = rows;
         Ok(())
-    }
-
-    /// Returns the registered servers that have no TCP link to this one.
-    fn unlinked_peers(&self, driver: &NodeDriver) -> Vec<PeerRow> {
-        let mut peers = self.peers.clone();
-        peers.retain(|peer| {
-            let id = peer.id.parse();
-            id.is_ok_and(|id| driver.view.peers.get(id).is_none())
-        });
-        peers
-    }
-}
-
-/// Logs a warning for each server that has renewed its registration between two reads at which it
-/// was unlinked. Unlike one that has just crashed, it is alive.
-fn warn_about_renewals(previous: &[PeerRow], unlinked: &[PeerRow]) {
-    for peer in unlinked {
-        let has_renewed = previous
-            .iter()
-            .any(|old| old.id == peer.id && old.renewed_at != peer.renewed_at);
-        if has_renewed {
-            log::warn!(
-                server = peer.name.as_str(), addr = peer.address.as_str();
-                "another server uses this database but is not linked; set the same --cluster on \
-                 both, and a --peer-listen address that is reachable over UDP and TCP"
-            );
-        }
     }
 }
 

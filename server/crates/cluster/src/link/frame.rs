@@ -6,7 +6,7 @@
 use crate::peers::tables::{ClientRow, ClosedRow};
 use hubbub_broker as broker;
 use hubbub_broker::dedup::IdempotencyKeys;
-use hubbub_broker::{Audience, Interest, Item};
+use hubbub_broker::{Audience, Interest, Item, PublishOutcome};
 use hubbub_services::{Offer, RemoteRequest};
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
@@ -169,6 +169,13 @@ pub enum Control {
         /// Whether the sender has had no clients since it started. If so, it has published nothing
         /// that the receiver could have missed.
         is_new: bool,
+    },
+    /// The idempotency keys of messages that the sender has delivered, and is about to commit.
+    Keys {
+        channel: String,
+        keys: Vec<IdempotencyKeys<'static>>,
+        /// The outcome of the batch to which the keys' indexes refer.
+        published: PublishOutcome,
     },
     /// The state of the sender's database, sent with each heartbeat.
     Store(StoreStatus),

@@ -8,11 +8,13 @@
 //! This module only queues frames and performs no I/O.
 
 pub(crate) mod directory;
+pub mod partitions;
 pub(crate) mod peer;
 pub(crate) mod snapshot;
 pub mod tables;
 
 use self::directory::ClientDirectory;
+use self::partitions::Partitions;
 use self::peer::Peer;
 use self::snapshot::Snapshot;
 use self::tables::{ClientRow, ClosedRow, ReplicatedTable};
@@ -20,7 +22,7 @@ use super::link::frame::{self, Control, Frame, MAX_ROWS, RowUpdate};
 use super::rpc::Handlers;
 use crate::config::LocalServer;
 use event_listener::Event;
-use hubbub_broker::dedup::PublishReceipt;
+use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_broker::outbox::block::{Block, EncodedBlock};
 use hubbub_broker::{
     Audience, Broker, Client, Interest, MessageBatch, Now, PublishOutcome, Remote, Rfc3339,
@@ -68,6 +70,8 @@ pub struct Peers {
     /// Servers whose link was lost without a `Leaving` frame, and that have not reconnected or left
     /// since.
     interrupted: Mutex<HashSet<RunId>>,
+    /// The periods in which local subscribers may have missed the messages of peers.
+    pub partitions: Partitions,
     /// Notified when a peer first acknowledges a heartbeat, when a link is lost, and when the
     /// member list is updated.
     pub changed: Event,
@@ -98,6 +102,7 @@ impl Peers {
             local_tables: Mutex::default(),
             directory: Mutex::default(),
             interrupted: Mutex::default(),
+            partitions: Partitions::new(local.started.wall),
             changed: Event::new(),
             hints: Arc::default(),
             nats_addr: local.nats_addr,
@@ -154,6 +159,8 @@ impl Peers {
     pub fn activate(&self, broker: &Broker, peer: &Arc<Peer>, turn: &mut TurnContext) {
         *peer.is_active.lock() = true;
         self.interrupted.lock().remove(&peer.member.id);
+        let now = broker.channels.history.next_id(turn.now.wall, 1).hlc;
+        (self.partitions).on_linked(&peer.name, peer.member.id.started_at(), now);
         peer.outbox.set_max(
             MAX_LINK_QUEUE_BYTES.max(2 * broker.limits.max_frame.max(broker.limits.max_packet)),
         );
@@ -346,6 +353,25 @@ impl Peers {
         }
     }
 
+    /// Sends the keys of delivered messages to all peers, also to those without subscribers. They then
+    /// recognize a retry even if this server never commits the messages, or stops responding.
+    pub fn send_keys(
+        &self,
+        channel: &str,
+        keys: &[IdempotencyKeys<'_>],
+        published: PublishOutcome,
+        turn: &mut TurnContext,
+    ) {
+        if self.has_links() && !keys.is_empty() {
+            let control = Control::Keys {
+                channel: channel.to_owned(),
+                keys: keys.iter().map(IdempotencyKeys::to_owned).collect(),
+                published,
+            };
+            self.broadcast(&control, turn);
+        }
+    }
+
     /// Forwards cache invalidation hints to all peers.
     pub fn send_hints(&self, hints: Vec<Hint>, turn: &mut TurnContext) {
         if self.has_links() {
@@ -444,6 +470,21 @@ impl Peers {
                     self.hints.notify_local(hint);
                 }
             }
+            Control::Keys {
+                channel,
+                keys,
+                published,
+            } => {
+                let mut dedup = broker.dedup.lock();
+                for range in keys {
+                    let receipt = PublishReceipt {
+                        origin: Some(peer.origin.clone()),
+                        published: published.advanced_by(range.index),
+                    };
+                    let range = IdempotencyKeys { index: 0, ..range };
+                    dedup.record_remote(&channel, &range, &receipt, turn.now.instant);
+                }
+            }
             Control::Store(status) => *peer.store.lock() = status,
             Control::NatsAddr(addr) => {
                 let _ = peer.nats_addr.set(addr);
@@ -457,6 +498,9 @@ impl Peers {
                 id_clock,
             } => {
                 broker.channels.history.observe(id_clock);
+                if !peer.leaving_received.load(Ordering::Relaxed) {
+                    self.partitions.on_heartbeat(&peer.name, id_clock);
+                }
                 match &mut *peer.snapshot.lock() {
                     Some(snapshot) => snapshot.pending_heartbeat = Some(sent_us),
                     None => send_heartbeat_ack(broker, peer, sent_us, turn),
@@ -480,6 +524,7 @@ impl Peers {
             Control::Leaving => {
                 log::info!(server = &*peer.name; "peer is shutting down");
                 peer.leaving_received.store(true, Ordering::Relaxed);
+                self.partitions.on_leaving(&peer.name);
                 let reason = "the server is shutting down";
                 notify_gap(broker, &peer.name, reason, peer.confirm(u64::MAX), turn);
             }

@@ -2,10 +2,14 @@
 //!
 //! Only write-behind messages, which nobody has acknowledged, can be lost. They leave no trace, so
 //! every channel that has had such messages is suspect up to the latest unclean stop of any server.
+//!
+//! A flush marks such channels. Between a channel's first write-behind message and that flush, its
+//! server has a row in `unmarked_write_behind`, and a crash makes all channels suspect.
 
 use crate::{Error, Sql, SqlExt};
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::names::Pattern;
+use std::collections::HashSet;
 
 /// Records that a server starts, at the HLC value `now`, and notices if its previous run has not
 /// stopped cleanly.
@@ -26,7 +30,21 @@ pub(crate) fn record_clean_stop(sql: &mut dyn Sql, server: u16) -> Result<(), Er
 /// Records that a server has stopped uncleanly before the HLC value `now`.
 pub fn record(sql: &mut dyn Sql, now: Hlc) -> Result<(), Error> {
     let update = "UPDATE hub SET unclean_stop_hlc = $1 WHERE unclean_stop_hlc < $1";
+    sql.execute(update, &[&now])?;
+    // The servers that are still running delete their rows soon.
+    let update =
+        "UPDATE unmarked_write_behind SET unclean_stop_hlc = $1 WHERE unclean_stop_hlc = 0";
     sql.execute(update, &[&now]).map(drop)
+}
+
+/// Records whether the server with this origin has write-behind messages on unmarked channels.
+pub(crate) fn set_unmarked(sql: &mut dyn Sql, origin: &str, is_set: bool) -> Result<(), Error> {
+    let statement = if is_set {
+        "INSERT INTO unmarked_write_behind (origin) VALUES ($1) ON CONFLICT DO NOTHING"
+    } else {
+        "DELETE FROM unmarked_write_behind WHERE origin = $1"
+    };
+    sql.execute(statement, &[&origin]).map(drop)
 }
 
 /// Records that `channels` have write-behind messages.
@@ -40,12 +58,20 @@ pub(crate) fn mark_write_behind(sql: &mut dyn Sql, channels: &[String]) -> Resul
 }
 
 /// Returns the channels that match `patterns`, and may have lost messages after the HLC value `after`.
+/// If the channels are unknown, returns the patterns.
 pub fn suspects(sql: &mut dyn Sql, patterns: &[Pattern], after: Hlc) -> Result<Vec<String>, Error> {
     if !sql.exists("SELECT 1 FROM hub WHERE unclean_stop_hlc > $1", &[&after])? {
         return Ok(Vec::new());
     }
+    let mut names = Vec::from_iter(patterns.iter().map(Pattern::to_string));
+    let select = "SELECT 1 FROM unmarked_write_behind WHERE unclean_stop_hlc > $1";
+    if sql.exists(select, &[&after])? {
+        let select = "SELECT name FROM channel WHERE name = ANY($1) AND is_durable";
+        let durable = HashSet::<String>::from_iter(sql.query(select, &[&names])?);
+        names.retain(|name| !durable.contains(name));
+        return Ok(names);
+    }
     if !patterns.iter().any(Pattern::has_wildcards) {
-        let names = Vec::from_iter(patterns.iter().map(Pattern::to_string));
         let select =
             "SELECT name FROM channel WHERE name = ANY($1) AND has_write_behind AND NOT is_durable";
         return sql.query(select, &[&names]);

@@ -8,6 +8,7 @@ use super::flush::is_in_journaled_burst;
 use super::indexer::{INDEX_INTERVAL, Indexer};
 use super::journal::Journal;
 use super::pacer::{MAX_PAUSE, Pacer};
+use super::unmarked::Unmarked;
 use super::{Callback, StoreShared, WriteOp};
 use crate::messages::retention::cost;
 use crate::messages::unclean_stop;
@@ -97,6 +98,7 @@ pub(super) struct DatabaseWriter {
     /// to every transaction until a transaction commits.
     pub in_doubt: Vec<Box<dyn WriteOp>>,
     pub journal: Journal,
+    pub unmarked: Unmarked,
     /// When the current tick or round of requested flushes began.
     pub background_started: Instant,
     /// The total time spent in [`DatabaseWriter::yield_to_commits`].
@@ -169,6 +171,7 @@ impl DatabaseWriter {
             marker,
             in_doubt: Vec::new(),
             journal: Journal::new(0),
+            unmarked: Unmarked::new(),
             background_started: clock::now(),
             yielded: Duration::ZERO,
             last_error: None,
@@ -237,6 +240,7 @@ impl DatabaseWriter {
         }
 
         let yielded = self.yielded;
+        let write_behind_channels = self.broker.channels.history.write_behind_channels();
         let deadline = self.background_time() + TIME_SLICE;
         let result = self
             .flush_newest()
@@ -253,6 +257,7 @@ impl DatabaseWriter {
                 next_check
             }
             Ok(true) => {
+                self.unmarked.marked = write_behind_channels;
                 self.flushes.take(FLUSH_RATE, now);
                 let interval = self.flushes.time_until_token(FLUSH_RATE, now);
                 next_check.max(now + interval.max(BURST_INTERVAL))
@@ -363,7 +368,9 @@ impl DatabaseWriter {
             self.truncate_journal()?;
         }
         let server = self.database.server();
+        let origin = &self.broker.origin;
         let stopped = (self.database).transact(Durability::Relaxed, &[], |transaction| {
+            unclean_stop::set_unmarked(transaction, origin, false)?;
             unclean_stop::record_clean_stop(transaction, server)
         });
         if let Err(error) = stopped {

@@ -14,6 +14,7 @@ mod indexer;
 mod journal;
 mod pacer;
 mod transaction;
+mod unmarked;
 
 use crate::messages::retention::policy::{self, RetentionPolicy};
 pub use flush::ALL_CHANNELS;
@@ -565,6 +566,7 @@ impl WriterThread {
             if next.at <= clock::now() {
                 next = self.writer.tick();
             }
+            self.writer.update_unmarked();
             next.at = next.at.min(self.writer.next_sync.unwrap_or(next.at));
             if self.writer.is_recovering() {
                 next.at = next.at.min(clock::now() + RECONNECT_INTERVAL);
@@ -586,6 +588,10 @@ impl WriterThread {
         {
             next.at = next.at.min(at);
         }
+        if !self.writer.unmarked.has_row() {
+            history.write_behind_waker.register(context.waker());
+        }
+        let is_unmarked_outdated = self.writer.is_unmarked_outdated();
         let mut queue = self.writer.shared.queue.lock();
         if std::mem::take(&mut queue.cleanup_requested) {
             next.at = clock::now();
@@ -599,7 +605,7 @@ impl WriterThread {
         if !queue.flushes.is_empty() {
             next.at = next.at.min(self.next_flush_round);
         }
-        if queue.ops.is_empty() && !queue.is_closing {
+        if queue.ops.is_empty() && !queue.is_closing && !is_unmarked_outdated {
             drop(queue);
             let at = journal.next_step().map_or(next.at, |at| at.min(next.at));
             ready!(self.timer.poll(Some(at), context));

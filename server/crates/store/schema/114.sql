@@ -1,0 +1,13 @@
+-- The periods in which two servers had no link. See server/crates/cluster/src/peers/partitions.rs.
+CREATE TABLE network_partition (
+    end_hlc BIGINT NOT NULL,
+    start_hlc BIGINT NOT NULL,
+    PRIMARY KEY (end_hlc, start_hlc)
+);
+
+-- The runs of servers that have write-behind messages on channels that lack `has_write_behind`. A row lasts until the
+-- next flush, unless its server crashes. See src/messages/unclean_stop.rs.
+CREATE TABLE unmarked_write_behind (
+    origin TEXT NOT NULL PRIMARY KEY,
+    unclean_stop_hlc BIGINT NOT NULL DEFAULT 0 -- the first unclean stop since the row was inserted
+);
