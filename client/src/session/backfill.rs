@@ -218,7 +218,8 @@ impl Backfill {
         if !self.is_holding() || !self.is_active() {
             return self.take_all();
         }
-        let round = self.round.as_ref().filter(|round| round.is_complete);
+        // A partition may have lasted for days, and live messages must not wait for all of that.
+        let round = (self.round.as_ref()).filter(|round| round.is_complete && !round.is_rewound);
         let Some(&(Some(read), _)) = round.and_then(|round| round.reads.first()) else {
             return Vec::new();
         };

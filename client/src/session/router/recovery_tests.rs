@@ -304,6 +304,23 @@ fn round_after_a_long_partition_covers_all_of_it() {
 }
 
 #[test]
+fn live_messages_wait_only_briefly_for_a_long_partition() {
+    let mut hub = Fixture::new(&["*"]);
+    hub.partition();
+    hub.router.backfill_all();
+    hub.deliver("busy", "a");
+    for _ in 0..3 {
+        hub.answer();
+        hub.wait();
+    }
+    assert!(hub.router.is_backfilling());
+    let mut delivered = std::iter::from_fn(|| hub.receiver.next().now_or_never().flatten());
+    let is_live =
+        |delivery| matches!(delivery, Delivery::Message(live) if live.data.get() == "4001");
+    assert!(delivered.any(is_live));
+}
+
+#[test]
 fn partition_that_ends_during_a_disconnect_is_covered() {
     let mut hub = Fixture::new(&["*"]);
     hub.partition();
