@@ -35,7 +35,7 @@ function setUp(...keys) {
     conversation.isJoined = true;
     model.setSubscribed(conversation, { id: id(0) });
   }
-  const hub = { stored: [], error: undefined, delivered: [], fetched: 0 };
+  const hub = { stored: [], error: undefined, isOnline: true, delivered: [], fetched: 0 };
   const request = async (_, { channel, after }) => {
     if (hub.error) throw hub.error;
     const matches = (stored) => channel === "#*" || channel === `#${stored.channel}`;
@@ -52,7 +52,7 @@ function setUp(...keys) {
     model.receive({ event: "message", ...event }, 100, 0);
     backfill.handleMessage({ event: "message", ...event });
   };
-  const hooks = { isOnline: () => true, deliver };
+  const hooks = { isOnline: () => hub.isOnline, deliver };
   const backfill = new Backfill(model, { request }, hooks);
   const shown = (key = keys[0]) =>
     model.get(key).items.map(({ data, content }) => data ?? `${content.lost} lost`);
@@ -108,27 +108,51 @@ test("notice about expired messages is displayed", () => {
   assert.ok(!setUp("ops").backfill.handleNotice({ ...NOTICE, message: text }));
 });
 
+const at = (second) => new Date(Date.UTC(2026, 4, 1, 9, 30, second)).toISOString();
+const idOf = (second) => `${idAt(at(second)).slice(0, -1)}1`;
+
+test("a reconnect does not read again what a replay has delivered", async () => {
+  const { model, hub, backfill, deliver } = setUp("ops");
+  const conversation = model.get("ops");
+  conversation.startId = conversation.lastId = idOf(0);
+  backfill.handleReady([]);
+  for (const count of [1, 2000, 1, 1]) {
+    hub.isOnline = false;
+    model.beginReplay(conversation, 0);
+    for (let index = 0; index < count; index++) {
+      const n = hub.stored.length + 1;
+      hub.stored.push(message(n, { id: idOf(n), at: at(n) }));
+      deliver(hub.stored.at(-1));
+    }
+    hub.isOnline = true;
+    backfill.handleReady([]);
+    await settle();
+  }
+  assert.ok(hub.fetched > 0 && hub.fetched < 100, `${hub.fetched} messages were fetched`);
+});
+
 for (const [when, end] of Object.entries({
   "while it is connected": (backfill) => assert.ok(backfill.handleNotice(NOTICE)),
-  "during a disconnect": (backfill) => backfill.handleReady(["alpha", "beta"]),
+  "during a disconnect": (backfill, model) => {
+    model.beginReplay(model.get("*"), 0);
+    backfill.handleReady(["alpha", "beta"]);
+  },
 })) {
   test(`a long partition that ends ${when} is covered`, async () => {
     const { model, hub, backfill, deliver } = setUp("*");
     backfill.handleReady(["alpha"]);
-    const at = (n) => new Date(Date.UTC(2026, 4, 1, 9, 30, n)).toISOString();
-    const idOf = (n) => `${idAt(at(n)).slice(0, -1)}1`;
-    model.get("*").startId = idOf(0);
+    model.get("*").startId = model.get("*").lastId = idOf(0);
     const missed = message(1, { channel: "door", id: idOf(1500), at: at(1500) });
     for (let n = 1; n <= 3000; n++) {
       const local = message(n, { origin: "alpha-1", id: idOf(n).replace(/1$/, "2"), at: at(n) });
       if (n === 1500) hub.stored.push(missed);
       hub.stored.push(local);
-      deliver(local);
+      deliver({ ...local, via: "*" });
     }
     hub.partitionStart = idOf(1499);
     hub.delivered = [];
 
-    end(backfill);
+    end(backfill, model);
     await settle();
     assert.deepEqual(hub.delivered, [missed.id]);
     assert.ok(hub.fetched < 1600, `${hub.fetched} messages were fetched`);

@@ -10,7 +10,7 @@
 
 import { DISCONNECTED, hasCode } from "./connection.js";
 import { isInHole } from "./conversations.js";
-import { idAt, isDurableId, maxId } from "./ids.js";
+import { idAt, isDurableId, LAST_ID, maxId, minId } from "./ids.js";
 import { HEALTH_CHANNEL, kindOf, nameOf } from "./names.js";
 import { Received } from "./received.js";
 
@@ -36,6 +36,8 @@ function isBackfilled({ id, channel }) {
   return !isSystemEvent && !isDurableId(id);
 }
 
+/** @typedef {"all" | "before-replay"} Extent Whether a round also reads what a replay has covered. */
+
 export class Backfill {
   #conversations;
   #connection;
@@ -49,7 +51,10 @@ export class Backfill {
   #nextHorizon;
   /** @type {number | undefined} The number of servers at the latest handshake. */
   #serverCount;
-  #isRequested = false;
+  /** The ID that lies `HORIZON_MS` before the latest message. */
+  #settledId = "";
+  /** @type {Extent | undefined} How far the next round must read, if one is needed. */
+  #requested;
   #isRunning = false;
 
   /**
@@ -74,7 +79,7 @@ export class Backfill {
     // This warning is for programs. It follows a crash whether or not anything was lost.
     if (event.message.includes("a server has crashed")) return true;
     if (!RECOVERABLE_GAP.test(event.message)) return false;
-    this.#isRequested = true;
+    this.#requested = "all";
     this.#resume();
     // A member of a group cannot tell which messages were its own, so it has to be warned.
     return ![...this.#conversations.byKey.values()].some(({ group }) => group && !group.ack);
@@ -104,8 +109,8 @@ export class Backfill {
   handleReady(servers) {
     const previous = this.#serverCount;
     this.#serverCount = servers.length;
-    if (previous !== undefined && (previous !== 1 || servers.length !== 1))
-      this.#isRequested = true;
+    const mayBeCluster = previous !== 1 || servers.length !== 1;
+    if (previous !== undefined && mayBeCluster) this.#requested ??= "before-replay";
     this.#resume();
   }
 
@@ -114,13 +119,14 @@ export class Backfill {
    * @param {ChannelMessageEvent} event
    */
   #advanceHorizon({ id, at }) {
+    const settledAt = new Date(Date.parse(at) - HORIZON_MS);
+    this.#settledId = maxId(this.#settledId, idAt(settledAt.toISOString()));
     this.#nextHorizon ??= { id, count: 0 };
     const next = this.#nextHorizon;
     next.count++;
     // A replay must not move the horizon before the round that follows it.
-    const isNeeded = this.#isRequested || this.#isRunning || !this.#hooks.isOnline();
-    if (next.count < HORIZON_MESSAGES || isNeeded) return;
-    if (next.id > idAt(new Date(Date.parse(at) - HORIZON_MS).toISOString())) return;
+    const isNeeded = this.#requested || this.#isRunning || !this.#hooks.isOnline();
+    if (next.count < HORIZON_MESSAGES || next.id > this.#settledId || isNeeded) return;
     this.#horizon = maxId(this.#horizon, next.id);
     this.#nextHorizon = { id, count: 0 };
   }
@@ -131,14 +137,17 @@ export class Backfill {
     if (this.#isRunning) return;
     this.#isRunning = true;
     try {
-      while ((this.#isRequested || holes.size) && this.#hooks.isOnline()) {
-        this.#isRequested = false;
+      while ((this.#requested || holes.size) && this.#hooks.isOnline()) {
+        const extent = holes.size ? "all" : this.#requested;
+        this.#requested = undefined;
         const searched = [...holes];
-        if (await this.#runRound(searched)) {
+        const settledId = this.#settledId;
+        if (await this.#runRound(extent === "all", searched)) {
           // Their notices remain, and count what is lost.
           for (const hole of searched) holes.delete(hole);
+          if (!this.#requested) this.#horizon = maxId(this.#horizon, settledId);
         } else {
-          this.#isRequested = true;
+          this.#requested = "all";
           await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
         }
       }
@@ -149,42 +158,46 @@ export class Backfill {
 
   /**
    * Resolves to whether the database and all servers have responded.
+   * @param {boolean} includesReplay
    * @param {Hole[]} holes
    */
-  async #runRound(holes) {
+  async #runRound(includesReplay, holes) {
     let isComplete = true;
-    for (const { pattern, startId } of this.#sources()) {
-      const isMissed = (/** @type {StoredMessage} */ message) =>
-        message.id > this.#floor && !this.#received.has(message);
-      const start = { after: maxId(startId, this.#horizon), earliest: startId };
-      if (!(await this.#read(pattern, start, pattern, isMissed))) isComplete = false;
+    const isMissed = (/** @type {StoredMessage} */ message) =>
+      message.id > this.#floor && !this.#received.has(message);
+    for (const { pattern, startId, replayStartId } of this.#sources()) {
+      const end = includesReplay ? LAST_ID : replayStartId;
+      if (end <= startId) continue;
+      const after = maxId(startId, minId(this.#horizon, end));
+      const range = { after, earliest: startId, end };
+      if (!(await this.#read(pattern, range, pattern, isMissed))) isComplete = false;
     }
     // A hole may reach back beyond the horizon.
     for (const hole of holes) {
       if (!this.#conversations.holes.has(hole)) continue;
       const { conversation, channel, after } = hole;
-      const isMissed = (/** @type {StoredMessage} */ message) => isInHole(hole, message);
+      const isInThisHole = (/** @type {StoredMessage} */ message) => isInHole(hole, message);
       const pattern = nameOf(conversation.key);
-      const start = { after, earliest: after };
-      if (!(await this.#read(channel, start, pattern, isMissed))) isComplete = false;
+      const range = { after, earliest: after, end: LAST_ID };
+      if (!(await this.#read(channel, range, pattern, isInThisHole))) isComplete = false;
     }
     return isComplete;
   }
 
   /**
-   * Delivers the missed messages of a channel or pattern after an ID. Resolves to whether the
+   * Delivers the missed messages of a channel or pattern in a range. Resolves to whether the
    * database and all servers have responded.
    * @param {string} channel
-   * @param {{ after: string, earliest: string }} start A partition moves `after` back, but not
-   *   beyond `earliest`.
+   * @param {{ after: string, earliest: string, end: string }} range A partition moves `after` back,
+   *   but not beyond `earliest`.
    * @param {string} pattern The subscription for which it is read.
    * @param {(message: StoredMessage) => boolean} isMissed
    */
-  async #read(channel, start, pattern, isMissed) {
+  async #read(channel, range, pattern, isMissed) {
     let isComplete = true;
     /** @type {string | undefined} */
-    let after = start.after;
-    let mayRewind = start.earliest < after;
+    let after = range.after;
+    let mayRewind = range.earliest < after;
     try {
       while (after) {
         /** @type {HistoryReply} */
@@ -193,16 +206,16 @@ export class Backfill {
           after,
           limit: PAGE_SIZE,
         });
-        if (mayRewind && page.partition_start && page.partition_start < start.after) {
+        if (mayRewind && page.partition_start && page.partition_start < range.after) {
           mayRewind = false;
-          after = maxId(start.earliest, page.partition_start);
+          after = maxId(range.earliest, page.partition_start);
           continue;
         }
         for (const message of page.messages) {
           if (isBackfilled(message) && isMissed(message)) this.#deliver(message, pattern);
         }
         if (page.missing?.length) isComplete = false;
-        after = page.until;
+        after = page.until && page.until < range.end ? page.until : undefined;
       }
       return isComplete;
     } catch (error) {
@@ -226,9 +239,10 @@ export class Backfill {
   /** Returns the subscriptions that a round reads, and where each has begun. */
   #sources() {
     const sources = [];
-    for (const { key, isSubscribed, group, startId } of this.#conversations.byKey.values()) {
+    for (const conversation of this.#conversations.byKey.values()) {
+      const { key, isSubscribed, group, startId, replayStartId = "" } = conversation;
       if (!isSubscribed || group || !startId || kindOf(key) === "direct") continue;
-      sources.push({ pattern: nameOf(key), startId });
+      sources.push({ pattern: nameOf(key), startId, replayStartId });
     }
     return sources;
   }

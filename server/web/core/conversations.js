@@ -86,6 +86,7 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {string} [lastDurableId] The greatest ID of a durable message. This ID and `lastId`
  *   form the cursor from which a subscription resumes.
  * @property {string} [startId] The ID after which this page has subscribed to all messages.
+ * @property {string} [replayStartId] The ID after which the latest replay has started.
  * @property {string} newestId The ID of the newest message that is known to exist.
  * @property {string} lastReadId The read marker.
  * @property {string} [countedId] The newest message in the hub's counts, once it has sent any.
@@ -543,7 +544,8 @@ export class Conversations {
    * @param {number} offlineSeconds
    */
   beginReplay(conversation, offlineSeconds) {
-    conversation.startId ??= toHubId(conversation.lastId);
+    conversation.replayStartId = toHubId(conversation.lastId);
+    conversation.startId ??= conversation.replayStartId;
     conversation.offlineSeconds = offlineSeconds;
     conversation.gapNotice = undefined;
   }

@@ -10,6 +10,8 @@ const TIME_LENGTH = 7;
 
 /** Sorts before the ID of every message. */
 export const FIRST_ID = "0".repeat(LENGTH);
+/** Sorts after the ID of every message. */
+export const LAST_ID = "z".repeat(LENGTH);
 
 /**
  * Returns the greatest of the hub's IDs that does not sort after `id`.
