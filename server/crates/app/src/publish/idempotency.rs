@@ -49,14 +49,14 @@ impl KeyedBatch<'_> {
         let channel = &self.grant.channel.name;
         let now = self.turn.now.instant;
         self.dedup.record(channel, messages.keys, &receipt, now);
+        let peers = &self.server.cluster.peers;
+        peers.send_keys(channel, messages.keys, published, self.turn);
         if matches!(accepted, Published::Delivered(_)) {
             return Ok(Some(receipt));
         }
         for keys in messages.keys {
             self.dedup.queue_unsaved(receipt.with_keys(channel, keys));
         }
-        let peers = &self.server.cluster.peers;
-        peers.send_keys(channel, messages.keys, published, self.turn);
         Ok(None)
     }
 

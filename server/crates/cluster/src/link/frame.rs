@@ -170,7 +170,7 @@ pub enum Control {
         /// that the receiver could have missed.
         is_new: bool,
     },
-    /// The idempotency keys of messages that the sender has delivered, and is about to commit.
+    /// The idempotency keys of messages that the sender has just delivered.
     Keys {
         channel: String,
         keys: Vec<IdempotencyKeys<'static>>,
