@@ -4,6 +4,7 @@
 use crate::cli::EXIT_USAGE;
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, settle, wait};
+use rustix::process::Signal;
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -115,6 +116,21 @@ fn subscriber_gets_what_its_paused_server_missed() {
     expect_numbers(&mut subscriber, 1..=3);
     let finished = subscriber.finish();
     assert!(!finished.stderr.contains("miss"), "{finished:?}");
+}
+
+#[test]
+fn signal_saves_the_position_of_the_last_printed_message() {
+    let hub = Hub::start();
+    let state = tempfile::tempdir().unwrap();
+    let addr = hub.addr().to_string();
+    for (first, signal) in [(1, Signal::TERM), (3, Signal::INT), (5, Signal::TERM)] {
+        let mut subscriber = start_subscriber(&addr, state.path(), &["--resume", "mailer"]);
+        let last = first + 1;
+        publish(&hub, first..=last);
+        expect_numbers(&mut subscriber, first..=last);
+        subscriber.process().signal(signal);
+        subscriber.finish().ok();
+    }
 }
 
 #[test]

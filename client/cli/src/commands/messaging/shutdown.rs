@@ -1,4 +1,4 @@
-//! The graceful shutdown of `hubbub serve` and `hubbub sub --exec`.
+//! The graceful shutdown of `hubbub serve`, and of `hubbub sub` with `--exec` or `--resume`.
 //!
 //! After the first SIGINT or SIGTERM, no command starts and the running ones finish. The second
 //! kills them. There is no timeout, because a service manager has its own.

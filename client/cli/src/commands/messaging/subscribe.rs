@@ -67,14 +67,15 @@ In a pattern, * matches one dot-separated part of a name and > matches the rest.
 everything else to standard error. With --json, notices of possible message loss (gap, disconnected, reconnected) \
 also go to standard output; filter them out with jq 'select(.event == \"message\")'. After --timeout, the command \
 exits with 4 unless it has received --count messages. Messages that are missed during an outage are fetched from the \
-history, and only those that it lacks are reported as a gap.
+history, and only those that it lacks are reported as a gap. After a crash of the hub, unacknowledged messages such as QoS 0 \
+readings leave no trace, so their channels get a warning.
 
 A message that is edited or deleted is printed again, marked as such. --raw, --json, --exec and --count ignore \
 these changes, and skip deleted messages in a replay. --raw and --exec also skip the alerts of a device's monitor.
 
 --since first replays the history from an age (10m), a time (2026-05-01T09:30:00Z) or a message ID. --resume NAME \
 saves the position of the last message that was printed or processed by --exec, and continues from there the next \
-time. The first run starts now, or at --since. If the process is killed, its last few messages may be repeated. \
+time. The first run starts now, or at --since. After a crash or SIGKILL, its last few messages may be repeated. \
 With --resume, a failed command is retried, also by the next run. After ten minutes of failures, its message is \
 reported and skipped.
 
@@ -391,6 +392,18 @@ async fn print_to(
 ) -> Result<(), Failure> {
     let mut remaining = count.map_or(u64::MAX, NonZeroU64::get);
     let mut is_save_due = false;
+    // Without a position to save, a signal may simply end the process.
+    let is_resumable = subscriber.checkpoint.is_some();
+    let mut shutdown = is_resumable.then(Shutdown::listen).transpose()?;
+    let mut shutdown = pin!(
+        async {
+            match &mut shutdown {
+                Some(shutdown) => shutdown.requested().await,
+                None => pending().await,
+            }
+        }
+        .fuse()
+    );
     let format = subscriber.format;
     let is_for_people = format == OutputFormat::Human;
     let mut line = Vec::new();
@@ -406,6 +419,9 @@ async fn print_to(
         if std::mem::take(&mut is_save_due) {
             flush(out, subscriber)?;
             subscriber.save_checkpoint();
+            if shutdown.as_mut().now_or_never().is_some() {
+                break;
+            }
         }
         // Flush only when no item is ready. This batches the output of a burst, but prints an
         // isolated message immediately.
@@ -413,7 +429,10 @@ async fn print_to(
             Some(item) => item?,
             None => {
                 flush(out, subscriber)?;
-                subscriber.next().await?
+                futures::select_biased! {
+                    () = shutdown => break,
+                    item = subscriber.next().fuse() => item?,
+                }
             }
         };
         match item {
