@@ -118,7 +118,7 @@ impl HttpSession {
             message.push_line(&format!("{name}: not stored: a message has only one file"));
         }
         let file = files.into_iter().next();
-        // A retry is the same request, even if the hub could not store the file the first time.
+        // A retry is the same request, whether or not the hub can store its file.
         let checksum = file.as_ref().map(|(_, content)| {
             let mut crc = Crc::new();
             crc.update(content);
@@ -137,6 +137,10 @@ impl HttpSession {
                     // A message has only one attachment.
                     let image = std::mem::take(&mut message.image);
                     message.push_line(&image);
+                }
+                // The retry brings the file. But an alert must page even if the disk is full.
+                Err(error) if error.status() == 503 && message.alert.is_none() => {
+                    return Err(error);
                 }
                 // The message still arrives.
                 Err(error) => message.push_line(&format!("{name}: not stored: {}", error.message)),
