@@ -206,6 +206,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     });
     beta.operator().call("publish orders before").ok();
 
+    storage.sql("DROP TABLE lost_server");
     storage.sql("DROP TABLE network_partition");
     storage.sql("DROP TABLE unmarked_write_behind");
     beta.terminate();

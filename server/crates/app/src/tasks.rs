@@ -37,9 +37,9 @@ impl Tasks {
 
         rt::spawn(forward_hints(server.clone()));
         rt::spawn(hubbub_store::hints::poll_database(server.store.clone()));
+        rt::spawn(history::recovery::recover_lost_members(server.clone()));
         if server.has_shared_database() {
             rt::spawn(follow_commits(server.store.clone(), writer.clone()));
-            rt::spawn(history::recovery::recover_lost_members(server.clone()));
             server.load_keys().await?;
             history::partitions::start(server).await?;
         }

@@ -8,7 +8,7 @@ use super::membership::{GossipTraffic, MemberState};
 use super::peers::Peers;
 use super::peers::peer::Peer;
 use super::rpc::Targets;
-use event_listener::Event;
+use async_channel::{Receiver, Sender};
 use hubbub_auth::AccessControl;
 use hubbub_broker::{Broker, Client, Now, Observer, Owner, TurnContext, seconds};
 use hubbub_net::tls::TlsAcceptor;
@@ -83,8 +83,8 @@ pub struct ClusterView {
     pub peer_timeout: Duration,
     /// The TLS configuration for client connections. `None` if TLS is disabled.
     pub tls: Option<Arc<TlsAcceptor>>,
-    /// Notified when a member is declared dead.
-    pub member_lost: Event,
+    /// The origin of each member that is declared dead or alive, and whether it is alive.
+    liveness_changes: (Sender<(String, bool)>, Receiver<(String, bool)>),
     addrs: Mutex<Addrs>,
     members: Mutex<Vec<MemberStatus>>,
     balancer: Mutex<Balancer>,
@@ -129,7 +129,7 @@ impl ClusterView {
             gossip_traffic: Mutex::default(),
             is_leaving: AtomicBool::new(false),
             heartbeats_behind: AtomicU32::new(0),
-            member_lost: Event::new(),
+            liveness_changes: async_channel::unbounded(),
             started_without_all_links: AtomicBool::new(false),
         }
     }
@@ -148,6 +148,17 @@ impl ClusterView {
     pub fn set_members(&self, members: Vec<MemberStatus>) {
         *self.members.lock() = members;
         self.peers.changed.notify(usize::MAX);
+    }
+
+    /// Queues the news that the member with this origin has been declared dead or alive.
+    pub fn report_liveness(&self, origin: &str, is_alive: bool) {
+        let _ = (self.liveness_changes.0).try_send((origin.to_owned(), is_alive));
+    }
+
+    /// Waits for the arguments of the next call of [`ClusterView::report_liveness`].
+    pub async fn next_liveness_change(&self) -> (String, bool) {
+        let change = self.liveness_changes.1.recv().await;
+        change.expect("the view holds a sender")
     }
 
     /// Updates the gossip byte counters.

@@ -11,3 +11,6 @@ CREATE TABLE unmarked_write_behind (
     origin TEXT NOT NULL PRIMARY KEY,
     unclean_stop_hlc BIGINT NOT NULL DEFAULT 0 -- the first unclean stop since the row was inserted
 );
+
+-- The runs of servers that a peer has declared dead, and that have not returned.
+CREATE TABLE lost_server (origin TEXT NOT NULL PRIMARY KEY, hlc BIGINT NOT NULL);

@@ -3,7 +3,7 @@
 use crate::cluster::library::library_client;
 use hubbub_client::Delivery;
 use hubbub_tests::{Backend, Client, Cluster, Encoding, Socket, hub, port, wait};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// Waits for the notice that messages from `server` may be missing.
@@ -178,6 +178,31 @@ fn subscriber_fetches_the_messages_of_a_server_that_shares_only_the_database() {
     publisher.call("publish door closed").ok();
     beta.kill();
     expect("closed");
+}
+
+#[test]
+#[ignore = "slow system test"]
+fn server_counts_as_crashed_only_until_it_returns() {
+    let cluster = Cluster::joined(2);
+    let mut device = cluster.client(1, Encoding::Json);
+    let cursor = device.call("publish heat 20").json()["id"].clone();
+    (device.socket()).send("{\"op\":\"publish\",\"channel\":\"heat\",\"data\":21}\n");
+    // This saves the unacknowledged message.
+    device.call("history heat before=now").ok();
+    let reports_crash = || {
+        let mut reader = cluster.client(0, Encoding::Json);
+        let subscribe = json!({"op": "subscribe", "channels": ["heat"], "since": cursor});
+        reader.call_json(subscribe).ok();
+        let mut notices = reader.drain_events().into_iter();
+        notices.any(|event| event.json["message"].to_string().contains("has crashed"))
+    };
+
+    cluster.pause(1);
+    cluster.hub(0).wait_for_log("server is down");
+    wait::until("the warning", || reports_crash().then_some(()));
+    cluster.resume(1);
+    cluster.wait_joined();
+    wait::until("the warning to end", || (!reports_crash()).then_some(()));
 }
 
 #[test]

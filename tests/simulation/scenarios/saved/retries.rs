@@ -23,8 +23,10 @@ simulate!(
     retry_enqueues_the_jobs_of_a_refused_message_once,
     peer_knows_the_keys_of_a_server_that_froze_before_its_commit,
     peer_knows_the_keys_of_a_dead_server_without_the_database,
-    retry_of_a_webhook_is_recognized_whether_or_not_its_file_was_stored,
+    retried_webhook_is_one_message_with_its_file,
     files_are_compared_by_their_content,
+    resumed_server_delivers_the_messages_whose_keys_it_has_loaded,
+    lookup_that_a_suspension_has_interrupted_is_repeated,
 );
 
 fn idempotency_key_holds_across_servers_and_crashes(world: &World) {
@@ -302,7 +304,7 @@ fn peer_knows_the_keys_of_a_dead_server_without_the_database(world: &World) {
     assert_eq!(history(&beta), ["x"]);
 }
 
-fn retry_of_a_webhook_is_recognized_whether_or_not_its_file_was_stored(world: &World) {
+fn retried_webhook_is_one_message_with_its_file(world: &World) {
     let f = Fixture::start(world.hub());
     let mut subscriber = f.subscriber("ops");
     for (text, key) in [("keyed", "Idempotency-Key: k"), ("plain", "Accept: */*")] {
@@ -323,9 +325,10 @@ fn retry_of_a_webhook_is_recognized_whether_or_not_its_file_was_stored(world: &W
         world.advance(5 * SECOND);
         assert_eq!(post("c"), 204);
 
-        let texts = received(&mut subscriber);
-        assert_eq!(texts.len(), 1, "{texts:?}");
-        assert!(texts[0].starts_with(&format!("{text}\na.txt: not stored")));
+        let message = subscriber.message();
+        assert_eq!(message.get("data"), text);
+        assert!(message.get("headers")["attachment"].is_string());
+        assert_eq!(received(&mut subscriber), NOTHING);
     }
     assert_eq!(history(&f.hub).len(), 2);
 }
@@ -343,4 +346,35 @@ fn files_are_compared_by_their_content(world: &World) {
     assert_eq!(put("one").ok()["id"], id);
     assert_eq!(put("two").code(), 42201);
     assert_eq!(history(&hub).len(), 1);
+}
+
+fn resumed_server_delivers_the_messages_whose_keys_it_has_loaded(world: &World) {
+    let alpha = Fixture::start(world.hub());
+    let beta = world.hub_named("beta").start();
+    let mut subscriber = alpha.subscriber("ops");
+    alpha.hub.freeze(4 * SECOND);
+    beta.http("POST /ops", &["Idempotency-Key: k"], "x").ok();
+    world.advance(10 * SECOND);
+    assert_eq!(received(&mut subscriber), ["x"]);
+}
+
+fn lookup_that_a_suspension_has_interrupted_is_repeated(world: &World) {
+    let alpha = world.hub().start();
+    let beta = world.hub_named("beta").start();
+    world.advance(SECOND);
+    alpha.stall_database(SECOND);
+    let mut first = start_post(&alpha, "Idempotency-Key: k\r\n", "x");
+    world.advance(SECOND / 2);
+    alpha.freeze(15 * SECOND);
+    world.partition();
+    let retry = beta.http("POST /ops", &["Idempotency-Key: k"], "x").ok();
+
+    // The server needs a moment to replace its connections.
+    world.advance(14 * SECOND);
+    world.set_database_fault(Some(DatabaseFault::Down));
+    world.advance(3 * SECOND);
+    world.set_database_fault(None);
+    world.heal();
+    assert_eq!(http::read(&mut first).ok()["id"], retry["id"]);
+    assert_eq!(history(&beta), ["x"]);
 }

@@ -12,28 +12,28 @@ use std::sync::Arc;
 
 /// Never returns.
 pub(crate) async fn recover_lost_members(server: Arc<Server>) {
-    let member_lost = &server.cluster.member_lost;
-    let mut listener = member_lost.listen();
     loop {
-        listener.await;
-        listener = member_lost.listen();
-        while recover(&server).await.is_err() {
+        let (origin, is_alive) = server.cluster.next_liveness_change().await;
+        while recover(&server, origin.clone(), is_alive).await.is_err() {
             rt::tick(POLL_INTERVAL).await;
         }
     }
 }
 
-async fn recover(server: &Server) -> Result<()> {
+async fn recover(server: &Server, origin: String, is_alive: bool) -> Result<()> {
     let store = &server.store;
-    let now = server
-        .broker
-        .channels
-        .history
-        .next_id(clock::timestamp(), 1);
-    let recorded = store.transact_without_fsync(move |sql| unclean_stop::record(sql, now.hlc));
-    recorded.await?;
+    if is_alive {
+        let forget =
+            store.transact_without_fsync(move |sql| unclean_stop::forget_lost(sql, &origin));
+        return forget.await;
+    }
 
-    let peers = server.cluster.peers.all();
-    let linked = Vec::from_iter(peers.iter().map(|peer| peer.origin.clone()));
-    store.recover_journals(&linked).await
+    let history = &server.broker.channels.history;
+    let now = history.next_id(clock::timestamp(), 1).hlc;
+    let record =
+        store.transact_without_fsync(move |sql| unclean_stop::record_lost(sql, &origin, now));
+    record.await?;
+    store
+        .recover_journals(&server.cluster.peers.origins())
+        .await
 }

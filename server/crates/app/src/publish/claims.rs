@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The place of a claim in the order that all servers agree on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -34,6 +35,7 @@ struct State {
     time: i64,
     /// Each future resolves when its claim is dropped.
     held: BTreeMap<ClaimId, Shared<oneshot::Receiver<()>>>,
+    resumed_at: Option<Instant>,
 }
 
 /// A claim to a key. Drop it once the message is in the deduplication cache.
@@ -60,6 +62,16 @@ impl Claims {
             id,
             _held: sender,
         }
+    }
+
+    /// Records that this server has been suspended until now.
+    pub(super) fn record_resumption(&self) {
+        self.0.lock().resumed_at = Some(clock::now());
+    }
+
+    /// Returns the end of the latest suspension. The peers have not waited for earlier claims.
+    pub(super) fn resumed_at(&self) -> Option<Instant> {
+        self.0.lock().resumed_at
     }
 
     /// Waits until this server has no claim to a key that precedes a peer's `ticket`.

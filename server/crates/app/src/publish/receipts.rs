@@ -8,7 +8,7 @@ use crate::context::{Caller, Result, Server};
 use hubbub_broker::dedup::{IdempotencyKeys, PublishReceipt, PublishedKeys};
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Broker, PublishOutcome};
-use hubbub_cluster::rpc::Procedure;
+use hubbub_cluster::rpc::{Procedure, Responses};
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
@@ -25,6 +25,10 @@ const MAX_STORED_RANGES: usize = 20_000;
 /// If the database takes longer than this, a lookup gives up its claim, and asks the peers again
 /// afterwards. The client may have retried on one of them, which must not wait for this database.
 const MAX_CLAIM_TIME: Duration = Duration::from_millis(100);
+/// For this long after a suspension, a lookup is repeated until all sources have responded. The
+/// connections to them may have been closed meanwhile, and take under a second to replace.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the receipts in a peer's deduplication cache, from one key on.
 const RECEIPTS: Procedure<(FirstKey, Ticket), Vec<RemoteReceipt>> = Procedure::new("receipts");
@@ -101,9 +105,28 @@ impl Server {
             prefix: prefix.to_owned(),
             number,
         };
-        let (claim, reachable) = self.ask_peers(&first).await;
+        loop {
+            let started = clock::now();
+            let (claim, is_complete) = self.query_sources(&first).await;
+            self.writer.input_gate.wait().await;
+            // While this server was suspended, the client may have retried on another.
+            let is_doubtful = self.claims.resumed_at().is_some_and(|at| {
+                started < at || !is_complete && clock::since(at) < RECONNECT_TIME
+            });
+            if !is_doubtful {
+                return claim;
+            }
+            drop(claim);
+            rt::sleep(RECONNECT_INTERVAL).await;
+        }
+    }
+
+    /// Does one lookup for [`Server::look_up_keys`]. Also returns whether all sources have responded.
+    async fn query_sources(&self, first: &FirstKey) -> (Claim, bool) {
+        let (claim, responses) = self.ask_peers(first).await;
+        let has_all_peers = responses.missing.is_empty();
         if self.store.is_in_memory {
-            return claim;
+            return (claim, has_all_peers);
         }
 
         let started = clock::now();
@@ -113,30 +136,32 @@ impl Server {
             READ_TIMEOUT
         };
         let mut read = pin!(async {
-            let read = self.read_keys(first.clone(), reachable);
-            if let Some(Ok(ranges)) = rt::timeout_at(started + timeout, read).await {
-                self.cache_keys(ranges).await;
-            }
+            let read = self.read_keys(first.clone(), responses.origins);
+            let Some(Ok(ranges)) = rt::timeout_at(started + timeout, read).await else {
+                return false;
+            };
+            self.cache_keys(ranges).await;
+            true
         });
-        if (rt::timeout_at(started + MAX_CLAIM_TIME, &mut read).await).is_some() {
-            return claim;
+        if let Some(is_read) = rt::timeout_at(started + MAX_CLAIM_TIME, &mut read).await {
+            return (claim, is_read && has_all_peers);
         }
         drop(claim);
-        read.await;
-        self.ask_peers(&first).await.0
+        let is_read = read.await;
+        let (claim, responses) = self.ask_peers(first).await;
+        (claim, is_read && responses.missing.is_empty())
     }
 
-    /// Claims the keys, and caches the peers' receipts. Also returns the origins of the peers that have
-    /// responded.
-    async fn ask_peers(&self, first: &FirstKey) -> (Claim, Vec<Arc<str>>) {
+    /// Claims the keys, and caches the peers' receipts. The responses say which peers have sent any.
+    async fn ask_peers(&self, first: &FirstKey) -> (Claim, Responses<Vec<RemoteReceipt>>) {
         let claim = (self.claims).claim(&first.channel, &first.prefix, &self.broker.origin);
         let request = (first.clone(), claim.ticket().clone());
-        let peers = self.cluster.peers.all().into();
+        let peers = self.cluster.all_targets();
         let timeout = self.cluster.peer_timeout;
-        let responses = self.rpc.gather(&RECEIPTS, &request, peers, timeout).await;
-        let rows = responses.results.into_iter().flatten().collect();
+        let mut responses = self.rpc.gather(&RECEIPTS, &request, peers, timeout).await;
+        let rows = responses.results.drain(..).flatten().collect();
         record(&self.broker, first, rows);
-        (claim, responses.origins)
+        (claim, responses)
     }
 
     /// Reads keys from their table, and from the journals of the servers that are not `reachable`.
@@ -177,6 +202,7 @@ impl Server {
     /// Caches the keys that the other servers have accepted while this one was suspended. Its sockets
     /// may still hold the first attempts of those messages.
     pub(crate) async fn catch_up_with_keys(self: Arc<Self>) {
+        self.claims.record_resumption();
         if !self.store.is_in_memory {
             // If the database is down, only the keys that the peers have forwarded are known.
             let everything = vec![ALL_CHANNELS.to_owned()];

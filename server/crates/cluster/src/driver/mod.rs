@@ -430,6 +430,7 @@ impl NodeDriver {
                     server = name, addr:% = member.peer_addr, pid = member.pid;
                     "server joined"
                 );
+                self.view.report_liveness(origin, true);
                 broker.publish_sys_event_for(name, &SysEvent::ServerJoined { name, origin }, turn);
             }
             NodeEffect::MemberDown { member, left } => self.remove_member(&member, left, turn),
@@ -467,7 +468,7 @@ impl NodeDriver {
             let reason = "the server is down";
             notify_gap(broker, name, reason, local_subscribers(broker), turn);
             peers.remove_server(broker, member.id, name, "server-lost", turn);
-            self.view.member_lost.notify(usize::MAX);
+            self.view.report_liveness(origin, false);
             broker.publish_sys_event_for(name, &SysEvent::ServerDown { name, origin }, turn);
         }
     }

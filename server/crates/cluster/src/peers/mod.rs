@@ -747,8 +747,8 @@ pub fn client_row(client: &Client) -> ClientRow {
 
 /// Delivers a peer's batch to local subscribers, without forwarding it further.
 ///
-/// Skips messages whose idempotency key is already recorded. Such duplicates occur when a publisher
-/// retries on a different server.
+/// Skips messages whose idempotency key is recorded for another message. Such duplicates occur when a
+/// publisher retries on a different server.
 fn receive_batch(
     broker: &Broker,
     peer: &Arc<Peer>,
@@ -763,7 +763,12 @@ fn receive_batch(
     let mut dedup = broker.dedup.lock();
     let now = turn.now.instant;
     for segment in dedup.partition(batch.channel, &batch.keys, batch.items.len(), now) {
-        if segment.receipt.is_some() {
+        if let Some(receipt) = segment.receipt {
+            // The key may have overtaken its message, by way of the database or a third server.
+            let id = batch.first_id.offset_by(segment.messages.start);
+            if receipt.published.first_id == id && id.position().is_none() {
+                deliver_range(broker, peer, batch, segment.messages, turn);
+            }
             continue;
         }
         let receivers = deliver_range(broker, peer, batch, segment.messages.clone(), turn);

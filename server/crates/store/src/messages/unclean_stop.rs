@@ -28,13 +28,25 @@ pub(crate) fn record_clean_stop(sql: &mut dyn Sql, server: u16) -> Result<(), Er
 }
 
 /// Records that a server has stopped uncleanly before the HLC value `now`.
-pub fn record(sql: &mut dyn Sql, now: Hlc) -> Result<(), Error> {
+fn record(sql: &mut dyn Sql, now: Hlc) -> Result<(), Error> {
     let update = "UPDATE hub SET unclean_stop_hlc = $1 WHERE unclean_stop_hlc < $1";
     sql.execute(update, &[&now])?;
     // The servers that are still running delete their rows soon.
     let update =
         "UPDATE unmarked_write_behind SET unclean_stop_hlc = $1 WHERE unclean_stop_hlc = 0";
     sql.execute(update, &[&now]).map(drop)
+}
+
+/// Records that the server with this origin has been declared dead, at the HLC value `now`.
+pub fn record_lost(sql: &mut dyn Sql, origin: &str, now: Hlc) -> Result<(), Error> {
+    let insert = "INSERT INTO lost_server (origin, hlc) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+    sql.execute(insert, &[&origin, &now]).map(drop)
+}
+
+/// Records that the server with this origin is alive. If it was declared dead, it was only cut off.
+pub fn forget_lost(sql: &mut dyn Sql, origin: &str) -> Result<(), Error> {
+    let delete = "DELETE FROM lost_server WHERE origin = $1";
+    sql.execute(delete, &[&origin]).map(drop)
 }
 
 /// Records whether the server with this origin has write-behind messages on unmarked channels.
@@ -60,11 +72,14 @@ pub(crate) fn mark_write_behind(sql: &mut dyn Sql, channels: &[String]) -> Resul
 /// Returns the channels that match `patterns`, and may have lost messages after the HLC value `after`.
 /// If the channels are unknown, returns the patterns.
 pub fn suspects(sql: &mut dyn Sql, patterns: &[Pattern], after: Hlc) -> Result<Vec<String>, Error> {
-    if !sql.exists("SELECT 1 FROM hub WHERE unclean_stop_hlc > $1", &[&after])? {
+    let select = "SELECT 1 FROM hub WHERE unclean_stop_hlc > $1
+        UNION ALL SELECT 1 FROM lost_server WHERE hlc > $1";
+    if !sql.exists(select, &[&after])? {
         return Ok(Vec::new());
     }
     let mut names = Vec::from_iter(patterns.iter().map(Pattern::to_string));
-    let select = "SELECT 1 FROM unmarked_write_behind WHERE unclean_stop_hlc > $1";
+    let select = "SELECT 1 FROM unmarked_write_behind
+        WHERE unclean_stop_hlc > $1 OR origin IN (SELECT origin FROM lost_server WHERE hlc > $1)";
     if sql.exists(select, &[&after])? {
         let select = "SELECT name FROM channel WHERE name = ANY($1) AND is_durable";
         let durable = HashSet::<String>::from_iter(sql.query(select, &[&names])?);
