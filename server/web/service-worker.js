@@ -13,13 +13,16 @@ const ACK_TIMEOUT_MS = 15_000;
 /** Matches the paths of the web client: the root, or one channel name. */
 const CLIENT_PATH = /^\/[^/]*$/;
 
-/** This page also hides the browser's warning about a certificate. Its link is not intercepted. */
+/**
+ * This page also hides the browser's warning about a certificate. Its link is not intercepted.
+ * A script reloads it, because a `refresh` only scrolls if the URL has a fragment.
+ */
 const OFFLINE_PAGE = `<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <meta name="color-scheme" content="light dark">
-<meta http-equiv="refresh" content="10">
+<script>setTimeout(() => location.reload(), 10000)</script>
 <title>Offline · Hubbub</title>
 <body style="max-width: 26rem; margin: 25vh auto 0; padding: 0 1.5rem; font: 1rem/1.5 system-ui">
 <h1>The hub is unreachable</h1>
@@ -186,7 +189,8 @@ const offlineResponse = () =>
     status: 503,
     headers: {
       "Content-Type": "text/html; charset=utf-8",
-      "Content-Security-Policy": "default-src 'none'; style-src 'unsafe-inline'",
+      "Content-Security-Policy":
+        "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'",
     },
   });
 
