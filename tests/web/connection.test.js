@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { Connection, isUnsaved } from "../../server/web/core/connection.js";
+import { Connection } from "../../server/web/core/connection.js";
 
 test("a request reports the warning in its reply", async (t) => {
   t.mock.method(globalThis, "setInterval", () => 0);
@@ -47,7 +47,7 @@ test("a cause is named once two attempts have failed alike, until a socket opens
   const fetch = t.mock.method(globalThis, "fetch");
   const failAttempt = async () => {
     connection.connect();
-    socket.onclose();
+    socket.onclose({ code: 1006 });
     await setImmediate();
     return connection.status.failure;
   };
@@ -74,12 +74,10 @@ test("a cause is named once two attempts have failed alike, until a socket opens
   assert.equal(connection.status.failure, null);
 });
 
-test("an unsaved message is retried under its key, and then reported as sent", async (t) => {
-  t.mock.timers.enable({ apis: ["setInterval", "setTimeout", "Date"], now: 1 });
-  const error = { code: "storage", message: "the message has reached live subscribers, but …" };
-  const keys = [];
+test("a command that is too large fails, and the others do not fail for it", async (t) => {
+  t.mock.timers.enable({ apis: ["setInterval", "setTimeout"] });
+  const sent = [];
   let socket;
-  let isDown = true;
   Object.assign(globalThis, {
     addEventListener() {},
     document: new EventTarget(),
@@ -87,39 +85,28 @@ test("an unsaved message is retried under its key, and then reported as sent", a
       constructor() {
         socket = this;
       }
-      async send(text) {
-        const { id, once } = JSON.parse(text);
-        if (once) keys.push(once);
-        await null;
-        const reply = once && isDown ? { error } : { ok: {} };
-        this.onmessage({ data: JSON.stringify({ re: id, ...reply }) });
+      send(text) {
+        sent.push(JSON.parse(text).data);
       }
+      close() {}
     },
   });
-  const connection = new Connection("", {
-    async handshake() {},
-    onReady() {},
-    onStatusChange() {},
-  });
-  connection.connect();
-  await socket.onopen();
-  const publish = () => connection.requestIdempotent("publish", { channel: "ops", data: "x" });
-  const wait = async (seconds) => {
-    for (let second = 0; second < seconds; second++) {
-      await setImmediate();
-      t.mock.timers.tick(1000);
-    }
-  };
+  const handlers = { async handshake() {}, onReady() {}, onEvent() {}, onStatusChange() {} };
+  const connection = new Connection("", handlers);
+  connection.maxFrameSize = 1000;
+  const edit = (data) => connection.request("edit", { data }).catch(({ code }) => code);
 
-  const saved = publish();
-  await wait(4);
-  isDown = false;
-  await wait(4);
-  assert.deepEqual(await saved, {});
-  assert.deepEqual(keys, Array(3).fill(keys[0]));
-
-  isDown = true;
-  const unsaved = publish().catch(isUnsaved);
-  await wait(120);
-  assert.equal(await unsaved, true);
+  // The hub has a lower limit before a login, and a proxy may have its own.
+  for (const close of [
+    () => socket.onmessage({ data: JSON.stringify({ event: "closing", code: "too-large" }) }),
+    () => socket.onclose({ code: 1009 }),
+  ]) {
+    connection.connect();
+    await socket.onopen();
+    assert.equal(await edit("é".repeat(600)), "too-large");
+    const results = [edit("short"), edit("x".repeat(600))];
+    close();
+    assert.deepEqual(await Promise.all(results), ["disconnected", "too-large"]);
+  }
+  assert.ok(!sent.some((data) => data?.includes("é")));
 });

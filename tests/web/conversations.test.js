@@ -265,9 +265,10 @@ test("handshake discards what changed offline, and what another login has left",
 
   const state = { user: USER, conversations: model.byKey, connection: {} };
   const store = { state, conversations: model, identity: "bob", savedSession: {} };
-  Object.assign(store, { emit() {}, notify() {} });
   const calls = [];
-  const connection = { discardQueued: () => calls.push("discard") };
+  const emit = (event) => event === "accountChanged" && calls.push("discard");
+  Object.assign(store, { emit, notify() {} });
+  const connection = {};
   const subscribe = async () => "accepted";
   const sync = new SyncController(store, connection, { subscribe });
   const counts = { read: id(1), last: id(3), unread: 2, mentions: 0, revision: 2 };
@@ -288,7 +289,6 @@ test("handshake discards what changed offline, and what another login has left",
   assert.deepEqual(calls, ["discard"]);
 
   const restored = model.get("@ann");
-  restored.draft = "hi";
   model.addPage(restored, [message(1, { channel })], {});
   model.addOutput(restored, { command: "token", result: { token: "tk_1" } }, NOW);
   const logIn = (identity) => {
@@ -296,10 +296,10 @@ test("handshake discards what changed offline, and what another login has left",
     return sync.handshake(async () => ({ conversations: [] }));
   };
   await logIn("");
-  assert.deepEqual([restored.items, model.get("@ann").draft], [[], "hi"]);
+  assert.deepEqual([restored.items, model.get("@ann")], [[], restored]);
   await logIn("$operator");
   assert.deepEqual([model.byKey.size, calls.at(-1)], [0, "discard"]);
-  model.getOrCreate("ops").draft = "from the operator";
+  model.getOrCreate("ops");
   await logIn("bob");
   assert.equal(model.byKey.size, 0);
 });
@@ -335,12 +335,6 @@ test("preview is not saved or added until it ends, and stays out of patterns if 
   sync.endPreview(conversation);
   const [marker] = await once(hub, "read");
   assert.equal(marker.message_id, id(2), "read while the hub was adding the conversation");
-});
-
-test("draft with a password is not saved", () => {
-  const { model, conversation } = setUp("ops");
-  conversation.draft = "/login bob hunter2";
-  assert.equal(reload(model).byKey.get("ops").draft, "");
 });
 
 test("sequence gap inserts notice between messages", () => {

@@ -13,6 +13,7 @@ import { AdminController } from "./controllers/admin.js";
 import { ChannelController } from "./controllers/channels.js";
 import { DeliveryController } from "./controllers/delivery.js";
 import { DeviceController } from "./controllers/device.js";
+import { DraftController } from "./controllers/drafts.js";
 import { HistoryController } from "./controllers/history.js";
 import { InboxController } from "./controllers/inbox.js";
 import { MessageController } from "./controllers/messages.js";
@@ -21,6 +22,7 @@ import { OncallController } from "./controllers/oncall.js";
 import { PeopleController } from "./controllers/people.js";
 import { ScriptController } from "./controllers/scripts.js";
 import { SearchController } from "./controllers/search.js";
+import { SendingController } from "./controllers/sending.js";
 import { SessionController } from "./controllers/session.js";
 import { SetupController } from "./controllers/setup.js";
 import { SignupController } from "./controllers/signup.js";
@@ -48,9 +50,9 @@ import { Store } from "./store.js";
  * @property {Pick<SyncController, "setNotify" | "toggleMute">} sync
  * @property {Pick<SubscriptionController, "refreshDetails" | "refreshNames">
  *   } subscriptions
- * @property {Pick<MessageController,
- *   "setDraft" | "send" | "schedule" | "cancelScheduled" | "sendFiles" | "requireOnline"
- *   | "edit" | "delete">} messages
+ * @property {Pick<MessageController, "edit" | "delete">} messages
+ * @property {Pick<DraftController, "update" | "add" | "beginEdit" | "endEdit">} drafts
+ * @property {Pick<SendingController, "send" | "cancelScheduled" | "requireOnline">} sending
  * @property {Pick<SlashCommandController, "run">} commands
  * @property {Omit<ChannelController, "start" | `handle${string}`>} channels
  * @property {Omit<ScriptController, "handleEvent">} scripts
@@ -84,6 +86,7 @@ export function createApp(isScrolledToEnd) {
       return session.handshake(request);
     },
     onReady() {
+      sending.resume();
       changes.handleReady();
       sync.handleReady();
       history.handleReady(isWatchingEnd());
@@ -104,8 +107,8 @@ export function createApp(isScrolledToEnd) {
     onStatusChange: () => store.notify(),
   });
 
-  const snapshot = loadSnapshot();
-  const store = new Store(snapshot, connection);
+  const store = new Store(loadSnapshot(), connection);
+  const drafts = new DraftController(store);
   const changes = new Changes(connection);
   const subscriptions = new SubscriptionController(store, connection);
   const sync = new SyncController(store, connection, subscriptions);
@@ -139,12 +142,13 @@ export function createApp(isScrolledToEnd) {
   const admin = new AdminController(store, connection, { delivery, people });
   const oncall = new OncallController(connection, delivery);
   const device = new DeviceController(store, connection, { session, navigation, oncall });
-  const messages = new MessageController(store, connection, { ...loaders, navigation });
+  const messages = new MessageController(store, connection, { sync, navigation });
+  const sending = new SendingController(store, connection, { ...loaders, navigation, drafts });
   const commands = new SlashCommandController(store, connection, {
     ...loaders,
     session,
     navigation,
-    messages,
+    drafts,
     delivery,
   });
 
@@ -167,6 +171,7 @@ export function createApp(isScrolledToEnd) {
     const ssoLogin = sso.finish();
     session.start();
     subscriptions.start(changes);
+    sync.start(changes);
     people.start(changes);
     search.start(changes);
     channels.start(changes);
@@ -180,6 +185,7 @@ export function createApp(isScrolledToEnd) {
     attention.start();
     addEventListener("pagehide", () => {
       sync.sendMarkers();
+      sending.handlePageHide();
       store.save();
     });
     document.addEventListener("visibilitychange", () => {
@@ -190,7 +196,7 @@ export function createApp(isScrolledToEnd) {
       if (!document.hidden) store.emit("change");
     }, CLOCK_INTERVAL_MS);
 
-    for (const message of snapshot.unsent) messages.resend(message);
+    sending.resume();
     navigation.route();
     device.start();
     if (!ssoLogin) connection.connect();
@@ -206,6 +212,8 @@ export function createApp(isScrolledToEnd) {
     sync,
     subscriptions,
     messages,
+    drafts,
+    sending,
     commands,
     channels,
     scripts,

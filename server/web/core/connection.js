@@ -1,10 +1,10 @@
 // A WebSocket client for the hub's JSON protocol.
 //
-// Detects dead connections with pings, reconnects with exponential backoff, and retries
-// unacknowledged messages under their idempotency keys.
+// Detects dead connections with pings, and reconnects with exponential backoff.
 
 /** @import { Commands, ErrorBody, HubEvent, Op, Reply, Request } from "./protocol.js" */
 
+import { formatBytes } from "../lib/format.js";
 import { diagnoseConnection } from "./http.js";
 
 /**
@@ -27,24 +27,9 @@ import { diagnoseConnection } from "./http.js";
  */
 /**
  * @typedef {object} PendingCommand
- * @property {string} op
- * @property {object} args
+ * @property {number} size In bytes.
  * @property {(result: unknown) => void} resolve
  * @property {(error: ProtocolError) => void} reject
- * @property {string} [idempotencyKey]
- * @property {number} [firstSentAt] In Unix milliseconds.
- * @property {boolean} [isQueued] Whether the command is waiting for the next connection.
- */
-/**
- * A message that the hub has not acknowledged, in the format of local storage. It has either
- * `channel` or `to`.
- * @typedef {object} UnsentMessage
- * @property {string} [channel]
- * @property {string} [to]
- * @property {string} data
- * @property {Record<string, string>} [headers]
- * @property {string} once The idempotency key.
- * @property {number} [at] When the message was first sent, in Unix milliseconds.
  */
 
 const PING_TIMEOUT_MS = 10_000;
@@ -53,13 +38,10 @@ const CHECK_INTERVAL_MS = 5000;
 const WAKE_PING_TIMEOUT_MS = 3000;
 /** After this much silence, the hub is pinged, or an unfinished connection is given up. */
 const IDLE_TIMEOUT_MS = 15_000;
-/** Slightly less than the two minutes for which the hub retains idempotency keys. */
-const RETRY_WINDOW_MS = 110_000;
-/** Matches the error for a message that was delivered, but that the database has not saved. */
-const UNSAVED = /^the message has reached live subscribers/;
-const UNSAVED_RETRY_DELAY_MS = 3000;
 const BACKOFF_MS = [500, 1000, 2000, 4000, 8000, 15_000];
 const MAX_BACKOFF_MS = 30_000;
+/** A WebSocket close code. See RFC 6455, section 7.4.1. */
+const CLOSE_MESSAGE_TOO_BIG = 1009;
 const TRANSIENT_CODES = ["storage", "timeout", "too-many", "rate-limited"];
 
 /** The client-side error code for a missing or lost connection. */
@@ -84,24 +66,14 @@ export class ProtocolError extends Error {
  */
 export const hasCode = (error, code) => error instanceof ProtocolError && error.code === code;
 
-/**
- * Whether it is too late to retry a command.
- * @param {PendingCommand} command
- */
-const isExpired = ({ firstSentAt }) => !!firstSentAt && Date.now() - firstSentAt >= RETRY_WINDOW_MS;
-
-/**
- * Whether a caught error says that the message was delivered, so that it must not be sent again.
- * @param {unknown} error
- */
-export const isUnsaved = (error) => error instanceof ProtocolError && UNSAVED.test(error.message);
-
 export class Connection {
   /** @type {ConnectionStatus} */
   status = { isOnline: false, lostAt: null, retryAt: null, failure: null, latencyMs: null };
 
   /** The number of requests that the hub has been unable to answer for the moment. */
   transientErrors = 0;
+  /** The size in bytes of the largest command that the hub accepts. It closes on a larger one. */
+  maxFrameSize = Infinity;
 
   #url;
   #handlers;
@@ -118,13 +90,6 @@ export class Connection {
   #nextId = 1;
   /** @type {Map<number, PendingCommand>} By command ID, in submission order. */
   #pending = new Map();
-  #keyPrefix = crypto.getRandomValues(new Uint32Array(2)).join("-");
-  /**
-   * The counter in the last idempotency key, by destination. Counting per destination yields
-   * consecutive keys, which the hub's deduplication cache can store as one entry.
-   * @type {Map<string, number>}
-   */
-  #keyCounters = new Map();
 
   /**
    * @param {string} url
@@ -151,22 +116,21 @@ export class Connection {
     socket.onmessage = ({ data }) => {
       if (socket === this.#socket) this.#onMessage(data);
     };
-    socket.onclose = () => {
-      if (socket === this.#socket) this.#reconnectLater();
+    socket.onclose = (event) => {
+      if (socket !== this.#socket) return;
+      if (event.code === CLOSE_MESSAGE_TOO_BIG) this.#rejectLargest();
+      this.#reconnectLater();
     };
     this.#handlers.onStatusChange();
   }
 
-  /** Closes the connection. Idempotent commands are queued for the next one; all others fail. */
+  /** Closes the connection. The commands that await a reply fail. */
   disconnect() {
     clearTimeout(this.#reconnectTimer);
     this.#socket?.close();
     this.#socket = null;
     this.status.isOnline = false;
-    for (const [id, command] of this.#pending) {
-      if (command.idempotencyKey) command.isQueued = true;
-      else this.#settle({ re: id, error: CONNECTION_LOST });
-    }
+    for (const id of this.#pending.keys()) this.#settle({ re: id, error: CONNECTION_LOST });
   }
 
   /**
@@ -182,61 +146,13 @@ export class Connection {
   };
 
   /**
-   * Like {@link request}, for a command that the user entered. The caller shows any warning.
+   * Like {@link request}, for a command that is chosen at run time. The caller shows any warning.
    * @param {string} op
    * @param {object} args
    */
   async requestUntyped(op, args) {
-    if (this.status.isOnline) return this.#submit({ op, args });
+    if (this.status.isOnline) return this.#submit(op, args);
     throw new ProtocolError({ code: DISCONNECTED, message: "not connected to the hub" });
-  }
-
-  /**
-   * Sends a message under an idempotency key. While offline the message is queued, and it is
-   * retried if the connection is lost before the reply.
-   * @template {"publish" | "msg"} O
-   * @param {O} op
-   * @param {Commands[O]["args"]} args
-   * @param {UnsentMessage} [retry] The earlier attempt, if the page has reloaded since.
-   */
-  requestIdempotent(op, args, retry) {
-    const idempotencyKey = retry?.once ?? this.#nextKey("to" in args ? args.to : args.channel);
-    const isQueued = !this.status.isOnline;
-    const result = this.#submit({ op, args, idempotencyKey, firstSentAt: retry?.at, isQueued });
-    return this.#castResult(op, result);
-  }
-
-  /** Returns the messages from {@link requestIdempotent} that are still unacknowledged. */
-  unsentMessages() {
-    const commands = [...this.#pending.values()].filter((command) => command.idempotencyKey);
-    return commands.map(
-      ({ args, idempotencyKey, firstSentAt }) =>
-        /** @type {UnsentMessage} */ ({ ...args, once: idempotencyKey, at: firstSentAt }),
-    );
-  }
-
-  /** Drops the queued messages. Their promises never settle, so no sender restores their text. */
-  discardQueued() {
-    for (const [id, command] of this.#pending) {
-      if (command.isQueued) this.#pending.delete(id);
-    }
-  }
-
-  /**
-   * Fails the queued messages.
-   * @param {string} message The reason.
-   */
-  rejectQueued(message) {
-    for (const [id, command] of this.#pending) {
-      if (command.isQueued) this.#settle({ re: id, error: { code: "not-allowed", message } });
-    }
-  }
-
-  /** @param {string} destination */
-  #nextKey(destination) {
-    const counter = (this.#keyCounters.get(destination) ?? 0) + 1;
-    this.#keyCounters.set(destination, counter);
-    return `${this.#keyPrefix}-${counter}`;
   }
 
   /**
@@ -250,43 +166,36 @@ export class Connection {
   }
 
   /**
-   * @param {Omit<PendingCommand, "resolve" | "reject">} fields
+   * @param {string} op
+   * @param {object} args
    * @returns {Promise<unknown>}
    */
-  #submit(fields) {
+  #submit(op, args) {
+    const id = this.#nextId++;
+    const frame = JSON.stringify({ op, ...args, id });
+    const size = new TextEncoder().encode(frame).length;
     return new Promise((resolve, reject) => {
-      const id = this.#nextId++;
-      const command = { ...fields, resolve, reject };
-      this.#pending.set(id, command);
-      if (!command.isQueued) this.#send(id, command);
+      this.#pending.set(id, { size, resolve, reject });
+      if (size > this.maxFrameSize) {
+        const message = `the message is too large; the limit is ${formatBytes(this.maxFrameSize)}`;
+        this.#settle({ re: id, error: { code: "too-large", message } });
+      } else if (this.#socket?.readyState === WebSocket.OPEN) {
+        // On a closing socket, the command is treated like one that was lost in flight.
+        this.#socket.send(frame);
+      }
     });
   }
 
-  /**
-   * @param {number} id
-   * @param {PendingCommand} command
-   */
-  #send(id, command) {
-    const { op, args, idempotencyKey: once } = command;
-    // `repeat` marks a retry, so that the server checks whether a peer has accepted the message.
-    const repeat = command.firstSentAt ? true : undefined;
-    command.firstSentAt ??= Date.now();
-    command.isQueued = false;
-    // On a closing socket, the command is treated like one that was lost in flight.
-    if (this.#socket?.readyState !== WebSocket.OPEN) return;
-    this.#socket.send(JSON.stringify({ op, once, repeat, ...args, id }));
+  /** Fails the command for whose size the hub or a proxy is closing, so that it is not sent again. */
+  #rejectLargest() {
+    const [largest] = [...this.#pending].sort(([, a], [, b]) => b.size - a.size);
+    const error = { code: "too-large", message: "the message is too large" };
+    if (largest) this.#settle({ re: largest[0], error });
   }
 
   /** @param {Reply} reply */
   #settle({ re: id, ok, error }) {
     const command = this.#pending.get(id);
-    if (error && UNSAVED.test(error.message) && command?.idempotencyKey && !isExpired(command)) {
-      // Only a retry can notify the channel's routes.
-      setTimeout(() => {
-        if (this.#pending.has(id) && !command.isQueued) this.#send(id, command);
-      }, UNSAVED_RETRY_DELAY_MS);
-      return;
-    }
     this.#pending.delete(id);
     if (error && TRANSIENT_CODES.includes(error.code)) this.transientErrors++;
     if (error) command?.reject(new ProtocolError(error));
@@ -301,7 +210,7 @@ export class Connection {
     this.#handlers.onStatusChange();
     try {
       await this.#handlers.handshake((op, args) =>
-        this.#castResult(op, this.#submit({ op, args: args ?? {} })),
+        this.#castResult(op, this.#submit(op, args ?? {})),
       );
     } catch (error) {
       if (socket === this.#socket && !hasCode(error, DISCONNECTED)) this.disconnect();
@@ -312,11 +221,6 @@ export class Connection {
     this.status.isOnline = true;
     this.status.lostAt = null;
     this.#failedAttempts = 0;
-    for (const [id, command] of this.#pending) {
-      if (!command.isQueued) continue;
-      if (isExpired(command)) this.#settle({ re: id, error: CONNECTION_LOST });
-      else this.#send(id, command);
-    }
     // Measures the latency.
     this.#ping(PING_TIMEOUT_MS);
     this.#handlers.onReady();
@@ -333,7 +237,9 @@ export class Connection {
     }
 
     this.#handlers.onEvent(frame, text.length);
-    if (frame.event === "closing" && this.#socket) this.#reconnectLater(frame.retry_ms ?? 0);
+    if (frame.event !== "closing" || !this.#socket) return;
+    if (frame.code === "too-large") this.#rejectLargest();
+    this.#reconnectLater(frame.retry_ms ?? 0);
   }
 
   /** Closes the connection and schedules the next attempt, with jitter. */

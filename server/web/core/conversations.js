@@ -81,7 +81,6 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {string} key A channel name, a pattern, or `@` followed by a user name.
  * @property {string} [channel] The hub's channel or pattern. A direct conversation has one only if
  *   it is between two accounts. That name is never displayed.
- * @property {string} draft
  * @property {string} lastId The greatest ID that the subscription has reached.
  * @property {string} [lastDurableId] The greatest ID of a durable message. This ID and `lastId`
  *   form the cursor from which a subscription resumes.
@@ -155,7 +154,6 @@ export const createConversation = (key) => ({
   items: [],
   parked: [],
   size: 0,
-  draft: "",
   lastId: "",
   newestId: "",
   lastReadId: "",

@@ -118,10 +118,20 @@ export function matchesPattern(pattern, channel) {
 }
 
 /**
- * Returns a key as the `channel` argument of a command.
+ * Returns a key as the `channel` argument of a command. Throws for a direct conversation, whose
+ * name would select a channel that others can read.
  * @param {string} key
  */
-export const channelArgument = (key) => `#${nameOf(key)}`;
+export function channelArgument(key) {
+  if (kindOf(key) === "direct") throw new Error("a direct conversation is not a channel");
+  return `#${nameOf(key)}`;
+}
+
+/**
+ * Returns the form in which keys are compared. The case of a user's name does not matter.
+ * @param {string} key
+ */
+export const foldKey = (key) => (kindOf(key) === "direct" ? key.toLowerCase() : key);
 
 /**
  * Returns the URL of a conversation: `/ops`, or `/#%40bob` if the key is not a safe path.

@@ -16,6 +16,7 @@
  * @property {string} [channel]
  * @property {string} [origin]
  * @property {number} [seq]
+ * @property {string} [key] The key under which a scheduled message can be replaced.
  * @property {string} [delivery] The ID that acknowledges a work queue job.
  * @property {boolean} [quiet] Whether it is a notice from the hub that must not ring.
  */
@@ -489,7 +490,8 @@
  */
 /**
  * @typedef {{
- *   name: string, server: string, account?: string, servers: string[], needs_setup?: boolean
+ *   name: string, server: string, account?: string, servers: string[], needs_setup?: boolean,
+ *   limits: { max_frame: number }
  * }} HelloResult
  */
 /** @typedef {Record<string, never>} NoArgs */
@@ -530,7 +532,7 @@
  * >} conversation
  * @property {Command<{ channel?: string, markers?: Record<string, string> }, ConversationsReply>
  * } conversations
- * @property {Command<{ channel: string, keep?: string }>} create
+ * @property {Command<{ channel: string, keep?: string, force?: boolean }>} create
  * @property {Command<{ channel: string }>} delete
  * @property {Command<NoArgs>} drain
  * @property {Command<{ channel: string, message_id: string, data: string }>} edit
@@ -559,8 +561,9 @@
  * @property {Command<{ name?: string }, { people: PersonInfo[] }>} people
  * @property {Command<NoArgs>} ping
  * @property {Command<PolicyArgs, PolicyReply & { results: TestResult[] }>} policy
- * @property {Command<{ action: "create" | "add" | "remove", channel: string, members: string[] }>
- * } private
+ * @property {Command<{
+ *   action: "create" | "add" | "remove", channel: string, members: string[], exclusive?: boolean
+ * }>} private
  * @property {Command<{ account?: string, display_name: string }>} profile
  * @property {Command<Content & { channel: string }, { id?: string }>} publish
  * @property {Command<NoArgs, { key: string }>} pushkey
@@ -578,7 +581,10 @@
  *   RouteReply & { results: TestResult[] }
  * >} route The result has `results` after `test`, and the other fields after `add`.
  * @property {Command<NoArgs, { routes: RouteInfo[], truncated?: boolean }>} routes
- * @property {Command<Content & { channel: string, at: string }>} schedule
+ * @property {Command<
+ *   Omit<Content, "data"> & { data: unknown, channel: string, at: string, key?: string },
+ *   { id: string }
+ * >} schedule
  * @property {Command<{ match: string }, { schedules: WireMessage[] }>} schedules
  * @property {Command<
  *   {

@@ -5,7 +5,6 @@
 /** @import { Conversation, Conversations } from "./conversations.js" */
 /** @import { WireMessage } from "./protocol.js" */
 
-import { containsSecret } from "./command-parser.js";
 import { sortConversations } from "./conversations.js";
 import { kindOf } from "./names.js";
 import { messagesOf } from "./timeline.js";
@@ -14,7 +13,6 @@ import { messagesOf } from "./timeline.js";
  * @typedef {object} SavedConversation
  * @property {string} key
  * @property {string} read The ID of the last read message.
- * @property {string} draft
  * @property {boolean} [muted]
  * @property {boolean} [notifiesAll]
  * @property {boolean} [isListed]
@@ -53,13 +51,12 @@ export function serializeConversations({ byKey }) {
   return sortConversations(byKey)
     .sort((a, b) => Number(a.isUnopened ?? false) - Number(b.isUnopened ?? false))
     .map((conversation) => {
-      const { key, lastReadId, notify, draft, isListed, isUnopened } = conversation;
+      const { key, lastReadId, notify, isListed, isUnopened } = conversation;
       return {
         key,
         read: lastReadId,
         muted: notify === "muted" || undefined,
         notifiesAll: notify === "all" || undefined,
-        draft: containsSecret(draft) ? "" : draft,
         isListed,
         isUnopened,
         items: kindOf(key) === "direct" ? newestWithinBudget(conversation) : [],
@@ -73,9 +70,9 @@ export function serializeConversations({ byKey }) {
  */
 export function restoreConversations(conversations, saved) {
   for (const entry of saved) {
-    const { key, read, muted, notifiesAll, draft = "", isListed, isUnopened, items } = entry;
+    const { key, read, muted, notifiesAll, isListed, isUnopened, items } = entry;
     const conversation = conversations.getOrCreate(key);
-    Object.assign(conversation, { lastReadId: read, draft, isListed, isUnopened });
+    Object.assign(conversation, { lastReadId: read, isListed, isUnopened });
     if (muted || notifiesAll) conversation.notify = muted ? "muted" : "all";
     conversations.addUnstored(conversation, items);
   }

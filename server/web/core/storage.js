@@ -1,7 +1,10 @@
 // Reads and writes browser storage.
 
-/** @import { UnsentMessage } from "./connection.js" */
+/** @import { Draft } from "./drafts.js" */
+/** @import { UnsentMessage } from "./outbox.js" */
 /** @import { SavedConversation } from "./saved-conversations.js" */
+
+import { foldKey } from "./names.js";
 
 /**
  * @typedef {object} Preferences
@@ -20,17 +23,24 @@
  * @property {string} [name] The client name.
  * @property {string} [currentKey] The key of the open conversation.
  * @property {string} [owner] The identity that the saved conversations belong to.
- * @property {string} [author] The identity that was last online, and so wrote the queued messages.
+ * @property {string} [author] The identity that was last online, and so writes the drafts.
  */
 /**
  * @typedef {object} Snapshot
  * @property {Preferences} preferences
  * @property {SavedSession} session
  * @property {SavedConversation[]} conversations
- * @property {UnsentMessage[]} unsent
  */
 /**
- * The login that all tabs share. It is stored apart from the snapshot, which every tab overwrites.
+ * The snapshot of version 0.5.0 and earlier, which also had the drafts and the unsent messages.
+ * @typedef {Omit<Snapshot, "conversations"> & {
+ *   conversations: (SavedConversation & { draft?: string })[],
+ *   unsent: Omit<UnsentMessage, "queuedAt">[]
+ * }} OldSnapshot
+ */
+/** @typedef {Partial<Omit<Draft, "files">> & { author?: string }} SavedDraft */
+/**
+ * The login that all tabs share. It is stored apart from the snapshot, which every tab saves.
  * @typedef {object} Login
  * @property {string} [token]
  * @property {number} [expiresAt] When the token expires, in Unix milliseconds.
@@ -39,7 +49,7 @@
 /** @typedef {{ token?: string, expiresAt?: number, cookie?: string, masked?: number[] }} StoredLogin */
 /**
  * This browser's registration for push notifications. It is stored apart from the snapshot, which
- * every tab overwrites with its own.
+ * every tab saves.
  * @typedef {{ account: string, contactId: number, endpoint: string }} SavedDevice
  */
 
@@ -49,10 +59,78 @@ const LOGIN_KEY = "hubbub-login";
 const SNAPSHOT_KEY = "hubbub";
 const TAB_TOKEN_KEY = "token";
 
+/** Whether the login has ended, after which this page saves nothing more. */
+let isCleared = false;
+
+/**
+ * Records with one item of local storage each, so that a tab writes only those that it changes.
+ * @template T
+ */
+class SavedRecords {
+  #prefix;
+
+  /** @param {string} prefix Precedes each record's ID in the key of its item. */
+  constructor(prefix) {
+    this.#prefix = prefix;
+  }
+
+  /**
+   * @param {string} id
+   * @returns {T | null}
+   */
+  get(id) {
+    return JSON.parse(localStorage.getItem(this.#prefix + id) ?? "null");
+  }
+
+  /** @returns {[id: string, record: T][]} */
+  entries() {
+    const keys = Object.keys(localStorage).filter((key) => key.startsWith(this.#prefix));
+    return keys.flatMap((key) => {
+      const id = key.slice(this.#prefix.length);
+      const record = this.get(id);
+      return record ? [[id, record]] : [];
+    });
+  }
+
+  /**
+   * Returns whether the record was saved.
+   * @param {string} id
+   * @param {T} record
+   */
+  set(id, record) {
+    return write(this.#prefix + id, record);
+  }
+
+  /** @param {string} id */
+  delete(id) {
+    localStorage.removeItem(this.#prefix + id);
+  }
+
+  clear() {
+    for (const [id] of this.entries()) this.delete(id);
+  }
+
+  /**
+   * Calls `listener` when another tab changes a record.
+   * @param {(id: string) => void} listener
+   */
+  onChange(listener) {
+    addEventListener("storage", ({ key }) => {
+      if (key?.startsWith(this.#prefix)) listener(key.slice(this.#prefix.length));
+    });
+  }
+}
+
+/** @type {SavedRecords<SavedDraft>} By folded conversation key. */
+export const savedDrafts = new SavedRecords("hubbub-draft:");
+/** @type {SavedRecords<UnsentMessage>} By idempotency key. */
+export const savedOutbox = new SavedRecords("hubbub-unsent:");
+
 /** @returns {Snapshot} */
 export function loadSnapshot() {
-  /** @type {Partial<Snapshot>} */
+  /** @type {Partial<OldSnapshot>} */
   const stored = JSON.parse(localStorage.getItem(SNAPSHOT_KEY) ?? "{}");
+  if (stored.unsent) upgradeSnapshot(/** @type {OldSnapshot} */ (stored));
   return {
     preferences: {
       theme: "",
@@ -67,13 +145,37 @@ export function loadSnapshot() {
     },
     session: stored.session ?? {},
     conversations: stored.conversations ?? [],
-    unsent: stored.unsent ?? [],
   };
 }
 
 /** @param {Snapshot} snapshot */
 export function saveSnapshot(snapshot) {
-  localStorage.setItem(SNAPSHOT_KEY, JSON.stringify(snapshot));
+  write(SNAPSHOT_KEY, snapshot);
+}
+
+/**
+ * Saves the preferences and conversations that this tab has changed, and keeps what other tabs have
+ * saved of the rest, such as direct messages that the hub does not store.
+ * @param {Snapshot} snapshot
+ * @param {Snapshot} previous The snapshot that this tab has last loaded or saved.
+ */
+export function saveChanges(snapshot, previous) {
+  /** @type {Snapshot | null} */
+  const stored = JSON.parse(localStorage.getItem(SNAPSHOT_KEY) ?? "null");
+  const { session } = snapshot;
+  // Nothing of another account may remain.
+  if (!stored?.session || stored.session.owner !== session.owner) return saveSnapshot(snapshot);
+
+  const snapshots = { stored, previous, snapshot };
+  const preferences = merge(snapshots, ({ preferences }) => Object.entries(preferences));
+  const conversations = merge(snapshots, ({ conversations }) =>
+    conversations.map((conversation) => [conversation.key, conversation]),
+  );
+  saveSnapshot({
+    preferences: { ...snapshot.preferences, ...Object.fromEntries(preferences) },
+    session,
+    conversations: [...conversations.values()],
+  });
 }
 
 /**
@@ -154,14 +256,17 @@ export function onDeviceSaved(listener) {
 }
 
 /**
- * Deletes the snapshot and the login.
+ * Deletes the snapshot, the drafts, the unsent messages and the login, and disables further saves.
  * @param {Preferences} [preferences] The preferences to keep.
  */
 export function clearStorage(preferences) {
   localStorage.removeItem(SNAPSHOT_KEY);
+  savedDrafts.clear();
+  savedOutbox.clear();
   saveLogin({});
   sessionStorage.clear();
-  if (preferences) saveSnapshot({ preferences, session: {}, conversations: [], unsent: [] });
+  if (preferences) saveSnapshot({ preferences, session: {}, conversations: [] });
+  isCleared = true;
 }
 
 /**
@@ -175,6 +280,59 @@ export function takeEndReason() {
   const reason = sessionStorage.getItem(END_REASON_KEY) ?? "";
   sessionStorage.removeItem(END_REASON_KEY);
   return reason;
+}
+
+/**
+ * Applies the differences between `previous` and `snapshot` to `stored`, in a three-way merge.
+ * @template T
+ * @param {Record<"stored" | "previous" | "snapshot", Snapshot>} snapshots
+ * @param {(snapshot: Snapshot) => [string, T][]} entriesOf Returns the part to merge.
+ */
+function merge({ stored, previous, snapshot }, entriesOf) {
+  const merged = new Map(entriesOf(stored));
+  const before = new Map(entriesOf(previous));
+  const after = new Map(entriesOf(snapshot));
+  for (const key of before.keys()) {
+    if (!after.has(key)) merged.delete(key);
+  }
+  for (const [key, value] of after) {
+    const isChanged = JSON.stringify(value) !== JSON.stringify(before.get(key));
+    if (isChanged || !merged.has(key)) merged.set(key, value);
+  }
+  return merged;
+}
+
+/**
+ * Moves the drafts and the unsent messages of an old snapshot to records of their own.
+ * @param {OldSnapshot} snapshot
+ */
+function upgradeSnapshot({ preferences, session = {}, conversations = [], unsent }) {
+  // This comes first, because there may be no room for a second copy.
+  const withoutDrafts = conversations.map(({ draft: _, ...conversation }) => conversation);
+  saveSnapshot({ preferences, session, conversations: withoutDrafts });
+
+  const { author } = session;
+  for (const { key, draft: text } of conversations) {
+    if (text && !savedDrafts.get(foldKey(key))) savedDrafts.set(foldKey(key), { text, author });
+  }
+  for (const [queuedAt, message] of unsent.entries()) {
+    savedOutbox.set(message.once, { ...message, author, queuedAt });
+  }
+}
+
+/**
+ * Saves a value as JSON. Returns false if the login has ended or the storage is full.
+ * @param {string} key
+ * @param {unknown} value
+ */
+function write(key, value) {
+  if (isCleared) return false;
+  try {
+    localStorage.setItem(key, JSON.stringify(value));
+    return true;
+  } catch {
+    return false;
+  }
 }
 
 /** @param {string | undefined} name */

@@ -11,6 +11,7 @@
 /** @import { Search } from "./controllers/search.js" */
 /** @import { Invitation } from "./controllers/signup.js" */
 /** @import { Conversation, Message, User } from "./conversations.js" */
+/** @import { Draft } from "./drafts.js" */
 /** @import { AlertsView, PageName } from "./names.js" */
 /** @import { People } from "./people.js" */
 /** @import { ChannelInfo, ClientInfo, CommandSpec } from "./protocol.js" */
@@ -23,8 +24,9 @@ import { createAdminData } from "./controllers/admin.js";
 import { createChannelData } from "./controllers/channels.js";
 import { createDeliveryData } from "./controllers/delivery.js";
 import { Conversations, createConversation } from "./conversations.js";
+import { EMPTY_DRAFT } from "./drafts.js";
 import { restoreConversations, serializeConversations } from "./saved-conversations.js";
-import { clearStorage, loadLogin, saveSnapshot } from "./storage.js";
+import { loadLogin, saveChanges } from "./storage.js";
 
 /**
  * @typedef {object} State
@@ -42,6 +44,7 @@ import { clearStorage, loadLogin, saveSnapshot } from "./storage.js";
  * @property {Record<string, string>} query The parameters of the URL.
  * @property {Map<string, Conversation>} conversations By key.
  * @property {Conversation} current The open conversation. Its key is empty on the start page.
+ * @property {Draft} draft What the composer holds for the current conversation.
  * @property {ClientInfo[]} members The clients in the current conversation.
  * @property {WireMessage[]} scheduled The scheduled messages of the current conversation.
  * @property {boolean} isPositioning Whether the list is about to scroll to messages that are still
@@ -78,7 +81,7 @@ import { clearStorage, loadLogin, saveSnapshot } from "./storage.js";
  * @property {[message: Message, previous: unknown]} amended A message was edited or deleted.
  *   `previous` is its former payload, if that was in memory.
  * @property {[target: ScrollTarget]} scroll The message list must scroll.
- * @property {[]} draftRestored Unsent text was returned to the current draft.
+ * @property {[]} draftChanged `draft` changed.
  * @property {[contacts: ContactInfo[]]} contactsLoaded The hub listed the user's contact methods.
  * @property {[page: PageEvent]} paged An escalation policy has paged the user.
  * @property {[]} silencesChanged
@@ -103,10 +106,10 @@ const SAVE_DELAY_MS = 300;
 export class Store {
   /** @type {{ [E in keyof Events]?: ((...args: Events[E]) => void)[] }} */
   #listeners = {};
-  #connection;
   /** @type {number | undefined} */
   #saveTimer;
-  #isCleared = false;
+  /** @type {Snapshot} What this tab has last loaded or saved. */
+  #saved;
   /** @type {Credentials} */
   #credentials = {};
 
@@ -115,7 +118,6 @@ export class Store {
    * @param {Connection} connection
    */
   constructor({ preferences, session, conversations }, connection) {
-    this.#connection = connection;
     this.savedSession = session;
     const { token, expiresAt } = loadLogin();
 
@@ -139,6 +141,7 @@ export class Store {
       query: {},
       conversations: this.conversations.byKey,
       current: createConversation(""),
+      draft: EMPTY_DRAFT,
       members: [],
       scheduled: [],
       isPositioning: false,
@@ -158,6 +161,7 @@ export class Store {
       device: { contactId: null, obstacle: null, isBusy: false, status: null },
     };
     this.credentials = { token };
+    this.#saved = this.#snapshot();
   }
 
   /** The credentials for the next handshake. They are not part of `state`, which views can read. */
@@ -217,23 +221,19 @@ export class Store {
   save() {
     clearTimeout(this.#saveTimer);
     this.#saveTimer = undefined;
-    if (this.#isCleared) return;
-    // The URL can name a private conversation before anybody has logged in.
-    const wasOnline = this.savedSession.author !== undefined;
-    saveSnapshot({
-      preferences: this.state.preferences,
-      session: wasOnline ? this.savedSession : { ...this.savedSession, currentKey: undefined },
-      conversations: wasOnline ? serializeConversations(this.conversations) : [],
-      unsent: this.#connection.unsentMessages(),
-    });
+    const snapshot = this.#snapshot();
+    saveChanges(snapshot, this.#saved);
+    this.#saved = snapshot;
   }
 
-  /**
-   * Deletes the saved data and disables further saves.
-   * @param {Preferences} [preferences] The preferences to keep.
-   */
-  clearSaved(preferences) {
-    this.#isCleared = true;
-    clearStorage(preferences);
+  /** @returns {Snapshot} */
+  #snapshot() {
+    // The URL can name a private conversation before anybody has logged in.
+    const wasOnline = this.savedSession.author !== undefined;
+    return {
+      preferences: { ...this.state.preferences },
+      session: wasOnline ? this.savedSession : { ...this.savedSession, currentKey: undefined },
+      conversations: wasOnline ? serializeConversations(this.conversations) : [],
+    };
   }
 }

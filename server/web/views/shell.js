@@ -208,7 +208,7 @@ export class Shell {
 
   /** Shows the connection status or the current error above the composer. */
   #renderBanner() {
-    const { error, current } = this.#state;
+    const { error, current, draft } = this.#state;
     const offlineText = this.#offlineText();
     const isOffline = offlineText !== null;
     if (isOffline !== this.#wasOffline) {
@@ -216,7 +216,8 @@ export class Shell {
     }
     this.#wasOffline = isOffline;
 
-    const text = offlineText ?? error ?? current.error;
+    // A draft's error must not wait for the end of the outage that has caused it.
+    const text = [draft.error, offlineText ?? error ?? current.error].filter(Boolean).join(" · ");
     const label = $(".banner span");
     $(".banner").hidden = !text;
     if (text && label.textContent !== text) label.textContent = text;

@@ -138,6 +138,18 @@ fn inbox_shows_notifications_and_is_emptied_on_all_devices() {
 
 #[test]
 #[ignore = "system test"]
+fn web_client_keeps_drafts_and_sends_each_message_once() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = browser_script(&web_script("drafts.py"));
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(program(AXE).get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 7);
+}
+
+#[test]
+#[ignore = "system test"]
 fn web_client_handles_login_and_revocation() {
     wait::allow_long_operations();
     let hub = Hub::start();
@@ -180,7 +192,7 @@ fn admin_manages_people_tokens_and_channels() {
     chromium
         .args([url(&hub, ""), hub.token()])
         .arg(program(AXE).get_program());
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 4);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 8);
 }
 
 #[test]

@@ -267,13 +267,13 @@ export class NavigationController {
   }
 
   /**
-   * Discards a conversation if it is a preview, unless that would lose a draft.
+   * Discards a conversation if it is a preview.
    * @param {Conversation} conversation
    */
   #closePreview(conversation) {
-    const { key, isPreview, draft } = conversation;
+    const { key, isPreview } = conversation;
     const isPresent = this.#store.conversations.get(key) === conversation;
-    if (isPreview && isPresent && !draft) this.#subscriptions.unsubscribe(key);
+    if (isPreview && isPresent) this.#subscriptions.unsubscribe(key);
   }
 
   /** @param {string} key */

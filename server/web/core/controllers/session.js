@@ -17,7 +17,14 @@ import { DISCONNECTED, hasCode, ProtocolError } from "../connection.js";
 import { CLIENT_NAME } from "../names.js";
 import { hasSessionToken, otherSessions } from "../people.js";
 import { pushedNotifications } from "../push.js";
-import { loadLogin, onLoginSaved, saveEndReason, saveLogin, takeEndReason } from "../storage.js";
+import {
+  clearStorage,
+  loadLogin,
+  onLoginSaved,
+  saveEndReason,
+  saveLogin,
+  takeEndReason,
+} from "../storage.js";
 
 /**
  * @typedef {object} SessionHooks
@@ -100,7 +107,8 @@ export class SessionController {
   async handshake(request) {
     const { state } = this.#store;
     state.error = this.#endReason || null;
-    const { name, account, server, servers, needs_setup } = await this.#hello(request);
+    const { name, account, server, servers, needs_setup, limits } = await this.#hello(request);
+    this.#connection.maxFrameSize = limits.max_frame;
     if (this.#isLoggingIn && state.hasToken) this.#saveLogin();
     this.#isLoggingIn = false;
     Object.assign(state.user, { account, server });
@@ -136,7 +144,7 @@ export class SessionController {
       this.promptLogin(this.#endReason);
       throw new Error("login required");
     }
-    this.#claimQueue();
+    this.#store.savedSession.author = this.#store.identity;
     this.#wasOnline = true;
     this.#endReason = "";
     this.#store.emit("hideLogin");
@@ -157,7 +165,7 @@ export class SessionController {
         store.savedSession.name = undefined;
       }
       store.setError(event.message);
-    } else if (event.event === "notice" && event.channel) {
+    } else if (event.event === "notice" && event.code === "access" && event.channel) {
       // A subscription was revoked, perhaps because the hub's first account was created. A new
       // handshake determines whether a login is now required.
       if (!store.state.hasToken && store.state.connection.isOnline) this.#connection.connect();
@@ -390,19 +398,8 @@ export class SessionController {
   /** @param {Preferences} [preferences] The preferences to keep. */
   #clear(preferences) {
     this.#isEnding = true;
-    this.#store.clearSaved(preferences);
+    clearStorage(preferences);
     this.#store.emit("sessionEnded");
-  }
-
-  /**
-   * Returns the queued messages to their drafts if another identity wrote them. Must run only when
-   * the handshake succeeds, so that the queue outlasts a prompt to log in again.
-   */
-  #claimQueue() {
-    const { savedSession, identity } = this.#store;
-    const { author = identity } = savedSession;
-    savedSession.author = identity;
-    if (author !== identity) this.#connection.rejectQueued("your login has changed");
   }
 
   /**

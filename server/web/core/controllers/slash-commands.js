@@ -5,7 +5,7 @@
 /** @import { Commands, Credentials, SubscribeArgs } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 /** @import { DeliveryController } from "./delivery.js" */
-/** @import { MessageController } from "./messages.js" */
+/** @import { DraftController } from "./drafts.js" */
 /** @import { Loaders, NavigationController } from "./navigation.js" */
 /** @import { SessionController } from "./session.js" */
 
@@ -19,7 +19,7 @@ import { messagesOf } from "../timeline.js";
 
 /**
  * @typedef {Loaders & {
- *   session: SessionController, navigation: NavigationController, messages: MessageController,
+ *   session: SessionController, navigation: NavigationController, drafts: DraftController,
  *   delivery: DeliveryController
  * }} Controllers
  */
@@ -111,11 +111,13 @@ export class SlashCommandController {
   async run(line) {
     const [verb = "", ...words] = line.split(" ");
     const text = words.join(" ").trim();
+    // The user may open another conversation before the hub replies.
+    const { current } = this.#store.state;
     try {
       if (!(await this.#runLocal(verb.toLowerCase(), text))) await this.#runOnHub(line, verb, text);
     } catch (error) {
-      this.#addOutput({ command: verb, error: errorMessage(error) });
-      this.#controllers.messages.restoreDraft(this.#store.state.current, `/${line}`);
+      this.#addOutput({ command: verb, error: errorMessage(error) }, current);
+      this.#controllers.drafts.restoreCommand(current.key, `/${line}`);
     }
   }
 
@@ -179,7 +181,7 @@ export class SlashCommandController {
   #openDirect(text) {
     const [name = "", ...words] = text.split(" ");
     this.#controllers.navigation.open(`@${name.replace(/^@/, "")}`);
-    this.#controllers.messages.restoreDraft(this.#store.state.current, words.join(" "));
+    this.#controllers.drafts.add(this.#store.state.current.key, { text: words.join(" ") });
   }
 
   /** @param {string} text Empty if the user is back. */
@@ -223,7 +225,7 @@ export class SlashCommandController {
     if (op === "name" && args.name) {
       session.setName(/** @type {Commands["name"]["result"]} */ (result).name);
     } else {
-      this.#addOutput({ command: op, result: forDisplay(op, result) });
+      this.#addOutput({ command: op, result: forDisplay(op, result) }, current);
     }
     subscriptions.refreshDetails();
     if (COVERAGE_COMMANDS.includes(op)) this.#controllers.delivery.refresh({ isComplete: true });
@@ -247,9 +249,9 @@ export class SlashCommandController {
   }
 
   /** @param {Pick<CommandOutput, "command" | "result" | "error">} output */
-  #addOutput(output) {
-    this.#store.conversations.addOutput(this.#store.state.current, output, Date.now());
-    this.#controllers.history.showLatest();
+  #addOutput(output, conversation = this.#store.state.current) {
+    this.#store.conversations.addOutput(conversation, output, Date.now());
+    if (conversation === this.#store.state.current) this.#controllers.history.showLatest();
     this.#store.notify();
   }
 }

@@ -4,10 +4,11 @@
 // The hub stores them for an account, and announces each change to all of the account's devices.
 // Without an account, this device keeps them, and the hub only counts the unread messages.
 
+/** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
 /** @import { ConversationChange, ConversationInfo, HubEvent } from "../protocol.js" */
-/** @import { NotifyLevel, Request } from "../protocol.js" */
+/** @import { NoticeEvent, NotifyLevel, Request } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 /** @import { SubscribeResult, SubscriptionController } from "./subscriptions.js" */
 
@@ -15,11 +16,13 @@ import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { maxId, toHubId } from "../ids.js";
 import {
+  channelKey,
   directPeer,
   isAnonymous,
   isDeletedPeer,
   isDirectChannel,
   kindOf,
+  matchesPattern,
   NOTICES_KEY,
   nameOf,
 } from "../names.js";
@@ -34,6 +37,8 @@ const REFRESH_DELAY_MS = 100;
 const STORAGE_RETRY_MS = 30_000;
 /** The most markers that the hub accepts in one request. */
 const MAX_MARKERS = 1000;
+/** The least time between two attempts to subscribe, while the access rules keep changing. */
+const REJOIN_INTERVAL_MS = 5000;
 
 /**
  * Ignores an error reply, but rethrows the loss of the connection.
@@ -54,6 +59,8 @@ export class SyncController {
   #identity = "";
   /** @type {WeakMap<Conversation, Promise<SubscribeResult>>} For the current connection. */
   #joins = new WeakMap();
+  /** @type {WeakSet<Conversation>} Those whose subscription the hub has refused or revoked. */
+  #denied = new WeakSet();
   /** @type {Set<Conversation>} The conversations whose marker the hub has yet to receive. */
   #unsentMarkers = new Set();
   /**
@@ -85,6 +92,18 @@ export class SyncController {
   /** Whether the hub stores the conversations, including the direct ones. */
   get isStoredOnHub() {
     return this.#changes !== undefined;
+  }
+
+  /** @param {Changes} changes */
+  start(changes) {
+    const denied = () =>
+      [...this.#store.state.conversations.values()].filter((entry) => this.#denied.has(entry));
+    changes.watch({
+      kinds: ["accounts"],
+      intervalMs: REJOIN_INTERVAL_MS,
+      isNeeded: () => denied().length > 0,
+      reload: () => Promise.all(denied().map((entry) => this.#retryJoin(entry))),
+    });
   }
 
   /** Must be called before a new connection delivers any event. */
@@ -138,6 +157,7 @@ export class SyncController {
    * @param {HubEvent} event
    */
   handleEvent(event) {
+    if (event.event === "notice") return this.#handleNotice(event);
     // A stored direct message also arrives on its channel.
     if (event.event === "direct") return this.isStoredOnHub && event.id !== undefined;
     if (event.event !== "message" || event.channel !== this.#changes) return false;
@@ -288,6 +308,36 @@ export class SyncController {
     this.#refreshTimer ??= setTimeout(() => this.#refreshStale(), REFRESH_DELAY_MS);
   }
 
+  /**
+   * Returns whether the notice needs no other handling.
+   * @param {NoticeEvent} notice
+   */
+  #handleNotice({ code, channel = "", message }) {
+    const { conversations } = this.#store;
+    const named = conversations.get(channelKey(channel));
+    if (code === "access" && named && !named.group) this.#denied.add(named);
+    if (code !== "deleted") return false;
+
+    for (const conversation of conversations.byKey.values()) {
+      const name = nameOf(conversation.key);
+      if (kindOf(conversation.key) === "direct" || !matchesPattern(name, channel)) continue;
+      this.#discardMessages(conversation);
+      this.refresh(name);
+      this.#store.emit("joined", conversation);
+    }
+    if (named) conversations.addNotice(named, message, Date.now());
+    return true;
+  }
+
+  /**
+   * Subscribes to a conversation that was denied, and has it loaded if the hub now accepts.
+   * @param {Conversation} conversation
+   */
+  async #retryJoin(conversation) {
+    const result = await this.rejoin(conversation);
+    if (result === "accepted") this.#store.emit("joined", conversation);
+  }
+
   #refreshStale() {
     clearTimeout(this.#refreshTimer);
     this.#refreshTimer = undefined;
@@ -308,7 +358,6 @@ export class SyncController {
     const isOther = savedSession.owner !== undefined && savedSession.owner !== identity;
     savedSession.owner = identity;
     if (!isOther) return;
-    this.#connection.discardQueued();
     this.#unsentMarkers.clear();
     this.#staleChannels.clear();
     this.#store.conversations.clear();
@@ -333,6 +382,8 @@ export class SyncController {
   #join(conversation, request) {
     const run = async () => {
       const result = await this.#subscriptions.subscribe(conversation, request);
+      if (result === "rejected") this.#denied.add(conversation);
+      else this.#denied.delete(conversation);
       if (result === "rejected" || conversation.isListed) return result;
       if (conversation.isPreview) await this.#fetchPrivacy(conversation, request);
       else if (this.isStoredOnHub) await this.#add(conversation, request);
@@ -471,6 +522,7 @@ export class SyncController {
     }
     const known = conversations.get(conversations.keyOf(channel));
     const markers = this.#markers(known ? [known] : []);
+    const wasListed = known?.isListed;
     const reply = await request("conversations", { channel: `#${channel}`, markers }).catch(
       unlessDisconnected,
     );
@@ -481,9 +533,12 @@ export class SyncController {
       const conversation = conversations.getOrCreate(this.#keyOf(info));
       this.#update(conversation, info);
       if (!this.#joins.has(conversation)) await this.join(conversation, request);
+      else if (this.#denied.has(conversation)) await this.#retryJoin(conversation);
       // The hub's notices have a history only from the first one that it stores.
       else if (conversation.key === NOTICES_KEY && !conversation.hasHistory)
         this.#store.emit("joined", conversation);
+    } else if (known && wasListed && reply?.changes && !info) {
+      this.#drop(known);
     } else if (known && known.countedId === undefined) {
       recount(known);
     }

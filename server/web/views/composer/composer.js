@@ -8,7 +8,6 @@ import { isAnonymous, isDeletedPeer, isHubConversation, kindOf, nameOf } from ".
 import { displayName } from "../../core/people.js";
 import { $, $$, onEscape, onSubmit, query } from "../../lib/dom.js";
 import { formatDateTime } from "../../lib/format.js";
-import { containsMarkdown } from "../../lib/markdown.js";
 import { createElement, h } from "../../lib/tree.js";
 import { HINTS } from "../hints.js";
 import { Listbox } from "../listbox.js";
@@ -36,12 +35,14 @@ export class Composer {
   #actions;
   #form = query(".composer", HTMLFormElement);
   #input = query(".composer textarea", HTMLTextAreaElement);
-  #options = new MessageOptions(() => this.focus());
+  #options = new MessageOptions(
+    (changes) => this.#actions.drafts.update(changes),
+    () => this.focus(),
+  );
   #placeholder = this.#input.placeholder;
-  /** @type {FilePreviews} */
-  #files = new FilePreviews((hasRemoved) => {
-    this.#input.placeholder = this.#files.isEmpty ? this.#placeholder : "Add a caption, or send";
-    if (hasRemoved) this.focus();
+  #files = new FilePreviews((index) => {
+    this.#actions.drafts.update({ files: this.#state.draft.files.toSpliced(index, 1) });
+    this.focus();
   });
   /** @type {Listbox<Suggestion>} */
   #suggestions = new Listbox(this.#input, $("#suggestions"), (suggestion) =>
@@ -62,10 +63,8 @@ export class Composer {
     on("accountChanged", () => {
       this.#history = [];
       this.#historyIndex = null;
-      this.#files.clear();
-      this.#clear();
     });
-    on("draftRestored", () => this.#setText(state.current.draft));
+    on("draftChanged", () => this.#showDraft());
     on("amended", ({ headers }, previous) => {
       if (!headers.deletedBy || typeof previous !== "string") return;
       this.#history = this.#history.filter((text) => text !== escapeCommand(previous));
@@ -78,11 +77,11 @@ export class Composer {
 
     onSubmit(this.#form, () => this.#submit());
     onEscape(this.#form, (event) => {
-      if (event.defaultPrevented || !this.#options.isOpen) return;
+      if (event.defaultPrevented || !this.#isDismissable) return;
       event.preventDefault();
-      this.#options.reset();
-      this.focus();
+      this.#dismiss();
     });
+    $(".editing-hint button").onclick = () => this.#dismiss();
     this.#input.oninput = () => this.#onInput();
     this.#input.onblur = () => this.#suggestions.hide();
     this.#input.onkeydown = (event) => {
@@ -117,15 +116,43 @@ export class Composer {
    * Loads a scheduled message for editing.
    * @param {ReadonlyState["scheduled"][number]} message
    */
-  editScheduled({ data, headers = {}, at }) {
-    this.#options.load(headers, at);
-    this.#setText(typeof data === "string" ? escapeCommand(data) : JSON.stringify(data));
+  editScheduled(message) {
+    this.#actions.drafts.beginEdit(message);
     this.focus();
-    announce(`Editing the message scheduled for ${formatDateTime(at)}`);
+    announce($(".editing-hint span").textContent);
+  }
+
+  get #isDismissable() {
+    return this.#options.isOpen || Boolean(this.#state.draft.replaces);
+  }
+
+  /** Ends the edit of a scheduled message, or else removes the options. */
+  #dismiss() {
+    if (this.#state.draft.replaces) this.#actions.drafts.endEdit();
+    else this.#options.dismiss();
+    this.focus();
+  }
+
+  #showDraft() {
+    const { draft } = this.#state;
+    const { text, files, replaces } = draft;
+    // Setting the same value would move the cursor.
+    if (this.#input.value !== text) this.#input.value = text;
+    this.#input.placeholder = files.length ? "Add a caption, or send" : this.#placeholder;
+    this.#resize();
+    this.#files.render(files);
+
+    const hint = $(".editing-hint");
+    if (!hint.hidden && !replaces) this.#options.close();
+    this.#options.render(draft);
+    hint.hidden = !replaces;
+    $(".editing-hint span").textContent = replaces
+      ? `Editing the message scheduled for ${formatDateTime(replaces.at)}.`
+      : "";
   }
 
   #showConversation() {
-    const { key, draft } = this.#state.current;
+    const { key } = this.#state.current;
     const reason = readOnlyReason(key);
     this.#form.hidden = !key;
     // The stylesheet hides the options in direct conversations, which support only plain text.
@@ -134,8 +161,8 @@ export class Composer {
     $(".read-only-hint").hidden = !reason;
     $(".read-only-hint").textContent = reason;
     this.#input.setAttribute("aria-label", `Message to ${nameOf(key)}`);
-    this.#setText(draft);
-    this.#files.show(key);
+    this.#options.close();
+    this.#showDraft();
     this.#historyIndex = null;
   }
 
@@ -145,14 +172,11 @@ export class Composer {
 
   /** @param {string} text */
   #setText(text) {
-    this.#input.value = text;
-    this.#actions.messages.setDraft(this.#input.value);
-    this.#resize();
+    this.#actions.drafts.update({ text });
   }
 
   #onInput() {
-    this.#actions.messages.setDraft(this.#input.value, { clearError: true });
-    this.#resize();
+    this.#setText(this.#input.value);
     this.#showSuggestions({ isExplicit: false });
   }
 
@@ -214,8 +238,8 @@ export class Composer {
       this.#suggestions.hide();
       return true;
     }
-    // The form's own listener closes the options.
-    if (this.#options.isOpen) return false;
+    // The form's own listener dismisses it.
+    if (this.#isDismissable) return false;
     $$(".log .message").at(-1)?.focus();
     return true;
   }
@@ -251,15 +275,14 @@ export class Composer {
   }
 
   #submit() {
-    const { messages, commands } = this.#actions;
+    const { sending, commands } = this.#actions;
+    const { title, time, files, replaces } = this.#state.draft;
     const text = this.#input.value.trimEnd();
-    const headers = this.#options.headers();
-    const { time } = this.#options;
-    const hasFiles = !this.#files.isEmpty;
-    if (!text && !headers.title && !hasFiles) return;
+    const hasFiles = files.length > 0;
+    if (!text && !title.trim() && !hasFiles) return;
     const isCommand = COMMAND.test(text);
     // Only ordinary messages can be queued while offline.
-    if ((isCommand || time || hasFiles) && !messages.requireOnline()) return;
+    if ((isCommand || time || hasFiles || replaces) && !sending.requireOnline()) return;
     if (hasFiles && time && !isCommand) {
       this.#options.rejectTime("Files cannot be sent later. Choose Now, or remove them.");
       return;
@@ -268,28 +291,20 @@ export class Composer {
     if (text && !containsSecret(text)) this.#history.push(text);
     this.#historyIndex = null;
     this.#suggestions.hide();
-    this.#clear();
     if (isCommand) {
+      this.#setText("");
       commands.run(text.slice(1));
-      return;
+    } else {
+      sending.send();
+      this.#options.close();
+      this.#showDraft();
     }
-
-    const data = text.replace(/^\/\//, "/");
-    if (containsMarkdown(data)) headers["content-type"] = "text/markdown";
-    const content = { data, headers: Object.keys(headers).length ? headers : undefined };
-    if (hasFiles) messages.sendFiles(this.#files.take(), content);
-    else if (time) messages.schedule(content, time);
-    else messages.send(content);
-  }
-
-  #clear() {
-    this.#setText("");
-    this.#options.reset();
   }
 
   #chooseFiles() {
+    const { key } = this.#state.current;
     const picker = createElement(h("input", { type: "file", multiple: true }));
-    picker.onchange = () => this.#attach([...(picker.files ?? [])]);
+    picker.onchange = () => this.#attach([...(picker.files ?? [])], key);
     picker.click();
   }
 
@@ -303,11 +318,16 @@ export class Composer {
     this.#attach([...transfer.files]);
   }
 
-  /** @param {File[]} files */
-  #attach(files) {
-    const { key } = this.#state.current;
+  /**
+   * @param {File[]} files
+   * @param {string} key The conversation for which the user has chosen them.
+   */
+  #attach(files, key = this.#state.current.key) {
     if (!key || readOnlyReason(key) || !files.length) return;
-    this.#files.add(files);
+    const { current, draft } = this.#state;
+    if (key === current.key) this.#actions.drafts.update({ files: [...draft.files, ...files] });
+    else this.#actions.drafts.add(key, { files });
+    announce(`Attached ${files.map(({ name }) => name).join(", ")}. Press Enter to send.`);
     this.focus();
   }
 }

@@ -1,97 +1,50 @@
-// The files that wait in the composer until the user sends them.
+// Displays the files of a draft in the composer.
 
 import { $ } from "../../lib/dom.js";
 import { formatBytes } from "../../lib/format.js";
 import { h, icon, renderTree } from "../../lib/tree.js";
 import { iconButton } from "../controls.js";
-import { announce } from "../notifications.js";
-
-/** @typedef {{ file: File, thumbnailUrl: string | null }} PendingFile */
 
 const THUMBNAIL_TYPE = /^image\/(png|jpeg|gif|webp|avif)$/;
 
 export class FilePreviews {
   #list = $(".file-previews");
-  #onChange;
-  /** @type {Map<string, PendingFile[]>} By conversation key, so that files keep their recipient. */
-  #pending = new Map();
-  #key = "";
+  #onRemove;
+  /** @type {Map<File, string>} The object URLs of the pictures that are displayed. */
+  #thumbnails = new Map();
 
-  /** @param {(hasRemoved: boolean) => void} onChange */
-  constructor(onChange) {
-    this.#onChange = onChange;
+  /** @param {(index: number) => void} onRemove */
+  constructor(onRemove) {
+    this.#onRemove = onRemove;
   }
 
-  get isEmpty() {
-    return this.#entries.length === 0;
-  }
-
-  get #entries() {
-    return this.#pending.get(this.#key) ?? [];
-  }
-
-  /** @param {string} key The conversation whose files to display. */
-  show(key) {
-    this.#key = key;
-    this.#set(this.#entries);
-  }
-
-  /** @param {File[]} files */
-  add(files) {
-    const added = files.map((file) => ({
-      file,
-      thumbnailUrl: THUMBNAIL_TYPE.test(file.type) ? URL.createObjectURL(file) : null,
-    }));
-    this.#set([...this.#entries, ...added]);
-    announce(`Attached ${files.map(({ name }) => name).join(", ")}. Press Enter to send.`);
-  }
-
-  /** Removes the files of all conversations. */
-  clear() {
-    for (const { thumbnailUrl } of [...this.#pending.values()].flat()) {
-      if (thumbnailUrl) URL.revokeObjectURL(thumbnailUrl);
+  /** @param {readonly File[]} files */
+  render(files) {
+    for (const [file, url] of this.#thumbnails) {
+      if (files.includes(file)) continue;
+      URL.revokeObjectURL(url);
+      this.#thumbnails.delete(file);
     }
-    this.#pending.clear();
-    this.#set([]);
-  }
-
-  /** Removes and returns the files of the current conversation. */
-  take() {
-    const files = this.#entries.map(({ file }) => file);
-    this.#set([]);
-    return files;
-  }
-
-  /** @param {PendingFile[]} entries */
-  #set(entries, hasRemoved = false) {
-    for (const entry of this.#entries) {
-      if (entry.thumbnailUrl && !entries.includes(entry)) URL.revokeObjectURL(entry.thumbnailUrl);
-    }
-    if (entries.length) this.#pending.set(this.#key, entries);
-    else this.#pending.delete(this.#key);
-
-    this.#list.hidden = !entries.length;
-    const rows = entries.map((entry) => this.#renderEntry(entry));
+    this.#list.hidden = !files.length;
+    const rows = files.map((file, index) => this.#renderFile(file, index));
     renderTree(this.#list, rows);
-    this.#onChange(hasRemoved);
   }
 
-  /** @param {PendingFile} entry */
-  #renderEntry(entry) {
-    const { file, thumbnailUrl } = entry;
-    const remove = () =>
-      this.#set(
-        this.#entries.filter((other) => other !== entry),
-        true,
-      );
+  /**
+   * @param {File} file
+   * @param {number} index
+   */
+  #renderFile(file, index) {
+    if (THUMBNAIL_TYPE.test(file.type) && !this.#thumbnails.has(file)) {
+      this.#thumbnails.set(file, URL.createObjectURL(file));
+    }
+    const url = this.#thumbnails.get(file);
     return h(
       "li",
       {},
-      thumbnailUrl
-        ? h("img", { key: thumbnailUrl, src: thumbnailUrl, alt: "" })
-        : icon("paperclip"),
+      url ? h("img", { key: url, src: url, alt: "" }) : icon("paperclip"),
       h("span", {}, h("bdi", {}, file.name), h("small", {}, formatBytes(file.size))),
-      iconButton("close", `Remove ${file.name}`, remove),
+      iconButton("close", `Remove ${file.name}`, () => this.#onRemove(index)),
     );
   }
 }

@@ -1,5 +1,9 @@
-// The composer's panel for a message's title, priority, tags and delivery time.
+// The composer's panel for a draft's title, priority, tags and delivery time.
 
+/** @import { Draft } from "../../core/drafts.js" */
+
+import { hasOptions, NO_OPTIONS } from "../../core/drafts.js";
+import { toLocalInput } from "../../core/schedules.js";
 import { $, $$, query } from "../../lib/dom.js";
 
 const MINUTE_MS = 60_000;
@@ -8,21 +12,30 @@ const DEFAULT_DELAY_MS = 20 * MINUTE_MS;
 export class MessageOptions {
   #panel = $(".message-options");
   #toggleButtons = $$(".composer [data-field]");
-  #headerFields = [
-    query("#title", HTMLInputElement),
-    query("#priority", HTMLSelectElement),
-    query("#tags", HTMLInputElement),
-  ];
   #timeField = query("#send-at", HTMLInputElement);
+  #fields = /** @type {const} */ ([
+    ["title", query("#title", HTMLInputElement)],
+    ["priority", query("#priority", HTMLSelectElement)],
+    ["tags", query("#tags", HTMLInputElement)],
+    ["time", this.#timeField],
+  ]);
+  #onChange;
   /** @type {string | undefined} The ID of the field whose button opened the panel. */
   #activeField;
 
-  /** @param {() => void} onDismiss Called when a toggle button closes the panel. */
-  constructor(onDismiss) {
+  /**
+   * @param {(changes: Partial<Draft>) => void} onChange
+   * @param {() => void} onDismiss Called when a toggle button closes the panel.
+   */
+  constructor(onChange, onDismiss) {
+    this.#onChange = onChange;
+    for (const [name, field] of this.#fields) {
+      field.oninput = () => onChange({ [name]: field.value });
+    }
     for (const button of this.#toggleButtons) {
       button.onclick = () => {
         if (button.dataset.field === this.#activeField) {
-          this.reset();
+          this.dismiss();
           onDismiss();
         } else {
           this.#focusField(button.dataset.field);
@@ -38,26 +51,15 @@ export class MessageOptions {
     return !this.#panel.hidden;
   }
 
-  /** The scheduled delivery time, or `null` to send immediately. */
-  get time() {
-    return this.#timeField.value ? new Date(this.#timeField.value) : null;
-  }
-
-  /** Returns the headers that are filled in. */
-  headers() {
-    const filled = this.#headerFields.filter(({ value }) => value.trim());
-    return Object.fromEntries(filled.map(({ name, value }) => [name, value.trim()]));
-  }
-
   /**
-   * Opens the panel with the values of a scheduled message.
-   * @param {Readonly<Record<string, string>>} headers
-   * @param {string} time An ISO 8601 timestamp.
+   * Displays the options of a draft. If it has any, the panel opens, so that none applies unseen.
+   * @param {Readonly<Draft>} draft
    */
-  load(headers, time) {
-    this.#setActiveField(this.#timeField.id);
-    for (const field of this.#headerFields) field.value = headers[field.name] ?? "";
-    this.#setDelay(Math.max(MINUTE_MS, Date.parse(time) - Date.now()));
+  render(draft) {
+    for (const [name, field] of this.#fields) {
+      if (field.value !== draft[name]) field.value = draft[name];
+    }
+    if (!this.isOpen && hasOptions(draft)) this.#setActiveField(draft.time ? "send-at" : "title");
   }
 
   /** @param {string} reason Displayed at the time field. */
@@ -67,10 +69,15 @@ export class MessageOptions {
     this.#timeField.onblur = () => this.#timeField.setCustomValidity("");
   }
 
-  /** Clears all fields and closes the panel. */
-  reset() {
-    for (const field of [...this.#headerFields, this.#timeField]) field.value = "";
+  /** Closes the panel until the next draft with options is displayed. */
+  close() {
     this.#setActiveField(undefined);
+  }
+
+  /** Removes the options from the draft, and closes the panel. */
+  dismiss() {
+    this.#onChange(NO_OPTIONS);
+    this.close();
   }
 
   /** @param {string | undefined} id */
@@ -91,9 +98,6 @@ export class MessageOptions {
 
   /** @param {number} delayMs Zero clears the time. */
   #setDelay(delayMs) {
-    const time = new Date(Date.now() + delayMs);
-    // `datetime-local` expects local time without a zone.
-    const local = new Date(time.getTime() - time.getTimezoneOffset() * MINUTE_MS);
-    this.#timeField.value = delayMs ? local.toISOString().slice(0, 16) : "";
+    this.#onChange({ time: delayMs ? toLocalInput(Date.now() + delayMs) : "" });
   }
 }

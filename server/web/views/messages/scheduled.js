@@ -62,8 +62,8 @@ export class ScheduledRows {
 
   /** @param {ScheduledMessage} message */
   #renderRow(message) {
-    const cancel = () => this.#actions.messages.cancelScheduled(message.id);
-    const edit = () => cancel().then(() => this.#composer.editScheduled(message));
+    const cancel = () => this.#actions.sending.cancelScheduled(message.id);
+    const edit = () => this.#composer.editScheduled(message);
     const buttons = h(
       "span",
       { class: "actions" },

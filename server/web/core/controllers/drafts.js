@@ -1,0 +1,134 @@
+// Keeps one draft for each conversation, which all tabs share.
+//
+// A tab saves a draft only when it changes it, and takes over the changes of the others, so there
+// is never a second version that could overwrite the first. Files stay in the tab that has them.
+
+/** @import { DeepReadonly } from "../../lib/types.js" */
+/** @import { Draft } from "../drafts.js" */
+/** @import { WireMessage } from "../protocol.js" */
+/** @import { Store } from "../store.js" */
+
+import { containsSecret } from "../command-parser.js";
+import { EMPTY_DRAFT, hasOptions, mergeDrafts, toDraft } from "../drafts.js";
+import { foldKey, nameOf } from "../names.js";
+import { savedDrafts } from "../storage.js";
+
+/**
+ * Returns the ID of the edit of a scheduled message, which covers its conversation's draft.
+ * @param {string} key
+ */
+const editId = (key) => `${foldKey(key)}\nedit`;
+
+export class DraftController {
+  #store;
+  /** @type {Map<string, Draft>} By folded conversation key, or {@link editId}. */
+  #drafts = new Map();
+
+  /** @param {Store} store */
+  constructor(store) {
+    this.#store = store;
+    for (const [id] of savedDrafts.entries()) this.#load(id);
+    savedDrafts.onChange((id) => this.#load(id));
+    store.on("conversationSwitched", () => this.#show());
+    store.on("accountChanged", () => this.#forgetOtherAccounts());
+  }
+
+  /**
+   * Changes what the composer holds for the current conversation.
+   * @param {Partial<Draft>} changes
+   */
+  update(changes) {
+    const { state } = this.#store;
+    const hadError = state.error || state.draft.error;
+    this.#save(this.#shownId, { ...state.draft, error: "", ...changes });
+    if (hadError) this.#store.setError(null);
+  }
+
+  /**
+   * Adds input to the draft of a conversation, and reports its error, if any.
+   * @param {string} key
+   * @param {Partial<Draft>} input
+   */
+  add(key, input) {
+    const id = foldKey(key);
+    const draft = this.#drafts.get(id) ?? EMPTY_DRAFT;
+    this.#save(id, mergeDrafts(draft, { ...EMPTY_DRAFT, ...input }));
+    if (!input.error) return;
+
+    if (id === this.#shownId) {
+      this.#store.setError(null);
+      this.#store.emit("announce", input.error);
+    } else {
+      this.#store.setError(`A message is back in your draft for ${nameOf(key)}. ${input.error}`);
+    }
+  }
+
+  /**
+   * Returns a command that has failed to the draft of a conversation, unless that has new text.
+   * @param {string} key
+   * @param {string} text
+   */
+  restoreCommand(key, text) {
+    if (!this.#drafts.get(foldKey(key))?.text) this.add(key, { text });
+  }
+
+  /**
+   * Puts a scheduled message of the current conversation into the composer. The message and the
+   * draft stay as they are.
+   * @param {DeepReadonly<WireMessage>} message
+   */
+  beginEdit(message) {
+    const { key } = this.#store.state.current;
+    this.#save(editId(key), { ...toDraft(message, message.at), replaces: message });
+  }
+
+  /** Ends the edit of a scheduled message, by default in the current conversation. */
+  endEdit(key = this.#store.state.current.key) {
+    this.#save(editId(key), EMPTY_DRAFT);
+    this.#store.setError(null);
+  }
+
+  get #shownId() {
+    const { key } = this.#store.state.current;
+    return this.#drafts.get(editId(key))?.replaces ? editId(key) : foldKey(key);
+  }
+
+  #show() {
+    this.#store.state.draft = this.#drafts.get(this.#shownId) ?? EMPTY_DRAFT;
+    this.#store.emit("draftChanged");
+  }
+
+  /**
+   * @param {string} id
+   * @param {Draft} draft
+   */
+  #save(id, draft) {
+    this.#drafts.set(id, draft);
+    this.#show();
+
+    const { files: _, ...saved } = draft;
+    if (containsSecret(saved.text)) saved.text = "";
+    const { author } = this.#store.savedSession;
+    if (saved.text || saved.replaces || hasOptions(draft))
+      savedDrafts.set(id, { ...saved, author });
+    else savedDrafts.delete(id);
+  }
+
+  /** @param {string} id */
+  #load(id) {
+    const { author: _, ...saved } = savedDrafts.get(id) ?? {};
+    const { files, error } = this.#drafts.get(id) ?? EMPTY_DRAFT;
+    this.#drafts.set(id, { ...EMPTY_DRAFT, ...saved, files });
+    this.#show();
+    if (error || saved.error) this.#store.emit("change");
+  }
+
+  #forgetOtherAccounts() {
+    this.#drafts.clear();
+    for (const [id, { author }] of savedDrafts.entries()) {
+      if (author === this.#store.identity) this.#load(id);
+      else savedDrafts.delete(id);
+    }
+    this.#show();
+  }
+}

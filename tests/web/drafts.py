@@ -1,0 +1,333 @@
+"""Tests that the web client loses nothing that was typed, and is right about what was sent.
+
+Usage: python3 drafts.py http://127.0.0.1:7411 OPERATOR_TOKEN PATH_OF_AXE [SCREENSHOT_DIRECTORY]
+
+The hub must start without accounts. Needs the prerequisites of browser.py.
+"""
+
+import contextlib
+import json
+import os
+import shutil
+import socket
+import socketserver
+import sys
+import threading
+import time
+from urllib.parse import urlsplit
+
+from playwright.sync_api import expect, sync_playwright
+from support import DESKTOP, auditor, click, commander, expect_online, log_in, serve
+
+HUB, OPERATOR_TOKEN, AXE = sys.argv[1:4]
+command = commander(HUB, OPERATOR_TOKEN)
+audit = auditor(AXE, *sys.argv[4:])
+LATER = time.strftime("%Y-%m-%dT09:30", time.localtime(time.time() + 3 * 86400))
+
+
+class Network(socketserver.BaseRequestHandler):
+    """Relays between the browser and the hub."""
+
+    is_down = False
+    drops_replies = False
+    # The network goes down as soon as the browser sends these bytes.
+    fails_at = None
+    sockets = []
+
+    @classmethod
+    def cut(cls):
+        cls.is_down = True
+        while cls.sockets:
+            with contextlib.suppress(OSError):
+                cls.sockets.pop().shutdown(socket.SHUT_RDWR)
+
+    @classmethod
+    def restore(cls, *pages):
+        cls.is_down, cls.drops_replies, cls.fails_at = False, False, None
+        for page in pages:
+            page.evaluate("dispatchEvent(new Event('online'))")
+            expect_online(page)
+
+    def handle(self):
+        address = urlsplit(HUB)
+        with socket.create_connection((address.hostname, address.port)) as hub, contextlib.suppress(OSError):
+            Network.sockets += [hub, self.request]
+            threading.Thread(target=self.relay_replies, args=(hub,), daemon=True).start()
+            while not Network.is_down and (data := self.request.recv(65536)):
+                if Network.fails_at and Network.fails_at in data:
+                    Network.cut()
+                hub.sendall(data)
+            hub.shutdown(socket.SHUT_RDWR)
+
+    def relay_replies(self, hub):
+        with contextlib.suppress(OSError):
+            while data := hub.recv(65536):
+                if not Network.drops_replies:
+                    self.request.sendall(data)
+            self.request.shutdown(socket.SHUT_RDWR)
+
+
+URL = f"http://{serve(Network)}"
+
+
+def box(page):
+    return page.get_by_role("textbox", name="Message to")
+
+
+def send(page, text):
+    box(page).fill(text)
+    box(page).press("Enter")
+
+
+def switch_to(page, name):
+    page.get_by_role("navigation", name="Conversations").get_by_text(name, exact=True).first.click()
+    expect(box(page)).to_have_attribute("aria-label", f"Message to {name}")
+
+
+def open_tab(context, path):
+    page = context.new_page()
+    page.goto(f"{URL}/{path}")
+    expect_online(page)
+    return page
+
+
+def go_offline(*pages):
+    Network.cut()
+    for page in pages:
+        expect(page.locator(".banner")).to_contain_text("Offline since")
+
+
+def attach(page, *names):
+    with page.expect_file_chooser() as chooser:
+        page.locator(".input-box .attach").click()
+    chooser.value.set_files([{"name": name, "mimeType": "text/plain", "buffer": b"contents"} for name in names])
+    expect(page.locator(".file-previews li")).to_have_count(len(names))
+
+
+def fill_options(page, title):
+    click(page, "Title, priority, tags")
+    page.locator("#title").fill(title)
+    page.locator("#priority").select_option("High")
+    page.locator("#tags").fill("hr")
+
+
+def expect_options(page, title):
+    expect(page.locator("#title")).to_be_visible()
+    for field, value in ("#title", title), ("#priority", "4"), ("#tags", "hr"):
+        expect(page.locator(field)).to_have_value(value)
+
+
+def expect_delivered(page, text):
+    expect(page.locator(".log .message:not(.pending, .scheduled)", has_text=text)).to_have_count(1)
+    expect(page.locator(".log .pending")).to_have_count(0)
+
+
+def history(channel):
+    return command("history", channel=channel, limit=100)["messages"]
+
+
+def texts(channel):
+    return [message["data"] for message in history(channel)]
+
+
+def wait_until(page, condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        page.wait_for_timeout(50)
+
+
+def draft_stays_in_its_conversation_with_every_option(page):
+    switch_to(page, "staff")
+    fill_options(page, "Layoffs")
+    page.locator("#send-at").fill(LATER)
+    attach(page, "names.txt")
+    box(page).fill("not yet public")
+
+    for name, text in ("bob", "my salary is 91k"), ("general", "good morning"):
+        switch_to(page, name)
+        expect(box(page)).to_be_empty()
+        expect(page.locator(".message-options")).to_be_hidden()
+        expect(page.locator(".file-previews")).to_be_hidden()
+        send(page, text)
+        expect_delivered(page, text)
+    assert command("schedules")["schedules"] == []
+    assert history("general")[-1]["headers"].keys() == {"typed", "typed-id"}
+
+    switch_to(page, "staff")
+    expect(page.locator(".file-previews")).to_contain_text("names.txt")
+    audit(page, "draft")
+    click(page, "Remove names.txt")
+    page.reload()
+    expect_online(page)
+    expect_options(page, "Layoffs")
+    expect(page.locator("#send-at")).to_have_value(LATER)
+    expect(box(page)).to_have_value("not yet public")
+    box(page).press("Enter")
+    expect(page.locator(".scheduled")).to_contain_text("not yet public")
+    expect(page.locator(".message-options")).to_be_hidden()
+    [scheduled] = command("schedules")["schedules"]
+    assert (scheduled["channel"], scheduled["headers"]["title"]) == ("staff", "Layoffs"), scheduled
+
+
+def editing_a_scheduled_message_spares_it_and_the_draft(page):
+    [original] = command("schedules")["schedules"]
+    box(page).fill("half a thought")
+    click(page.locator(".scheduled"), "Edit")
+    expect_options(page, "Layoffs")
+    box(page).fill("never mind")
+    audit(page, "edit")
+    box(page).press("Escape")
+    expect(box(page)).to_have_value("half a thought")
+    expect(page.locator(".message-options")).to_be_hidden()
+    assert command("schedules")["schedules"] == [original]
+
+    click(page.locator(".scheduled"), "Edit")
+    page.locator("#send-at").fill("2020-01-01T09:30")
+    send(page, "still not public")
+    expect(page.locator(".banner")).to_contain_text("in the past")
+    assert command("schedules")["schedules"] == [original]
+    page.locator("#send-at").fill(LATER)
+    box(page).press("Enter")
+    expect(page.locator(".scheduled")).to_contain_text("still not public")
+    expect(box(page)).to_have_value("half a thought")
+    [edited] = command("schedules")["schedules"]
+    assert all(edited[field] == original[field] for field in ("id", "at", "headers")), edited
+
+    click(page.locator(".scheduled"), "Edit")
+    click(page, "Now")
+    box(page).press("Enter")
+    expect_delivered(page, "still not public")
+    expect(box(page)).to_have_value("half a thought")
+    assert command("schedules")["schedules"] == []
+
+
+def two_tabs_send_through_an_outage(page):
+    first, second, third = (open_tab(page.context, "ops") for _ in range(3))
+    go_offline(first, second, third)
+    lines = ["one", "two", "three", "four", "five"]
+    for tab, text in zip((first, second, first, second, third), lines):
+        send(tab, text)
+        # The tabs share the draft, so the next one waits until it has seen this one send.
+        for other in first, second, third:
+            other.wait_for_function("text => JSON.stringify(localStorage).includes(`data\\\\\":\\\\\"${text}`)", arg=text)
+            expect(box(other)).to_be_empty()
+    third.close()
+    box(first).fill("a draft for ops")
+    switch_to(second, "general")
+    box(second).fill("a draft for general")
+
+    Network.restore(first, second, page)
+    for text in lines:
+        expect_delivered(first, text)
+    assert texts("ops") == ["hello", *lines], texts("ops")
+    for tab, text in (first, "a draft for ops"), (second, "a draft for general"):
+        tab.reload()
+        expect(box(tab)).to_have_value(text)
+
+    # What one tab sends is no longer a draft in the other.
+    expect_online(second)
+    switch_to(second, "ops")
+    box(second).press("Enter")
+    expect_delivered(first, "a draft for ops")
+    expect(box(first)).to_be_empty()
+    first.close()
+    second.close()
+
+
+def failed_upload_returns_to_the_draft(page):
+    switch_to(page, "ops")
+    fill_options(page, "Logs")
+    attach(page, "a.txt", "b.txt", "c.txt")
+    Network.fails_at = b"filename=b.txt"
+    send(page, "see these")
+    expect(page.locator(".banner")).to_contain_text("Offline since")
+    expect(page.locator(".banner")).to_contain_text("could not upload b.txt")
+    expect(page.locator(".file-previews bdi")).to_have_text(["b.txt", "c.txt"])
+    audit(page, "upload")
+
+    Network.restore(page)
+    expect(page.locator(".banner")).to_contain_text("could not upload b.txt")
+    expect_options(page, "Logs")
+    box(page).press("Enter")
+    wait_until(page, lambda: "c.txt" in texts("ops"))
+    assert texts("ops")[-3:] == ["see these", "b.txt", "c.txt"], texts("ops")
+    expect(page.locator(".banner")).to_be_hidden()
+
+
+def refused_message_returns_whole(page):
+    sockets = []
+    page.on("websocket", lambda opened: sockets.append(opened))
+    fill_options(page, "A long log")
+    send(page, "é" * 600_000)
+    expect(page.locator(".banner")).to_contain_text("Not sent: the message is too large")
+    expect_options(page, "A long log")
+    assert len(box(page).input_value()) == 600_000
+
+    send(page, "a short log")
+    expect_delivered(page, "a short log")
+    assert history("ops")[-1]["headers"]["title"] == "A long log"
+    assert not sockets, "the connection was lost"
+
+
+def stored_message_is_recognized_after_a_long_stall(page):
+    tab = open_tab(page.context, "ops")
+    published = []
+    tab.on("websocket", lambda opened: opened.on("framesent", lambda frame: published.append(json.loads(frame).get("data"))))
+    Network.drops_replies = True
+    send(tab, "stored")
+    wait_until(tab, lambda: "stored" in texts("ops"))
+    go_offline(tab)
+    send(tab, "queued")
+    page.goto("about:blank")
+    tab.evaluate("() => { const now = Date.now; Date.now = () => now() + 180_000; }")
+
+    Network.restore(tab)
+    expect_delivered(tab, "queued")
+    expect_delivered(tab, "stored")
+    expect(tab.locator(".banner")).to_be_hidden()
+    expect(box(tab)).to_be_empty()
+    # The hub's clock has not advanced, so it would hide a retry that it would otherwise double.
+    assert list(filter(None, published)) == ["queued"], published
+    tab.close()
+
+
+def offline_page_recovers_in_a_direct_conversation(page):
+    page.goto(f"{URL}/#%40bob")
+    page.evaluate("navigator.serviceWorker.ready.then(() => {})")
+    Network.cut()
+    page.reload()
+    expect(page.get_by_role("heading", name="The hub is unreachable")).to_be_visible()
+    Network.restore()
+    expect(box(page)).to_have_attribute("aria-label", "Message to bob")
+
+
+for name, role in ("ann", "admin"), ("bob", "member"):
+    command("account", action="add", name=name, password="correct-horse", role=role)
+ann, bob = (command("token", action="create", of=name)["token"] for name in ("ann", "bob"))
+command("private", ann, action="create", channel="staff", members=[])
+command("msg", bob, to="ann", data="hello")
+for channel in "general", "ops", "staff":
+    command("publish", ann, channel=channel, data="hello")
+    command("conversation", ann, action="add", channel=channel)
+
+expect.set_options(timeout=30_000)
+with sync_playwright() as playwright:
+    browser = playwright.chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=["--no-sandbox"])
+    context = browser.new_context(viewport=DESKTOP)
+    errors = []
+    context.on("weberror", lambda error: errors.append(error.error))
+    page = context.new_page()
+    log_in(page, f"{URL}/general", "ann")
+    for step in (
+        draft_stays_in_its_conversation_with_every_option,
+        editing_a_scheduled_message_spares_it_and_the_draft,
+        two_tabs_send_through_an_outage,
+        failed_upload_returns_to_the_draft,
+        refused_message_returns_whole,
+        stored_message_is_recognized_after_a_long_stall,
+        offline_page_recovers_in_a_direct_conversation,
+    ):
+        step(page)
+        assert not errors, errors
+        print("ok", step.__name__)
