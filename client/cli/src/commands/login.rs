@@ -7,7 +7,7 @@ use hubbub_client::reply::TokenReply;
 use hubbub_client::{Client, Code, DenialReason, Error, Event, Options};
 use hubbub_console::connect::{Globals, OnDisconnect, host_without_port, locate};
 use hubbub_console::credentials::{self, SavedLogin};
-use hubbub_console::exit::Failure;
+use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{print_line, print_notice};
 use hubbub_console::prompt;
 use hubbub_shared::encoding::escape::escape_text;
@@ -254,15 +254,23 @@ pub(crate) async fn create_machine_token(
 async fn revoke_token(globals: &Globals, login: &SavedLogin) -> Result<(), Failure> {
     let client = match connect_as(globals, login).await {
         Ok(client) => client,
-        // Any other refusal, such as a ban, may end, and then the token works again.
         Err(failure) => match failure.denial {
             Some(DenialReason::InvalidToken | DenialReason::TokenExpired) => return Ok(()),
+            // After a ban, the token would work again. Its secret is enough to end its session.
+            _ if failure.exit == Exit::Rejected => {
+                globals
+                    .connect_with(OnDisconnect::Exit, Options::no_login)
+                    .await?
+            }
             _ => return Err(failure),
         },
     };
+
+    let is_anonymous = client.account().is_none();
     let params = json!({ "action": "delete", "of": login.token });
     match client.command("token", params).await {
         Ok(IgnoredAny) => Ok(()),
+        Err(error) if is_anonymous => Err(error.into()),
         // Deleting the token ends the login of this connection, which may preempt the reply.
         Err(Error::Rejected(error)) if error.code == Code::NotAllowed => Ok(()),
         Err(_) if closing_code(&client) == Some(Code::NotAllowed) => Ok(()),
@@ -308,17 +316,13 @@ pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Fa
 
     // Revoke only a token from a password login. Revoking any other token would also revoke the
     // credentials that were created with it.
-    let notice = if login.from_password {
-        let error = revoke_token(&globals, &login).await.err();
-        error.map(|error| {
-            format!(
-                "could not revoke the token ({}); check hubbub token list",
-                error.message
-            )
-        })
+    let revoked = if login.from_password {
+        revoke_token(&globals, &login).await
     } else {
-        Some("the token was removed from this machine, but not revoked".to_owned())
+        Ok(())
     };
+
+    // The token leaves this machine in any case, because the hub may be gone for good.
     credentials::save(&addresses, None)?;
     if credentials::default_server()
         .is_some_and(|default| globals.addresses(Some(&default)).join(",") == addresses)
@@ -326,9 +330,15 @@ pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Fa
         credentials::set_default_server(None)?;
     }
 
+    revoked.map_err(|mut failure| {
+        failure.message += "\nthe login was removed from this machine, but its session is still \
+                            valid; log in again, and end it with hubbub token logout";
+        failure.message += &format!(" {}", escape_text(&login.account));
+        failure
+    })?;
     print_line(&format!("{} is logged out", login.account))?;
-    if let Some(notice) = notice {
-        print_notice(&notice);
+    if !login.from_password {
+        print_notice("the token was removed from this machine, but not revoked");
     }
     Ok(())
 }

@@ -34,7 +34,8 @@ use futures::future::OptionFuture;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
 use hubbub_auth::rules::sort;
 use hubbub_auth::{
-    AclCache, OPERATOR_NAME, hash_password, is_localhost, new_token, token_id_and_hash,
+    AclCache, OPERATOR_NAME, constant_time_eq, hash_password, is_localhost, new_token,
+    token_id_and_hash,
 };
 use hubbub_broker::quota::memory;
 use hubbub_broker::{ANONYMOUS_PREFIX, Credential, Principal};
@@ -345,6 +346,7 @@ pub(super) async fn token(call: Arc<OwnedCall>) -> Result<Reply> {
     match action {
         Some("create") => create_token(call, target, is_dry_run).await,
         Some("logout") => end_other_sessions(call, target).await,
+        _ if !call.caller.is_authenticated() => end_session(call, &target).await,
         // A token can be identified by its secret instead of its id.
         _ if target.starts_with(TOKEN_PREFIX) || may_be_secret(&target) => {
             delete_token(call, token_id_and_hash(&target).0).await
@@ -499,13 +501,37 @@ pub(super) fn add_token(
     Ok(())
 }
 
+/// Logs out the session with this `secret` for an anonymous caller. A banned account cannot log in to
+/// do that, and the session would work again after the ban.
+async fn end_session(call: Arc<OwnedCall>, secret: &str) -> Result<Reply> {
+    let (id, hash) = token_id_and_hash(secret);
+    let summary = format!("deleted the token {id}");
+    let plan = move |_: &OwnedCall, cache: &AclCache, changes: &mut AclChanges| {
+        let is_live_session = |token: &&Token| {
+            token.is_session() && !token.logged_out && constant_time_eq(&token.hash, &hash)
+        };
+        let Some(token) = cache.token(&id).filter(is_live_session) else {
+            let message = "log in to delete a token";
+            return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
+        };
+        let token = Token {
+            logged_out: true,
+            ..token.clone()
+        };
+        changes.tokens.insert(id.clone(), Some(token));
+        Ok(())
+    };
+
+    // A stranger must not be able to start transactions.
+    plan(
+        &call,
+        &call.server.access.cache(),
+        &mut AclChanges::default(),
+    )?;
+    done(summary, call.change_acl(plan).await?)
+}
+
 async fn delete_token(call: Arc<OwnedCall>, id: String) -> Result<Reply> {
-    if !call.caller.is_authenticated() {
-        return Err(ProtocolError::denied(
-            DenialReason::LoginRequired,
-            "log in to delete a token",
-        ));
-    }
     let summary = format!("deleted the token {id}");
     let commit = call.change_acl(move |call, cache, changes| {
         let Some(token) = cache.token(&id).cloned() else {
