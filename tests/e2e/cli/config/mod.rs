@@ -337,7 +337,7 @@ fn prune_asks_and_spares_people_messages_and_the_caller() {
     let before = export(&hub);
     let kept = run(&hub, "apply hub.toml", "", &login);
     assert!(kept.stderr.contains("monitor db"), "{kept:?}");
-    let refused = run(&hub, "apply hub.toml --prune", "", &login);
+    let refused = run(&hub, "apply hub.toml --prune", "monitor = []", &login);
     refused.failed(EXIT_USAGE);
     assert!(
         refused.stdout.contains("delete program nas\n"),
@@ -345,7 +345,13 @@ fn prune_asks_and_spares_people_messages_and_the_caller() {
     );
     assert_eq!(export(&hub), before);
 
-    run(&hub, "apply hub.toml --prune --yes", "", &login).ok();
+    for blank in ["", "\n# generated\n"] {
+        let refused = run(&hub, "apply hub.toml --prune --yes", blank, &login);
+        assert!(refused.failed(EXIT_USAGE).contains("hub.toml is empty"));
+        assert_eq!(export(&hub), before);
+    }
+
+    run(&hub, "apply hub.toml --prune --yes", "monitor = []", &login).ok();
     let archive = "[[channel]]\nname = \"archive\"\nkeep = \"forever\"\nmembers = [\"bob\"]\n";
     assert_eq!(run(&hub, "export", "", &login).ok(), archive);
     assert_eq!(

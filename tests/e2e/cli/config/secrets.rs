@@ -3,6 +3,7 @@
 use super::{TOKEN, UUID, apply, call, export, publish, run, team_hub};
 use crate::cli::{EXIT_DIFFERS, EXIT_USAGE};
 use hubbub_tests::Hub;
+use hubbub_tests::environment::receiver::Receiver;
 use hubbub_tests::process::program::hubbub;
 use std::fs;
 
@@ -47,6 +48,33 @@ fn generated_secrets_go_only_to_the_named_file() {
     for prefix in ["tk_", "hb_", "whsec_"] {
         assert!(!format!("{applied:?}").contains(prefix), "{applied:?}");
     }
+}
+
+#[test]
+fn password_in_a_variable_reaches_the_site_unchanged() {
+    let hub = team_hub(&[]);
+    let site = Receiver::start();
+    let url = |path| site.url(path).replace("://", "://ann:${PASSWORD}@");
+    let file = format!(
+        "monitor = [{{ channel = 'nas', probe = '{}' }}]
+        route = [{{ source = 'ops', target = '{}' }}]",
+        url("probe"),
+        url("route"),
+    );
+    run(
+        &hub,
+        "apply hub.toml",
+        &file,
+        &[("PASSWORD", "7/Kq#x?@%41")],
+    )
+    .ok();
+    hub.operator().call("publish ops hello").ok();
+
+    for path in ["probe", "route"] {
+        let authorization = &site.next(path).headers["authorization"];
+        assert_eq!(authorization, "Basic YW5uOjcvS3EjeD9AJTQx");
+    }
+    assert!(!export(&hub).contains("Kq"));
 }
 
 #[test]

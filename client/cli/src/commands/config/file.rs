@@ -70,6 +70,11 @@ pub(super) fn parse(text: &str, mistakes: &mut Vec<Mistake>) -> Vec<Entry> {
     entries
 }
 
+/// Returns `true` if a file has only white space and comments.
+pub(super) fn is_blank(text: &str) -> bool {
+    config_file::parse(text).is_ok_and(|document| document.is_empty())
+}
+
 fn parse_table(kind: Kind, table: &Spanned<DeValue<'_>>) -> Result<Entry, Mistake> {
     let mut entry = Entry::new(kind, "");
     entry.options.clear();

@@ -130,6 +130,14 @@ async fn compare(globals: &Globals, client: &Client, args: &FileArgs) -> Result<
         return Err(Failure::usage(report + "nothing was changed"));
     }
 
+    // This is what a generator that fails leaves behind.
+    if entries.is_empty() && !plan.changes.is_empty() && file::is_blank(&text) {
+        return Err(Failure::usage(format!(
+            "{name} is empty, so --prune would delete everything; if you mean that, write \
+             monitor = [] in it\nnothing was changed"
+        )));
+    }
+
     for change in &mut plan.changes {
         let lines = [&mut change.old, &mut change.new, &mut change.notes];
         for line in lines.into_iter().flatten().chain([&mut change.entry]) {
@@ -268,7 +276,8 @@ async fn send_all(
             ))?;
         }
         // The warnings about one rotation or policy describe a state that does not last.
-        if matches!(call.op, Op::Account | Op::Token | Op::Private | Op::Monitor) {
+        let deletes_route = call.op == Op::Route && call.arguments["action"] == "delete";
+        if deletes_route || matches!(call.op, Op::Account | Op::Token | Op::Private | Op::Monitor) {
             let warning = reply["warning"].as_str();
             latest_warnings.insert(title, warning.map(|it| format!("{title}: {it}")));
         }

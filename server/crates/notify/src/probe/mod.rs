@@ -16,6 +16,7 @@ use crate::Invalid;
 use crate::endpoint::PostUrl;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::net::Ipv4Addr;
 use ureq::http::{HeaderName, HeaderValue};
 use url::{Host, Url};
 
@@ -197,8 +198,14 @@ fn find_header<'a>(headers: &'a [ProbeHeader], name: &str) -> Option<&'a str> {
 
 /// Returns the normalized URL, and the `Authorization` value for its user information.
 fn parse_address(text: &str) -> Result<(Url, Option<String>), Invalid> {
-    if !text.contains("://") {
+    let Some((_, rest)) = text.split_once("://") else {
         return Err(invalid_address("has no scheme"));
+    };
+    if has_split_password(rest) {
+        return Err(Invalid::new(
+            "the address has an @ after its host; percent-encode a password, with %2F for /, %23 \
+             for # and %3F for ?, or write an @ in the path as %40",
+        ));
     }
     let mut url =
         Url::parse(text).map_err(|error| invalid_address(&format!("is invalid ({error})")))?;
@@ -230,6 +237,26 @@ fn parse_address(text: &str) -> Result<(Url, Option<String>), Invalid> {
         .map_err(|error| invalid_address(&format!("is invalid ({error})")))?;
     url.set_path("");
     Ok((url, None))
+}
+
+/// Returns `true` if an address without its scheme looks like `USER:PASS/WORD@HOST`. A URL parser
+/// takes that user for the host and the password for the port and the path, which alerts show.
+fn has_split_password(address: &str) -> bool {
+    let end = address.find(['/', '\\', '?', '#']).unwrap_or(address.len());
+    let (authority, rest) = address.split_at(end);
+    let Some((user, _)) = authority.split_once(':') else {
+        return false;
+    };
+    if user.starts_with('[') || user.parse::<Ipv4Addr>().is_ok() {
+        return false;
+    }
+
+    // A query may hold a mail address, and a segment may be a handle, as in `/@ann`.
+    let path = match rest.split_once('?') {
+        Some((path, _)) if !path.is_empty() => path,
+        _ => rest,
+    };
+    path.replace("/@", "").contains('@')
 }
 
 fn invalid_address(problem: &str) -> Invalid {

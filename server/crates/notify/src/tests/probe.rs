@@ -123,13 +123,30 @@ fn addresses_are_normalized_and_parse_back() {
 }
 
 #[test]
+fn at_sign_in_a_path_or_a_query_is_not_a_password() {
+    for address in [
+        "https://a.example/react@18/index.js",
+        "http://a.example:4873/@scope/name",
+        "http://a.example:8080/check?mail=ann@a.example",
+        "http://10.0.0.7:8080/logo@2x.png",
+    ] {
+        assert!(parse(address, &[], None).is_ok(), "{address}");
+    }
+}
+
+#[test]
 fn invalid_probes_are_refused_without_quoting_secrets() {
     let long = format!("https://a.example/{}", "x".repeat(3000));
     let large = format!("A: {}", "x".repeat(9000));
-    let cases: [(&str, &[&str], &str); 16] = [
+    let cases: [(&str, &[&str], &str); 21] = [
         ("shop.example.org", &[], "has no scheme; use one such as"),
         ("shop.example.org:443", &[], "has no scheme"),
         ("ftp://ann:SECRET@a.example", &[], "unknown scheme"),
+        ("http://ann:7/SECRET@a.example", &[], "encode a password"),
+        ("http://ann:/SECRET@a.example/", &[], "encode a password"),
+        ("http://ann:7?SECRET@a.example", &[], "encode a password"),
+        ("http://ann:x#SECRET@a.example", &[], "encode a password"),
+        ("http://ann:x@y/SECRET@a.example", &[], "encode a password"),
         ("https://", &[], "is invalid"),
         ("ping://", &[], "is invalid"),
         ("tcp://a.example", &[], "needs a port"),

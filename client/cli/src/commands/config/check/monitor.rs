@@ -160,7 +160,7 @@ impl Checker<'_> {
             .filter(|it| public_address(it).trim_end_matches('/') == public.trim_end_matches('/'));
 
         let (head, query) = split_query(probe);
-        let head = match (self.variables.expand(head), old) {
+        let head = match (self.variables.expand_url(head), old) {
             (Ok(head), _) => head,
             (Err(unset), Some(_)) => {
                 // The hub has turned the credentials into this header.
@@ -170,7 +170,7 @@ impl Checker<'_> {
             }
             (Err(unset), None) => return Err(missing(entry, "probe", &unset)),
         };
-        match (self.variables.expand(query), old) {
+        match (self.variables.expand_url(query), old) {
             (Ok(query), _) => Ok(head + &query),
             (Err(unset), Some(old)) if old.contains('?') => {
                 self.kept.insert(unset.variable);

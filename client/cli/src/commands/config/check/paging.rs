@@ -164,10 +164,12 @@ impl<'a> Checker<'a> {
         for step in entry.list("step") {
             let (delay, recipients) = split_step(step);
             let recipients = recipients.map(|recipient| {
-                self.variables.expand(recipient).unwrap_or_else(|unset| {
-                    let secret = kept.get(&unset.variable);
-                    secret.map_or("admins", |it| &it.reference).to_owned()
-                })
+                self.variables
+                    .expand_url(recipient)
+                    .unwrap_or_else(|unset| {
+                        let secret = kept.get(&unset.variable);
+                        secret.map_or("admins", |it| &it.reference).to_owned()
+                    })
             });
             steps.push(delay.to_owned() + &Vec::from_iter(recipients).join(","));
         }
@@ -197,7 +199,7 @@ impl<'a> Checker<'a> {
 
     pub(super) async fn route(&mut self, entry: &Entry) -> Result<Checked> {
         let call = Call::for_entry(Op::Route, entry).with("action", "add");
-        let call = match self.variables.expand(entry.list("target")[0]) {
+        let call = match self.variables.expand_url(entry.list("target")[0]) {
             Ok(target) => call.with("target", target),
             Err(unset) => {
                 let secret = self.kept_route(entry, &call, &unset).await?;
