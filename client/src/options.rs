@@ -58,8 +58,9 @@ pub struct Options {
 impl Options {
     /// Creates the default options for connecting to `addr`.
     ///
-    /// The address is `HOST:PORT` for plain TCP or `tls://HOST:PORT` for TLS. `http://HOST:PORT`
-    /// and `https://HOST:PORT` connect over a WebSocket, which works through HTTP proxies.
+    /// `tls://HOST:PORT` requires TLS. `HOST:PORT` uses it if the hub is on another machine and has
+    /// TLS. `http://HOST:PORT` and `https://HOST:PORT` connect over a WebSocket, which works through
+    /// HTTP proxies.
     pub fn new(addr: impl Into<String>) -> Self {
         Options {
             servers: vec![addr.into()],
@@ -204,12 +205,12 @@ impl Options {
     /// restricts anonymous clients.
     ///
     /// The callback runs for each new connection and receives the socket's local and remote
-    /// addresses. This suits the operator token, which differs between servers and changes at every
-    /// start. If the callback returns `None` or the hub rejects the token, the client stays
-    /// anonymous.
+    /// addresses, and the `origin` in the server's reply to `hello`. This suits the operator token,
+    /// which differs between servers and changes at every start. If the callback returns `None` or
+    /// the hub rejects the token, the client stays anonymous.
     pub fn fallback_token(
         mut self,
-        source: impl Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync + 'static,
+        source: impl Fn(SocketAddr, SocketAddr, &str) -> Option<String> + Send + Sync + 'static,
     ) -> Self {
         self.fallback_token = Some(TokenSource(Arc::new(source)));
         self
@@ -329,13 +330,14 @@ impl Options {
         self
     }
 
-    /// Returns the fallback token, if any, for a socket with these local and peer addresses.
+    /// Returns the fallback token, if any, for the server `origin` at these local and peer addresses.
     pub(crate) fn fallback_token_for(
         &self,
         addrs: Option<(SocketAddr, SocketAddr)>,
+        origin: &str,
     ) -> Option<String> {
         let (local, peer) = addrs?;
-        self.fallback_token.as_ref()?.0(local, peer)
+        self.fallback_token.as_ref()?.0(local, peer, origin)
     }
 
     /// Returns the configured idle timeout, or the default derived from the heartbeat interval.

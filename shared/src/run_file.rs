@@ -25,6 +25,9 @@ pub const RUN_FILE_SUFFIX: &str = ".json";
 /// on the default port. It outlives that server, so that clients can find the rest of its cluster.
 pub const DEFAULT_CLUSTER_FILE: &str = "default-cluster";
 
+/// The copy of the ready file in the data directory, which says whose operator token is there.
+pub const SERVER_FILE: &str = "server.json";
+
 /// The contents of the ready file, which a server writes once it accepts clients.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReadyInfo {

@@ -186,7 +186,7 @@ fn registered_servers(user: &User) -> usize {
 ///
 /// Returns `true` in the child, which should run the test body. Returns `false` in the parent once
 /// the child has passed.
-fn rerun_in_network_namespace() -> bool {
+pub(crate) fn rerun_in_network_namespace() -> bool {
     const CHILD: &str = "STARTUP_ISOLATED";
     if std::env::var_os(CHILD).is_some() {
         return true;
@@ -717,8 +717,8 @@ fn operator_token_is_not_sent_to_impostor() {
 /// Starts a man-in-the-middle proxy for `hub`, which a client cannot tell from the real server.
 ///
 /// Returns the proxy's address and a buffer that collects everything its clients send.
-fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+pub(crate) fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
+    let listener = TcpListener::bind((hub.ip(), 0)).unwrap();
     let addr = listener.local_addr().unwrap();
     let captured = Arc::<Mutex<Vec<u8>>>::default();
     let sink = captured.clone();
@@ -728,13 +728,19 @@ fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
             let mut hub = TcpStream::connect(hub).unwrap();
             let mut to_client = client.try_clone().unwrap();
             let mut from_hub = hub.try_clone().unwrap();
-            std::thread::spawn(move || std::io::copy(&mut from_hub, &mut to_client));
-            let mut buffer = [0; 4096];
-            while let Ok(count @ 1..) = client.read(&mut buffer) {
-                sink.lock().unwrap().extend(&buffer[..count]);
-                let _ = hub.write_all(&buffer[..count]);
-            }
-            let _ = hub.shutdown(Shutdown::Both);
+            std::thread::spawn(move || {
+                let _ = std::io::copy(&mut from_hub, &mut to_client);
+                to_client.shutdown(Shutdown::Write)
+            });
+            let sink = sink.clone();
+            std::thread::spawn(move || {
+                let mut buffer = [0; 4096];
+                while let Ok(count @ 1..) = client.read(&mut buffer) {
+                    sink.lock().unwrap().extend(&buffer[..count]);
+                    let _ = hub.write_all(&buffer[..count]);
+                }
+                let _ = hub.shutdown(Shutdown::Both);
+            });
         }
     });
     (addr, captured)

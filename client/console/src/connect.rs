@@ -1,22 +1,19 @@
 //! The global command-line options, and the methods that use them to connect and log in to a hub.
-//!
-//! Each server stores an *operator token* in its data directory. The token grants admin privileges,
-//! so the user who runs a server can administer it without an account.
 
 use crate::exit::Failure;
 use crate::local_servers::{self, LiveServer};
+use crate::operator::ServerId;
 use crate::output::{OutputFormat, print_notice};
 use crate::units::parse_timeout;
 use crate::{credentials, known_servers, link};
 use clap::Args;
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::run_file::TOKEN_FILE;
 use hubbub_shared::{DEFAULT_CLIENT_ADDR, DEFAULT_CLIENT_PORT, host};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -168,6 +165,9 @@ impl Globals {
                 known_servers::is_trusted(addr, fingerprint, expected_fingerprint)
             });
 
+        if let Some(fingerprint) = self.fingerprint {
+            options = options.fingerprint(fingerprint);
+        }
         if let Some(name) = &self.name {
             options = options.name(name);
         }
@@ -189,13 +189,10 @@ impl Globals {
         // If the client has no credentials and the hub restricts anonymous clients, use the
         // operator token, provided that the current user runs the server.
         let globals = self.clone();
-        Ok(options.fallback_token(move |local, peer| {
-            let mut dir = globals.local_data_dir((local, peer));
-            // `--data-dir` applies only to servers on this machine.
-            if dir.is_none() && (peer.ip().is_loopback() || peer.ip() == local.ip()) {
-                dir = globals.data_dir.clone();
-            }
-            read_token(&dir?.join(TOKEN_FILE)).ok()
+        Ok(options.fallback_token(move |local, peer, origin| {
+            let given = globals.data_dir_token(Some((local, peer)), ServerId::Origin(origin));
+            let discovered = || globals.discovered_token((local, peer)).ok().flatten();
+            given.ok().flatten().or_else(discovered)
         }))
     }
 
@@ -222,12 +219,6 @@ impl Globals {
             }
         }
         addresses
-    }
-
-    /// Returns the data directory of the connected server, if the current user runs that server on
-    /// this machine. `addrs` holds the local and the remote address of the connection.
-    fn local_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
-        local_servers::data_dir_of_connected_server(&self.runtime_dir(), default_data_dir(), addrs)
     }
 
     /// Returns the `--token` value, or else the token saved for this server.
@@ -377,28 +368,16 @@ impl Globals {
         }
     }
 
-    /// Returns the `--token` value, or else the operator token in `--data-dir`.
-    pub fn explicit_token(&self) -> Result<Option<String>, Failure> {
-        if let Some(token) = &self.token {
-            return Ok(Some(token.clone()));
-        }
-        self.data_dir
-            .as_ref()
-            .map(|dir| read_token(&dir.join(TOKEN_FILE)))
-            .transpose()
-    }
-
     /// Returns the operator token from `--data-dir`. Without that option, returns the token of the
     /// connected server if the current user runs it on this machine.
     ///
-    /// The lookup verifies which process owns the other end of the connection, so it never sends a
-    /// server's token to a different process. Returns `None` if `--token` is set, because the
-    /// client is then already logged in.
+    /// Returns `None` if `--token` is set, because the client is then already logged in.
     pub fn operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
         if self.token.is_some() {
             return Ok(None);
         }
-        match self.explicit_token()? {
+        let origin = client.server_info().origin;
+        match self.data_dir_token(client.socket_addrs(), ServerId::Origin(&origin))? {
             None => self.local_operator_token(client),
             token => Ok(token),
         }
@@ -410,12 +389,8 @@ impl Globals {
         if self.token.is_some() || client.account().is_some() {
             return Ok(None);
         }
-        let data_dir = client
-            .socket_addrs()
-            .and_then(|addrs| self.local_data_dir(addrs));
-        data_dir
-            .map(|dir| read_token(&dir.join(TOKEN_FILE)))
-            .transpose()
+        let addrs = client.socket_addrs();
+        addrs.map_or(Ok(None), |addrs| self.discovered_token(addrs))
     }
 }
 
@@ -512,21 +487,6 @@ pub fn with_default_port(addr: &str, default: u16) -> String {
     }
 }
 
-fn read_token(path: &Path) -> Result<String, Failure> {
-    match std::fs::read_to_string(path) {
-        Ok(token) if !token.trim().is_empty() => Ok(token.trim().to_owned()),
-        Ok(_) => Err(Failure::usage(format!(
-            "operator token file {} is empty",
-            path.display()
-        ))),
-        Err(e) => Err(Failure::usage(format!(
-            "cannot read the operator token from {}: {e}; pass the server's data directory with \
-             --data-dir or HUBBUB_DATA_DIR",
-            path.display()
-        ))),
-    }
-}
-
 /// Returns the server's default data directory according to the XDG Base Directory Specification.
 /// Relative paths in the environment are ignored, as the specification requires.
 pub fn default_data_dir() -> Option<PathBuf> {
@@ -546,7 +506,6 @@ pub fn config_dir() -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::exit::Exit;
 
     #[test]
     fn default_port_is_added_when_missing() {
@@ -593,15 +552,5 @@ mod tests {
         ] {
             assert_eq!(host_without_port(server), None, "{server}");
         }
-    }
-
-    #[test]
-    fn unreadable_token_error_includes_hint() {
-        let failure =
-            read_token(Path::new("/nonexistent/operator.token")).expect_err("no such file");
-        assert_eq!(failure.exit, Exit::Usage);
-        assert!(
-            failure.message.contains("--data-dir") && failure.message.contains("/nonexistent/")
-        );
     }
 }

@@ -12,6 +12,7 @@ pub mod known_servers;
 pub mod latency;
 pub mod link;
 pub mod local_servers;
+pub mod operator;
 pub mod output;
 pub mod ping;
 pub mod private_file;

@@ -6,6 +6,7 @@ use hubbub_client::legacy::persistent::{Error, PersistentClient, PersistentOptio
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::latency::{Latencies, round};
+use hubbub_console::operator::ServerId;
 use hubbub_console::output::{Output, print_result};
 use hubbub_console::ping::PingArgs;
 use hubbub_console::units::{format_count, parse_count};
@@ -265,7 +266,12 @@ async fn normalize(
 }
 
 async fn shutdown(globals: &Globals, connection: &PersistentClient) -> Result<(), Failure> {
-    match globals.explicit_token()? {
+    let server = ServerId::Process(connection.process_id());
+    let token = match &globals.token {
+        Some(token) => Some(token.clone()),
+        None => globals.data_dir_token(connection.socket_addrs(), server)?,
+    };
+    match token {
         Some(token) => connection.shutdown_as_operator(&token).await?,
         None => connection.shutdown().await?,
     }

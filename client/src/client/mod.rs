@@ -243,7 +243,8 @@ impl Client {
     ) -> Result<Attachment, Error> {
         let addr = self.addr();
         let timeout = self.command_timeout();
-        let upload = http::upload(&addr, self.options(), channel, name, content);
+        let origin = self.server_info().origin;
+        let upload = http::upload(&addr, &origin, self.options(), channel, name, content);
         let result = rt::timeout(timeout, upload).await;
         result.unwrap_or_else(|| Err(Error::timeout("upload", timeout)))
     }

@@ -31,11 +31,12 @@ impl fmt::Debug for LoginSecret {
     }
 }
 
-/// A callback that returns the token to log in with, given the socket's local and remote addresses.
+/// A callback that returns the token to log in with, given the socket's local and remote addresses,
+/// and the server's origin.
 #[derive(Clone)]
-pub(crate) struct TokenSource(
-    pub(crate) Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync>,
-);
+pub(crate) struct TokenSource(pub(crate) Arc<TokenFn>);
+
+type TokenFn = dyn Fn(SocketAddr, SocketAddr, &str) -> Option<String> + Send + Sync;
 
 impl fmt::Debug for TokenSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -20,9 +20,9 @@ use crate::error::Error;
 use crate::options::Options;
 use crate::rt;
 use crate::session::{ClientSession, SessionEffects};
-use crate::transport::tls::{self, HubStream};
+use crate::transport::tls::HubStream;
 use crate::transport::websocket::WebSocket;
-use crate::transport::{addresses, http};
+use crate::transport::{addresses, dial, http};
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, pin_mut, select_biased};
 use hubbub_shared::protocol::event::{Closing, Incoming, ServerEvent};
 use hubbub_shared::protocol::reply::HelloReply;
@@ -126,7 +126,7 @@ impl ConnectFailure {
 
 /// Opens the transport selected by the address's scheme.
 async fn connect(addr: &str, options: &Options) -> Result<HubStream, Error> {
-    let socket = tls::connect_socket(addr, &options.servers, &options.tls).await?;
+    let socket = dial::connect(addr, options).await?;
     if !addresses::is_http(addr) {
         return Ok(socket);
     }
@@ -173,7 +173,7 @@ impl Dialer<'_> {
         let socket_addrs = stream.addrs();
         let is_anonymous = self.identity.login.is_none() && reply.account.is_none();
         if (reply.restricted || options.prefer_fallback_token && is_anonymous)
-            && let Some(token) = options.fallback_token_for(socket_addrs)
+            && let Some(token) = options.fallback_token_for(socket_addrs, &reply.origin)
         {
             let identity = LoginIdentity {
                 login: Some(&LoginSecret::Token(token)),
@@ -297,7 +297,7 @@ async fn handshake(
                         .map_err(|error| Error::BadReply(format!("hello: {error}")))?;
                     hello.servers.truncate(addresses::MAX_ADDRESSES);
                     options.apply_transport(&mut hello.servers);
-                    if matches!(stream, HubStream::Tls(_)) {
+                    if stream.is_authenticated() {
                         options.tls.add_cluster_fingerprints(&hello.fingerprints);
                     }
                     return Ok((hello, early_events));
@@ -467,7 +467,9 @@ fn needs_fallback_login(incoming: &Incoming, session: &ClientSession, options: &
         && options.reconnect
         && !session.hello().restricted
         && session.hello().account.is_none()
-        && options.fallback_token_for(session.socket_addrs).is_some()
+        && options
+            .fallback_token_for(session.socket_addrs, &session.hello().origin)
+            .is_some()
 }
 
 /// Applies backpressure while a lossless subscription's queue is full, sending keepalives to the

@@ -5,7 +5,8 @@ use crate::connection::login::LoginSecret;
 use crate::error::Error;
 use crate::options::Options;
 use crate::transport::addresses::{HTTP, HTTPS, TLS};
-use crate::transport::tls::{self, HubStream};
+use crate::transport::dial;
+use crate::transport::tls::HubStream;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::{self, Either};
 use futures::{AsyncReadExt, AsyncWriteExt};
@@ -43,9 +44,10 @@ pub(crate) async fn upgrade(stream: &HubStream, addr: &str) -> Result<Vec<u8>, E
     Ok(response.body)
 }
 
-/// Uploads an attachment for `channel` to the hub at `addr`.
+/// Uploads an attachment for `channel` to the server `origin` at `addr`.
 pub(crate) async fn upload(
     addr: &str,
+    origin: &str,
     options: &Options,
     channel: &str,
     name: &str,
@@ -72,7 +74,7 @@ pub(crate) async fn upload(
             authority(addr),
             content.len()
         );
-        let stream = tls::connect_socket(addr, &options.servers, &options.tls).await?;
+        let stream = dial::connect(addr, options).await?;
         let addrs = stream.addrs();
         let response = exchange(&stream, addr, &head, content).await?;
         if response.status == 200 {
@@ -84,7 +86,7 @@ pub(crate) async fn upload(
 
         if login.is_none()
             && matches!(response.status, 401 | 403)
-            && let Some(token) = options.fallback_token_for(addrs)
+            && let Some(token) = options.fallback_token_for(addrs, origin)
         {
             login = Some(LoginSecret::Token(token));
             continue;

@@ -2,6 +2,7 @@
 //! transports.
 
 use crate::error::Error;
+use crate::options::Options;
 use crate::rt::{self, TcpStream};
 use crate::transport::addresses::{HTTP, HTTPS, MAX_ADDRESSES, TLS};
 use crate::transport::websocket::WebSocket;
@@ -15,8 +16,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore,
-    SignatureScheme,
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, InvalidMessage,
+    RootCertStore, SignatureScheme,
 };
 use std::fmt;
 use std::future::poll_fn;
@@ -29,8 +30,6 @@ use std::task::{Context, Poll, ready};
 
 /// The limit on rustls's outgoing buffer, in bytes.
 const SEND_BUFFER_LIMIT: usize = 64 << 10;
-/// The content types that a TLS record can start with (RFC 8446 §5.1).
-const CONTENT_TYPES: std::ops::RangeInclusive<u8> = 0x14..=0x17;
 
 /// A callback that accepts or rejects a certificate, given the server's `HOST:PORT` and the
 /// fingerprint.
@@ -58,6 +57,12 @@ impl fmt::Debug for TlsSettings {
 }
 
 impl TlsSettings {
+    /// Returns `true` if there is a pinned fingerprint or a client certificate, which would be
+    /// pointless without TLS.
+    pub(crate) fn implies_tls(&self) -> bool {
+        !self.fingerprints.is_empty() || self.identity.is_some()
+    }
+
     /// Records the fingerprints advertised by a trusted server. Earlier ones are retained, because
     /// a newly started server may not have discovered its peers yet.
     pub(crate) fn add_cluster_fingerprints(&self, advertised: &[Fingerprint]) {
@@ -118,8 +123,9 @@ struct Verifier {
     servers: Vec<(String, ServerName<'static>)>,
     system: &'static ServerVerifier,
     settings: TlsSettings,
-    /// The fingerprint of the rejected certificate, for error reporting.
-    rejected_fingerprint: OnceLock<Fingerprint>,
+    trust: Trust,
+    /// The fingerprint of the certificate, if it is not trusted.
+    untrusted_fingerprint: OnceLock<Fingerprint>,
 }
 
 impl Verifier {
@@ -132,13 +138,14 @@ impl Verifier {
                 .iter()
                 .any(|(server, _)| verify(server, fingerprint))
         };
-        self.settings.fingerprints.contains(&fingerprint)
+        // The callback comes first, because it may save the fingerprint.
+        self.settings.verifier.as_ref().is_some_and(is_accepted)
+            || self.settings.fingerprints.contains(&fingerprint)
             || self
                 .settings
                 .cluster_fingerprints
                 .lock()
                 .contains(&fingerprint)
-            || self.settings.verifier.as_ref().is_some_and(is_accepted)
     }
 }
 
@@ -180,9 +187,12 @@ impl ServerCertVerifier for Verifier {
             return Ok(ServerCertVerified::assertion());
         }
         let _ = self
-            .rejected_fingerprint
+            .untrusted_fingerprint
             .set(Fingerprint::from_der(certificate));
-        Err(CertificateError::UnknownIssuer.into())
+        match self.trust {
+            Trust::Required => Err(CertificateError::UnknownIssuer.into()),
+            Trust::Optional => Ok(ServerCertVerified::assertion()),
+        }
     }
 
     fn verify_tls12_signature(
@@ -217,30 +227,43 @@ fn with_server_name(addr: &str) -> Option<(String, ServerName<'static>)> {
     Some((addr.to_owned(), ServerName::try_from(host.to_owned()).ok()?))
 }
 
-/// Returns the `HOST:PORT` of an address that requires TLS.
+/// Returns the `HOST:PORT` of an address that can use TLS.
 fn tls_authority(addr: &str) -> Option<&str> {
-    addr.strip_prefix(TLS).or(addr.strip_prefix(HTTPS))
+    let authority = addr.strip_prefix(TLS).or(addr.strip_prefix(HTTPS));
+    authority.or((!addr.starts_with(HTTP)).then_some(addr))
 }
 
-/// Connects to an address, using TLS for `tls://` and `https://`. Does not perform the WebSocket
-/// handshake.
-///
-/// A certificate that is valid for one of the `configured` addresses is also accepted.
-pub(crate) async fn connect_socket(
-    url: &str,
-    configured: &[String],
-    settings: &TlsSettings,
-) -> Result<HubStream, Error> {
-    let connect_error = |source: io::Error| Error::connect(url, source);
-    let Some(addr) = tls_authority(url) else {
-        return rt::connect(url.strip_prefix(HTTP).unwrap_or(url))
-            .await
-            .map(HubStream::Plain)
-            .map_err(connect_error);
-    };
+/// Whether a handshake needs a trusted certificate.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Trust {
+    Required,
+    /// The caller must check [`TlsStream::untrusted_fingerprint`].
+    Optional,
+}
 
-    let server = with_server_name(addr)
-        .ok_or_else(|| Error::BadArgument(format!("invalid host name in {addr}")))?;
+/// The server's response to a handshake.
+pub(crate) enum Handshake {
+    Done(Box<TlsStream>),
+    /// The server does not speak TLS. The error is for a caller that requires it.
+    Plaintext(Error),
+}
+
+/// Performs the TLS handshake on a new connection to `url`.
+///
+/// A certificate that is valid for one of the configured addresses is also accepted.
+pub(crate) async fn handshake(
+    tcp: TcpStream,
+    url: &str,
+    options: &Options,
+    trust: Trust,
+) -> Result<Handshake, Error> {
+    let connect_error = |source: io::Error| Error::connect(url, source);
+    let settings = &options.tls;
+    let addr = tls_authority(url).unwrap_or(url);
+
+    // A host such as `fe80::1%eth0` is not a valid server name.
+    let peer = tcp.peer_addr().map_err(connect_error)?;
+    let server = with_server_name(addr).unwrap_or_else(|| (addr.to_owned(), peer.ip().into()));
     let name = server.1.clone();
     let system = match SYSTEM_VERIFIER.get() {
         Some(verifier) => verifier,
@@ -250,14 +273,16 @@ pub(crate) async fn connect_socket(
         }
     };
 
-    let configured_names = configured
+    let configured_names = options
+        .servers
         .iter()
         .filter_map(|other| with_server_name(tls_authority(other)?));
     let verifier = Arc::new(Verifier {
         servers: std::iter::once(server).chain(configured_names).collect(),
         system,
         settings: settings.clone(),
-        rejected_fingerprint: OnceLock::new(),
+        trust,
+        untrusted_fingerprint: OnceLock::new(),
     });
 
     let new_connection = || {
@@ -273,7 +298,6 @@ pub(crate) async fn connect_socket(
     let mut tls = new_connection().map_err(|error| connect_error(io::Error::other(error)))?;
     tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
 
-    let tcp = rt::connect(addr).await.map_err(connect_error)?;
     let session = TlsSession {
         tls,
         ciphertext: Vec::new(),
@@ -281,18 +305,26 @@ pub(crate) async fn connect_socket(
         out: Vec::new(),
         sent: 0,
     };
-    let stream = TlsStream {
+    let mut stream = TlsStream {
         tcp,
         session: Mutex::new(session),
+        untrusted_fingerprint: None,
     };
-    let Err(error) = poll_fn(|cx| stream.poll_handshake(cx)).await else {
-        return Ok(HubStream::Tls(Box::new(stream)));
+    let result = poll_fn(|cx| stream.poll_handshake(cx)).await;
+    stream.untrusted_fingerprint = verifier.untrusted_fingerprint.get().copied();
+
+    let Err(error) = result else {
+        return Ok(Handshake::Done(Box::new(stream)));
     };
-    if let Some(&fingerprint) = verifier.rejected_fingerprint.get() {
+    if let Some(fingerprint) = stream.untrusted_fingerprint {
         let addr = addr.to_owned();
         return Err(Error::UntrustedCertificate { addr, fingerprint });
     }
-    Err(stream.plaintext_error(url).unwrap_or(connect_error(error)))
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    if let Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) = cause {
+        return Ok(Handshake::Plaintext(stream.plaintext_error(url)));
+    }
+    Err(connect_error(error))
 }
 
 /// A byte stream to a hub over any transport.
@@ -310,6 +342,11 @@ impl HubStream {
             Self::Tls(stream) => &stream.tcp,
             Self::WebSocket(stream) => stream.socket.tcp(),
         }
+    }
+
+    /// Returns `true` for TLS with a trusted certificate.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        matches!(self, Self::Tls(stream) if stream.untrusted_fingerprint.is_none())
     }
 
     /// Returns the local and peer socket addresses.
@@ -377,6 +414,8 @@ impl AsyncWrite for &HubStream {
 pub(crate) struct TlsStream {
     tcp: TcpStream,
     session: Mutex<TlsSession>,
+    /// The fingerprint of the server's certificate, if that is not trusted.
+    pub(crate) untrusted_fingerprint: Option<Fingerprint>,
 }
 
 #[derive(Debug)]
@@ -451,19 +490,15 @@ impl TlsStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns the error to report if the server at `url` responded in plaintext instead of TLS:
-    /// the hub's own error, if the response contains one.
-    fn plaintext_error(&self, url: &str) -> Option<Error> {
+    /// Returns the error to report for the server at `url`, which has responded in plaintext: the
+    /// hub's own error, if the response contains one.
+    fn plaintext_error(&self, url: &str) -> Error {
         let session = self.session.lock();
-        let received = &session.ciphertext[..session.unread.end];
-        if CONTENT_TYPES.contains(received.first()?) {
-            return None;
-        }
-        let mut lines = received.split(|byte| *byte == b'\n');
-        Some(match lines.find_map(ProtocolError::from_closing_line) {
+        let mut lines = session.ciphertext[..session.unread.end].split(|byte| *byte == b'\n');
+        match lines.find_map(ProtocolError::from_closing_line) {
             Some(rejection) => Error::Rejected(rejection),
             None => Error::connect(url, io::Error::other("the server did not respond with TLS")),
-        })
+        }
     }
 
     fn poll_read(&self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {

@@ -653,6 +653,7 @@ fn saved_login_is_not_blamed_for_another_token() {
     let home = tempfile::tempdir().unwrap();
     let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
     std::fs::write(home.path().join("operator.token"), "stale").unwrap();
+    std::fs::write(home.path().join("server.json"), hub.ready().to_string()).unwrap();
     let create = [
         "token",
         "create",
@@ -681,14 +682,31 @@ fn saved_login_is_not_blamed_for_another_token() {
 }
 
 #[test]
-fn logout_during_a_ban_says_that_the_token_remains() {
+fn logout_during_a_ban_ends_the_session() {
     let hub = team_hub();
     let ann = |args: &[&str], input: &str| run_as_user(hub.dir(), &hub, args, input);
     ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
+    let saved = std::fs::read(hub.dir().join("config/hubbub/logins.json")).unwrap();
+    let saved: serde_json::Value = serde_json::from_slice(&saved).unwrap();
+    let session = saved[hub.addr().to_string()]["token"].as_str().unwrap();
+
+    // Without a login, only a session can be ended.
+    let token = run_as_operator(
+        &hub,
+        &["token", "create", "bob", "--token", &hub.token()],
+        "",
+    );
+    let mut stranger = hub.client(Encoding::Json);
+    for secret in [token.ok().trim(), "tk_unknown"] {
+        let refused = stranger.call(&format!("token delete {secret}"));
+        assert_eq!(refused.error().0, "not-allowed");
+    }
 
     hub.operator().call("ban ann").ok();
-    let output = ann(&["logout"], "");
-    assert!(output.stderr.contains("could not revoke"), "{output:?}");
+    ann(&["logout"], "").ok();
+    hub.operator().call("unban ann").ok();
+    let refused = stranger.call(&format!("login {session}"));
+    assert_eq!(refused.error().0, "not-allowed");
 }
 
 #[test]

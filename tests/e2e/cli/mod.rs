@@ -7,6 +7,7 @@ mod bench;
 mod channel_args;
 mod config;
 mod conversations;
+mod credentials;
 mod interactive;
 mod legacy;
 mod oncall;

@@ -16,7 +16,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
-/// Determines when a command uses the [operator token](hubbub_console::connect).
+/// Determines when a command uses the [operator token](hubbub_console::operator).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TokenUse {
     /// Only if the hub requires a login and the user has none.

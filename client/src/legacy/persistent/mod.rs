@@ -48,6 +48,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -198,6 +199,7 @@ impl PersistentOptions {
         let opening = async {
             let connected = rt::connect(&self.addr).await;
             let stream = connected.map_err(|source| ClientError::connect(&self.addr, source))?;
+            let socket_addrs = stream.local_addr().ok().zip(stream.peer_addr().ok());
             let mut framed = Framed::new(stream, self.dialect, self.module_prefix.clone());
             let opened: OpenResponse = framed.exchange(OPEN, &()).await?;
             if opened.status != "OK" {
@@ -206,11 +208,11 @@ impl PersistentOptions {
                     quote(&opened.status)
                 )));
             }
-            Ok((framed, opened))
+            Ok((framed, opened, socket_addrs))
         };
         let opened = rt::timeout(timeout, opening).await;
         let timed_out = || ClientError::timeout(format!("connecting to {}", self.addr), timeout);
-        let (framed, opened) = opened.unwrap_or_else(|| Err(timed_out().into()))?;
+        let (framed, opened, socket_addrs) = opened.unwrap_or_else(|| Err(timed_out().into()))?;
 
         let shared = Arc::new(SharedConnection {
             last_used: parking_lot::Mutex::new(clock::now()),
@@ -227,6 +229,7 @@ impl PersistentOptions {
             shared,
             process_id: opened.process_id,
             addr: self.addr,
+            socket_addrs,
             _stop_tx: stop_tx,
         })
     }
@@ -246,6 +249,7 @@ pub struct PersistentClient {
     shared: Arc<SharedConnection>,
     process_id: u64,
     addr: String,
+    socket_addrs: Option<(SocketAddr, SocketAddr)>,
     /// Stops the keep-alive task when dropped.
     _stop_tx: oneshot::Sender<()>,
 }
@@ -278,6 +282,11 @@ impl PersistentClient {
     /// Returns the address that was used to connect.
     pub fn addr(&self) -> &str {
         &self.addr
+    }
+
+    /// Returns the local and peer socket addresses of the connection.
+    pub fn socket_addrs(&self) -> Option<(SocketAddr, SocketAddr)> {
+        self.socket_addrs
     }
 
     /// Returns the server's process ID.

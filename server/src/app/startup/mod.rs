@@ -28,7 +28,7 @@ use hubbub_net::tls::certificates::{self, TlsFiles};
 use hubbub_shared::RunId;
 use hubbub_shared::legacy::LegacyProtocol;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
-use hubbub_shared::run_file::{PID_FILE, RunFile};
+use hubbub_shared::run_file::{PID_FILE, RunFile, SERVER_FILE};
 use rustix::io::Errno;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -199,6 +199,11 @@ pub(crate) fn start(
         tls: certificate,
         database: database.description,
     };
+    // Unlike an atomic write, this reuses the space of the previous file on a full disk.
+    if let Err(error) = std::fs::write(data_dir.join(SERVER_FILE), ready_info.to_json()) {
+        log::warn!("cannot write {SERVER_FILE}: {error}; --data-dir may not work for commands");
+    }
+
     let run_file = RunFile {
         id: resources.id.to_string(),
         cluster: config.cluster.name.clone(),
