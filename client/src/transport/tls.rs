@@ -30,6 +30,8 @@ use std::task::{Context, Poll, ready};
 
 /// The limit on rustls's outgoing buffer, in bytes.
 const SEND_BUFFER_LIMIT: usize = 64 << 10;
+/// The content type of a handshake record (RFC 8446 §5.1).
+const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// A callback that accepts or rejects a certificate, given the server's `HOST:PORT` and the
 /// fingerprint.
@@ -106,13 +108,9 @@ fn bad_argument(error: rustls::Error) -> Error {
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(crypto::aws_lc_rs::default_provider()));
 
-/// The verifier for the system's root certificates, loaded on first use.
-static SYSTEM_VERIFIER: OnceLock<ServerVerifier> = OnceLock::new();
-
-/// Builds a verifier from the system's root certificates. Performs blocking I/O.
-fn load_system_verifier() -> ServerVerifier {
-    ServerVerifier::new(Verification::Curl, &hubbub_tls::system_certificates())
-}
+/// The verifier for the system's root certificates. Its first use performs blocking I/O.
+static SYSTEM_VERIFIER: LazyLock<ServerVerifier> =
+    LazyLock::new(|| ServerVerifier::new(Verification::Curl, &hubbub_tls::system_certificates()));
 
 /// Verifies the certificate of one connection.
 #[derive(Debug)]
@@ -121,7 +119,6 @@ struct Verifier {
     /// name. The dialed address comes first. The configured addresses follow, because a hub
     /// advertises its peers by IP address, and certificates rarely list IP addresses.
     servers: Vec<(String, ServerName<'static>)>,
-    system: &'static ServerVerifier,
     settings: TlsSettings,
     trust: Trust,
     /// The fingerprint of the certificate, if it is not trusted.
@@ -164,7 +161,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verify_with_roots = |(_, name): &(_, ServerName<'static>)| {
-            self.system
+            SYSTEM_VERIFIER
                 .verify_server_cert(certificate, intermediates, name, ocsp, now)
                 .ok()
         };
@@ -201,8 +198,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.system
-            .verify_tls12_signature(message, certificate, signature)
+        SYSTEM_VERIFIER.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -211,12 +207,13 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.system
-            .verify_tls13_signature(message, certificate, signature)
+        SYSTEM_VERIFIER.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.system.supported_verify_schemes()
+        PROVIDER
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -265,13 +262,6 @@ pub(crate) async fn handshake(
     let peer = tcp.peer_addr().map_err(connect_error)?;
     let server = with_server_name(addr).unwrap_or_else(|| (addr.to_owned(), peer.ip().into()));
     let name = server.1.clone();
-    let system = match SYSTEM_VERIFIER.get() {
-        Some(verifier) => verifier,
-        None => {
-            let verifier = rt::spawn_blocking(load_system_verifier).await;
-            SYSTEM_VERIFIER.get_or_init(|| verifier)
-        }
-    };
 
     let configured_names = options
         .servers
@@ -279,7 +269,6 @@ pub(crate) async fn handshake(
         .filter_map(|other| with_server_name(tls_authority(other)?));
     let verifier = Arc::new(Verifier {
         servers: std::iter::once(server).chain(configured_names).collect(),
-        system,
         settings: settings.clone(),
         trust,
         untrusted_fingerprint: OnceLock::new(),
@@ -310,7 +299,7 @@ pub(crate) async fn handshake(
         session: Mutex::new(session),
         untrusted_fingerprint: None,
     };
-    let result = poll_fn(|cx| stream.poll_handshake(cx)).await;
+    let result = stream.handshake().await;
     stream.untrusted_fingerprint = verifier.untrusted_fingerprint.get().copied();
 
     let Err(error) = result else {
@@ -471,6 +460,19 @@ impl TlsSession {
 }
 
 impl TlsStream {
+    async fn handshake(&self) -> io::Result<()> {
+        poll_fn(|cx| self.poll_send(cx)).await?;
+
+        // Loading the roots takes milliseconds, which a server without TLS should not cost.
+        let mut first = [0];
+        self.tcp.peek(&mut first).await?;
+        if first == [HANDSHAKE_RECORD] && LazyLock::get(&SYSTEM_VERIFIER).is_none() {
+            rt::spawn_blocking(|| LazyLock::force(&SYSTEM_VERIFIER)).await;
+        }
+
+        poll_fn(|cx| self.poll_handshake(cx)).await
+    }
+
     fn poll_handshake(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         /// Large enough for most certificates.
         const READ_SIZE: usize = 4 << 10;
