@@ -11,6 +11,7 @@ use serde_json::Value;
 
 simulate!(
     address_gets_nothing_until_it_is_verified,
+    admin_verifies_by_adding_but_not_by_editing,
     code_ends_with_its_attempts_its_time_and_its_successor,
     codes_are_limited_per_account_and_per_address,
     waiting_page_neither_escalates_early_nor_alerts_the_admins,
@@ -78,6 +79,23 @@ fn address_gets_nothing_until_it_is_verified(world: &World) {
         assert_ne!(ann.call(&verify).json()["contact"]["state"], "unverified");
     }
     assert!(text(&Receiver.next(BOT).json()["text"]).contains("fire"));
+}
+
+fn admin_verifies_by_adding_but_not_by_editing(world: &World) {
+    let mut f = start(world);
+    let id = add(&mut f.account("ann", "role=member"), 42)["contact"]["id"].clone();
+    let mut state = |arguments: &str| {
+        let reply = f.run(&format!("contact add person=ann {arguments}"));
+        text(&reply["contact"]["state"])
+    };
+
+    assert_eq!(state(&id.to_string()), "unverified");
+    for option in ["label=Work", "after=5m", "priority=4", "hours=8-22 tz=UTC"] {
+        assert_eq!(state(&format!("{id} {option}")), "unverified");
+        assert_eq!(state(&format!("telegram:42 {option}")), "unverified");
+    }
+    assert_ne!(state("telegram:42"), "unverified");
+    assert_ne!(state("telegram:43 label=Home"), "unverified");
 }
 
 fn code_ends_with_its_attempts_its_time_and_its_successor(world: &World) {

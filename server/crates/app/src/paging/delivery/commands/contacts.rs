@@ -27,6 +27,9 @@ use hubbub_store::Sql;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The arguments of `contact add` that change an existing contact method.
+const OPTIONS: [&str; 5] = ["after", "label", "priority", "hours", "tz"];
+
 pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Reply> {
     require_account(&call)?;
     let command = &call.command();
@@ -263,8 +266,11 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
         definition.label =
             Some(validate_short_text(&label, "a label")?).filter(|label| !label.is_empty());
     }
-    // An address that an admin adds for somebody else needs no verification code.
-    definition.is_verified |= call.is_admin() && !call.is_own_account(&person);
+    // An admin vouches for an address by adding it for somebody else, but not by editing it.
+    let is_edit = old.is_some()
+        && (arguments::id(command, "target").is_some()
+            || OPTIONS.iter().any(|option| command.has(option)));
+    definition.is_verified |= !is_edit && call.is_admin() && !call.is_own_account(&person);
     definition.is_ended = false;
 
     if definition.is_device && arguments::id(command, "target").is_none() {
