@@ -54,6 +54,8 @@ function routeRecord({ state, actions: { delivery } }, route) {
   const retry = { label: "Retry now", run: () => delivery.retryRoute(id) };
   /** @type {RecordAction} */
   const remove = { label: "Delete", style: "danger", run: () => delivery.deleteRoute(id) };
+  const question =
+    waiting > 0 ? "Delete this route? What waits for it is not sent." : "Delete this route?";
   return {
     key: String(id),
     badge: BADGES[route.state],
@@ -81,7 +83,7 @@ function routeRecord({ state, actions: { delivery } }, route) {
     actions: [
       ...(waiting > 0 && route.state === "failing" ? [retry] : []),
       { label: "Test", run: async () => renderTestResults(await delivery.testRoute(id)) },
-      { label: "Delete", prompt: { question: "Delete this route?", answers: [remove] } },
+      { label: "Delete", prompt: { question, answers: [remove] } },
     ],
   };
 }

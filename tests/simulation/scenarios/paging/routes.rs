@@ -1,12 +1,13 @@
 //! Retries of webhooks, and failures of their targets and of the database.
 
-use crate::fixture::{Fixture, NOTHING, summary, text};
+use crate::fixture::{Fixture, NOTHING, history_texts, summary, text};
 use hubbub_simulation::{DatabaseFault, MINUTE, Receiver, SECOND, World, simulate, wait};
 use hubbub_tests::environment::receiver::Response;
 
 simulate!(
     temporary_failures_are_retried_with_the_same_id,
     alert_stays_ahead_of_the_backlog_of_a_busy_target,
+    backlog_of_a_deleted_route_becomes_dead_letters,
     database_outage_stops_routes_but_not_live_delivery,
     lease_of_a_hanging_send_is_renewed_until_it_times_out,
 );
@@ -47,6 +48,27 @@ fn temporary_failures_are_retried_with_the_same_id(world: &World) {
     let tested = f.run(&format!("route test {}", hook.id));
     assert_eq!(tested["results"][0]["accepted"], true);
     assert_eq!(f.next(&hook).json()["type"], "test");
+}
+
+fn backlog_of_a_deleted_route_becomes_dead_letters(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("ops", "hook", "");
+    f.respond(&hook, Response::Status(500));
+    // These take more than one batch.
+    let texts = Vec::from_iter((0..70).map(|number| format!("order {number}")));
+    for text in &texts {
+        f.run(&format!("publish ops {text}"));
+    }
+    f.wait_until_failing(&hook);
+
+    let dead_letters = format!("$dead.route-{}", hook.id);
+    let warning = text(&f.run(&format!("route delete {}", hook.id))["warning"]);
+    assert!(warning.contains("70 waiting") && warning.contains(&dead_letters));
+    f.hub.kill();
+    let mut f = Fixture::start(world.hub());
+    world.advance(MINUTE);
+    let kept = history_texts(&mut f.operator, &format!("{dead_letters} 100"));
+    assert_eq!(kept, texts);
 }
 
 /// A claimed job returns to its queue if it has waited for a second.

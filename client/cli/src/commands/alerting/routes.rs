@@ -20,7 +20,7 @@ pub(crate) enum RouteCommand {
     Add(Box<AddRouteArgs>),
     /// List routes with their backlog, last success and last error
     List(RoutesArgs),
-    /// Delete a route and the notifications that wait for it
+    /// Delete a route, and keep its waiting notifications as dead letters
     #[command(
         after_help = "Examples:\n  hubbub route delete 3\n  hubbub route delete ops ntfy-ios"
     )]

@@ -1,7 +1,7 @@
 //! The `route` and `routes` commands.
 
 use super::targets;
-use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern, text_reply};
+use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern};
 use crate::paging::change::{Draft, change, to_json};
 use crate::paging::delivery::db::destinations::{
     self, Definition, DestinationId, StoredDestination,
@@ -12,12 +12,13 @@ use crate::paging::time::Filter;
 use crate::paging::{arguments, lists};
 use hubbub_broker::is_server_local;
 use hubbub_shared::encoding::text::delivery::format_conditions;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::delivery::{RouteInfo, RouteReply, RoutesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Sql;
 use std::sync::Arc;
 
@@ -222,6 +223,17 @@ fn delete(draft: &mut Draft<'_>) -> SqlResult<Reply> {
             "the hub manages this route; remove the setting watchdog, and restart the servers";
         return Err(ProtocolError::bad_argument(message).into());
     }
+    let waiting = destinations::count_jobs(draft.sql, route.id)?;
     draft.delete_destination(&route)?;
-    Ok(text_reply(format!("deleted route {}", route.id)))
+
+    let source = route.definition.source.as_deref().unwrap_or_default();
+    let place = if draft.call.server.access.is_private(source) {
+        format!("the history of {source}")
+    } else {
+        format!("$dead.route-{}", route.id)
+    };
+    let unsent = pluralize(waiting as usize, "waiting notification");
+    let warning = (waiting > 0).then(|| format!("it did not send {unsent}; see {place}"));
+    let done = Done::new(format!("deleted route {}", route.id));
+    Ok(Reply::Done(done.with_warning(warning)))
 }

@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// The name of the queue of timers that purge the deliveries of deleted destinations. A timer's key is
-/// the destination's id.
+/// the destination's id, and its metadata is the source of a route.
 pub const PURGE_QUEUE: &str = "route-purges";
 
 /// How long the deliveries of a crashed server stay claimed.
@@ -292,17 +292,20 @@ pub fn attempt_code(
     sql.query_opt(update, &[&id, &max_attempts])
 }
 
-/// Deletes destinations. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
+/// Deletes destinations. A timer in [`PURGE_QUEUE`] empties their queues later.
 pub fn delete(sql: &mut dyn HubLock, ids: &[DestinationId]) -> Result<(), Error> {
     if ids.is_empty() {
         return Ok(());
     }
 
     sql.request_scrub();
-    sql.execute("DELETE FROM destination WHERE queue = ANY($1)", &[&ids])?;
-    for id in ids {
+    let delete = "DELETE FROM destination WHERE queue = ANY($1) RETURNING queue, source";
+    let mut deleted: Vec<(DestinationId, Option<String>)> = sql.query(delete, &[&ids])?;
+    deleted.sort();
+    for (id, source) in deleted {
         let timer = NewJob {
             key: Some(&id.to_string()),
+            metadata: source.as_deref().unwrap_or_default(),
             ..NewJob::default()
         };
         queue::set_timer(sql, PURGE_QUEUE, timer)?;
@@ -456,6 +459,16 @@ pub fn hold_pages(
 /// Returns the number of a destination's deliveries. The cost is linear in their number.
 pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, Error> {
     sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
+}
+
+/// Returns the ids of a destination's `limit` oldest deliveries.
+pub fn oldest_jobs(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    limit: usize,
+) -> Result<Vec<i64>, Error> {
+    let select = "SELECT id FROM job WHERE queue = $1 ORDER BY id LIMIT $2";
+    sql.query(select, &[&destination, &limit])
 }
 
 /// Returns when the oldest of the deliveries that a destination has attempted, or is attempting, was

@@ -6,14 +6,16 @@
 mod bundle;
 mod claim;
 mod collapse;
+mod purge;
 mod recorder;
 mod scheduler;
 
 use self::claim::{Claim, Claimed};
 use self::collapse::Buckets;
+use self::purge::purge_deleted_destinations;
 use self::recorder::{Attempt, Recorder};
 use self::scheduler::{PARALLEL_AFTER, Pool, Profile, Scheduler, Start};
-use super::db::destinations::{self, DestinationId, LEASE_DURATION, PURGE_QUEUE};
+use super::db::destinations::{self, DestinationId, LEASE_DURATION};
 use super::{DeliveryService, Destination, Wakeups};
 use crate::context::Server;
 use futures::future::{BoxFuture, try_join_all};
@@ -27,9 +29,8 @@ use hubbub_notify::{SEND_TIMEOUT, SendOutcome, Verdict};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_PERSON_BACKLOG_BYTES;
-use hubbub_store::Store;
 use hubbub_store::hints::POLL_INTERVAL;
-use hubbub_store::queue::{self, ClaimLimits, Lease};
+use hubbub_store::queue::{self, Lease};
 use hubbub_store::{Error, Transaction, Urgency};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::future::Future;
@@ -447,29 +448,4 @@ async fn trim_backlog(
         }
     }
     Ok(())
-}
-
-/// Deletes the queues of deleted destinations, a batch of jobs at a time. Never returns.
-async fn purge_deleted_destinations(store: Arc<Store>) {
-    let consumer = store.queue(PURGE_QUEUE).consumer().for_paging();
-    let limits = ClaimLimits {
-        max_jobs: 1,
-        max_bytes: 0,
-        lease_duration: LEASE_DURATION,
-    };
-    loop {
-        for timer in consumer.claim(limits).await {
-            let destination = timer.key.and_then(|key| key.parse().ok()).unwrap_or(0);
-            let purge = store.transact_without_fsync(move |sql| {
-                let sql = sql.lock_hub()?;
-                if queue::purge(sql, destination, CLEANUP_BATCH)? {
-                    queue::ack(sql, &[timer.lease])
-                } else {
-                    queue::release(sql, &[timer.lease])
-                }
-            });
-            // After an error, the timer fires again when its lease expires.
-            let _ = purge.await;
-        }
-    }
 }
