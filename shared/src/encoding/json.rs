@@ -194,6 +194,7 @@ pub(super) fn push(item: &Outgoing<'_>, out: &mut Vec<u8>) {
         Outgoing::Request(id, service, from, data) => push_request(id, service, from, data, out),
         Outgoing::Job(message, delivery, attempt) => push_job(message, delivery, attempt, out),
         Outgoing::Notice(code, message) => push_notice(code, message, out),
+        Outgoing::Deleted(channel) => push_deleted(channel, out),
         Outgoing::Revoked(revocation) => push_revocation(revocation, out),
         Outgoing::Closing(error, retry_ms, servers) => push_closing(error, retry_ms, servers, out),
         Outgoing::Ping => out.extend_from_slice(br#"{"event":"ping"}"#),
@@ -439,6 +440,15 @@ fn push_revocation(revocation: Revocation<'_>, out: &mut Vec<u8>) {
         }
         Revocation::Service(service) => push_member("service", service, out),
     }
+    out.push(b'}');
+}
+
+/// Appends a `deleted` notice.
+fn push_deleted(channel: &str, out: &mut Vec<u8>) {
+    push_notice("deleted", &format!("{channel} was deleted"), out);
+    // Remove the closing brace.
+    out.pop();
+    push_member("channel", channel, out);
     out.push(b'}');
 }
 

@@ -102,6 +102,8 @@ pub enum Outgoing<'a> {
     Direct(DirectRef<'a>),
     /// The new form of a message that was edited or deleted.
     Amended(&'a Message),
+    /// A notice that this channel was deleted with its messages. Its subscriptions continue.
+    Deleted(&'a str),
     /// A request to a service provider: request id, service, caller and payload.
     Request(&'a str, &'a str, &'a str, Payload<'a>),
     /// A job that must be acknowledged: message, delivery id and attempt number.

@@ -316,11 +316,12 @@ pub struct Request {
 /// An informational notice from the server.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Notice {
-    /// The kind of notice: `welcome`, `rename`, `gap`, `drain` or `access`.
+    /// The kind of notice: `welcome`, `rename`, `gap`, `drain`, `deleted` or `access`.
     pub code: String,
     /// A human-readable description.
     pub message: String,
-    /// In an `access` notice, the channel or pattern whose subscription was revoked.
+    /// In an `access` notice, the channel or pattern whose subscription was revoked. In a `deleted`
+    /// notice, the channel that was deleted.
     #[serde(default)]
     pub channel: Option<String>,
     /// In an `access` notice, the consumer group whose deletion ended the subscription to

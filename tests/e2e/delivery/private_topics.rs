@@ -4,7 +4,10 @@ use super::fixture::{Fixture, server, text};
 use hubbub_tests::{Client, Socket, Storage, hub, on_every_store, port, wait};
 use serde_json::{Value, json};
 
-on_every_store!(page_waits_until_an_app_takes_it_on_any_server);
+on_every_store!(
+    page_waits_until_an_app_takes_it_on_any_server,
+    edits_and_deletions_reach_the_topic,
+);
 
 /// Adds the ntfy app for `person`, and returns the id of the contact method and the topic.
 fn add_app(person: &mut Client) -> (u64, String) {
@@ -109,6 +112,78 @@ fn page_waits_until_an_app_takes_it_on_any_server(storage: &Storage) {
     assert_eq!(next_message(&mut app)["title"], "Alert: down (ops)");
     wait_for_page(&mut f, "accepted");
     assert_eq!(f.wait_for(id, "waiting", 0)["state"], "ok");
+}
+
+fn edits_and_deletions_reach_the_topic(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let mut ann = f.account("ann", "role=member");
+    let mut bob = f.account("bob", "role=member");
+    let (_, topic) = add_app(&mut ann);
+    f.run("policy set ops channels=ops person:ann");
+    let mut app = f.hub.stream(&format!("/{topic}/json"), &[]);
+    app.expect_line();
+    let stored = |f: &Fixture| {
+        let mut poll = f.hub.stream(&format!("/{topic}/json?poll=1"), &[]);
+        poll.read_lines_to_end().join("\n")
+    };
+
+    let id = text(&bob.call("publish lobby @ann hunter2").json()["id"]);
+    let notification = next_message(&mut app);
+    bob.call(&format!("edit lobby {id} @ann hunter3")).ok();
+    let edited = stored(&f);
+    assert!(edited.contains("hunter3") && !edited.contains("hunter2"));
+    bob.call(&format!("redact lobby {id}")).ok();
+    let deletion = next_message(&mut app);
+    assert_eq!(deletion["event"], "message_delete");
+    assert_eq!(deletion["topic"], topic);
+    assert_eq!(deletion["sequence_id"], notification["id"]);
+
+    let direct = bob.call("msg ann hunter4").json().clone();
+    next_message(&mut app);
+    let (channel, id) = (text(&direct["channel"]), text(&direct["id"]));
+    bob.call(&format!("redact {channel} {id}")).ok();
+    next_message(&mut app);
+
+    for channel in ["gone", "kept"] {
+        bob.call(&format!("publish {channel} @ann in {channel}"))
+            .ok();
+        next_message(&mut app);
+    }
+    f.run("delete gone");
+    next_message(&mut app);
+
+    // A page loses its text, but can still be acknowledged.
+    f.run("alert open ops key=db hunter5");
+    let page = next_message(&mut app);
+    let id = text(&f.run("history ops")["messages"][0]["id"]);
+    f.run(&format!("redact ops {id}"));
+
+    let left = stored(&f);
+    assert!(!left.contains("hunter") && !left.contains("gone"), "{left}");
+    assert!(left.contains("in kept"), "{left}");
+    assert!(left.contains(&text(&page["actions"][0]["url"])), "{left}");
+}
+
+#[test]
+fn bundled_page_stops_naming_a_deleted_alert() {
+    let (mut f, mut ann) = start();
+    let (_, topic) = add_app(&mut ann);
+    f.run("policy set ops channels=ops.> person:ann");
+    // The pages are queued together when the silence ends.
+    f.run("silence ops.> 1h");
+    for number in 0..30 {
+        f.run(&format!("alert open ops.a key={number} fire"));
+    }
+    f.run("alert open ops.b key=db hunter2");
+    let mut app = f.hub.stream(&format!("/{topic}/json"), &[]);
+    f.run("silence ops.> off");
+    while !next_message(&mut app).to_string().contains("hunter2") {}
+
+    let id = text(&f.run("history ops.b")["messages"][0]["id"]);
+    f.run(&format!("redact ops.b {id}"));
+    let mut poll = f.hub.stream(&format!("/{topic}/json?poll=1"), &[]);
+    let left = poll.read_lines_to_end().join("\n");
+    assert!(left.contains("fire") && !left.contains("hunter2"), "{left}");
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub use outcome::{SendOutcome, Verdict};
 pub use provider::{Provider, Providers};
 pub use proxy::OutboundProxy;
 pub use sender::{Context, SEND_TIMEOUT, Sender, SenderConfig};
-pub use targets::{EMERGENCY_DURATION, TOPIC_HEADER, Target};
+pub use targets::{EMERGENCY_DURATION, TOPIC_HEADER, Target, erase_topic_headers};
 
 /// The error for a target or a setting that cannot be used. The message gives an example of a valid
 /// one, and contains no secret.

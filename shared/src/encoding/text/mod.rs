@@ -285,6 +285,7 @@ pub(super) fn push(item: &Outgoing<'_>, out: &mut Vec<u8>) {
         Outgoing::Request(id, service, from, data) => push_request(id, service, from, data, out),
         Outgoing::Job(message, delivery, attempt) => push_job(message, delivery, attempt, out),
         Outgoing::Notice(_, message) => push_notice(message, out),
+        Outgoing::Deleted(channel) => push_notice(&format!("{channel} was deleted"), out),
         Outgoing::Revoked(revocation) => push_notice(&revocation.to_string(), out),
         Outgoing::Closing(error, ..) => {
             push_line(&["* closing: "], Payload::Text(&error.to_string()), out)

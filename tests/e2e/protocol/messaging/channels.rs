@@ -73,6 +73,7 @@ fn only_creator_or_operator_can_delete_channel(encoding: Encoding) {
         eve= ok subscribed to ops
         bob> delete ops
         bob= ok deleted ops
+        eve< * ops was deleted
         bob> channels
         bob= …ops subscribers=1 messages=1 retention=30days/4.0MiB/10000msgs
         bob= ok 1 channel

@@ -313,6 +313,10 @@ impl App {
                 if notice.code == "backfill" {
                     return self.flash(&notice.message);
                 }
+                if notice.code == "deleted" {
+                    // The channel has a new revision, so its conversations are reloaded.
+                    self.resync();
+                }
                 if notice.code == "access" {
                     // Losing access may close the conversation that displays the notice, so show
                     // the notice in the status line too.

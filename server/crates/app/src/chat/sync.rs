@@ -3,11 +3,12 @@
 //! Messages of non-durable channels reach the database with a delay, so a command that reads or
 //! changes them there first asks all servers to flush. In the other direction, each server follows
 //! the edits and deletions in the database, and passes them on to its history cache and its
-//! subscribers.
+//! subscribers. It also tells them when a whole channel is deleted.
 
 use futures::FutureExt;
 use futures::future::join_all;
 use futures::lock::Mutex;
+use hubbub_broker::SubscriberSet;
 use hubbub_broker::quota::Tenant;
 use hubbub_cluster::ClusterView;
 use hubbub_cluster::follower::Follower;
@@ -16,6 +17,7 @@ use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::names::direct::TOPIC_CHANNEL_PREFIX;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
@@ -41,6 +43,8 @@ const PAGE_SIZE: usize = 16;
 
 /// Saves the messages of the channels that match some patterns. Returns whether all were saved.
 const FLUSH: Procedure<Vec<String>, bool> = Procedure::new("flush");
+/// Tells the subscribers of a channel that it was deleted.
+const DELETED: Procedure<String, ()> = Procedure::new("deleted");
 
 /// Flushes messages on all servers, and applies the edits and deletions in the database to this
 /// server.
@@ -83,6 +87,16 @@ impl Conversations {
         self.rpc.serve(&FLUSH, move |patterns| {
             flush_local(&store, &patterns).map(Ok)
         });
+        let conversations = Arc::downgrade(self);
+        self.rpc.serve(&DELETED, move |channel| {
+            let conversations = conversations.upgrade();
+            async move {
+                if let Some(this) = conversations {
+                    this.notify(&channel, Outgoing::Deleted(&channel)).await;
+                }
+                Ok(())
+            }
+        });
         self.amendments
             .start(self, |this, _| async move { this.apply_amendments().await });
         Ok(())
@@ -110,6 +124,18 @@ impl Conversations {
     pub(crate) async fn propagate(&self) {
         // If this server cannot read the change now, its next poll applies it.
         let _ = self.amendments.propagate(self.apply_amendments()).await;
+    }
+
+    /// Tells the subscribers of a channel, on all servers, that it was deleted. Also propagates the
+    /// amendments of the messages that were derived from it.
+    pub(crate) async fn announce_deletion(&self, channel: &str) {
+        let peers = self.cluster.peers.all().into();
+        let name = channel.to_owned();
+        futures::join!(
+            self.rpc.gather(&DELETED, &name, peers, POLL_INTERVAL),
+            self.notify(channel, Outgoing::Deleted(channel)),
+            self.propagate(),
+        );
     }
 
     /// Returns `false` if a server reports that it has not saved all messages in `patterns`.
@@ -157,7 +183,19 @@ impl Conversations {
             channel.invalidate_history(message.seq);
         }
 
-        let sets = broker.channels.subscriber_sets(name).unwrap_or_default();
+        self.notify(name, Outgoing::Amended(message)).await;
+    }
+
+    /// Sends an event to this server's subscribers of the channel `name`.
+    async fn notify(&self, name: &str, event: Outgoing<'_>) {
+        let writer = &self.writer;
+        let broker = &writer.broker;
+        let mut sets = broker.channels.subscriber_sets(name).unwrap_or_default();
+        // No rule lets anybody read a private topic. Its subscribers have presented its secret name.
+        let is_topic = name.starts_with(TOPIC_CHANNEL_PREFIX);
+        if is_topic {
+            sets.retain(|set| matches!(set, SubscriberSet::Channel(_)));
+        }
         let mut clients: Vec<_> = sets
             .iter()
             .flat_map(|set| set.clients(usize::MAX))
@@ -171,8 +209,8 @@ impl Conversations {
             turn.yield_if_needed().await;
             let login = client.login();
             let login = login.as_deref();
-            if access.allows(login, Permission::Read, SubjectKind::Channel, name) {
-                broker.send(&client, &Outgoing::Amended(message), 0, &mut turn);
+            if is_topic || access.allows(login, Permission::Read, SubjectKind::Channel, name) {
+                broker.send(&client, &event, 0, &mut turn);
             }
         }
         turn.finish().await;

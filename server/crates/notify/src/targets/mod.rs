@@ -16,7 +16,7 @@ mod twilio;
 pub(crate) mod web_push;
 mod webhook;
 
-pub use self::ntfy::TOPIC_HEADER;
+pub use self::ntfy::{TOPIC_HEADER, erase_topic_headers};
 pub use self::pushover::EMERGENCY_DURATION;
 pub(crate) use self::telegram::bot_endpoint;
 pub(crate) use self::twilio::parse_number;

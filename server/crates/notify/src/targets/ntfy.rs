@@ -22,6 +22,7 @@ pub const TOPIC_HEADER: &str = "topic";
 
 /// The size up to which ntfy's own server sends a text.
 const MAX_TEXT_BYTES: usize = 4096;
+const ACKNOWLEDGE_ID: &str = "acknowledge";
 
 struct PrivateTopic {
     name: String,
@@ -175,9 +176,28 @@ impl Sender {
     }
 }
 
+/// Returns the headers of a [topic's message](Sender::topic_message) without those that show its
+/// source. A page can still be acknowledged, and replaced by its follow-up.
+pub fn erase_topic_headers(headers: &Headers<'_>) -> Headers<'static> {
+    let mut kept = Headers::default();
+    for name in [TOPIC_HEADER, "priority", "sequence"] {
+        if let Some(value) = headers.get(name) {
+            kept.append(name, &value);
+        }
+    }
+
+    let buttons = Notification::from_headers(headers).buttons();
+    let button = buttons.into_iter().find(|it| it.id == ACKNOWLEDGE_ID);
+    if let Some(link) = button.and_then(|button| button.url) {
+        kept.append("click", &link);
+        kept.append("actions", &json!([acknowledge_button(&link)]).to_string());
+    }
+    kept
+}
+
 fn acknowledge_button(ack_link: &str) -> Value {
     json!({
-        "id": "acknowledge", "action": "http", "label": "Acknowledge", "clear": true,
+        "id": ACKNOWLEDGE_ID, "action": "http", "label": "Acknowledge", "clear": true,
         "url": ack_link, "method": "POST",
     })
 }

@@ -43,9 +43,11 @@ pub fn get(sql: &mut dyn Sql, channel: &str, id: MessageId) -> Result<Page, Erro
 }
 
 /// Returns the channels and ids of the first 200 messages after the HLC value `after` that have a
-/// header with this `value`, whose name ends with `name`. Searches the dead letters and `channel`.
+/// header with this `value`, whose name ends with `name`. Searches `channel`, and the channels
+/// that start with `prefix`.
 pub fn find_by_header(
     sql: &mut dyn Sql,
+    prefix: &str,
     channel: Option<&str>,
     name: &str,
     value: &str,
@@ -63,7 +65,7 @@ pub fn find_by_header(
     let select = concat!(
         r#"WITH searched AS (
             SELECT id, name FROM channel
-            WHERE name COLLATE "C" > '$dead.' AND name COLLATE "C" < '$dead/'
+            WHERE name COLLATE "C" > $4 AND name COLLATE "C" < $5
             UNION SELECT id, name FROM channel WHERE name = $3) "#,
         select_from!("message"),
         " UNION ALL ",
@@ -71,7 +73,10 @@ pub fn find_by_header(
         " ORDER BY hlc LIMIT 200"
     );
     let header = format!(r#"{name}":{}"#, serde_json::Value::from(value));
-    sql.query(select, &[&after, &header, &channel])
+    sql.query(
+        select,
+        &[&after, &header, &channel, &prefix, &prefix_end(prefix)],
+    )
 }
 
 /// Replaces the payload, headers and reply channel of the message `old` with those of `new`. The

@@ -1,9 +1,11 @@
 //! Applies an edit or a deletion to *derived messages*: those in which the hub has repeated another
-//! message. They are its dead letters, and the later messages of its alert.
+//! message. They are its dead letters, the later messages of its alert, and its notifications in
+//! private [`topics`].
 //!
 //! Their number is unbounded, so the reader thread finds them and each page is one transaction.
 
 use super::copies::Original;
+use super::topics::{self, Source};
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::alerts::transition;
 use crate::paging::delivery::job::truncate;
@@ -77,11 +79,12 @@ pub(crate) async fn cascade(call: &OwnedCall, channel: &str, source: AmendedCont
         source,
         by: call.caller.name.clone(),
     };
-    let mut after = match &cascade.source {
+    let start = match &cascade.source {
         AmendedContent::Channel => Hlc::ZERO,
         AmendedContent::Message(id, _) => Hlc::at(id.timestamp() - MAX_CLOCK_SKEW),
         AmendedContent::Alert(id, _) => id.hlc,
     };
+    let mut after = start;
     loop {
         let (channel, name, value) = match &cascade.source {
             AmendedContent::Channel => (None, "channel", cascade.channel.clone()),
@@ -93,11 +96,11 @@ pub(crate) async fn cascade(call: &OwnedCall, channel: &str, source: AmendedCont
             ),
         };
         let find = store.query(call.tenant().id, move |sql| {
-            amendments::find_by_header(sql, channel.as_deref(), name, &value, after)
+            amendments::find_by_header(sql, "$dead.", channel.as_deref(), name, &value, after)
         });
         let page = find.await?;
         let Some((_, last)) = page.last() else {
-            return Ok(());
+            break;
         };
         after = last.hlc;
 
@@ -113,6 +116,21 @@ pub(crate) async fn cascade(call: &OwnedCall, channel: &str, source: AmendedCont
         let channels = Vec::from_iter(channels);
         cascade = store.transact_channels(channels, write).await?;
     }
+
+    // Only now is the alert of a ping known.
+    let source = match cascade.source {
+        AmendedContent::Channel => Source::DeletedChannel,
+        AmendedContent::Message(id, None) => Source::DeletedMessage(id),
+        AmendedContent::Message(id, Some(_)) => Source::EditedMessage(id),
+        AmendedContent::Alert(_, content) => match content.alert_id {
+            Some(id) => Source::Alert(id),
+            None => return Ok(()),
+        },
+    };
+    if matches!(source, Source::DeletedChannel | Source::Alert(_)) {
+        topics::amend(call, channel, Source::BundledAlerts, start).await?;
+    }
+    topics::amend(call, channel, source, start).await
 }
 
 impl Cascade {

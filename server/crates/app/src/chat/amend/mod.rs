@@ -5,6 +5,7 @@
 
 mod copies;
 pub(crate) mod derived;
+mod topics;
 
 use super::direct::charge_storage;
 use super::parse_id;

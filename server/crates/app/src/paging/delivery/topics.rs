@@ -12,13 +12,23 @@ use crate::publish::single::SingleMessage;
 use hubbub_auth::digest;
 use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::{ClientSubscription, DeliveryScope};
-use hubbub_notify::OutboundMessage;
+use hubbub_notify::{OutboundKind, OutboundMessage};
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::TOPIC_CHANNEL_PREFIX;
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Error, Sql};
+
+/// The headers by which an edit or a deletion finds a topic's message, besides [`SOURCE_ID`].
+pub(crate) const SOURCE_CHANNEL: &str = "source-channel";
+pub(crate) const SOURCE_ALERT: &str = "source-alert";
+/// The header that has [`OutboundMessage::more`], unless that is 0.
+pub(crate) const MORE: &str = "more";
+/// The header that is `true` in a page whose text names other alerts.
+pub(crate) const BUNDLE: &str = "bundle";
 
 /// Proof that a client knows the name of a private topic.
 #[derive(Debug, Clone, Copy)]
@@ -76,7 +86,8 @@ impl Server {
         scope: DeliveryScope,
     ) -> Result<MessageId> {
         let item = self.delivery.sender.topic_message(topic, notification);
-        let item = item.map_err(|error| ProtocolError::bad_argument(error.0))?;
+        let mut item = item.map_err(|error| ProtocolError::bad_argument(error.0))?;
+        add_source_headers(&mut item.headers, notification);
         let from = ClientName::hub();
         let mut turn = self.writer.turn();
         let channel = self.broker.channels.open(&channel(contact.id), turn.now)?;
@@ -113,6 +124,24 @@ impl DeliveryService {
         }
         let stored = destinations::load(sql, &[destination.id])?.pop();
         Ok(stored.and_then(|it| it.status.success_at) <= Some(since))
+    }
+}
+
+fn add_source_headers(headers: &mut Headers<'_>, notification: &OutboundMessage) {
+    if let Some(channel) = &notification.channel {
+        headers.append(SOURCE_CHANNEL, channel);
+    }
+    if let Some(id) = &notification.message_id {
+        headers.append(SOURCE_ID, id);
+    }
+    if let OutboundKind::Alert(alert) = &notification.kind {
+        headers.append(SOURCE_ALERT, &alert.id.to_string());
+        if !alert.bundled.is_empty() {
+            headers.append(BUNDLE, "true");
+        }
+    }
+    if notification.more > 0 {
+        headers.append(MORE, &notification.more.to_string());
     }
 }
 
