@@ -7,6 +7,7 @@ The hub must be new. The prerequisites are those of browser.py.
 
 import base64
 import os
+import re
 import shutil
 import sys
 
@@ -51,6 +52,13 @@ def demotion_asks_in_its_row(page):
     click(page, "Make member")
     expect(page.locator(".below")).to_have_count(0)
     assert roles()["erin"] == "member"
+
+
+def arrow_key_changes_no_role(page):
+    page.get_by_label("Role of bob").press("ArrowDown")
+    expect(page.locator(".problem")).to_contain_text("Make bob a user?")
+    click(page, "Keep as member")
+    assert roles()["bob"] == "member"
 
 
 def person_is_added_reset_banned_and_deleted(page):
@@ -147,6 +155,62 @@ def new_channel_keeps_its_history_until_that_is_changed(page):
     assert retention("decisions") == "6months/256.0MiB"
 
 
+def private_channel_needs_a_new_name(page):
+    click(page, "New channel")
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("textbox", name="Name").fill("chat")
+    dialog.get_by_role("radio", name="Private").check()
+    click(page, "Create private channel")
+    expect(dialog).to_contain_text("chat already exists")
+    assert not command("members", channel="chat")["private"]
+    dialog.get_by_role("textbox", name="Name").fill("leads")
+    click(page, "Create private channel")
+    page.get_by_label("Message to leads").fill("salaries")
+    page.keyboard.press("Enter")
+
+
+def open_page_follows_changes_of_access(page):
+    command("account", action="add", name="joe", role="member", password="correct-horse")
+    command("allow", who="joe", subject="vault", access="none")
+    command("publish", channel="vault", data="gold")
+    other = page.context.browser.new_page(viewport=DESKTOP)
+    log_in(other, f"{HUB}/chat", "joe")
+    for channel, text, grant in (
+        ("vault", "gold", lambda: command("allow", who="joe", subject="vault", access="default")),
+        ("leads", "salaries", lambda: command("private", action="add", channel="leads", members=["joe"])),
+    ):
+        other.goto(f"{HUB}/{channel}")
+        refusal = other.locator(".banner")
+        expect(refusal).to_contain_text(channel)
+        grant()
+        expect(other.locator("#conversation").get_by_text(text, exact=True)).to_be_visible()
+        expect(refusal).to_be_hidden()
+        command("publish", channel=channel, data="live")
+        expect(other.locator("#conversation").get_by_text("live", exact=True)).to_be_visible()
+
+    link = other.locator(".sidebar").get_by_role("link", name="leads")
+    expect(link).to_be_visible()
+    command("private", action="create", channel="leads", members=["ann"], replace=True)
+    expect(link).to_have_count(0)
+    command("private", action="add", channel="leads", members=["joe"])
+    link.click()
+    expect(other.locator("#conversation")).to_contain_text("salaries")
+    other.close()
+
+
+def deleted_channel_leaves_open_pages(page):
+    for path in ("logs.db", "logs.%3E", "?preview#logs.web"):
+        channel = "logs.web" if "preview" in path else "logs.db"
+        command("publish", channel=channel, data="old news")
+        page.goto(f"{HUB}/{path}")
+        message = page.locator("#conversation").get_by_text("old news", exact=True)
+        expect(message).to_be_visible()
+        command("publish", channel=channel, data="fresh news")
+        expect(page.locator("#conversation")).to_contain_text("fresh news")
+        command("delete", channel=channel)
+        expect(page.locator("#conversation")).not_to_contain_text(re.compile("(old|fresh) news"))
+
+
 for name, role in (("ann", "admin"), ("erin", "admin"), ("bob", "member")):
     command("account", action="add", name=name, role=role, password="correct-horse")
 command("profile", account="erin", display_name="Erin Walsh")
@@ -162,9 +226,13 @@ with sync_playwright() as playwright:
     page.on("pageerror", lambda error: errors.append(error))
     for step in (
         demotion_asks_in_its_row,
+        arrow_key_changes_no_role,
         person_is_added_reset_banned_and_deleted,
         program_gets_a_token_and_rules,
         new_channel_keeps_its_history_until_that_is_changed,
+        private_channel_needs_a_new_name,
+        open_page_follows_changes_of_access,
+        deleted_channel_leaves_open_pages,
     ):
         step(page)
         assert not errors, errors

@@ -120,24 +120,29 @@ function renderDuty({ delivery: { rotations } }, name) {
 }
 
 /**
- * Says what a new role changes besides the coverage, which stays whole while one admin is left.
+ * Says what a new role changes besides the coverage, which stays whole while one admin is left. The
+ * text is never empty, so the change always waits for an answer: a list changes at any arrow key.
  * @param {ReadonlyState} state
  * @param {Readonly<AccountInfo>} account
  * @param {string} role
  */
 function describeRoleChange(state, { name, role: previous }, role) {
   if (role === "admin") return "Admins can read every channel, and change everything.";
-  if (previous !== "admin") return "";
-  if (isOwnAccount(state, name)) return "Only another admin can undo this.";
+  const rights =
+    role === "member"
+      ? "Members read and write all but private channels."
+      : "Users may do only what the access rules grant.";
+  if (previous !== "admin") return rights;
+  if (isOwnAccount(state, name)) return `${rights} Only another admin can undo this.`;
   const policies = state.delivery.policies.items
     .filter(({ steps }) => steps.some((it) => it.recipients.some((r) => r.recipient === "admins")))
     .map((policy) => policy.name);
-  if (!policies.length) return "";
+  if (!policies.length) return rights;
   const others = state.admin.access.accounts
     .filter((other) => other.role === "admin" && other.name !== name)
     .map((other) => (isOwnAccount(state, other.name) ? "you" : displayName(state, other.name)));
   const subject = policies.length > 1 ? "policies page" : "policy pages";
-  return `The ${formatList(policies)} ${subject} the admins. That would then be only ${formatList(others)}.`;
+  return `${rights} The ${formatList(policies)} ${subject} the admins. That would then be only ${formatList(others)}.`;
 }
 
 const renderRoles = () =>

@@ -37,6 +37,8 @@ struct PrivacyChange {
     names: BTreeSet<String>,
     /// Whether an admin creates the channel with exactly these members, in place of any that it has.
     is_replacing: bool,
+    /// Whether `create` must fail if the channel exists, even for its owner or an admin.
+    is_exclusive: bool,
 }
 
 /// The stored state that determines whether the caller may make a channel private.
@@ -79,6 +81,7 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
         caller: admit_change(&call)?.map(|name| fold_case(&name).into()),
         names: names.iter().map(|name| fold_case(name).into()).collect(),
         is_replacing,
+        is_exclusive: command.flag("exclusive")? == Some(true),
     };
 
     let plan = match (action, request.names.is_empty()) {
@@ -155,13 +158,22 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
     let channel = &request.channel;
     request.authorize()?;
 
+    if request.is_exclusive {
+        let conversations = &server.chat.conversations;
+        conversations.flush_channels(vec![channel.clone()]).await?;
+    }
     let is_unused = is_unused(call, channel).await?;
     let queried = request.clone();
     let stored = call.query(move |sql, _| queried.stored_use(sql)).await?;
-    let is_free = is_unused
-        && !stored.has_data
-        && stored.other_followers.is_empty()
-        && !request.has_other_subscribers(server);
+    let exists = stored.has_data
+        || !stored.other_followers.is_empty()
+        || request.has_other_subscribers(server);
+    if request.is_exclusive
+        && (exists || stored.has_other_users || server.is_default_channel(channel))
+    {
+        return Err(already_exists(channel));
+    }
+    let is_free = is_unused && !exists;
     let is_admin = call.is_admin();
     let may_claim = is_admin
         || (stored.is_owner || is_free)
@@ -182,6 +194,10 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
     // Create this future first, so that nothing changes if the server has no room for the channel.
     let make_durable = server.update_channel(Some(&call.caller), channel, update, Now::read())?;
 
+    let old = server.access.cache().private_channel(channel).cloned();
+    let mut affected = old.map(|old| old.members).unwrap_or_default();
+    affected.extend(request.names.iter().chain(&stored.other_followers).cloned());
+
     let planned = request.clone();
     let others = stored.other_followers.clone();
     let commit = call.change_acl(move |_, _, changes| planned.create(may_claim, &others, changes));
@@ -191,7 +207,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
     let change = ConversationChange::Updated {
         channel: channel.clone(),
     };
-    for name in request.names.iter().chain(&stored.other_followers) {
+    for name in &affected {
         call.announce_conversation(name, &change);
     }
     if let Err(ProtocolError { code, message, .. }) = made_durable {
@@ -215,6 +231,9 @@ impl PrivacyChange {
         let channel = &self.channel;
         self.authorize()?;
         if let Some(private) = cache.private_channel(channel) {
+            if self.is_exclusive {
+                return Err(already_exists(channel));
+            }
             if self.is_replacing {
                 return self.replace(private, changes);
             }
@@ -534,6 +553,11 @@ async fn list_members(
             .take(MAX_LIST_ROWS)
             .collect(),
     })
+}
+
+fn already_exists(channel: &str) -> ProtocolError {
+    let message = format!("{channel} already exists; choose another name");
+    ProtocolError::new(Code::NotAllowed, message)
 }
 
 fn too_many_members(channel: &str) -> ProtocolError {
