@@ -126,7 +126,7 @@ impl ConnectFailure {
 
 /// Opens the transport selected by the address's scheme.
 async fn connect(addr: &str, options: &Options) -> Result<HubStream, Error> {
-    let socket = dial::connect(addr, options).await?;
+    let socket = dial::connect(addr, &options.servers, &options.tls).await?;
     if !addresses::is_http(addr) {
         return Ok(socket);
     }

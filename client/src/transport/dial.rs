@@ -4,10 +4,9 @@
 //! This does not depend on the client's credentials, because it may log in at any time.
 
 use crate::error::Error;
-use crate::options::Options;
 use crate::rt::{self, TcpStream};
 use crate::transport::addresses::{HTTP, HTTPS, TLS};
-use crate::transport::tls::{self, Handshake, HubStream, Trust};
+use crate::transport::tls::{self, Handshake, HubStream, TlsSettings, Trust};
 use futures::io::BufReader;
 use futures::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, TryStreamExt};
 use hubbub_shared::ProtocolError;
@@ -17,13 +16,19 @@ use std::io;
 const MAX_PING_RESPONSE: u64 = 64 << 10;
 
 /// Connects to `url`. Does not perform the WebSocket handshake.
-pub(crate) async fn connect(url: &str, options: &Options) -> Result<HubStream, Error> {
+///
+/// A certificate that is valid for one of the `configured` addresses is also accepted.
+pub(crate) async fn connect(
+    url: &str,
+    configured: &[String],
+    settings: &TlsSettings,
+) -> Result<HubStream, Error> {
     if let Some(addr) = url.strip_prefix(HTTP) {
         return Ok(HubStream::Plain(connect_tcp(url, addr).await?));
     }
 
     if let Some(addr) = url.strip_prefix(TLS).or(url.strip_prefix(HTTPS)) {
-        return require_tls(connect_tcp(url, addr).await?, url, options).await;
+        return require_tls(connect_tcp(url, addr).await?, url, configured, settings).await;
     }
 
     let tcp = connect_tcp(url, url).await?;
@@ -31,14 +36,19 @@ pub(crate) async fn connect(url: &str, options: &Options) -> Result<HubStream, E
     if peer.is_ok_and(|peer| peer.ip().to_canonical().is_loopback()) {
         return Ok(HubStream::Plain(tcp));
     }
-    if options.tls.implies_tls() {
-        return require_tls(tcp, url, options).await;
+    if settings.implies_tls() {
+        return require_tls(tcp, url, configured, settings).await;
     }
-    prefer_tls(tcp, url, options).await
+    prefer_tls(tcp, url, configured, settings).await
 }
 
-async fn require_tls(tcp: TcpStream, url: &str, options: &Options) -> Result<HubStream, Error> {
-    match tls::handshake(tcp, url, options, Trust::Required).await? {
+async fn require_tls(
+    tcp: TcpStream,
+    url: &str,
+    configured: &[String],
+    settings: &TlsSettings,
+) -> Result<HubStream, Error> {
+    match tls::handshake(tcp, url, configured, settings, Trust::Required).await? {
         Handshake::Done(stream) => Ok(HubStream::Tls(stream)),
         Handshake::Plaintext(error) => Err(error),
     }
@@ -49,8 +59,13 @@ async fn require_tls(tcp: TcpStream, url: &str, options: &Options) -> Result<Hub
 ///
 /// If the certificate is not trusted, the connection is used only in place of an unencrypted one that
 /// the hub would accept (opportunistic security, RFC 7435).
-async fn prefer_tls(tcp: TcpStream, addr: &str, options: &Options) -> Result<HubStream, Error> {
-    let stream = match tls::handshake(tcp, addr, options, Trust::Optional).await? {
+async fn prefer_tls(
+    tcp: TcpStream,
+    addr: &str,
+    configured: &[String],
+    settings: &TlsSettings,
+) -> Result<HubStream, Error> {
+    let stream = match tls::handshake(tcp, addr, configured, settings, Trust::Optional).await? {
         Handshake::Done(stream) => stream,
         Handshake::Plaintext(_) => return Ok(HubStream::Plain(connect_tcp(addr, addr).await?)),
     };

@@ -74,7 +74,7 @@ pub(crate) async fn upload(
             authority(addr),
             content.len()
         );
-        let stream = dial::connect(addr, options).await?;
+        let stream = dial::connect(addr, &options.servers, &options.tls).await?;
         let addrs = stream.addrs();
         let response = exchange(&stream, addr, &head, content).await?;
         if response.status == 200 {

@@ -2,7 +2,6 @@
 //! transports.
 
 use crate::error::Error;
-use crate::options::Options;
 use crate::rt::{self, TcpStream};
 use crate::transport::addresses::{HTTP, HTTPS, MAX_ADDRESSES, TLS};
 use crate::transport::websocket::WebSocket;
@@ -247,15 +246,15 @@ pub(crate) enum Handshake {
 
 /// Performs the TLS handshake on a new connection to `url`.
 ///
-/// A certificate that is valid for one of the configured addresses is also accepted.
+/// A certificate that is valid for one of the `configured` addresses is also accepted.
 pub(crate) async fn handshake(
     tcp: TcpStream,
     url: &str,
-    options: &Options,
+    configured: &[String],
+    settings: &TlsSettings,
     trust: Trust,
 ) -> Result<Handshake, Error> {
     let connect_error = |source: io::Error| Error::connect(url, source);
-    let settings = &options.tls;
     let addr = tls_authority(url).unwrap_or(url);
 
     // A host such as `fe80::1%eth0` is not a valid server name.
@@ -263,8 +262,7 @@ pub(crate) async fn handshake(
     let server = with_server_name(addr).unwrap_or_else(|| (addr.to_owned(), peer.ip().into()));
     let name = server.1.clone();
 
-    let configured_names = options
-        .servers
+    let configured_names = configured
         .iter()
         .filter_map(|other| with_server_name(tls_authority(other)?));
     let verifier = Arc::new(Verifier {
