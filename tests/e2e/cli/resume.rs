@@ -129,7 +129,7 @@ fn signal_saves_the_position_of_the_last_printed_message() {
         publish(&hub, first..=last);
         expect_numbers(&mut subscriber, first..=last);
         subscriber.process().signal(signal);
-        subscriber.finish().ok();
+        subscriber.finish().failed(128 + signal.as_raw());
     }
 }
 

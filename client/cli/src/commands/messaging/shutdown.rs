@@ -4,11 +4,15 @@
 //! kills them. There is no timeout, because a service manager has its own.
 
 use async_signal::{Signal, Signals};
+use futures::channel::oneshot;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, select_biased};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
 use hubbub_shared::encoding::text::pluralize;
+use std::time::Duration;
+
+const MAX_SAVE_TIME: Duration = Duration::from_secs(2);
 
 /// The handler of SIGINT and SIGTERM.
 pub(crate) struct Shutdown {
@@ -54,4 +58,22 @@ impl Shutdown {
         }
         Ok(())
     }
+}
+
+/// Delays the end of the process by SIGINT or SIGTERM, so that it can save its state. Sends the
+/// exit status that a shell reports for the signal.
+///
+/// The process ends in any case after [`MAX_SAVE_TIME`], because it may be blocked in a write.
+pub(crate) fn interruption() -> Result<oneshot::Receiver<i32>, Failure> {
+    let mut signals = Shutdown::listen()?.signals;
+    let (sender, receiver) = oneshot::channel();
+    std::thread::spawn(move || {
+        if let Some(Ok(signal)) = async_io::block_on(signals.next()) {
+            let status = 128 + signal as i32;
+            let _ = sender.send(status);
+            std::thread::sleep(MAX_SAVE_TIME);
+            std::process::exit(status);
+        }
+    });
+    Ok(receiver)
 }

@@ -8,11 +8,11 @@
 
 use crate::commands::messaging::checkpoint::{self, Checkpoint};
 use crate::commands::messaging::exec::{self, ShellCommand};
-use crate::commands::messaging::shutdown::Shutdown;
+use crate::commands::messaging::shutdown::{self, Shutdown};
 use crate::commands::target;
 use async_io::Timer;
 use clap::Args;
-use futures::future::pending;
+use futures::future::{OptionFuture, pending};
 use futures::stream::{Fuse, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use hubbub_client::{
@@ -394,16 +394,8 @@ async fn print_to(
     let mut is_save_due = false;
     // Without a position to save, a signal may simply end the process.
     let is_resumable = subscriber.checkpoint.is_some();
-    let mut shutdown = is_resumable.then(Shutdown::listen).transpose()?;
-    let mut shutdown = pin!(
-        async {
-            match &mut shutdown {
-                Some(shutdown) => shutdown.requested().await,
-                None => pending().await,
-            }
-        }
-        .fuse()
-    );
+    let mut interruption =
+        OptionFuture::from(is_resumable.then(shutdown::interruption).transpose()?);
     let format = subscriber.format;
     let is_for_people = format == OutputFormat::Human;
     let mut line = Vec::new();
@@ -419,8 +411,8 @@ async fn print_to(
         if std::mem::take(&mut is_save_due) {
             flush(out, subscriber)?;
             subscriber.save_checkpoint();
-            if shutdown.as_mut().now_or_never().is_some() {
-                break;
+            if let Some(Some(Ok(status))) = (&mut interruption).now_or_never() {
+                std::process::exit(status);
             }
         }
         // Flush only when no item is ready. This batches the output of a burst, but prints an
@@ -430,7 +422,10 @@ async fn print_to(
             None => {
                 flush(out, subscriber)?;
                 futures::select_biased! {
-                    () = shutdown => break,
+                    status = interruption => {
+                        subscriber.save_checkpoint();
+                        std::process::exit(status.and_then(Result::ok).unwrap_or(1));
+                    }
                     item = subscriber.next().fuse() => item?,
                 }
             }
