@@ -93,19 +93,31 @@ pub(crate) fn delete(sql: &mut dyn Sql, span: &Span) -> Result<(), Error> {
         .map(drop)
 }
 
-/// Recovers the rows of all servers. `limits` are those of [`retention::trim`].
-pub fn recover_all(database: &mut dyn Database, limits: Option<(u64, u64)>) -> Result<(), Error> {
+/// Recovers the rows of all servers, which must have stopped.
+pub fn recover_all(database: &mut dyn Database) -> Result<(), Error> {
+    recover(database, None, |_| true)
+}
+
+/// Recovers the rows of this server's earlier runs. `limits` are those of [`retention::trim`].
+pub(crate) fn recover_own(database: &mut dyn Database, limits: (u64, u64)) -> Result<(), Error> {
+    let server = database.server();
+    recover(database, Some(limits), |span| span.server() == server)
+}
+
+fn recover(
+    database: &mut dyn Database,
+    limits: Option<(u64, u64)>,
+    is_selected: impl Fn(&Span) -> bool,
+) -> Result<(), Error> {
     let mut reader = database.reader()?;
     let recovery = Recovery {
         server: database.server(),
         limits,
         channels: None,
     };
-    // Running servers keep appending, so visit each run only once.
-    let mut visited = BTreeSet::new();
     loop {
         let mut remaining = spans(&mut *reader)?;
-        remaining.retain(|span| visited.insert(span.origin.clone()));
+        remaining.retain(&is_selected);
         if remaining.is_empty() {
             return Ok(());
         }
