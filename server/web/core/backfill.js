@@ -20,7 +20,9 @@ const HORIZON_MS = 30_000;
 const HORIZON_MESSAGES = 256;
 /** The number of ranges at which the record of received messages is discarded. */
 const MAX_RANGES = 100_000;
-const PAGE_SIZE = 1000;
+/** Pages start small and double, because the end of a range is often near. */
+const FIRST_PAGE_SIZE = 32;
+const MAX_PAGE_SIZE = 1000;
 const RETRY_DELAY_MS = 3000;
 const TEMPORARY_ERRORS = ["storage", "timeout", "too-many", "rate-limited", "draining", "internal"];
 /** Matches the `gap` notices about messages that did not arrive, but that the history may have. */
@@ -199,12 +201,12 @@ export class Backfill {
     let after = range.after;
     let mayRewind = range.earliest < after;
     try {
-      while (after) {
+      for (let limit = FIRST_PAGE_SIZE; after; limit = Math.min(2 * limit, MAX_PAGE_SIZE)) {
         /** @type {HistoryReply} */
         const page = await this.#connection.request("history", {
           channel: `#${channel}`,
           after,
-          limit: PAGE_SIZE,
+          limit,
         });
         if (mayRewind && page.partition_start && page.partition_start < range.after) {
           mayRewind = false;
