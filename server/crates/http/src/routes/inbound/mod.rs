@@ -129,6 +129,8 @@ impl HttpSession {
 
         let mut stored = None;
         if let Some((name, content)) = file {
+            // A retry can bring the file. But an alert must page even if the disk is full.
+            let may_wait = message.alert.is_none() && self.shared.server.has_shared_database();
             body.replace(content);
             publication.filename = Some(name.clone().into());
             match Box::pin(self.store_attachment(&publication, request, body)).await {
@@ -138,8 +140,7 @@ impl HttpSession {
                     let image = std::mem::take(&mut message.image);
                     message.push_line(&image);
                 }
-                // The retry brings the file. But an alert must page even if the disk is full.
-                Err(error) if error.status() == 503 && message.alert.is_none() => {
+                Err(error) if error.status() == 503 && may_wait => {
                     return Err(error);
                 }
                 // The message still arrives.
