@@ -235,7 +235,7 @@ fn open_postgres(selector: &ServerSelector, store: &PostgresUrl) -> anyhow::Resu
 /// terminal, or else one line for every 10%.
 fn copy(from: &mut dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
     // A server that has crashed leaves acknowledged messages in its journal.
-    hubbub_store::journal::recover_all(from, None)?;
+    hubbub_store::journal::recover_all(from)?;
 
     let is_terminal = io::stderr().is_terminal();
     let mut last_step = None;

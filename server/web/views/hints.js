@@ -70,7 +70,7 @@ export const HINTS = {
       "Others who have joined keep it, empty, until they leave. A new message creates it again.",
     history: "The oldest messages are deleted when a limit is reached.",
     defaultHistory: (period) =>
-      `For now, messages are kept ${period}. Once you change this, each is saved before it is delivered.`,
+      `For now, what people type stays, and other messages are kept ${period}. A period that you choose applies to all.`,
     privateMembers: "Only they and the admins can read this channel, with all earlier messages.",
     publicMembers: "This channel is public. People join and leave it themselves.",
   },

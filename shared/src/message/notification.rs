@@ -18,7 +18,7 @@ pub const DEFAULT_PRIORITY: u8 = 3;
 pub const URGENT_PRIORITY: u8 = 4;
 
 /// The header that a chat client sets to `true` on messages that its user has typed. Only such a
-/// message does not notify its sender.
+/// message does not notify its sender, and outlasts a retention that nobody has chosen.
 pub const TYPED: &str = "typed";
 
 /// The size in bytes to which the hub shortens a title from another format. The value is ntfy's.
@@ -73,7 +73,7 @@ pub struct Attachment {
     /// The file size in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
-    /// When the download URL expires, in Unix seconds.
+    /// When the download URL expires, in Unix seconds. The hub's own files last as long as their message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
 }

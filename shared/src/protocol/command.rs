@@ -244,10 +244,11 @@ commands! {
         [opt("match", Word), opt("configured", JsonOnly)] AnyPermission + Scripts -> Channels, ReadOnly;
     Lookup "lookup" [] "NAME" "show the channel that an MQTT topic such as home/door stands for"
         [req("name", Word)] AnyPermission + Scripts -> Lookup, ReadOnly;
-    Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
+    Create "create" ["createchannel"] "CHANNEL [keep=TIME [force=on]] [TOPIC…]"
         "create a permanent channel; keep=30d makes it durable, and retains its messages for 30 \
-         days"
-        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine), opt("dry_run", JsonOnly)]
+         days; force=on lets a shorter retention delete messages at once"
+        [req("channel", Word), opt("keep", Flag), opt("force", Flag), opt("topic", RestOfLine),
+         opt("dry_run", JsonOnly)]
         Write(Channel) + Scripts + SharedDatabase + RateLimited -> Create;
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
         [req("channel", Word), opt("topic", RestOfLine)]
@@ -327,7 +328,7 @@ commands! {
     Private "private" [] "create|add|remove|off CHANNEL [NAME…]"
         "create a channel that only its members can read, add or remove members, or make it public"
         [req("action", Choice(&["create", "add", "remove", "off"])), req("channel", Word),
-         opt("members", Words), opt("replace", JsonOnly)]
+         opt("members", Words), opt("replace", JsonOnly), opt("exclusive", JsonOnly)]
         AnyPermission + SharedDatabase + RateLimited -> Members;
     Members "members" [] "CHANNEL"
         "list the members of a private channel, or the accounts that follow a public one"

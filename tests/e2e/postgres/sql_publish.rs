@@ -152,6 +152,34 @@ fn invalid_arguments_raise_sql_error() {
     assert_eq!(eve.event().get("from"), "shop");
 }
 
+#[test]
+#[ignore = "system test"]
+fn default_privileges_admit_nobody() {
+    let pg = postgres::shared();
+    let url = pg.create_database();
+    let set_up = "CREATE ROLE visitor LOGIN;
+        ALTER DEFAULT PRIVILEGES IN SCHEMA public GRANT ALL ON FUNCTIONS TO visitor";
+    pg.sql(&url, set_up);
+    let restart = || with_postgres(&url, hub::builder()).start().kill();
+    let may_publish = || {
+        let select = "SELECT hubbub_publish('ops', 'x')";
+        pg.try_sql(&url.replace("hubbub@", "visitor@"), select)
+            .is_ok()
+    };
+    restart();
+    assert!(!may_publish());
+
+    let grant = "GRANT EXECUTE ON FUNCTION hubbub_publish(text, text, jsonb, text) TO visitor";
+    pg.sql(&url, grant);
+    restart();
+    assert!(may_publish());
+
+    // This is the state after an upgrade.
+    pg.sql(&url, "UPDATE hubbub.hub SET restricted_function = 0");
+    restart();
+    assert!(!may_publish());
+}
+
 /// If the SQL function accepted a channel name that the server rejects, the message would remain in
 /// `hubbub.incoming` forever.
 #[test]

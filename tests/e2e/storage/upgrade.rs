@@ -206,9 +206,24 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     });
     beta.operator().call("publish orders before").ok();
 
-    storage.sql("DROP TABLE lost_server");
-    storage.sql("DROP TABLE network_partition");
-    storage.sql("DROP TABLE unmarked_write_behind");
+    for undo in [
+        "DROP TABLE lost_server",
+        "DROP TABLE network_partition",
+        "DROP TABLE unmarked_write_behind",
+        "DROP INDEX message_typed",
+        "DROP INDEX message_attached",
+        "DROP INDEX attachment_check",
+        "DROP INDEX attachment_kept",
+        "ALTER TABLE channel DROP COLUMN typed_messages",
+        "ALTER TABLE channel DROP COLUMN typed_bytes",
+        "ALTER TABLE attachment DROP COLUMN check_ms",
+        "ALTER TABLE attachment DROP COLUMN is_kept",
+    ] {
+        storage.sql(undo);
+    }
+    if storage.postgres_url().is_some() {
+        storage.sql("ALTER TABLE hub DROP COLUMN restricted_function");
+    }
     beta.terminate();
     beta.wait_exit();
     let _beta = new_beta().start();

@@ -1,22 +1,32 @@
-//! The expiry of attachments.
+//! The expiry and eviction of attachments.
 
-use crate::fixture::text;
-use hubbub_simulation::{DAY, DatabaseFault, HOUR, Hub, MINUTE, World, simulate, wait};
+use crate::fixture::{Fixture, text};
+use hubbub_simulation::{DAY, HOUR, Hub, MINUTE, SECOND, World, simulate, wait};
 
-simulate!(expired_and_incomplete_attachments_are_hidden_and_removed);
+simulate!(
+    unused_and_incomplete_attachments_are_removed,
+    file_lasts_as_long_as_its_message,
+    admins_are_told_before_a_kept_file_is_evicted,
+);
 
-/// Publishes a file, and returns its name.
-fn upload(hub: &Hub) -> String {
-    let response = hub.http("PUT /ops", &["Filename: a"], "x").ok();
+/// Sends a file of `bytes` bytes to `path`, and returns its name.
+fn upload_to(hub: &Hub, path: &str, bytes: usize) -> String {
+    let request = format!("PUT {path}");
+    let response = hub.http(&request, &["Filename: a"], "x".repeat(bytes)).ok();
     let url = text(&response["attachment"]["url"]);
     url.rsplit('/').next().unwrap().to_owned()
+}
+
+/// Uploads a file without a message, and returns its name.
+fn upload(hub: &Hub) -> String {
+    upload_to(hub, "/v1/file?for=ops", 1)
 }
 
 fn download_status(hub: &Hub, name: &str) -> u32 {
     hub.http(&format!("GET /file/{name}"), &[], "").status
 }
 
-fn expired_and_incomplete_attachments_are_hidden_and_removed(world: &World) {
+fn unused_and_incomplete_attachments_are_removed(world: &World) {
     let hub = world.hub().start();
     let expired = upload(&hub);
     world.fast_forward(7 * DAY - MINUTE);
@@ -36,12 +46,9 @@ fn expired_and_incomplete_attachments_are_hidden_and_removed(world: &World) {
 
     let hub = world.hub().start();
     assert_eq!(download_status(&hub, &incomplete), 404);
-    world.set_database_fault(Some(DatabaseFault::RejectsCommits));
-    world.fast_forward(2 * MINUTE);
-    assert_eq!(download_status(&hub, &expired), 404);
-    world.set_database_fault(None);
 
     world.fast_forward(HOUR);
+    assert_eq!(download_status(&hub, &expired), 404);
     assert_eq!(download_status(&hub, &recent), 200);
     let rows = "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
     assert_eq!(world.sql(rows), ["1|1"]);
@@ -49,4 +56,39 @@ fn expired_and_incomplete_attachments_are_hidden_and_removed(world: &World) {
         world.sql("SELECT DISTINCT bytes FROM attachment_usage"),
         ["4096"]
     );
+}
+
+fn file_lasts_as_long_as_its_message(world: &World) {
+    let hub = world.hub().args(["--history-age=10d"]).start();
+    hub.operator().call("create kept keep=forever").ok();
+    let files = ["/ops", "/kept"].map(|path| upload_to(&hub, path, 1));
+    let statuses = || files.each_ref().map(|name| download_status(&hub, name));
+    world.fast_forward_roughly(9 * DAY);
+    assert_eq!(statuses(), [200, 200]);
+    world.fast_forward_roughly(3 * DAY);
+    assert_eq!(statuses(), [404, 200]);
+}
+
+fn admins_are_told_before_a_kept_file_is_evicted(world: &World) {
+    let mut f = Fixture::start(world.hub().args(["--files=1MiB"]));
+    f.run("create kept keep=forever");
+    let is_told = |f: &mut Fixture| {
+        world.advance(10 * SECOND);
+        f.run("alerts $sys.alerts")
+            .to_string()
+            .contains(r#""files""#)
+    };
+    let first = upload_to(&f.hub, "/kept", 50_000);
+    for _ in 0..30 {
+        upload_to(&f.hub, "/camera", 50_000);
+    }
+    assert!(!is_told(&mut f));
+
+    let mut count = 1;
+    while count < 30 && !is_told(&mut f) {
+        upload_to(&f.hub, "/kept", 50_000);
+        count += 1;
+    }
+    assert!(count > 5, "{count}");
+    assert_eq!(download_status(&f.hub, &first), 200);
 }

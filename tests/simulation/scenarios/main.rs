@@ -4,6 +4,7 @@
 
 mod access;
 mod attachments;
+mod channels;
 mod credentials;
 mod direct;
 mod disk_shares;
@@ -15,6 +16,7 @@ mod mqtt;
 mod paging;
 mod queues;
 mod random;
+mod retention;
 mod saved;
 mod schedules;
 mod sso;

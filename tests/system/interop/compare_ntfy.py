@@ -49,7 +49,9 @@ def normalize(event):
     for action in event.get("actions", []):
         del action["id"]
     attachment = event.get("attachment", {})
-    if attachment.pop("expires", None):
+    # Hubbub keeps a file as long as its message.
+    attachment.pop("expires", None)
+    if "size" in attachment:
         del attachment["url"]
         attachment["type"] = attachment["type"].split(";")[0]
     return event

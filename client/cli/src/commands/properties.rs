@@ -113,25 +113,35 @@ pub(crate) struct CreateArgs {
     /// Make the channel durable with this retention, such as 30d; none removes the setting
     #[arg(long, value_name = "RETENTION")]
     keep: Option<String>,
-    /// Channel topic, optionally preceded by keep=RETENTION, which is the same as --keep
+    /// Let a shorter retention delete messages at once
+    #[arg(long)]
+    force: bool,
+    /// Channel topic, optionally preceded by keep=RETENTION and force=on, which equal the options
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     topic: Vec<String>,
 }
 
 /// Runs `hubbub create`.
 pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> {
-    // A leading `keep=TIME` sets the retention, as in the `create` command of the hub's text
-    // protocol.
-    let keep = args
-        .topic
-        .first()
-        .and_then(|word| word.strip_prefix("keep="));
-    let topic = joined(&args.topic[usize::from(keep.is_some())..], " ");
-    if keep.is_some() && args.keep.is_some() {
-        return Err(Failure::usage("pass either --keep or keep=, not both"));
+    // Options may precede the topic, as in the `create` command of the hub's text protocol.
+    let mut keep = args.keep.as_deref();
+    let mut force = args.force;
+    let mut words = args.topic.as_slice();
+    while let [word, rest @ ..] = words {
+        if matches!(word.as_str(), "force=on" | "--force") {
+            force = true;
+        } else if let Some(value) = word.strip_prefix("keep=") {
+            if keep.replace(value).is_some() {
+                return Err(Failure::usage("pass either --keep or keep=, not both"));
+            }
+        } else {
+            break;
+        }
+        words = rest;
     }
-    let keep = keep.or(args.keep.as_deref());
-    let params = json!({ "channel": args.channel, "topic": topic, "keep": keep });
+    let topic = joined(words, " ");
+    let force = force.then_some(true);
+    let params = json!({ "channel": args.channel, "topic": topic, "keep": keep, "force": force });
 
     let hub = Runner::connect(globals, TokenUse::User).await?;
     let channel = &args.channel;

@@ -62,6 +62,11 @@ impl Tasks {
         let server = &self.server;
         let _ = server.channel_sync.refresh().await;
         let _ = server.delivery.refresh().await;
+        // Only now is it known which servers are running. If this fails, reads try again.
+        let _ = (server
+            .store
+            .recover_journals(&server.cluster.peers.origins()))
+        .await;
     }
 
     /// Starts the tasks that publish messages, and pings `watchdog` while the hub can page. Call

@@ -121,7 +121,6 @@ fn paging_includes_messages_with_equal_hlc() {
                     at,
                     ..Record::default()
                 },
-                None,
             )?;
         }
         Ok(())

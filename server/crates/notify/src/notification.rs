@@ -251,8 +251,8 @@ impl OutboundMessage {
     /// Returns a copy whose attachment is below `hub_url`, if the file was uploaded to a loopback
     /// address. Its URL then has that host, unless the hub has a base URL.
     pub(crate) fn with_reachable_attachment(&self, hub_url: &str) -> Option<OutboundMessage> {
-        // Only the hub's own files expire.
-        let mut file = self.attachment().filter(|file| file.expires.is_some())?;
+        // Only the hub's own files have a known size.
+        let mut file = self.attachment().filter(|file| file.size.is_some())?;
         let url = Url::parse(&file.url).ok()?;
         if !matches!(url.host_str()?, "localhost" | "127.0.0.1" | "[::1]") {
             return None;

@@ -14,3 +14,13 @@ CREATE TABLE unmarked_write_behind (
 
 -- The runs of servers that a peer has declared dead, and that have not returned.
 CREATE TABLE lost_server (origin TEXT NOT NULL PRIMARY KEY, hlc BIGINT NOT NULL);
+
+-- What people have typed outlasts a retention that nobody has chosen. See src/messages/retention/typed.rs.
+CREATE INDEX message_typed ON message (channel, hlc) WHERE headers LIKE '%"typed":%';
+
+-- An attachment lasts as long as a message refers to it. See server/crates/app/src/attachments/lifetime.rs.
+CREATE INDEX message_attached ON message (hlc) WHERE headers LIKE '%/file/%';
+ALTER TABLE attachment ADD COLUMN check_ms BIGINT NOT NULL DEFAULT 0; -- when to look for that message next
+ALTER TABLE attachment ADD COLUMN is_kept BOOLEAN NOT NULL DEFAULT false; -- whether it is evicted last
+CREATE INDEX attachment_check ON attachment (check_ms) WHERE state = 1;
+CREATE INDEX attachment_kept ON attachment (owner, charged) WHERE state = 1 AND is_kept;

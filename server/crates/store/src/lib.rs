@@ -163,6 +163,9 @@ pub struct ChannelState {
     pub messages: u64,
     /// The total [`Record::bytes`] of the stored messages.
     pub bytes: u64,
+    /// The part of `messages` and `bytes` that people had typed when the channel was last shrunk.
+    pub typed_messages: u64,
+    pub typed_bytes: u64,
 }
 
 /// A batch of published messages whose idempotency keys share a prefix and have consecutive numeric

@@ -67,8 +67,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     },
     Migration {
         common: include_str!("../schema/114.sql"),
-        sqlite: "",
-        postgres: "",
+        sqlite: include_str!("../schema/114.sqlite.sql"),
+        postgres: include_str!("../schema/114.postgres.sql"),
     },
 ];
 

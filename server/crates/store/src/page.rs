@@ -25,9 +25,14 @@ macro_rules! select_messages {
 /// fields of [`crate::Expiry`].
 macro_rules! is_live {
     () => {
-        "coalesce(at_ms >= $2 - (SELECT CASE WHEN is_durable THEN max_age_ms ELSE $3 END
-            FROM channel \
-         WHERE id = message.channel), true)"
+        concat!(
+            "coalesce(at_ms >= $2 - (SELECT CASE WHEN ",
+            $crate::is_typed!(),
+            " AND ",
+            $crate::is_automatic!(),
+            " THEN NULL WHEN is_durable THEN max_age_ms ELSE $3 END
+            FROM channel WHERE id = message.channel), true)"
+        )
     };
 }
 pub(crate) use is_live;

@@ -22,19 +22,6 @@ const NOTICES: &[Notice] = &[
                `hubbub rotation list`",
     },
     Notice {
-        version: 108,
-        affected: "SELECT name FROM channel
-            WHERE is_durable AND is_permanent AND max_bytes = 4194304
-                AND max_age_ms IN (
-                    SELECT 2592000000 UNION SELECT CAST(entry AS BIGINT) * 1000 FROM access
-                    WHERE key = 'policy/history-age')
-                AND name IN (SELECT channel FROM monitor WHERE counts_activity)
-            ORDER BY name",
-        text: "a monitor no longer makes a device's channel durable, so the next reading \
-               deletes all but the latest 10,000; to keep them, go back to the previous release \
-               and its backup, and first run `hubbub create CHANNEL keep=30d` for each of these",
-    },
-    Notice {
         version: 109,
         affected: "SELECT DISTINCT person FROM destination
             WHERE person IS NOT NULL AND conditions LIKE '%\"hours\"%'

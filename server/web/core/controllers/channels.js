@@ -14,9 +14,8 @@ import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
 import { mentionedChannels, TEAM_RETENTION } from "../channels.js";
 import { hasCode } from "../connection.js";
-import { channelArgument, channelKey, kindOf, matchesPattern, nameOf } from "../names.js";
+import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
 import { foldName } from "../people.js";
-import { discardStored } from "../timeline.js";
 
 /**
  * @typedef {object} ChannelData
@@ -99,10 +98,12 @@ export class ChannelController {
   }
 
   /**
-   * Lists the channels again if a message may mention one that was created since the last time.
+   * Lists the channels again if one was deleted, or if a message may mention one that was created
+   * since the last time.
    * @param {HubEvent} event
    */
   handleEvent(event) {
+    if (event.event === "notice" && event.code === "deleted") this.handleReady();
     if (event.event !== "message" && event.event !== "direct") return;
     if (this.#mentionTimer || !mentionedChannels(this.#store.state, event.data).hasUnknown) return;
     const delay = this.#mentionRefreshAt + MENTION_REFRESH_INTERVAL_MS - Date.now();
@@ -188,9 +189,17 @@ export class ChannelController {
   /**
    * @param {string} name
    * @param {string} keep Such as `30days/1.0GiB`.
+   * @param {boolean} force Whether the user has agreed that older messages are deleted.
+   * @returns {Promise<boolean>} `false` if nothing was changed, because that needs `force`.
    */
-  async setRetention(name, keep) {
-    await this.#connection.request("create", { channel: `#${name}`, keep });
+  async setRetention(name, keep, force) {
+    try {
+      await this.#connection.request("create", { channel: `#${name}`, keep, force });
+      return true;
+    } catch (error) {
+      if (!force && hasCode(error, "bad-argument")) return false;
+      throw error;
+    }
   }
 
   /**
@@ -201,9 +210,6 @@ export class ChannelController {
     await this.#connection.request("delete", { channel: `#${name}` });
     this.#openAsMember = undefined;
     await this.#navigation.leave(channelKey(name));
-    for (const conversation of this.#store.state.conversations.values()) {
-      if (matchesPattern(nameOf(conversation.key), name)) discardStored(conversation);
-    }
     this.#navigation.navigate("/?list");
   }
 
@@ -214,12 +220,17 @@ export class ChannelController {
   }
 
   /**
-   * Creates and opens a private channel.
+   * Creates and opens a private channel. Throws if a channel of that name exists.
    * @param {string} name
    * @param {string[]} members The hub adds the user.
    */
   async createPrivate(name, members) {
-    await this.#connection.request("private", { action: "create", channel: `#${name}`, members });
+    await this.#connection.request("private", {
+      action: "create",
+      channel: `#${name}`,
+      members,
+      exclusive: true,
+    });
     this.#navigation.open(channelKey(name));
   }
 

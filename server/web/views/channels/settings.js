@@ -112,15 +112,20 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
       it,
       it ? describeRetention(`/${it}`) : "of any size",
     ]);
-    const work = () => save(channels.setRetention(name, keep));
+    const work = () => save(channels.setRetention(name, keep, true));
     const prompt = {
       question: "Shorten the history?",
       consequence: "Older messages are deleted for good.",
       answer: "Shorten",
     };
     const isChanged = draft.period !== current.period || draft.size !== current.size;
-    const submit = () =>
-      isShorter(keep, retention) ? retentionTask.ask(prompt, work) : retentionTask.run(work);
+    const ask = () => retentionTask.ask(prompt, work);
+    // Even a longer period can delete messages, because the default one spares those of people.
+    const askIfLossy = async () => {
+      const change = channels.setRetention(name, keep, false);
+      return (await change) ? save(change) : ask();
+    };
+    const submit = () => (isShorter(keep, retention) ? ask() : retentionTask.run(askIfLossy));
     return form(
       { submit },
       line(

@@ -55,7 +55,7 @@ mod sqlite {
     on_backend!(Sqlite: released_databases_are_usable, released_schemas_are_frozen);
     on_backend!(Sqlite: #[ignore = "slow system test"] recorder_works);
     on_backend!(Sqlite: tokens_that_a_ban_had_disabled_stay_dead, rotations_note_the_upgrade);
-    on_backend!(Sqlite: only_readings_stop_being_durable, changes_of_behavior_are_announced);
+    on_backend!(Sqlite: devices_keep_their_retention, changes_of_behavior_are_announced);
 }
 
 mod postgres {
@@ -64,7 +64,7 @@ mod postgres {
         #[ignore = "system test"] released_schemas_are_frozen,
         #[ignore = "system test"] recorder_works,
         #[ignore = "system test"] tokens_that_a_ban_had_disabled_stay_dead,
-        #[ignore = "system test"] only_readings_stop_being_durable,
+        #[ignore = "system test"] devices_keep_their_retention,
         #[ignore = "system test"] changes_of_behavior_are_announced,
         #[ignore = "system test"] rotations_note_the_upgrade
     );
@@ -138,31 +138,13 @@ fn rotations_note_the_upgrade(backend: Backend) {
     });
 }
 
-/// In 0.3.0, every monitor made its channel durable. A retention that somebody has chosen stays.
-fn only_readings_stop_being_durable(backend: Backend) {
+/// In 0.3.0, every monitor made its channel durable. Ending that would cut a device's history.
+fn devices_keep_their_retention(backend: Backend) {
     let path = fixtures_dir().join("0.3.0").join(file_name(backend));
-    let dump = std::fs::read_to_string(path).unwrap();
-    let schema = if backend == Backend::Postgres {
-        "hubbub."
-    } else {
-        ""
-    };
-    let choice =
-        format!("UPDATE {schema}channel SET max_bytes = NULL WHERE name = 'home.cellar';\n");
-    for (change, expected) in [
-        ("", &["backups"][..]),
-        (&choice, &["backups", "home.cellar"]),
-    ] {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, dump.clone() + change).unwrap();
-        World::run_on_dump(backend, file.path(), |world| {
-            let select =
-                "SELECT name FROM channel WHERE monitored = 1 AND is_durable ORDER BY name";
-            assert_eq!(world.sql(select), expected);
-            let is_announced = notices(world).iter().any(|text| text.contains("keep=30d"));
-            assert_eq!(is_announced, !expected.contains(&"home.cellar"));
-        });
-    }
+    World::run_on_dump(backend, &path, |world| {
+        let select = "SELECT name FROM channel WHERE monitored = 1 AND is_durable ORDER BY name";
+        assert_eq!(world.sql(select), ["backups", "home.cellar"]);
+    });
 }
 
 /// Returns the warnings about what the upgrade has changed.
@@ -175,7 +157,6 @@ fn notices(world: &World) -> Vec<String> {
 fn changes_of_behavior_are_announced(backend: Backend) {
     let from_0_3 = [
         ("rotation list", ": ops"),
-        ("keep=30d", ": home.cellar"),
         ("quiet hours", ": bob"),
         ("MQTT", ": home.cellar"),
     ];

@@ -333,6 +333,7 @@ mod tests {
         "action",
         "assume",
         "dry_run",
+        "exclusive",
         "immediately",
         "preview",
         "replace",
@@ -348,7 +349,7 @@ mod tests {
             (Op::Allow, Kind::Access, &["subject", "access"]),
             (Op::Deny, Kind::Access, &["subject"]),
             (Op::Token, Kind::Token, &[]),
-            (Op::Create, Kind::Channel, &[]),
+            (Op::Create, Kind::Channel, &["force"]),
             (Op::Private, Kind::Channel, &[]),
             // The length of an override.
             (Op::Rotation, Kind::Rotation, &["for"]),

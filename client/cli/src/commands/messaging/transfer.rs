@@ -3,7 +3,7 @@
 use crate::commands::target;
 use chrono::DateTime;
 use clap::Args;
-use hubbub_client::reply::{HistoryReply, ImportReply};
+use hubbub_client::reply::{ChannelsReply, HistoryReply, ImportReply};
 use hubbub_client::{Client, Code, Error, Message};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
@@ -13,6 +13,7 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::{is_system_channel, strip_hash};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::BTreeSet;
@@ -45,6 +46,7 @@ pub(crate) async fn export(
 ) -> Result<(), Failure> {
     let client = connect(globals).await?;
     let channel = target::resolve(&client, channel).await?;
+    let is_private = is_private(&client, &channel).await?;
     let mut out = Output::lock();
     // Progress output would interleave with the messages on a terminal.
     let mut progress = MessageCounter::new(!std::io::stdout().is_terminal());
@@ -59,7 +61,10 @@ pub(crate) async fn export(
         let mut lines = Vec::new();
         for message in &page.messages {
             // The message was parsed from JSON, so serializing it cannot fail.
-            let json = serde_json::to_string(message).unwrap_or_default();
+            let mut json = serde_json::to_string(message).unwrap_or_default();
+            if is_private {
+                json.insert_str(json.len() - 1, r#","private":true"#);
+            }
             push_json(&json, &mut lines);
             lines.push(b'\n');
         }
@@ -102,6 +107,17 @@ pub(crate) async fn export(
     )))
 }
 
+/// Returns `true` if `channel` is a private channel. A wildcard never matches one.
+async fn is_private(client: &Client, channel: &str) -> Result<bool, Failure> {
+    if channel.contains(['*', '>']) || is_system_channel(strip_hash(channel)) {
+        return Ok(false);
+    }
+    let list: ChannelsReply = client
+        .command("channels", json!({ "match": channel }))
+        .await?;
+    Ok(list.channels.iter().any(|row| row.private))
+}
+
 /// Import messages exported with history --export
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -110,8 +126,9 @@ Examples:
   hubbub import ops.jsonl
   ssh other hubbub history ops --export | hubbub import
 
-Messages keep their time, sender, headers and ID, so importing them again has no effect. Only the most recent \
-messages are retained unless the channel is durable (hubbub create ops keep=30d).
+Messages keep their time, sender, headers and ID, so importing them again has no effect. The import fails if \
+the channel would not keep them all (hubbub create ops keep=forever), or if they are from a private channel and this \
+one is not private (hubbub private create leads ann bob).
 
 Requires admin privileges.")]
 pub(crate) struct ImportArgs {
@@ -185,7 +202,7 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
     let mut summary = format!("imported {}", pluralize(added, "message"));
     if let skipped @ 1.. = count - added.min(count) {
         summary +=
-            &format!("; skipped {skipped} already present or outside the channel's retention");
+            &format!("; skipped {skipped} already present or older than the channel's retention");
     }
     let result = json!({ "read": count, "added": added });
     print_result(globals.json, &result, |out| out.line(&summary))?;

@@ -6,6 +6,7 @@
 //!
 //! The `state` column is 0 during the upload, 1 once it is complete, and 2 after deletion.
 
+use super::lifetime;
 use hubbub_shared::Timestamp;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::{Error, FromRow, Param, Row, Sql, SqlExt, ToParam};
@@ -89,9 +90,10 @@ pub(crate) fn create(
     let owner = owner(tenant);
     charge(sql, &owner, 0)?;
     let insert =
-        "INSERT INTO attachment (name, channel, owner, created_ms, size, charged, filename)
-        VALUES ($1, $2, $3, now_ms(), 0, 0, $4) RETURNING id";
-    sql.query_one(insert, &[&name, &channel, &owner, &filename])
+        "INSERT INTO attachment (name, channel, owner, created_ms, size, charged, filename, is_kept)
+        VALUES ($1, $2, $3, now_ms(), 0, 0, $4, $5) RETURNING id";
+    let is_kept = lifetime::is_kept_in(sql, channel)?;
+    sql.query_one(insert, &[&name, &channel, &owner, &filename, &is_kept])
 }
 
 /// Writes up to [`CHUNK_BYTES`] at `offset`, which must be a multiple of the chunk size. Returns
@@ -115,19 +117,14 @@ pub(crate) fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
 
 /// Makes an attachment visible.
 ///
-/// Returns the new creation time, or `None` if the attachment was deleted or is missing a chunk.
+/// Returns `false` if the attachment was deleted or is missing a chunk.
 /// Chunks are committed without an fsync, so a database crash can lose the latest ones.
-pub(crate) fn complete(
-    sql: &mut dyn Sql,
-    id: i64,
-    size: usize,
-) -> Result<Option<Timestamp>, Error> {
+pub(crate) fn complete(sql: &mut dyn Sql, id: i64, size: usize) -> Result<bool, Error> {
     let update = "UPDATE attachment
         SET state = 1, size = $2, created_ms = now_ms()
         WHERE id = $1 AND state = 0
-            AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $3
-        RETURNING created_ms";
-    sql.query_opt(update, &[&id, &size, &size.div_ceil(CHUNK_BYTES)])
+            AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $3";
+    Ok(sql.execute(update, &[&id, &size, &size.div_ceil(CHUNK_BYTES)])? > 0)
 }
 
 /// Charges `bytes` to the owner of a complete attachment, without checking quotas. Returns `false`
@@ -142,16 +139,10 @@ pub(crate) fn set_charge(sql: &mut dyn Sql, id: i64, bytes: u64) -> Result<bool,
     Ok(true)
 }
 
-/// Returns a complete attachment that is younger than `max_age_ms`.
-pub(crate) fn find(
-    sql: &mut dyn Sql,
-    name: &str,
-    max_age_ms: i64,
-) -> Result<Option<StoredAttachment>, Error> {
-    let select = "SELECT id, size, filename
-        FROM attachment
-        WHERE name = $1 AND state = 1 AND created_ms > now_ms() - $2";
-    sql.query_opt(select, &[&name, &max_age_ms])
+/// Returns a complete attachment.
+pub(crate) fn find(sql: &mut dyn Sql, name: &str) -> Result<Option<StoredAttachment>, Error> {
+    let select = "SELECT id, size, filename FROM attachment WHERE name = $1 AND state = 1";
+    sql.query_opt(select, &[&name])
 }
 
 /// Returns the chunk that starts at an offset, unless it was purged.
@@ -164,43 +155,49 @@ pub(crate) fn read_chunk(
     sql.query_opt(select, &[&id, &offset])
 }
 
-/// Returns the next page of a tenant's attachments that count toward its quota, oldest first.
-/// `after` is the [`EvictionCandidate::cursor`] at which the previous page ended.
+/// Returns the next page of a tenant's attachments that count toward its quota, oldest first, either
+/// the [kept](lifetime) ones or the others. `after` is the [`EvictionCandidate::cursor`] at which the previous page ended.
 pub(crate) fn oldest_by_owner(
     sql: &mut dyn Sql,
     tenant: Tenant,
+    is_kept: bool,
     after: (Timestamp, i64),
 ) -> Result<Vec<EvictionCandidate>, Error> {
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
+            AND is_kept = $4
         ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner(tenant), &after.0, &after.1])
+    sql.query(select, &[&owner(tenant), &after.0, &after.1, &is_kept])
 }
 
 /// Like [`oldest_by_owner`], but returns the complete attachments of all other owners.
 pub(crate) fn oldest_by_other_owners(
     sql: &mut dyn Sql,
     tenant: Tenant,
+    is_kept: bool,
     after: (Timestamp, i64),
 ) -> Result<Vec<EvictionCandidate>, Error> {
     let select = "SELECT created_ms, id, charged
         FROM attachment
-        WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3)
+        WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3) AND is_kept = $4
         ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner(tenant), &after.0, &after.1])
+    sql.query(select, &[&owner(tenant), &after.0, &after.1, &is_kept])
 }
 
-/// Returns the ids of up to 500 attachments that are older than `max_age_ms`, or are incomplete and
-/// have been idle for `max_upload_ms`.
-pub(crate) fn expired(
-    sql: &mut dyn Sql,
-    max_age_ms: i64,
-    max_upload_ms: i64,
-) -> Result<Vec<i64>, Error> {
-    let select = "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
-        UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1
-        LIMIT 500";
-    sql.query(select, &[&max_age_ms, &max_upload_ms])
+/// Returns the ids of up to 500 incomplete attachments that have been idle for `max_idle_ms`.
+pub(crate) fn abandoned(sql: &mut dyn Sql, max_idle_ms: i64) -> Result<Vec<i64>, Error> {
+    let select =
+        "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $1 LIMIT 500";
+    sql.query(select, &[&max_idle_ms])
+}
+
+/// Returns each owner of [kept](lifetime) attachments, with their charge in bytes.
+pub(crate) fn kept_usage(sql: &mut dyn Sql) -> Result<Vec<(Tenant, u64)>, Error> {
+    let select = "SELECT owner, CAST(sum(charged) AS BIGINT) FROM attachment
+        WHERE state = 1 AND is_kept GROUP BY owner";
+    let rows: Vec<(String, u64)> = sql.query(select, &[])?;
+    let parse = |(owner, bytes): (String, u64)| (Tenant::from_stored(&owner), bytes);
+    Ok(rows.into_iter().map(parse).collect())
 }
 
 /// Deletes attachments, and releases their quota.

@@ -3,28 +3,31 @@
 //! Authorization is the caller's responsibility.
 
 pub(crate) mod db;
+mod lifetime;
+pub(crate) mod quota;
 
+use self::lifetime::Check;
+use self::quota::{FileUsage, select_victims};
+use crate::context::Server;
 use bytes::Bytes;
 use hubbub_auth::random_secret;
-use hubbub_broker::quota::{self, Tenant};
+use hubbub_broker::quota::{Tenant, exceeded};
 use hubbub_broker::{ClockMonitor, Now};
 use hubbub_net::rt;
+use hubbub_shared::clock;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_ATTACHMENT_BYTES, MAX_INCOMPLETE_UPLOAD_BYTES};
-use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Store;
 use hubbub_store::messages::retention::purge_attachments;
-use hubbub_store::{Error, Sql};
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use db::{CHUNK_BYTES, StoredAttachment};
+pub use lifetime::UNUSED_LIFETIME_MS;
 
-/// How long an attachment is stored unless it is evicted, in milliseconds.
-pub const RETENTION_MS: i64 = 7 * 86_400_000;
 /// Minimum quota charge per attachment, in bytes (one database page).
 pub const MIN_CHARGE: usize = 4 << 10;
 /// Time without a new chunk after which an incomplete upload is considered abandoned, in
@@ -68,7 +71,7 @@ pub struct UploadTarget<'a> {
 pub struct Upload {
     attachments: Arc<Attachments>,
     name: String,
-    /// The description for a message, without the size and the expiry time.
+    /// The description for a message, without the size.
     description: Attachment,
     tenant: Tenant,
     id: i64,
@@ -80,11 +83,12 @@ pub struct Upload {
 }
 
 impl Attachments {
-    /// Creates an attachment store of at most `budget` bytes in `store`.
-    pub fn new(store: &Arc<Store>, budget: u64) -> Attachments {
+    /// Creates an attachment store of at most `budget` bytes in the database of `server`.
+    pub fn new(server: &Server, budget: u64) -> Attachments {
+        let _ = server.paging.file_budget.set(budget);
         Attachments {
             budget,
-            store: store.clone(),
+            store: server.store.clone(),
             write_lock: futures::lock::Mutex::new(()),
             in_flight_bytes: Mutex::default(),
         }
@@ -199,7 +203,7 @@ impl Attachments {
         tenant: u64,
     ) -> Result<Option<StoredAttachment>, ProtocolError> {
         self.store
-            .query(tenant, move |sql| db::find(sql, &name, RETENTION_MS))
+            .query(tenant, move |sql| db::find(sql, &name))
             .await
     }
 
@@ -219,17 +223,18 @@ impl Attachments {
         Ok((skipped < chunk.len()).then(|| Bytes::from(chunk).slice(skipped..)))
     }
 
-    /// Periodically removes expired, abandoned and deleted attachments. Performs no writes if there
-    /// are none. Never returns.
+    /// Periodically removes expired, abandoned and deleted attachments. Performs no writes while
+    /// no attachment is due for a check. Never returns.
     pub async fn run_cleanup(&self) {
         let mut clock = None;
         loop {
             let read = self.store.query(Tenant::default().id, |sql| {
-                let expired = db::expired(sql, RETENTION_MS, UPLOAD_IDLE_TIMEOUT_MS)?;
-                let needs_purge = db::needs_purge(sql)?;
-                Ok((expired, needs_purge, hubbub_store::now(sql)?))
+                let now = hubbub_store::now(sql)?;
+                let abandoned = db::abandoned(sql, UPLOAD_IDLE_TIMEOUT_MS)?;
+                let checks = lifetime::check_due(sql, now)?;
+                Ok((abandoned, checks, db::needs_purge(sql)?, now))
             });
-            if let Ok((mut expired, needs_purge, wall)) = read.await {
+            if let Ok((mut abandoned, mut checks, needs_purge, wall)) = read.await {
                 // Expiry uses the database's clock, which may be on another machine. Expire nothing
                 // if that clock has jumped recently.
                 let now = Now {
@@ -238,9 +243,11 @@ impl Attachments {
                 };
                 let clock = clock.get_or_insert_with(|| ClockMonitor::new(now));
                 if !clock.is_steady(now) {
-                    expired.clear();
+                    abandoned.clear();
+                    checks.retain(|check| !check.has_expired());
                 }
-                if (needs_purge || !expired.is_empty()) && self.remove(expired).await.is_ok() {
+                let has_work = needs_purge || !abandoned.is_empty() || !checks.is_empty();
+                if has_work && self.clean(abandoned, checks).await.is_ok() {
                     // More may remain. The pause also lets other servers release the rows that they
                     // have locked.
                     rt::sleep(Duration::from_millis(100)).await;
@@ -251,10 +258,12 @@ impl Attachments {
         }
     }
 
-    async fn remove(&self, ids: Vec<i64>) -> Result<(), ProtocolError> {
-        self.store
-            .transact_without_fsync(move |sql| db::delete(sql, &ids))
-            .await?;
+    async fn clean(&self, abandoned: Vec<i64>, checks: Vec<Check>) -> Result<(), ProtocolError> {
+        let write = self.store.transact_without_fsync(move |sql| {
+            lifetime::apply(sql, &checks)?;
+            db::delete(sql, &abandoned)
+        });
+        write.await?;
         self.purge().await
     }
 
@@ -332,13 +341,15 @@ impl Upload {
             if !FileUsage::lock(sql, tenant, budget)?.fits_after_eviction(size) {
                 return Err(over_quota_error().into());
             }
-            Ok(db::complete(sql, id, size)?.ok_or_else(upload_deleted_error)?)
+            if !db::complete(sql, id, size)? {
+                return Err(upload_deleted_error().into());
+            }
+            Ok(())
         });
         self.size = size;
-        let expires_at = complete.await?.add_ms(RETENTION_MS);
+        complete.await?;
         Ok(Attachment {
             size: Some(size as u64),
-            expires: u64::try_from(expires_at.unix_ms() / 1000).ok(),
             ..self.description.clone()
         })
     }
@@ -385,7 +396,7 @@ impl Upload {
             return Err(if used == self.written {
                 over_quota_error()
             } else {
-                quota::exceeded("concurrent uploads")
+                exceeded("concurrent uploads")
             });
         }
 
@@ -437,92 +448,4 @@ fn upload_deleted_error() -> ProtocolError {
         Code::Storage,
         "the upload timed out or the file was deleted; upload it again",
     )
-}
-
-/// Attachment quota usage of one tenant and of the whole hub.
-#[derive(Clone, Copy)]
-struct FileUsage {
-    tenant: Tenant,
-    tenant_bytes: u64,
-    total_bytes: u64,
-    budget: u64,
-}
-
-impl FileUsage {
-    fn read(
-        sql: &mut dyn Sql,
-        tenant: Tenant,
-        total_bytes: u64,
-        budget: u64,
-    ) -> Result<FileUsage, Error> {
-        Ok(Self {
-            tenant,
-            tenant_bytes: db::usage(sql, tenant)?,
-            total_bytes,
-            budget,
-        })
-    }
-
-    /// Reads the usage and locks it until the transaction ends.
-    fn lock(sql: &mut dyn Sql, tenant: Tenant, budget: u64) -> Result<FileUsage, Error> {
-        let total_bytes = db::lock_usage(sql)?;
-        Self::read(sql, tenant, total_bytes, budget)
-    }
-
-    /// Returns the quota charge for an attachment of `size` bytes.
-    fn charge(self, size: usize) -> u64 {
-        self.budget.min(MIN_CHARGE as u64).max(size as u64)
-    }
-
-    /// Returns `true` if an attachment of `size` bytes fits after `freed` bytes are evicted.
-    fn fits(self, size: usize, freed: u64) -> bool {
-        let bytes = self.charge(size);
-        let used = self.total_bytes.saturating_sub(freed);
-        let own = self.tenant_bytes.saturating_sub(freed) + bytes;
-        used + bytes <= self.budget && self.tenant.may_store(own, used, self.budget)
-    }
-
-    /// Returns `true` if an attachment of `size` bytes fits after all eligible attachments are
-    /// evicted.
-    fn fits_after_eviction(self, size: usize) -> bool {
-        if self.tenant.is_limited() {
-            self.fits(size, self.tenant_bytes)
-        } else {
-            self.fits(size, self.total_bytes)
-        }
-    }
-}
-
-/// Selects the attachments to evict, oldest first, so that `size` bytes fit. Selects none if
-/// eviction cannot free enough.
-///
-/// The tenant's own attachments are selected first. Only unlimited tenants may evict those of other
-/// tenants.
-fn select_victims(sql: &mut dyn Sql, usage: FileUsage, size: usize) -> Result<Vec<i64>, Error> {
-    if !usage.fits_after_eviction(size) {
-        return Ok(Vec::new());
-    }
-
-    let tenant = usage.tenant;
-    let fits = |freed| usage.fits(size, freed);
-    let mut victims = Vec::new();
-    let mut freed = 0;
-    let page_queries = [db::oldest_by_owner, db::oldest_by_other_owners];
-    for next_page in &page_queries[..if tenant.is_limited() { 1 } else { 2 }] {
-        let mut after = (Timestamp::MIN, 0);
-        while !fits(freed) {
-            let page = next_page(sql, tenant, after)?;
-            let Some(last) = page.last() else {
-                break;
-            };
-            after = last.cursor;
-            for candidate in page {
-                if !fits(freed) {
-                    victims.push(candidate.cursor.1);
-                    freed += candidate.charged;
-                }
-            }
-        }
-    }
-    Ok(if fits(freed) { victims } else { Vec::new() })
 }

@@ -1,17 +1,22 @@
 //! The `import` command, which stores the messages that `hubbub history --export` has written.
 
+use super::limits::ChannelLimits;
 use super::metadata::ChannelUpdate;
-use crate::context::{OwnedCall, Result};
+use crate::context::{OwnedCall, Result, SqlResult};
 use futures::future::try_join_all;
-use hubbub_broker::{Now, check_size};
+use hubbub_broker::{Broker, Now, check_size};
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
+use hubbub_shared::message::notification::TYPED;
 use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::names::{quote, validate_channel_name, validate_sender};
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::{ImportReply, Reply};
+use hubbub_store::Transaction;
+use hubbub_store::messages::convert::{self, timestamp_and_hlc};
+use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -21,6 +26,13 @@ const MAX_ORIGIN_BYTES: usize = 64;
 /// The highest sequence number to import. Later messages continue from it, and must stay within
 /// the integers that JavaScript and the database can represent.
 const MAX_SEQ: Seq = Seq::new(1 << 52);
+
+/// The field that an export adds to each message of a private channel.
+#[derive(Deserialize)]
+struct Privacy {
+    #[serde(default)]
+    private: bool,
+}
 
 pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
@@ -44,6 +56,19 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
         check_size(payload, message.headers.as_json(), &server.broker.limits)?;
     }
 
+    let privacy: Vec<Privacy> = serde_json::from_str(raw).map_err(|error| {
+        ProtocolError::bad_argument(format!("private must be true or false: {error}"))
+    })?;
+    for (Message { channel, .. }, privacy) in messages.iter().zip(privacy) {
+        if privacy.private && !server.access.is_members_only(channel) {
+            let message = format!(
+                "the messages are from a private channel, but {channel} is not private here; make \
+                 it so with private create, and import them again"
+            );
+            return Err(ProtocolError::bad_argument(message));
+        }
+    }
+
     // Make the channels permanent first. Otherwise they could be evicted together with the imported
     // messages. Like `create`, this fails for a channel that a non-admin owns.
     let channels = BTreeSet::from_iter(messages.iter().map(|message| message.channel.clone()));
@@ -55,7 +80,7 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let names: Vec<_> = channels.iter().cloned().collect();
     let import = call.transact_channels(names.clone(), move |sql, call| {
-        hubbub_store::messages::convert::import(sql, &channels, &messages, &call.server.broker)
+        store(sql, &channels, &messages, &call.server.broker)
     });
     let added = import.await?;
     if added > 0 {
@@ -64,6 +89,54 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
         }
     }
     Ok(Reply::Import(ImportReply { added }))
+}
+
+/// Stores `messages`, which belong to `channels`, and returns how many were new. Skips those that are
+/// older than a retention that somebody has chosen, and refuses all if a channel would lose any other.
+fn store(
+    sql: &mut dyn Transaction,
+    channels: &BTreeSet<String>,
+    messages: &[Message],
+    broker: &Broker,
+) -> SqlResult<u64> {
+    let now = clock::timestamp();
+    let mut added = 0;
+    for channel in channels {
+        sql.flush_channel(channel)?;
+    }
+    let limits =
+        |channel: &str| ChannelLimits::new(broker.channels.retention(channel), &broker.limits);
+    let mut grown = BTreeSet::new();
+    for message in messages {
+        let channel = &message.channel;
+        let limits = limits(channel);
+        let is_old = timestamp_and_hlc(message).is_some_and(|(at, _)| at < limits.cutoff(now));
+        if is_old && !limits.is_automatic {
+            continue;
+        }
+        if is_old && message.headers.get(TYPED).is_none() {
+            return Err(too_short(channel).into());
+        }
+        if convert::import(sql, message, broker.channels.history.server())? {
+            added += 1;
+            grown.insert(channel);
+        }
+    }
+
+    for channel in grown {
+        sql.flush_channel(channel)?;
+        if limits(channel).is_too_small(sql, channel)? {
+            return Err(too_short(channel).into());
+        }
+    }
+    Ok(added)
+}
+
+fn too_short(channel: &str) -> ProtocolError {
+    ProtocolError::bad_argument(format!(
+        "the retention of {channel} would not keep all the messages; raise it, as with create \
+         {channel} keep=forever, and import them again"
+    ))
 }
 
 /// Checks that an imported message is valid and that its time is not in the future.
@@ -92,7 +165,7 @@ fn validate_imported(message: &Message, max_hlc: Hlc) -> Result<()> {
     if let Some(json) = message.headers.as_json() {
         Headers::parse_stored(json)?;
     }
-    match hubbub_store::messages::convert::timestamp_and_hlc(message) {
+    match timestamp_and_hlc(message) {
         None => invalid("time", &message.at),
         // A future id would sort after the ids of newly published messages.
         Some((_, hlc)) if hlc >= max_hlc => invalid("time (in the future)", &message.at),

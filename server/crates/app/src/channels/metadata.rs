@@ -3,6 +3,7 @@
 //! Each command is one transaction. Ownership and usage are checked inside the transaction, because
 //! the cache may be stale.
 
+use super::limits::ChannelLimits;
 use super::settings;
 use super::sync::ChannelChange;
 use super::team::{TEAM_RETENTION, UpdateCause};
@@ -18,11 +19,12 @@ use crate::paging::{alerts, monitors};
 use futures::TryFutureExt;
 use hubbub_broker::quota::{QuotaPermit, Resource, Tenant, exceeded, memory};
 use hubbub_broker::{Now, retention};
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::{HUB_SENDER, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
+    Limits, MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
 use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
 use hubbub_shared::{Retention, Timestamp, Topic};
@@ -51,6 +53,8 @@ pub struct ChannelUpdate {
     pub is_unused: bool,
     /// Whether to fail with `no-such-channel` instead of creating the channel.
     pub must_exist: bool,
+    /// Whether to fail with `bad-argument` if the new retention would delete messages at once.
+    pub refuses_loss: bool,
     pub cause: UpdateCause,
 }
 
@@ -75,6 +79,7 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         retention,
         is_unused: is_unused(&call, &name).await?,
         must_exist: false,
+        refuses_loss: call.command().flag("force")? != Some(true),
         cause: server.update_cause(caller),
     };
     if call.command().flag("dry_run")? == Some(true) {
@@ -211,7 +216,9 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     call.audit(&format!("channel/{name}"), &change);
     // More of the channel's jobs may have failed meanwhile.
-    cascade(&call, &name, AmendedContent::Channel).await?;
+    let cascaded = cascade(&call, &name, AmendedContent::Channel).await;
+    server.chat.conversations.announce_deletion(&name).await;
+    cascaded?;
     let warning = losses.map(|losses| format!("this also deleted {losses}"));
     done(format!("deleted {name}"), warning)
 }
@@ -302,7 +309,7 @@ impl Server {
             is_default,
             has_accounts: self.access.has_accounts(),
             rule_retention,
-            min_bytes: self.broker.limits.history_bytes,
+            limits: self.broker.limits.clone(),
         };
         let access = self.access.clone();
         let login = caller.and_then(|caller| caller.login.clone());
@@ -358,8 +365,7 @@ struct UpdatePlan {
     has_accounts: bool,
     /// The retention from the configured rule that matches the channel, if any.
     rule_retention: Option<Retention>,
-    /// The smallest retention size that a non-admin may set, in bytes.
-    min_bytes: u64,
+    limits: Limits,
 }
 
 impl UpdatePlan {
@@ -387,7 +393,38 @@ impl UpdatePlan {
         if !stored.metadata.is_permanent {
             self.check_quota(sql)?;
         }
+        if self.update.refuses_loss && self.update.retention.is_some() {
+            self.check_loss(sql, stored, metadata.retention)?;
+        }
         Ok(ChannelChange::Put(metadata))
+    }
+
+    /// Rejects a retention that would delete messages which the current one keeps.
+    fn check_loss(
+        &self,
+        sql: &mut dyn Sql,
+        stored: &StoredChannel,
+        retention: Option<Retention>,
+    ) -> SqlResult<()> {
+        let name = &stored.name;
+        let old = ChannelLimits::new(stored.metadata.retention, &self.limits);
+        let new = ChannelLimits::new(retention, &self.limits);
+        if !new.is_shorter_than(old) || !new.would_delete(sql, name, self.now)? {
+            return Ok(());
+        }
+        let limit = match retention {
+            Some(Retention {
+                seconds: Some(seconds),
+                bytes: None,
+            }) if seconds < 3_600 && seconds % 60 == 0 => pluralize(seconds / 60, "minute"),
+            Some(retention) => retention::format(retention),
+            None => retention::format_default(&self.limits),
+        };
+        let message = format!(
+            "nothing was changed, because a retention of {limit} would delete messages of {name} at \
+             once; to delete them, add force=on"
+        );
+        Err(ProtocolError::bad_argument(message).into())
     }
 
     /// Returns `true` if the update makes a public channel a [team channel](super::team).
@@ -500,7 +537,7 @@ impl UpdatePlan {
 
     /// Rejects a retention that is short enough to erase the messages of other users.
     fn check_minimum(&self, Retention { seconds, bytes }: Retention) -> Result<()> {
-        let min_bytes = self.min_bytes;
+        let min_bytes = self.limits.history_bytes;
         if seconds.is_some_and(|seconds| seconds < MIN_RETENTION.as_secs())
             || bytes.is_some_and(|bytes| bytes < min_bytes)
         {

@@ -3,6 +3,7 @@
 pub mod db;
 pub(crate) mod durable;
 pub(crate) mod import;
+mod limits;
 pub(crate) mod list;
 pub(crate) mod lookup;
 pub(crate) mod metadata;

@@ -1,5 +1,6 @@
 //! Reports the settings that admins have chosen for channels, and previews a change to them.
 
+use super::limits::ChannelLimits;
 use super::metadata::ChannelUpdate;
 use super::team::{TEAM_RETENTION, UpdateCause};
 use crate::accounts::db::acl::channel_owner_name;
@@ -126,13 +127,8 @@ pub(super) async fn preview(
     let old = metadata.retention.or(rule);
     let new = update.retention.map_or(old, |requested| requested.or(rule));
     let limits = &server.broker.limits;
-    let [before, after] = [old, new].map(|it| it.unwrap_or(retention::default_limits(limits)));
-    let is_lower =
-        |old: Option<u64>, new: Option<u64>| new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX);
-    let is_shorter = is_lower(before.seconds, after.seconds)
-        || is_lower(before.bytes, after.bytes)
-        // Only a channel that is not durable limits the number of its messages.
-        || old.is_some() && new.is_none();
+    let is_shorter =
+        ChannelLimits::new(new, limits).is_shorter_than(ChannelLimits::new(old, limits));
     let is_used = stored.is_used() || server.broker.channels.find(name).is_some();
     let old_topic = metadata.topic.clone().map(|topic| topic.text);
     Ok(CreateReply {

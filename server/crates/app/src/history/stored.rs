@@ -7,6 +7,7 @@ use hubbub_broker::{ReadStart, is_server_local};
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::HistoryReply;
 use hubbub_store::messages::channels;
 use hubbub_store::messages::convert::to_message;
@@ -85,12 +86,12 @@ impl ForwardRead {
 }
 
 /// Returns the last `limit` messages of a channel after `since`. With a `window`, the result is within
-/// the channel's retention and has no gaps.
+/// the channel's retention, and has gaps only after typed messages. It may repeat those, out of order.
 pub fn read_latest(
     reader: &mut dyn Reader,
     channel: &str,
     since: ReadStart,
-    mut limit: usize,
+    requested: usize,
     mut window: Option<RetentionWindow>,
     server: u16,
 ) -> Result<HistoryPage, Error> {
@@ -98,6 +99,7 @@ pub fn read_latest(
     if window.is_some() && channels::get(reader, channel)?.metadata.retention.is_some() {
         window = None;
     }
+    let mut limit = requested;
     if let Some(window) = &window {
         limit = limit.min(window.limits.messages);
     }
@@ -132,6 +134,16 @@ pub fn read_latest(
         let count = messages.partition_point(|message| message.id.is_some_and(|id| id.hlc <= lost));
         truncated |= count > 0 && retained.iter().filter(|id| id.hlc > lost).count() < limit;
         messages.drain(..count);
+
+        // Neither the window nor a loss of other messages applies to what people have typed.
+        let has_dropped = page.has_more() || messages.len() < page.len();
+        if has_dropped && messages.len() < requested {
+            let typed =
+                history::newest_typed(reader, channel, after, requested.min(MAX_LIST_ROWS))?;
+            let selected = (typed.iter())
+                .filter(|(_, record)| since.includes(record.seq, record.hlc, record.at));
+            messages.extend(to_messages(selected, server));
+        }
     }
     Ok(HistoryPage {
         messages,

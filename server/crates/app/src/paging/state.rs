@@ -15,7 +15,7 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::tenant::Tenant;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 /// The result of the self-check, the activity of devices, and the limits on tests, verifications,
@@ -23,6 +23,8 @@ use std::time::Instant;
 pub(crate) struct PagingState {
     /// The result of the latest self-check. See [`crate::Server::paging_health`].
     pub health: Mutex<PagingHealth>,
+    /// The space for attachments in bytes, which the self-check watches.
+    pub file_budget: OnceLock<u64>,
     pub activity: Activity,
     /// The tenant of each command that is sending tests or verification codes. Each of its threads
     /// holds a strong reference, so the reference count is the number of threads.
@@ -46,6 +48,7 @@ impl Default for PagingState {
     fn default() -> PagingState {
         PagingState {
             health: Mutex::new(Err("the server is starting")),
+            file_budget: OnceLock::new(),
             activity: Activity::default(),
             test_threads: Mutex::default(),
             contact_test_quota: WindowQuota::new(MAX_CONTACT_TESTS_PER_HOUR, HOUR),

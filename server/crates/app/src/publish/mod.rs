@@ -29,6 +29,7 @@ use self::retries::{Attempt, SenderId};
 use self::save::DeliveredBatch;
 use self::submission::{Acks, Submission, submit};
 use super::context::{Caller, Server, payload};
+use crate::channels::team::{is_chatting, mark_as_typed};
 use crate::mqtt::db::sessions::{Fence, Mutation};
 use hubbub_auth::changes_channel;
 use hubbub_auth::records::Account;
@@ -343,7 +344,10 @@ impl Server {
         // command instead, because the elapsed time is charged to the budget after every few
         // commands.
         turn.record_command();
-        let items = messages.items;
+        let is_typed = messages.acknowledgment != Acknowledgment::None && is_chatting(caller);
+        let marked = is_typed.then(|| mark_as_typed(messages.items));
+        let marked = (marked.as_ref()).map(|items| Vec::from_iter(items.iter().map(ItemBuf::item)));
+        let items = marked.as_deref().unwrap_or(messages.items);
         let mut max_payload_len = 0;
         for item in items {
             max_payload_len = max_payload_len.max(item.payload.len());
@@ -411,6 +415,7 @@ impl Server {
             items,
             published,
             queue_count,
+            is_typed,
         };
         let mut save = delivered.to_op(self, batch, messages.acknowledgment);
         if let Some(attempt) = messages.attempt {
@@ -418,7 +423,7 @@ impl Server {
             (self.retries).begin(sender, attempt, published, turn.now.instant);
             save.attempt = Some((sender, attempt));
         }
-        if queue_count == 0 {
+        if queue_count == 0 && !is_typed {
             self.store.write(Box::new(save));
             return Ok(Published::Journaling(published));
         }

@@ -2,7 +2,7 @@
 //!
 //! New messages are appended to the journal, and get their rows from the next flush of the cache.
 //! Duplicates get their rows at once, because their first attempt may have failed, and this server's
-//! cache need not have them.
+//! cache need not have them. So do typed messages, which a flood could push out of the cache.
 
 use super::Acknowledgment;
 use super::jobs::Jobs;
@@ -50,6 +50,8 @@ pub(super) struct DeliveredBatch<'a> {
     pub published: PublishOutcome,
     /// The number of consumer groups and routes that take each message.
     pub queue_count: usize,
+    /// Whether a person has typed them.
+    pub is_typed: bool,
 }
 
 impl DeliveredBatch<'_> {
@@ -65,14 +67,17 @@ impl DeliveredBatch<'_> {
             items,
             published,
             queue_count,
+            is_typed,
         } = *self;
         let mut form = SavedForm::Nothing;
-        if publisher.will_journal {
+        if publisher.will_journal && is_typed {
+            form = SavedForm::Rows;
+        } else if publisher.will_journal {
             let entry =
                 JournalEntry::new(&batch.channel, publisher, items, published, batch.at.at());
             form = SavedForm::Journal(entry);
         }
-        if queue_count > 0 {
+        if queue_count > 0 || is_typed {
             batch = batch.copy_messages(publisher, items);
         } else if let (Some(client), SavedForm::Journal(entry)) = (publisher.client, &form) {
             let status = publisher.commit_status;
@@ -246,7 +251,10 @@ impl WriteOp for SaveBatch {
         if let Some((sender, attempt)) = self.attempt {
             (self.retries).finish(sender, attempt, published.first_id, result.is_ok());
         }
-        if result.is_err() && matches!(self.form, SavedForm::Journal(_)) {
+        if result.is_err()
+            && self.receipt.origin.is_none()
+            && !matches!(self.form, SavedForm::Nothing)
+        {
             let last = published.advanced_by(batch.len - 1);
             batch.channel.mark_refused(last.first_seq);
         }

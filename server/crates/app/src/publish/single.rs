@@ -146,6 +146,7 @@ impl Server {
             items: &items,
             published,
             queue_count,
+            is_typed: false,
         };
         Ok(new_batch().submit_and_wait(message.job, self, |batch| {
             delivered.to_op(self, batch, acknowledgment)

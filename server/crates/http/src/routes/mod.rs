@@ -37,7 +37,7 @@ use crate::ntfy::publication::{self, Publication, PublishDraft};
 use crate::ntfy::stream::{self, StreamRequest};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use hubbub_app::attachments::RETENTION_MS;
+use hubbub_app::attachments::UNUSED_LIFETIME_MS;
 use hubbub_app::{BlockingTask, Call, Outcome, RequestIdentity};
 use hubbub_broker::{DeliveryScope, HttpReply, Now, TurnContext};
 use hubbub_net::rt;
@@ -722,10 +722,10 @@ impl HttpSession {
         body: &mut RequestBody,
     ) -> Result<StoredFile, HttpError> {
         if let Some(due) = &publication.due
-            && due.at >= clock::timestamp().add_ms(RETENTION_MS)
+            && due.at >= clock::timestamp().add_ms(UNUSED_LIFETIME_MS)
         {
             let message = "the attachment would expire before the message is published; \
-                           attachments expire after 7 days";
+                           a message with a file must be due within 7 days";
             return Err(HttpError::new(40015, message));
         }
 

@@ -6,6 +6,7 @@
 //! [`crate::WriteIntent`].
 
 use super::amendments;
+use super::retention::typed;
 use crate::feed::{self, FeedCursor};
 use crate::sql::SqlDialect;
 use crate::{
@@ -289,7 +290,7 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &StoredMetadata) -> 
             &metadata.disk_share,
         ],
     )?;
-    Ok(())
+    typed::track_again(sql, &[name.to_owned()])
 }
 
 /// Records whether an existing channel has a monitor.
@@ -328,8 +329,9 @@ pub fn set_retention(
             Param::Int(read_version),
         ]
     });
-    sql.execute_many(upsert, &rows.collect::<Vec<_>>())
-        .map(drop)
+    sql.execute_many(upsert, &rows.collect::<Vec<_>>())?;
+    let names = channels.iter().map(|(name, _)| name.as_ref().to_owned());
+    typed::track_again(sql, &Vec::from_iter(names))
 }
 
 /// Removes the stored retention of up to `limit` empty channels that are durable only because of a
@@ -385,11 +387,14 @@ pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<Seq, Error> {
 pub fn delete(sql: &mut dyn HubLock, name: &str) -> Result<(), Error> {
     let version = feed::advance(sql, FEED)?;
     sql.request_scrub();
+    // A new revision tells a client that was offline to discard the messages that it has.
+    let select = "SELECT revision + 1 FROM channel WHERE name = $1";
+    let revision: i64 = sql.query_opt(select, &[&name])?.unwrap_or(1);
     sql.reset_channel(name)?;
     let update = "UPDATE channel
-        SET version = $2, deleted_version = $2, deleted_ms = $3
+        SET version = $2, deleted_version = $2, deleted_ms = $3, revision = $4
         WHERE name = $1";
-    sql.execute(update, &[&name, &version.number, &version.now])?;
+    sql.execute(update, &[&name, &version.number, &version.now, &revision])?;
     amendments::delete_by_channel(sql, name)
 }
 

@@ -55,28 +55,13 @@ pub fn last_position(sql: &mut dyn Sql) -> Result<Position, Error> {
 /// Imports a historical message and returns `true` if it was stored. If a different message has the
 /// same id, the next free HLC value is used.
 ///
-/// If the channel has reached its `limits` (messages and bytes), a message that is older than all
-/// stored ones is skipped. `record.server` must be set, and [`Transaction::flush_channel`] must
-/// have been called.
+/// `record.server` must be set, and [`Transaction::flush_channel`] must have been called.
 pub fn import(
     sql: &mut dyn Transaction,
     channel: &str,
     mut record: Record<'_>,
-    limits: Option<(u64, u64)>,
 ) -> Result<bool, Error> {
-    let state = sql.channel_state(channel)?;
-    if record.hlc <= state.last_hlc {
-        let is_full =
-            |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
-        let select_is_oldest = "SELECT coalesce(min(hlc), 0) > $2
-            FROM message
-            WHERE channel = (SELECT id FROM channel WHERE name = $1)";
-        if limits.is_some_and(is_full)
-            && sql.query_one(select_is_oldest, &[&channel, &record.hlc])?
-        {
-            return Ok(false);
-        }
-
+    if record.hlc <= sql.channel_state(channel)?.last_hlc {
         let select_is_same =
             "SELECT seq = $4 AND (SELECT name FROM origin WHERE id = message.origin) = $5
             FROM message
@@ -297,6 +282,27 @@ pub fn newest(
     }
     page.end = keys.get(count).map(|(hlc, _)| *hlc);
     page.sort_and_keep_last(count);
+    Ok(page)
+}
+
+/// Returns the newest typed messages of a channel after the HLC value `after`, whatever their age.
+pub fn newest_typed(
+    sql: &mut dyn Sql,
+    channel: &str,
+    after: Hlc,
+    limit: usize,
+) -> Result<Page, Error> {
+    let select = concat!(
+        select_messages!("message WHERE channel = (SELECT id FROM channel WHERE name = $1) AND "),
+        crate::is_typed!(),
+        " AND hlc > $4 ORDER BY hlc DESC LIMIT $5"
+    );
+    let Expiry { now, max_age_ms } = Expiry::NEVER;
+    let mut page = Page::default();
+    for (channel, message) in sql.query(select, &[&channel, &now, &max_age_ms, &after, &limit])? {
+        page.push(channel, message);
+    }
+    page.sort_and_keep_last(limit);
     Ok(page)
 }
 

@@ -13,6 +13,7 @@
 mod columns;
 mod connection;
 mod dialect;
+mod privileges;
 mod reader;
 mod reindex;
 mod schema;

@@ -1,10 +1,15 @@
 //! PostgreSQL schema creation and migration. All tables are in the `hubbub` schema.
 
 use super::connection::PgConnection;
+use super::privileges;
 use super::url::PostgresUrl;
 use crate::migrations::{self, LATEST_VERSION, MIGRATIONS};
 use crate::upgrade_notices::UpgradeNotices;
 use crate::{Error, SqlExt};
+use std::time::Duration;
+
+/// The timeout of a migration's statements, which may have to read every message.
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// Serializes the migrations of servers that start concurrently.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
@@ -19,7 +24,9 @@ pub(super) const RUNNING_SERVERS: &str = "SELECT name FROM hubbub.server JOIN pg
 pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
     // After an error, the caller drops the connection, which ends the transaction.
     connection.execute_batch("BEGIN")?;
-    connection.execute_batch(LOCK)?;
+    // Another server may be migrating.
+    connection.execute_batch("SET LOCAL lock_timeout = 0")?;
+    connection.execute_within(MIGRATION_TIMEOUT, LOCK)?;
     let version = if exists(connection)? {
         connection.query_one("SELECT version FROM hubbub.hub", &[])?
     } else {
@@ -40,11 +47,12 @@ pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
 
     let notices = UpgradeNotices::collect(version, |select| connection.query(select, &[]))?;
     for (version, migration) in migrations::pending(MIGRATIONS, version) {
-        connection.execute_batch(migration.common)?;
-        connection.execute_batch(migration.postgres)?;
+        connection.execute_within(MIGRATION_TIMEOUT, migration.common)?;
+        connection.execute_within(MIGRATION_TIMEOUT, migration.postgres)?;
         connection.execute_batch(&format!("UPDATE hubbub.hub SET version = {version}"))?;
     }
-    connection.execute_batch("COMMIT")?;
+    privileges::revoke_defaults(connection)?;
+    connection.execute_within(MIGRATION_TIMEOUT, "COMMIT")?;
     notices.log();
     Ok(())
 }

@@ -81,7 +81,7 @@ struct BufferedRows {
 /// stops the planner from scanning the primary key index to obtain the order.
 const LOCK_CHANNELS: &str =
     "SELECT name, id, last_seq, last_hlc, messages, bytes, is_durable, deleted_version,
-        monitored <> 0 AS is_monitored
+        monitored <> 0 AS is_monitored, typed_messages, typed_bytes
     FROM hubbub.channel
     WHERE name = ANY((SELECT $1::text[])::text[])
     ORDER BY id + 0 FOR UPDATE";
@@ -555,6 +555,8 @@ impl FromRow for LockedChannel {
                 // Manual edits can make a counter negative, which must not fail every commit.
                 messages: row.take::<i64>("messages")?.max(0) as u64,
                 bytes: row.take::<i64>("bytes")?.max(0) as u64,
+                typed_messages: row.take("typed_messages")?,
+                typed_bytes: row.take("typed_bytes")?,
                 is_durable: row.take("is_durable")?,
                 is_monitored: row.take("is_monitored")?,
                 deleted_version: row.take("deleted_version")?,

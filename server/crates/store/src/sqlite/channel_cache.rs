@@ -156,7 +156,8 @@ impl ChannelCache {
 
 fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
     let select = "SELECT id, last_seq, published, messages, bytes, last_hlc, write_behind_hlc,
-            durable_seq, is_durable, deleted_version, oldest_ms, monitored
+            durable_seq, is_durable, deleted_version, oldest_ms, monitored, typed_messages,
+            typed_bytes
         FROM channel
         WHERE name = ?1";
     let decode = |row: &rusqlite::Row<'_>| {
@@ -170,6 +171,8 @@ fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
             state: ChannelState {
                 messages: number(3)?,
                 bytes: number(4)?,
+                typed_messages: number(12)?,
+                typed_bytes: number(13)?,
                 last_hlc: Hlc::new(number(5)?),
                 durable_seq: Seq::new(number(7)?),
                 is_durable: row.get(8)?,

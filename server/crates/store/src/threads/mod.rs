@@ -140,7 +140,7 @@ pub fn restore(
 ) -> Result<(), Error> {
     // Not fatal, because the server must be able to start on a full disk. Reads try again.
     let limits = flush::history_limits(broker);
-    if let Err(error) = crate::journal::recover_all(database, Some(limits)) {
+    if let Err(error) = crate::journal::recover_own(database, limits) {
         log::warn!("cannot recover the messages in the journal yet: {error}");
     }
 

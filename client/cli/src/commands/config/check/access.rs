@@ -44,6 +44,8 @@ impl Checker<'_> {
             "channel": entry.name(),
             "keep": entry.text("keep").unwrap_or("default"),
             "topic": entry.text("topic").unwrap_or_default(),
+            // A shorter retention is one of the risks that the user confirms.
+            "force": true,
         });
         let create = Call::new(Op::Create, create);
         let reply: CreateReply = self.dry_run(entry, &create).await?;

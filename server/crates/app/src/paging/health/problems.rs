@@ -8,6 +8,7 @@
 
 use super::{liveness, watchdog};
 use crate::accounts::db::acl::{self, SecretName};
+use crate::attachments;
 use crate::context::{Result, Server, SqlResult, usage};
 use crate::paging::alerts::commands::change_item;
 use crate::paging::alerts::db::Alert;
@@ -168,6 +169,7 @@ impl Inspection<'_> {
             unmonitored_devices(sql)?,
             self.failing_watchdog(sql)?,
             self.low_disk(unresolved),
+            self.low_file_space(sql)?,
             self.expiring_certificate(),
             failing_renewal(sql)?,
             lost_redundancy(sql)?,
@@ -380,6 +382,19 @@ impl Inspection<'_> {
             total >> 20
         );
         (available < threshold).then(|| Problem::new(DISK_KEY, title, &text, consequence))
+    }
+
+    fn low_file_space(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+        let budget = self.server.paging.file_budget.get().copied().unwrap_or(0);
+        let title = "The hub is running out of room for files";
+        let text = format!(
+            "Files may take {} MiB, and those of one member about half of what is free. Soon, new \
+             files will push out the oldest ones that people have sent or that a channel keeps. \
+             Start the server with a larger --files, or delete messages with files.",
+            budget.div_ceil(1 << 20)
+        );
+        let is_low = attachments::quota::is_running_out(sql, budget)?;
+        Ok(is_low.then(|| Problem::new("files", title, &text, Consequence::Minor)))
     }
 
     fn expiring_certificate(&self) -> Option<Problem> {

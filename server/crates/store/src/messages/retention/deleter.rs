@@ -4,8 +4,9 @@
 //! deleting dozens of messages.
 
 use super::MESSAGE_OVERHEAD_BYTES;
+use super::typed::{self, Usage};
 use crate::messages::{amendments, search};
-use crate::{Error, FromRow, Param, Row, Sql, SqlExt};
+use crate::{Error, FromRow, Param, Row, Sql, SqlExt, is_typed};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
 use std::collections::BTreeMap;
@@ -43,10 +44,13 @@ pub(super) struct LockedRow {
     pub is_durable: bool,
     /// Whether the channel counts toward the disk budget.
     pub is_budgeted: bool,
+    /// Whether the channel's retention does not apply to [typed] messages.
+    is_automatic: bool,
     max_age_ms: Option<i64>,
     pub max_bytes: Option<i64>,
     messages: i64,
     bytes: i64,
+    typed: Usage,
     oldest: Option<Timestamp>,
     /// The greatest HLC value deleted since the row was read.
     evicted_hlc: i64,
@@ -59,18 +63,47 @@ impl LockedRow {
         metric.size(self.bytes, self.messages)
     }
 
-    /// Returns the timestamp before which messages have expired, if the channel may have any.
-    fn cutoff(&self, now: Timestamp, default_cutoff: Timestamp) -> Option<Timestamp> {
+    /// Returns the messages that have expired, if the channel may have any.
+    fn expired(&self, now: Timestamp, default_cutoff: Timestamp) -> Option<Selection> {
         if self.is_deleted {
-            return Some(Timestamp::MAX);
+            return Some(Selection::ALL);
         }
         let cutoff = if self.is_durable {
             now.sub_ms(self.max_age_ms?)
         } else {
             default_cutoff
         };
-        (self.oldest? < cutoff).then_some(cutoff)
+        (self.oldest? < cutoff).then_some(Selection {
+            cutoff,
+            spares_typed: self.is_automatic,
+        })
     }
+}
+
+/// The messages of a channel that may be deleted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Selection {
+    /// Their timestamps precede this one.
+    cutoff: Timestamp,
+    spares_typed: bool,
+}
+
+impl Selection {
+    const ALL: Selection = Selection {
+        cutoff: Timestamp::MAX,
+        spares_typed: false,
+    };
+}
+
+/// Expands to an SQL condition for a [`Selection`], whose fields are the parameters `$2` and `$3`.
+macro_rules! is_selected {
+    () => {
+        concat!(
+            "at_ms < $2 AND NOT ($3 AND coalesce(",
+            is_typed!(),
+            ", false))"
+        )
+    };
 }
 
 /// A message that is to be deleted.
@@ -111,8 +144,45 @@ impl<'a> Deleter<'a> {
         self.channel(id).map_or(0, |channel| channel.size(metric))
     }
 
-    /// Deletes a channel's oldest messages until its size is at most `max`.
+    /// Like [`Deleter::shrink`], for a limit of the channel's own retention.
+    pub(super) fn enforce(&mut self, id: i64, metric: SizeMetric, max: i64) -> Result<bool, Error> {
+        if !self.channel(id).is_some_and(|channel| channel.is_automatic) {
+            return self.shrink(id, metric, max);
+        }
+        let typed = self.count_typed(id, metric)?;
+        self.delete_beyond(id, metric, max.saturating_add(typed), true)
+    }
+
+    /// Deletes a channel's oldest messages until its size is at most `max`. Spares the typed ones,
+    /// unless they take so much that the newest of the others would have to go.
     pub(super) fn shrink(&mut self, id: i64, metric: SizeMetric, max: i64) -> Result<bool, Error> {
+        let typed = self.count_typed(id, metric)?;
+        self.delete_beyond(id, metric, max, typed <= max / 2)
+    }
+
+    /// Updates a channel's count of typed messages, and returns their size.
+    fn count_typed(&mut self, id: i64, metric: SizeMetric) -> Result<i64, Error> {
+        let typed = typed::count(self.sql, id)?;
+        if self
+            .channel(id)
+            .is_some_and(|channel| channel.typed != typed)
+        {
+            self.update(id, |channel| channel.typed = typed);
+        }
+        Ok(metric.size(typed.bytes, typed.messages))
+    }
+
+    fn delete_beyond(
+        &mut self,
+        id: i64,
+        metric: SizeMetric,
+        max: i64,
+        spares_typed: bool,
+    ) -> Result<bool, Error> {
+        let selection = Selection {
+            spares_typed,
+            ..Selection::ALL
+        };
         while let Some(channel) = self.channel(id)
             && channel.size(metric) > max
             && self.remaining > 0
@@ -120,10 +190,18 @@ impl<'a> Deleter<'a> {
             let mut excess = channel.size(metric) - max;
             let average = (channel.size(metric) / channel.messages.max(1)).max(1);
             let limit = self.remaining.min((excess / average) as usize + 1);
-            let mut oldest = self.select_oldest(&[id], Timestamp::MAX, limit)?;
+            let mut oldest = self.select_oldest(&[id], selection, limit)?;
             if oldest.is_empty() {
                 // The counters are stale because rows were deleted manually.
-                self.update(id, |channel| (channel.messages, channel.bytes) = (0, 0));
+                let left = if spares_typed {
+                    channel.typed
+                } else {
+                    Usage::default()
+                };
+                self.update(id, |channel| {
+                    channel.messages = left.messages;
+                    channel.bytes = left.bytes;
+                });
             }
 
             oldest.retain(|victim| {
@@ -132,7 +210,7 @@ impl<'a> Deleter<'a> {
                 is_needed
             });
             self.charge(&mut oldest);
-            self.delete_oldest(&oldest, Timestamp::MAX)?;
+            self.delete_oldest(&oldest, selection)?;
         }
         Ok(self.size(id, metric) <= max)
     }
@@ -144,21 +222,21 @@ impl<'a> Deleter<'a> {
         now: Timestamp,
         default_cutoff: Timestamp,
     ) -> Result<bool, Error> {
-        let mut by_cutoff: BTreeMap<Timestamp, Vec<i64>> = BTreeMap::new();
+        let mut groups: BTreeMap<Selection, Vec<i64>> = BTreeMap::new();
         for (id, channel) in &self.channels {
-            if let Some(cutoff) = channel.cutoff(now, default_cutoff) {
-                by_cutoff.entry(cutoff).or_default().push(*id);
+            if let Some(selection) = channel.expired(now, default_cutoff) {
+                groups.entry(selection).or_default().push(*id);
             }
         }
 
-        for (cutoff, ids) in by_cutoff {
-            let finished = &ids[..self.expire(&ids, cutoff)?];
-            if cutoff == Timestamp::MAX {
+        for (selection, ids) in groups {
+            let finished = &ids[..self.expire(&ids, selection)?];
+            if selection == Selection::ALL {
                 let delete = "DELETE FROM channel WHERE id = ANY($1)";
                 self.sql.execute(delete, &[&finished])?;
                 self.sql.request_scrub();
             } else {
-                self.update_oldest(finished, cutoff)?;
+                self.update_oldest(finished, selection.cutoff)?;
             }
             if finished.len() < ids.len() {
                 return Ok(false);
@@ -180,7 +258,7 @@ impl<'a> Deleter<'a> {
         }
 
         let update = "UPDATE channel
-            SET messages = $2, bytes = $3, oldest_ms = $4,
+            SET messages = $2, bytes = $3, oldest_ms = $4, typed_messages = $6, typed_bytes = $7,
                 evicted_hlc = CASE WHEN evicted_hlc < $5 THEN $5 ELSE evicted_hlc END
             WHERE id = $1";
         let params = |(id, channel): (&i64, &LockedRow)| {
@@ -192,6 +270,8 @@ impl<'a> Deleter<'a> {
                     .oldest
                     .map_or(Param::Null, |at| Param::Int(at.unix_ms())),
                 Param::Int(channel.evicted_hlc),
+                Param::Int(channel.typed.messages),
+                Param::Int(channel.typed.bytes),
             ]
         };
         let rows: Vec<_> = self.channels.iter().map(params).collect();
@@ -201,17 +281,17 @@ impl<'a> Deleter<'a> {
         amendments::prune(self.sql, &evicted.collect())
     }
 
-    /// Deletes the messages with a timestamp before `cutoff` from the channels `ids`, which must
-    /// be sorted. Returns how many of the channels, from the first, have none left.
-    fn expire(&mut self, ids: &[i64], cutoff: Timestamp) -> Result<usize, Error> {
-        self.expire_skewed(ids, cutoff)?;
+    /// Deletes the selected messages from the channels `ids`, which must be sorted. Returns how many
+    /// of the channels, from the first, have none left.
+    fn expire(&mut self, ids: &[i64], selection: Selection) -> Result<usize, Error> {
+        self.expire_skewed(ids, selection)?;
         if self.remaining == 0 {
             return Ok(0);
         }
 
-        let mut oldest = self.select_oldest(ids, cutoff, self.remaining)?;
+        let mut oldest = self.select_oldest(ids, selection, self.remaining)?;
         self.charge(&mut oldest);
-        self.delete_oldest(&oldest, cutoff)?;
+        self.delete_oldest(&oldest, selection)?;
         match oldest.last() {
             Some(last) if self.remaining == 0 => Ok(ids.partition_point(|id| *id < last.channel)),
             _ => Ok(ids.len()),
@@ -219,49 +299,72 @@ impl<'a> Deleter<'a> {
     }
 
     /// Deletes the expired messages whose timestamp does not match their HLC value.
-    fn expire_skewed(&mut self, ids: &[i64], cutoff: Timestamp) -> Result<(), Error> {
-        let select = "SELECT channel, hlc, message.bytes AS bytes
+    fn expire_skewed(&mut self, ids: &[i64], selection: Selection) -> Result<(), Error> {
+        let Selection {
+            cutoff,
+            spares_typed,
+        } = selection;
+        let select = concat!(
+            "SELECT channel, hlc, message.bytes AS bytes
             FROM message
-            WHERE channel = ANY($1) AND abs(at_ms - (hlc >> 13)) > 2000 AND at_ms < $2
-            ORDER BY channel, at_ms LIMIT $3";
-        let mut skewed = self.sql.query(select, &[&ids, &cutoff, &self.remaining])?;
+            WHERE channel = ANY($1) AND abs(at_ms - (hlc >> 13)) > 2000 AND ",
+            is_selected!(),
+            " ORDER BY channel, at_ms LIMIT $4"
+        );
+        let mut skewed =
+            (self.sql).query(select, &[&ids, &cutoff, &spares_typed, &self.remaining])?;
         self.charge(&mut skewed);
 
-        // Check the timestamp again, because messages from different servers can have the same HLC
+        // Check the selection again, because messages from different servers can have the same HLC
         // value.
-        let delete = "DELETE FROM message
-            WHERE channel = $1 AND hlc = ANY($2) AND at_ms < $3
-            RETURNING channel, hlc, message.bytes AS bytes";
+        let delete = concat!(
+            "DELETE FROM message WHERE channel = $1 AND hlc = ANY($4) AND ",
+            is_selected!(),
+            " RETURNING channel, hlc, message.bytes AS bytes"
+        );
         for victims in skewed.chunk_by(|a, b| a.channel == b.channel) {
             let hlcs: Vec<i64> = victims.iter().map(|victim| victim.hlc).collect();
             let channel = victims[0].channel;
-            let deleted = self.sql.query(delete, &[&channel, &hlcs, &cutoff])?;
+            let deleted = (self.sql).query(delete, &[&channel, &cutoff, &spares_typed, &hlcs])?;
             self.record_deletions(deleted);
         }
         Ok(())
     }
 
-    /// Returns the first `limit` messages with a timestamp before `cutoff`, ordered by channel
-    /// and HLC value. May omit those that [`Deleter::expire_skewed`] finds.
+    /// Returns the first `limit` selected messages, ordered by channel and HLC value. May omit those
+    /// that [`Deleter::expire_skewed`] finds.
     fn select_oldest(
         &mut self,
         ids: &[i64],
-        cutoff: Timestamp,
+        selection: Selection,
         limit: usize,
     ) -> Result<Vec<Victim>, Error> {
-        let select = "SELECT channel, hlc, message.bytes AS bytes
+        let Selection {
+            cutoff,
+            spares_typed,
+        } = selection;
+        let select = concat!(
+            "SELECT channel, hlc, message.bytes AS bytes
             FROM message
-            WHERE channel = ANY($1) AND hlc < $2 AND at_ms < $3
-            ORDER BY channel, hlc LIMIT $4";
+            WHERE channel = ANY($1) AND hlc < $4 AND ",
+            is_selected!(),
+            " ORDER BY channel, hlc LIMIT $5"
+        );
         let before = Hlc::at(cutoff + MAX_SKEW);
-        self.sql.query(select, &[&ids, &before, &cutoff, &limit])
+        (self.sql).query(select, &[&ids, &cutoff, &spares_typed, &before, &limit])
     }
 
     /// Deletes a prefix of the result of [`Deleter::select_oldest`].
-    fn delete_oldest(&mut self, victims: &[Victim], cutoff: Timestamp) -> Result<(), Error> {
-        let delete = "DELETE FROM message
-            WHERE channel = ANY($1) AND hlc <= $2 AND at_ms < $3
-            RETURNING channel, hlc, message.bytes AS bytes";
+    fn delete_oldest(&mut self, victims: &[Victim], selection: Selection) -> Result<(), Error> {
+        let Selection {
+            cutoff,
+            spares_typed,
+        } = selection;
+        let delete = concat!(
+            "DELETE FROM message WHERE channel = ANY($1) AND hlc <= $4 AND ",
+            is_selected!(),
+            " RETURNING channel, hlc, message.bytes AS bytes"
+        );
         // Only the last channel can have further expired messages, so the others share one bound.
         let last_channel = victims.last().map(|victim| victim.channel);
         let split = victims.partition_point(|victim| Some(victim.channel) < last_channel);
@@ -271,7 +374,7 @@ impl<'a> Deleter<'a> {
             };
             let mut ids: Vec<i64> = part.iter().map(|victim| victim.channel).collect();
             ids.dedup();
-            let deleted = self.sql.query(delete, &[&ids, &until, &cutoff])?;
+            let deleted = (self.sql).query(delete, &[&ids, &cutoff, &spares_typed, &until])?;
             self.record_deletions(deleted);
         }
         Ok(())
@@ -299,18 +402,19 @@ impl<'a> Deleter<'a> {
     }
 
     /// Finds a lower bound on the timestamps of each channel's messages. Those before `cutoff`
-    /// must already have been deleted.
+    /// must already have been deleted or spared.
     fn update_oldest(&mut self, ids: &[i64], cutoff: Timestamp) -> Result<(), Error> {
         let select = "SELECT id,
                 (SELECT hlc >> 13 FROM message
                     WHERE message.channel = channel.id AND hlc >= $2 ORDER BY hlc LIMIT 1),
                 (SELECT min(at_ms) FROM message
-                    WHERE message.channel = channel.id AND abs(at_ms - (hlc >> 13)) > 2000)
+                    WHERE message.channel = channel.id AND abs(at_ms - (hlc >> 13)) > 2000
+                        AND at_ms >= $3)
             FROM channel
             WHERE id = ANY($1)";
         let start = Hlc::at(cutoff - MAX_SKEW);
         let rows: Vec<(i64, Option<Timestamp>, Option<Timestamp>)> =
-            self.sql.query(select, &[&ids, &start])?;
+            self.sql.query(select, &[&ids, &start, &cutoff])?;
         for (id, by_hlc, skewed) in rows {
             let by_hlc = by_hlc.map(|at| (at - MAX_SKEW).max(cutoff));
             let oldest = [by_hlc, skewed].into_iter().flatten().min();
@@ -343,10 +447,15 @@ impl FromRow for LockedRow {
             is_deleted: row.take("is_deleted")?,
             is_durable: row.take("is_durable")?,
             is_budgeted: row.take("is_budgeted")?,
+            is_automatic: row.take("is_automatic")?,
             max_age_ms: row.take("max_age_ms")?,
             max_bytes: row.take("max_bytes")?,
             messages: row.take("messages")?,
             bytes: row.take("bytes")?,
+            typed: Usage {
+                messages: row.take("typed_messages")?,
+                bytes: row.take("typed_bytes")?,
+            },
             oldest: row.take("oldest_ms")?,
             evicted_hlc: 0,
             is_changed: false,

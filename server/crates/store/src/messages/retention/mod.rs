@@ -9,6 +9,7 @@
 mod attachments;
 mod deleter;
 pub mod policy;
+pub mod typed;
 
 pub use self::deleter::cost;
 pub use attachments::purge_attachments;
@@ -17,7 +18,9 @@ use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
 use super::channels::{parent_share, release_abandoned};
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
-use crate::{BatchSize, ChannelState, Error, Sql, SqlExt, ToParam, Transaction, WriteIntent};
+use crate::{
+    BatchSize, ChannelState, Error, Sql, SqlExt, ToParam, Transaction, WriteIntent, is_automatic,
+};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
 use std::cmp::Reverse;
@@ -52,9 +55,22 @@ macro_rules! select_channel {
     ($condition:literal) => {
         concat!(
             "SELECT id, name IS NULL AS is_deleted, is_durable, max_age_ms, max_bytes, messages,
-                bytes, oldest_ms, NOT is_durable OR disk_share IS NOT NULL AS is_budgeted
-            FROM channel WHERE ",
+                bytes, oldest_ms, NOT is_durable OR disk_share IS NOT NULL AS is_budgeted,
+                typed_messages, typed_bytes, ",
+            is_automatic!(),
+            " AS is_automatic FROM channel WHERE ",
             $condition
+        )
+    };
+}
+
+/// Expands to the size of a channel's messages that count toward its retention.
+macro_rules! counted_bytes {
+    () => {
+        concat!(
+            "bytes - CASE WHEN ",
+            is_automatic!(),
+            " THEN typed_bytes ELSE 0 END"
         )
     };
 }
@@ -155,8 +171,10 @@ pub fn trim(
 }
 
 pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -> bool {
+    let counted_messages = channel.messages.saturating_sub(channel.typed_messages);
+    let counted_bytes = channel.bytes.saturating_sub(channel.typed_bytes);
     !channel.is_durable
-        && (channel.messages > messages + messages / 4 || channel.bytes > bytes + bytes / 4)
+        && (counted_messages > messages + messages / 4 || counted_bytes > bytes + bytes / 4)
 }
 
 /// Like [`trim`], but without the 25% slack, and for several channels with their limits. The
@@ -168,7 +186,10 @@ pub(crate) fn trim_now<'a>(
     sql: &mut dyn Sql,
     channels: impl IntoIterator<Item = (&'a str, (u64, u64))>,
 ) -> Result<usize, Error> {
-    let select = select_channel!("name = $1 AND NOT is_durable AND (messages > $2 OR bytes > $3)");
+    let select = select_channel!(
+        "name = $1 AND NOT is_durable
+            AND (messages - typed_messages > $2 OR bytes - typed_bytes > $3)"
+    );
     let mut rows = Vec::new();
     let mut targets = Vec::new();
     for (name, (messages, bytes)) in channels {
@@ -181,8 +202,8 @@ pub(crate) fn trim_now<'a>(
     let budget = MAX_TRIMMED * rows.len();
     let mut deleter = Deleter::new(sql, rows, budget);
     for (id, messages, bytes) in targets {
-        deleter.shrink(id, MESSAGES, messages as i64)?;
-        deleter.shrink(id, BYTES, bytes as i64)?;
+        deleter.enforce(id, MESSAGES, messages as i64)?;
+        deleter.enforce(id, BYTES, bytes as i64)?;
     }
     let work = budget - deleter.remaining;
     deleter.finish().map(|()| work)
@@ -308,11 +329,18 @@ impl Cleaner {
         let written = std::mem::take(&mut self.written);
         let ids: Vec<i64> = if only_written {
             // Unlike `is_durable`, the `CASE` cannot make the planner choose a partial index.
-            let select = "SELECT id FROM channel
-                WHERE name = ANY($1) AND bytes > CASE WHEN is_durable THEN max_bytes END";
+            let select = concat!(
+                "SELECT id FROM channel WHERE name = ANY($1) AND ",
+                counted_bytes!(),
+                " > CASE WHEN is_durable THEN max_bytes END"
+            );
             sql.query(select, &[&Vec::from_iter(written)])?
         } else {
-            let select = "SELECT id FROM channel WHERE is_durable AND bytes > max_bytes LIMIT $1";
+            let select = concat!(
+                "SELECT id FROM channel WHERE is_durable AND ",
+                counted_bytes!(),
+                " > max_bytes LIMIT $1"
+            );
             sql.query(select, &[&MAX_SWEEP_CHANNELS])?
         };
         if ids.len() == MAX_SWEEP_CHANNELS {
@@ -360,7 +388,7 @@ impl Cleaner {
             let (id, limit) = self.oversized[0];
             let is_done = match (deleter.channel(id), limit) {
                 (Some(channel), Limit::Retention) if channel.is_durable => {
-                    deleter.shrink(id, BYTES, channel.max_bytes.unwrap_or(i64::MAX))?
+                    deleter.enforce(id, BYTES, channel.max_bytes.unwrap_or(i64::MAX))?
                 }
                 (Some(channel), Limit::Budget) if channel.is_budgeted && self.excess_bytes > 0 => {
                     let size = channel.size(DISK);

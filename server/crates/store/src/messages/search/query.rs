@@ -305,10 +305,13 @@ impl IndexSearch<'_> {
         }
 
         self.channels.extend(ids.iter().map(|id| (*id, None)));
-        let select = "SELECT id, name, CASE WHEN is_durable THEN max_age_ms ELSE $2 END
-            FROM channel WHERE id = ANY($1)";
-        let rows: Vec<(i64, Option<String>, Option<i64>)> =
-            self.sql.query(select, &[&ids, &self.expiry.max_age_ms])?;
+        // An automatic retention spares some messages, which only their rows tell.
+        let select = concat!(
+            "SELECT id, name, CASE WHEN NOT ",
+            crate::is_automatic!(),
+            " THEN max_age_ms END FROM channel WHERE id = ANY($1)"
+        );
+        let rows: Vec<(i64, Option<String>, Option<i64>)> = self.sql.query(select, &[&ids])?;
         for (id, name, max_age_ms) in rows {
             if name.is_some_and(|name| self.accepts(&name)) {
                 let max_age_ms = max_age_ms.unwrap_or(i64::MAX);

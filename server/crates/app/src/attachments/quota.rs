@@ -1,0 +1,125 @@
+//! Divides the space for attachments among the tenants, and selects the attachments to evict.
+
+use super::{MIN_CHARGE, db};
+use hubbub_broker::quota::Tenant;
+use hubbub_shared::Timestamp;
+use hubbub_store::{Error, Sql};
+
+/// Attachment quota usage of one tenant and of the whole hub.
+#[derive(Clone, Copy)]
+pub(super) struct FileUsage {
+    tenant: Tenant,
+    tenant_bytes: u64,
+    total_bytes: u64,
+    budget: u64,
+}
+
+impl FileUsage {
+    pub(super) fn read(
+        sql: &mut dyn Sql,
+        tenant: Tenant,
+        total_bytes: u64,
+        budget: u64,
+    ) -> Result<FileUsage, Error> {
+        Ok(Self {
+            tenant,
+            tenant_bytes: db::usage(sql, tenant)?,
+            total_bytes,
+            budget,
+        })
+    }
+
+    /// Reads the usage and locks it until the transaction ends.
+    pub(super) fn lock(sql: &mut dyn Sql, tenant: Tenant, budget: u64) -> Result<FileUsage, Error> {
+        let total_bytes = db::lock_usage(sql)?;
+        Self::read(sql, tenant, total_bytes, budget)
+    }
+
+    /// Returns the quota charge for an attachment of `size` bytes.
+    pub(super) fn charge(self, size: usize) -> u64 {
+        self.budget.min(MIN_CHARGE as u64).max(size as u64)
+    }
+
+    /// Returns `true` if an attachment of `size` bytes fits after `freed` bytes are evicted.
+    fn fits(self, size: usize, freed: u64) -> bool {
+        let bytes = self.charge(size);
+        let used = self.total_bytes.saturating_sub(freed);
+        let own = self.tenant_bytes.saturating_sub(freed) + bytes;
+        used + bytes <= self.budget && self.tenant.may_store(own, used, self.budget)
+    }
+
+    /// Returns `true` if an attachment of `size` bytes fits after all eligible attachments are
+    /// evicted.
+    pub(super) fn fits_after_eviction(self, size: usize) -> bool {
+        if self.tenant.is_limited() {
+            self.fits(size, self.tenant_bytes)
+        } else {
+            self.fits(size, self.total_bytes)
+        }
+    }
+}
+
+/// Selects the attachments to evict, oldest first, so that `size` bytes fit. Selects none if
+/// eviction cannot free enough.
+///
+/// The [kept](super::lifetime) attachments are selected last, and otherwise the tenant's own first. Only
+/// unlimited tenants may evict those of other tenants.
+pub(super) fn select_victims(
+    sql: &mut dyn Sql,
+    usage: FileUsage,
+    size: usize,
+) -> Result<Vec<i64>, Error> {
+    if !usage.fits_after_eviction(size) {
+        return Ok(Vec::new());
+    }
+
+    let tenant = usage.tenant;
+    let fits = |freed| usage.fits(size, freed);
+    let mut victims = Vec::new();
+    let mut freed = 0;
+    let page_queries = [db::oldest_by_owner, db::oldest_by_other_owners];
+    let page_queries = &page_queries[..if tenant.is_limited() { 1 } else { 2 }];
+    let passes =
+        [false, true].map(|is_kept| page_queries.iter().map(move |query| (is_kept, query)));
+    for (is_kept, next_page) in passes.into_iter().flatten() {
+        let mut after = (Timestamp::MIN, 0);
+        while !fits(freed) {
+            let page = next_page(sql, tenant, is_kept, after)?;
+            let Some(last) = page.last() else {
+                break;
+            };
+            after = last.cursor;
+            for candidate in page {
+                if !fits(freed) {
+                    victims.push(candidate.cursor.1);
+                    freed += candidate.charged;
+                }
+            }
+        }
+    }
+    Ok(if fits(freed) { victims } else { Vec::new() })
+}
+
+/// Returns `true` if the [kept](super::lifetime) attachments cannot grow by a quarter within `budget`,
+/// or within the share of one of their owners.
+pub(crate) fn is_running_out(sql: &mut dyn Sql, budget: u64) -> Result<bool, Error> {
+    let total_bytes = db::total_usage(sql)?;
+    // Even a limited tenant has room then.
+    if budget == 0 || total_bytes < budget / 4 {
+        return Ok(false);
+    }
+
+    let owners = db::kept_usage(sql)?;
+    let all_kept: u64 = owners.iter().map(|(_, bytes)| bytes).sum();
+    if all_kept + all_kept / 4 > budget {
+        return Ok(true);
+    }
+    for (tenant, kept) in owners {
+        let usage = FileUsage::read(sql, tenant, total_bytes, budget)?;
+        let evicted_first = usage.tenant_bytes.saturating_sub(kept);
+        if tenant.is_limited() && !usage.fits((kept / 4) as usize, evicted_first) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
