@@ -41,7 +41,8 @@ impl Protocols {
             // Attachments must not fill an in-memory database.
             budget = budget.min(server.broker.limits.max_memory as u64 / 8);
         }
-        let attachments = Arc::new(Attachments::new(server, budget));
+        server.watch_file_budget(budget);
+        let attachments = Arc::new(Attachments::new(&server.store, budget));
         let files = (budget > 0 && server.has_shared_database()).then(|| attachments.clone());
         rt::spawn(async move { attachments.run_cleanup().await });
 

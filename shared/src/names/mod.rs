@@ -255,6 +255,15 @@ pub fn is_dead_letter_channel(channel: &str) -> bool {
     channel.starts_with("$dead.")
 }
 
+/// Returns `true` if `name` is a system channel whose messages are not forwarded to other servers.
+pub fn is_server_local(name: &str) -> bool {
+    is_system_channel(name)
+        && name != HUB_ALERTS
+        && !is_inbox(name)
+        && !is_dead_letter_channel(name)
+        && !direct::is_personal_channel(name)
+}
+
 /// Validates a literal channel name like [`ChannelName::parse`], but borrows the result.
 pub fn validate_channel_name(text: &str) -> Result<&str, ProtocolError> {
     let name = strip_hash(text);

@@ -25,9 +25,7 @@ mod sys_event;
 pub mod time;
 mod turn;
 
-pub use channel::manager::{
-    ChannelManager, ChannelPolicy, RestoredChannel, SubscriberSet, is_server_local,
-};
+pub use channel::manager::{ChannelManager, ChannelPolicy, RestoredChannel, SubscriberSet};
 pub use channel::metadata::{Metadata, MetadataCache};
 pub use channel::{Channel, UnsavedState};
 pub use client::admission::Admission;

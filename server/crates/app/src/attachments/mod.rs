@@ -8,7 +8,6 @@ pub(crate) mod quota;
 
 use self::lifetime::Check;
 use self::quota::{FileUsage, select_victims};
-use crate::context::Server;
 use bytes::Bytes;
 use hubbub_auth::random_secret;
 use hubbub_broker::quota::{Tenant, exceeded};
@@ -83,12 +82,11 @@ pub struct Upload {
 }
 
 impl Attachments {
-    /// Creates an attachment store of at most `budget` bytes in the database of `server`.
-    pub fn new(server: &Server, budget: u64) -> Attachments {
-        let _ = server.paging.file_budget.set(budget);
+    /// Creates an attachment store of at most `budget` bytes in `store`.
+    pub fn new(store: &Arc<Store>, budget: u64) -> Attachments {
         Attachments {
             budget,
-            store: server.store.clone(),
+            store: store.clone(),
             write_lock: futures::lock::Mutex::new(()),
             in_flight_bytes: Mutex::default(),
         }

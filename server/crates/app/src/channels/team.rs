@@ -7,18 +7,14 @@
 
 use super::metadata::ChannelUpdate;
 use crate::context::{Caller, Server};
+use crate::publish::typed::is_chatting;
 use hubbub_auth::records::Account;
 use hubbub_broker::{Channel, Now, Principal};
 use hubbub_net::rt;
 use hubbub_shared::Retention;
-use hubbub_shared::message::notification::TYPED;
-use hubbub_shared::message::{Headers, Item, ItemBuf};
 use hubbub_shared::names::{is_inbox, is_system_channel};
 use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::TEAM_HISTORY_BYTES;
-
-/// The prefixes of the user agents of the web client and the terminal's chat.
-pub(crate) const CHAT_AGENTS: [&str; 2] = ["hubbub web", "hubbub chat"];
 
 /// The retention of a private channel, and of one that a person has started.
 pub(crate) const TEAM_RETENTION: Retention = Retention {
@@ -93,29 +89,4 @@ impl Server {
             }
         });
     }
-}
-
-/// Returns `true` if the caller is one of the chat clients.
-#[inline]
-pub(crate) fn is_chatting(caller: &Caller) -> bool {
-    // They ask for IDs, and checking that takes no lock.
-    let client = caller.client.as_ref();
-    client.is_some_and(|client| client.format().has_ids && client.has_agent(&CHAT_AGENTS))
-}
-
-/// Returns copies of a chat client's messages with the header [`TYPED`].
-#[cold]
-pub(crate) fn mark_as_typed<'a>(items: &[Item<'a>]) -> Vec<ItemBuf<'a>> {
-    let mark = |item: &Item<'a>| {
-        let mut headers = Headers::trusted(item.headers);
-        if headers.get(TYPED).is_none() {
-            headers.append(TYPED, "true");
-        }
-        ItemBuf {
-            payload: item.payload.into(),
-            headers,
-            reply: item.reply.clone(),
-        }
-    };
-    items.iter().map(mark).collect()
 }

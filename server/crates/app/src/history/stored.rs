@@ -3,9 +3,9 @@
 //! The `server` argument is the number that identifies this server in message IDs.
 
 use super::page::{HistoryPage, RetentionWindow};
-use hubbub_broker::{ReadStart, is_server_local};
+use hubbub_broker::ReadStart;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{Pattern, is_server_local};
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::HistoryReply;

@@ -21,6 +21,7 @@ pub(crate) mod retries;
 mod save;
 pub(crate) mod single;
 pub(crate) mod submission;
+pub(crate) mod typed;
 
 use self::durable::DurableBatch;
 use self::effects::{AlertAuthor, BatchEffects};
@@ -28,8 +29,8 @@ use self::path::PublishPath;
 use self::retries::{Attempt, SenderId};
 use self::save::DeliveredBatch;
 use self::submission::{Acks, Submission, submit};
+use self::typed::{is_chatting, mark_as_typed};
 use super::context::{Caller, Server, payload};
-use crate::channels::team::{is_chatting, mark_as_typed};
 use crate::mqtt::db::sessions::{Fence, Mutation};
 use hubbub_auth::changes_channel;
 use hubbub_auth::records::Account;

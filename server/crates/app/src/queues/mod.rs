@@ -11,13 +11,13 @@ use crate::context::{Call, Outcome, OwnedCall, Result, Server, reply_done, text_
 use hubbub_broker::groups::{
     Disposition, GroupDefinition, GroupId, GroupKey, OnCommit, unknown_delivery,
 };
-use hubbub_broker::{MemberConfig, PendingCommand, is_server_local};
+use hubbub_broker::{MemberConfig, PendingCommand};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_shared::duration;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::names::direct::is_personal_channel;
-use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
+use hubbub_shared::names::{Pattern, is_inbox, is_server_local, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -20,11 +20,7 @@ use crate::time::Now;
 use crate::turn::TurnContext;
 use dashmap::DashMap;
 use hubbub_shared::message::Seq;
-use hubbub_shared::names::direct::is_personal_channel;
-use hubbub_shared::names::{
-    HUB_ALERTS, Pattern, is_dead_letter_channel, is_inbox, is_system_channel, strip_hash,
-    validate_channel_name,
-};
+use hubbub_shared::names::{Pattern, is_inbox, strip_hash, validate_channel_name};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_PERMANENT_CHANNELS};
 use hubbub_shared::{Retention, Timestamp};
@@ -49,15 +45,6 @@ fn subscription_bytes(pattern: &Pattern) -> usize {
     let text = pattern.as_str();
     let per_token = SUBSCRIPTION_BYTES / 16;
     SUBSCRIPTION_BYTES.max(2 * text.len() + per_token * text.split('.').count())
-}
-
-/// Returns `true` if `name` is a system channel whose messages are not forwarded to other servers.
-pub fn is_server_local(name: &str) -> bool {
-    is_system_channel(name)
-        && name != HUB_ALERTS
-        && !is_inbox(name)
-        && !is_dead_letter_channel(name)
-        && !is_personal_channel(name)
 }
 
 /// One set of subscribers that receives a channel's messages.

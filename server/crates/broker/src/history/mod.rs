@@ -27,14 +27,15 @@ pub use record_buffer::RecordBuffer;
 
 use crate::channel::Channel;
 use crate::history::clock_monitor::ClockMonitor;
-use crate::is_server_local;
 use crate::quota::memory;
 use crate::time::Now;
 use futures::task::AtomicWaker;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId};
 use hubbub_shared::names::direct::{TOPIC_CHANNEL_PREFIX, is_direct_channel};
-use hubbub_shared::names::{HUB_ALERTS, Pattern, is_dead_letter_channel, is_inbox};
+use hubbub_shared::names::{
+    HUB_ALERTS, Pattern, is_dead_letter_channel, is_inbox, is_server_local,
+};
 use hubbub_shared::protocol::limits::{
     CONSUMER_GROUP_TTL, Limits, MAX_DEAD_LETTER_BYTES, MAX_DIRECT_HISTORY_BYTES,
     MAX_PRIVATE_TOPIC_BYTES, PRIVATE_TOPIC_TTL,

@@ -1,8 +1,7 @@
 //! Tracks changes to this server's *interest*: the channels and patterns that it has subscribers
 //! for. The changes must be advertised to its peers, the other servers of the cluster.
 
-use crate::channel::manager::is_server_local;
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{Pattern, is_server_local};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -6,9 +6,9 @@
 
 use super::client_row;
 use crate::link::frame::RowUpdate;
-use hubbub_broker::{Broker, Client, Interest, is_server_local};
+use hubbub_broker::{Broker, Client, Interest};
 use hubbub_services::Services;
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{Pattern, is_server_local};
 use std::ops::Bound;
 use std::sync::Arc;
 
