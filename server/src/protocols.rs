@@ -5,7 +5,6 @@
 
 use futures::future::BoxFuture;
 use hubbub_app::Server;
-use hubbub_app::attachments::Attachments;
 use hubbub_broker::Format;
 use hubbub_broker::outbox::format;
 use hubbub_http::{HttpConnection, HttpContext, WebConfig};
@@ -41,8 +40,7 @@ impl Protocols {
             // Attachments must not fill an in-memory database.
             budget = budget.min(server.broker.limits.max_memory as u64 / 8);
         }
-        server.watch_file_budget(budget);
-        let attachments = Arc::new(Attachments::new(&server.store, budget));
+        let attachments = Arc::new(server.open_attachments(budget));
         let files = (budget > 0 && server.has_shared_database()).then(|| attachments.clone());
         rt::spawn(async move { attachments.run_cleanup().await });
 

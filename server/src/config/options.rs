@@ -240,8 +240,8 @@ options! {
         "Total disk space for channels, except those that an admin or --keep has made durable. \
          Above the limit, the oldest messages of the largest channels are deleted";
     "files" "BYTES" ["1GiB"] FILES: u64 = bytes(0..=1024 * TIB),
-        "Total size of attachments in the database. A user's oldest attachments are evicted \
-         first; 0 disables attachments";
+        "Total size of attachments in the database. The oldest are evicted, those of \
+         machines first; 0 disables attachments";
     "max-job-bytes" "BYTES" ["1GiB"] MAX_JOB_BYTES: u64 = bytes(1..=64 * TIB),
         "Maximum size of an account's queued jobs, divided equally among its consumer groups. \
          Above the limit, the oldest jobs become dead letters. Admins are exempt";

@@ -33,7 +33,7 @@ fn operator_token_goes_only_to_the_server_of_its_data_directory() {
         command.args(["--timeout", "60s", "--server", &relay.to_string()]);
         command.args(line.split(' '));
         let mut program = Program::start(command);
-        program.feed(&format!("ann\n{PASSWORD}\n"));
+        program.feed(format!("ann\n{PASSWORD}\n"));
         program.finish()
     };
 

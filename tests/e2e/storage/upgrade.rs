@@ -122,9 +122,9 @@ fn subcommand_names_the_backup_beside_a_linked_database() {
 fn killed_migration_leaves_old_database_intact() {
     let dir = tempfile::tempdir().unwrap();
     let database = dir.path().join("hubbub.db");
-    // The second migration updates this table. It then writes more than SQLite caches, and hangs.
+    // A later migration updates this table. It then writes more than SQLite caches, and hangs.
     let hang = "CREATE TABLE filler (data BLOB);
-        CREATE TRIGGER hang AFTER UPDATE ON channel BEGIN
+        CREATE TRIGGER hang AFTER UPDATE ON monitor BEGIN
             INSERT INTO filler VALUES (zeroblob(24 << 20));
             SELECT count(*) FROM (WITH RECURSIVE n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT * FROM n);
         END";
@@ -218,6 +218,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
         "ALTER TABLE channel DROP COLUMN typed_bytes",
         "ALTER TABLE attachment DROP COLUMN check_ms",
         "ALTER TABLE attachment DROP COLUMN is_kept",
+        "ALTER TABLE attachment DROP COLUMN has_had_message",
     ] {
         storage.sql(undo);
     }

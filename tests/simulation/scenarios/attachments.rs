@@ -7,6 +7,8 @@ simulate!(
     unused_and_incomplete_attachments_are_removed,
     file_lasts_as_long_as_its_message,
     admins_are_told_before_a_kept_file_is_evicted,
+    large_upload_does_not_outrun_the_alert,
+    file_without_its_message_is_no_longer_kept,
 );
 
 /// Sends a file of `bytes` bytes to `path`, and returns its name.
@@ -91,4 +93,31 @@ fn admins_are_told_before_a_kept_file_is_evicted(world: &World) {
     }
     assert!(count > 5, "{count}");
     assert_eq!(download_status(&f.hub, &first), 200);
+}
+
+fn large_upload_does_not_outrun_the_alert(world: &World) {
+    let mut f = Fixture::start(world.hub().args(["--files=1MiB"]));
+    f.run("create kept keep=forever");
+    let first = upload_to(&f.hub, "/kept", 400_000);
+    upload_to(&f.hub, "/camera", 800_000);
+    assert_eq!(download_status(&f.hub, &first), 404);
+    for pause in [SECOND, HOUR] {
+        let alerts = f.run("alerts $sys.alerts").to_string();
+        assert!(alerts.contains("evicted-files"), "{alerts}");
+        world.fast_forward_roughly(pause);
+    }
+}
+
+fn file_without_its_message_is_no_longer_kept(world: &World) {
+    let hub = world.hub().args(["--files=1MiB"]).start();
+    hub.operator().call("create kept keep=forever").ok();
+    hub.operator().call("create camera keep=1h").ok();
+    let [kept, orphan] = ["/kept", "/camera"].map(|path| upload_to(&hub, path, 300_000));
+    for pause in [MINUTE, 2 * HOUR, DAY] {
+        world.fast_forward_roughly(pause);
+        world.advance(2 * MINUTE);
+    }
+    upload_to(&hub, "/camera", 600_000);
+    let statuses = [kept, orphan].map(|name| download_status(&hub, &name));
+    assert_eq!(statuses, [200, 404]);
 }

@@ -13,6 +13,7 @@ simulate!(
     chosen_age_applies_to_typed_messages,
     chosen_size_takes_typed_messages_last,
     shorter_retention_deletes_only_if_forced,
+    expired_messages_need_no_force,
     import_keeps_every_message_or_fails,
     messages_of_a_private_channel_are_imported_only_into_one,
 );
@@ -152,6 +153,16 @@ fn shorter_retention_deletes_only_if_forced(world: &World) {
     operator.call("create ops keep=6m force=on").ok();
     world.advance(MINUTE);
     assert!(rows(world).is_empty());
+}
+
+fn expired_messages_need_no_force(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    world.advance(MINUTE);
+    f.run("publish ops reading");
+    world.advance(MINUTE);
+    world.fast_forward(30 * DAY);
+    assert_eq!(rows(world), ["reading"]);
+    f.run("create ops keep=30d");
 }
 
 /// Returns the messages of `ops` as if they were those of `channel`.

@@ -63,6 +63,9 @@ impl MemberStatus {
     }
 }
 
+/// The origin of a member that is declared dead or alive, and whether it is alive.
+type LivenessChange = (String, bool);
+
 /// The servers of the cluster, as far as this server knows them.
 ///
 /// The view selects the targets of requests and balances clients across servers. The
@@ -83,8 +86,7 @@ pub struct ClusterView {
     pub peer_timeout: Duration,
     /// The TLS configuration for client connections. `None` if TLS is disabled.
     pub tls: Option<Arc<TlsAcceptor>>,
-    /// The origin of each member that is declared dead or alive, and whether it is alive.
-    liveness_changes: (Sender<(String, bool)>, Receiver<(String, bool)>),
+    liveness_changes: (Sender<LivenessChange>, Receiver<LivenessChange>),
     addrs: Mutex<Addrs>,
     members: Mutex<Vec<MemberStatus>>,
     balancer: Mutex<Balancer>,

@@ -22,5 +22,6 @@ CREATE INDEX message_typed ON message (channel, hlc) WHERE headers LIKE '%"typed
 CREATE INDEX message_attached ON message (hlc) WHERE headers LIKE '%/file/%';
 ALTER TABLE attachment ADD COLUMN check_ms BIGINT NOT NULL DEFAULT 0; -- when to look for that message next
 ALTER TABLE attachment ADD COLUMN is_kept BOOLEAN NOT NULL DEFAULT false; -- whether it is evicted last
-CREATE INDEX attachment_check ON attachment (check_ms) WHERE state = 1;
-CREATE INDEX attachment_kept ON attachment (owner, charged) WHERE state = 1 AND is_kept;
+ALTER TABLE attachment ADD COLUMN has_had_message BOOLEAN NOT NULL DEFAULT false;
+CREATE INDEX attachment_check ON attachment (state, check_ms);
+CREATE INDEX attachment_kept ON attachment (state, is_kept, owner, charged);

@@ -1,11 +1,11 @@
 //! Exporting and importing history with `hubbub history --export` and `hubbub import`.
 
-use hubbub_tests::{Encoding, Hub, Program, Storage, hub, hubbub, on_every_store};
+use hubbub_tests::{Encoding, Finished, Hub, Program, Storage, hub, hubbub, on_every_store};
 use std::path::Path;
 
 on_every_store!(
     export_and_import_preserve_durable_message_ids,
-    import_into_non_durable_channel_applies_retention,
+    import_into_non_durable_channel_keeps_all_or_fails,
     invalid_import_is_rejected_with_line_numbers,
 );
 
@@ -16,6 +16,10 @@ fn export(hub: &Hub, channel: &str) -> String {
 }
 
 fn import(hub: &Hub, path: &Path) -> String {
+    try_import(hub, path).ok().to_owned()
+}
+
+fn try_import(hub: &Hub, path: &Path) -> Finished {
     let data_dir = hub.data_dir().as_os_str();
     hubbub(
         hub,
@@ -26,8 +30,6 @@ fn import(hub: &Hub, path: &Path) -> String {
             data_dir,
         ],
     )
-    .ok()
-    .to_owned()
 }
 
 fn export_and_import_preserve_durable_message_ids(storage: &Storage) {
@@ -79,7 +81,7 @@ fn export_and_import_preserve_durable_message_ids(storage: &Storage) {
     );
 }
 
-fn import_into_non_durable_channel_applies_retention(storage: &Storage) {
+fn import_into_non_durable_channel_keeps_all_or_fails(storage: &Storage) {
     let hub = storage
         .hub()
         .args(["--history-messages=100", "--history-age=100y"])
@@ -93,15 +95,18 @@ fn import_into_non_durable_channel_applies_retention(storage: &Storage) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("ops.jsonl");
     std::fs::write(&file, (1..=300).map(message).collect::<String>()).unwrap();
-    assert!(
-        import(&storage.new_with_same_backend().hub().start(), &file)
-            .starts_with("imported 0 messages"),
-        "the messages are older than the default retention"
-    );
-    assert_eq!(import(&hub, &file), "imported 300 messages\n");
+    let refusal = try_import(&hub, &file);
+    assert_eq!(refusal.code, Some(1));
+    assert!(refusal.stderr.contains("create ops keep=forever"));
+
+    std::fs::write(&file, (1..=100).map(message).collect::<String>()).unwrap();
+    let other = storage.new_with_same_backend();
+    let with_default_age = other.hub().start();
+    assert_eq!(try_import(&with_default_age, &file).code, Some(1));
+    assert_eq!(import(&hub, &file), "imported 100 messages\n");
     assert!(import(&hub, &file).starts_with("imported 0 messages"));
     let history = hubbub(&hub, ["history", "ops", "--raw"]).ok().to_owned();
-    let expected: Vec<String> = (201..=300).map(|n| n.to_string()).collect();
+    let expected: Vec<String> = (1..=100).map(|n| n.to_string()).collect();
     assert_eq!(history.lines().collect::<Vec<_>>(), expected);
 }
 

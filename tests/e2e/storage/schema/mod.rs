@@ -113,6 +113,7 @@ fn both_databases_have_the_same_tables_and_columns() {
         "deleted_position",
         // Only PostgreSQL has stored procedures.
         "add_usage",
+        "hub.restricted_function",
         "incoming",
     ];
     assert!(sqlite.contains("message.hlc"));

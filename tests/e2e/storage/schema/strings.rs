@@ -141,6 +141,7 @@ fn substitute(
                     // Skip the `?`.
                     tokens.next();
                 }
+                TokenTree::Ident(name) if name == "crate" => {}
                 name => output.extend_from_slice(bindings.get(&name.to_string())?),
             },
             _ => output.push(token.clone()),

@@ -27,15 +27,18 @@ const VAPID_KEY: &str = "MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQgAAAAAAA
     nhYrzjNXazFezsu2QGg3v1H1";
 
 /// The tables that the recording may leave empty. All others must have rows.
-const MAY_BE_EMPTY: [&str; 7] = [
+const MAY_BE_EMPTY: [&str; 10] = [
     // These need sockets.
     "certificate",
+    "lost_server",
+    "network_partition",
     "peer",
     "redundancy",
     // A server empties these within moments.
     "group_backfill",
     "incoming",
     "search_queue",
+    "unmarked_write_behind",
     // Only SQLite uses this.
     "staged_message",
 ];

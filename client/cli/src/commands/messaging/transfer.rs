@@ -249,6 +249,9 @@ impl Importer {
                     "; start the server with a larger --max-frame or --max-queue, and import the \
                      file again";
             }
+            if self.added > 0 {
+                message += &format!("; {} before them stay imported", pluralize(self.added, "message"));
+            }
             Failure::new(exit, format!("lines {first_line} to {last_line}: {message}"))
         })?;
         self.added += reply.added;

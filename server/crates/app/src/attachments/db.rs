@@ -194,7 +194,7 @@ pub(crate) fn abandoned(sql: &mut dyn Sql, max_idle_ms: i64) -> Result<Vec<i64>,
 /// Returns each owner of [kept](lifetime) attachments, with their charge in bytes.
 pub(crate) fn kept_usage(sql: &mut dyn Sql) -> Result<Vec<(Tenant, u64)>, Error> {
     let select = "SELECT owner, CAST(sum(charged) AS BIGINT) FROM attachment
-        WHERE state = 1 AND is_kept GROUP BY owner";
+        WHERE state = 1 AND is_kept = true GROUP BY owner";
     let rows: Vec<(String, u64)> = sql.query(select, &[])?;
     let parse = |(owner, bytes): (String, u64)| (Tenant::from_stored(&owner), bytes);
     Ok(rows.into_iter().map(parse).collect())

@@ -93,8 +93,11 @@ pub(super) fn check_due(sql: &mut dyn Sql, now: Timestamp) -> Result<Vec<Check>,
 pub(super) fn apply(sql: &mut dyn Sql, checks: &[Check]) -> Result<(), Error> {
     // A deletion locks the usage before the rows.
     db::lock_usage(sql)?;
-    let update =
-        "UPDATE attachment SET is_kept = coalesce($2, is_kept), check_ms = $3 WHERE id = $1";
+    // A file stays kept while it waits for its message, but not once that is gone.
+    let update = "UPDATE attachment
+        SET is_kept = coalesce($2, is_kept AND NOT has_had_message),
+            has_had_message = has_had_message OR $2 IS NOT NULL, check_ms = $3
+        WHERE id = $1";
     let mut rows = Vec::new();
     let mut expired = Vec::new();
     for Check {

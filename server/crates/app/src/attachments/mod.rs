@@ -9,6 +9,7 @@ pub(crate) mod quota;
 use self::lifetime::Check;
 use self::quota::{FileUsage, select_victims};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use hubbub_auth::random_secret;
 use hubbub_broker::quota::{Tenant, exceeded};
 use hubbub_broker::{ClockMonitor, Now};
@@ -39,11 +40,15 @@ pub const MAX_FILENAME_BYTES: usize = 255;
 /// The media type of a file whose content is not recognized.
 pub const UNKNOWN_TYPE: &str = "application/octet-stream";
 
+/// Tells the admins that [kept](lifetime) attachments are about to be evicted.
+pub(crate) type EvictionWarning = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// The hub's attachment store. All methods fail with `storage` if the database is unavailable.
 pub struct Attachments {
     /// Maximum total size of all attachments, in bytes.
     pub budget: u64,
     store: Arc<Store>,
+    warn: EvictionWarning,
     /// Serializes chunk writes and purges. The database writer batches queued writes into one
     /// transaction, which concurrent uploads would otherwise make very large.
     write_lock: futures::lock::Mutex<()>,
@@ -83,10 +88,11 @@ pub struct Upload {
 
 impl Attachments {
     /// Creates an attachment store of at most `budget` bytes in `store`.
-    pub fn new(store: &Arc<Store>, budget: u64) -> Attachments {
+    pub(crate) fn new(store: &Arc<Store>, budget: u64, warn: EvictionWarning) -> Attachments {
         Attachments {
             budget,
             store: store.clone(),
+            warn,
             write_lock: futures::lock::Mutex::new(()),
             in_flight_bytes: Mutex::default(),
         }
@@ -363,16 +369,32 @@ impl Upload {
         let Upload {
             id, tenant, size, ..
         } = self;
-        let budget = self.attachments.budget;
-        let has_evicted = self.attachments.store.transact_without_fsync(move |sql| {
-            let usage = FileUsage::lock(sql, tenant, budget)?;
-            let victims = select_victims(sql, usage, size)?;
-            if db::set_charge(sql, id, usage.charge(size))? {
-                db::delete(sql, &victims)?;
-            }
-            Ok(!victims.is_empty())
-        });
-        if has_evicted.await.unwrap_or(false) {
+        let Attachments {
+            budget,
+            ref store,
+            ref warn,
+            ..
+        } = *self.attachments;
+        // Returns whether it has evicted anything, or `None` if the admins must be warned first.
+        let charge = |has_warned: bool| {
+            store.transact_without_fsync(move |sql| {
+                let usage = FileUsage::lock(sql, tenant, budget)?;
+                let victims = select_victims(sql, usage, size)?;
+                if victims.has_kept && !has_warned {
+                    return Ok(None);
+                }
+                if db::set_charge(sql, id, usage.charge(size))? {
+                    db::delete(sql, &victims.ids)?;
+                }
+                Ok(Some(!victims.ids.is_empty()))
+            })
+        };
+        let mut has_evicted = charge(false).await;
+        if let Ok(None) = has_evicted {
+            warn().await;
+            has_evicted = charge(true).await;
+        }
+        if let Ok(Some(true)) = has_evicted {
             // If this fails, the next upload or cleanup pass does the purge.
             let _ = self.attachments.purge().await;
         }

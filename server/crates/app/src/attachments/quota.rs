@@ -59,6 +59,14 @@ impl FileUsage {
     }
 }
 
+/// The attachments to evict.
+#[derive(Default)]
+pub(super) struct Victims {
+    pub ids: Vec<i64>,
+    /// Whether any of them is [kept](super::lifetime).
+    pub has_kept: bool,
+}
+
 /// Selects the attachments to evict, oldest first, so that `size` bytes fit. Selects none if
 /// eviction cannot free enough.
 ///
@@ -68,14 +76,14 @@ pub(super) fn select_victims(
     sql: &mut dyn Sql,
     usage: FileUsage,
     size: usize,
-) -> Result<Vec<i64>, Error> {
+) -> Result<Victims, Error> {
     if !usage.fits_after_eviction(size) {
-        return Ok(Vec::new());
+        return Ok(Victims::default());
     }
 
     let tenant = usage.tenant;
     let fits = |freed| usage.fits(size, freed);
-    let mut victims = Vec::new();
+    let mut victims = Victims::default();
     let mut freed = 0;
     let page_queries = [db::oldest_by_owner, db::oldest_by_other_owners];
     let page_queries = &page_queries[..if tenant.is_limited() { 1 } else { 2 }];
@@ -91,13 +99,18 @@ pub(super) fn select_victims(
             after = last.cursor;
             for candidate in page {
                 if !fits(freed) {
-                    victims.push(candidate.cursor.1);
+                    victims.ids.push(candidate.cursor.1);
+                    victims.has_kept |= is_kept;
                     freed += candidate.charged;
                 }
             }
         }
     }
-    Ok(if fits(freed) { victims } else { Vec::new() })
+    Ok(if fits(freed) {
+        victims
+    } else {
+        Victims::default()
+    })
 }
 
 /// Returns `true` if the [kept](super::lifetime) attachments cannot grow by a quarter within `budget`,

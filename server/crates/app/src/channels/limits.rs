@@ -1,6 +1,5 @@
 //! Finds out whether a retention would delete a channel's messages, so that no command does so unasked.
 
-use super::durable::paging_retention;
 use crate::context::SqlResult;
 use hubbub_broker::retention::default_limits;
 use hubbub_shared::protocol::limits::Limits;
@@ -26,7 +25,7 @@ impl ChannelLimits {
             seconds: seconds.unwrap_or(u64::MAX),
             bytes: bytes.unwrap_or(u64::MAX),
             messages: retention.map_or(limits.history_messages as u64, |_| u64::MAX),
-            is_automatic: retention.is_none_or(|it| it == paging_retention(limits)),
+            is_automatic: retention.is_none_or(typed::is_automatic),
         }
     }
 
@@ -49,14 +48,29 @@ impl ChannelLimits {
         Ok(usage.messages.max(0) as u64 > self.messages || usage.bytes.max(0) as u64 > self.bytes)
     }
 
-    /// Returns `true` if these limits would delete messages of a flushed channel at `now`.
+    /// Returns `true` if these limits would delete messages of a flushed channel at `now`, which the
+    /// `old` ones keep. The cleanup lags, so the channel may exceed those.
     pub(super) fn would_delete(
         self,
+        old: ChannelLimits,
         sql: &mut dyn Sql,
         channel: &str,
         now: Timestamp,
     ) -> SqlResult<bool> {
-        let has_older = typed::has_older(sql, channel, self.cutoff(now), self.is_automatic)?;
-        Ok(has_older || self.is_too_small(sql, channel)?)
+        let cutoff = self.cutoff(now);
+        let typed_since = if old.is_automatic {
+            Timestamp::EPOCH
+        } else {
+            old.cutoff(now)
+        };
+        let is_smaller = self.bytes < old.bytes
+            || self.messages < old.messages
+            || old.is_automatic && !self.is_automatic;
+        Ok(
+            typed::has_between(sql, channel, old.cutoff(now)..cutoff, false)?
+                || !self.is_automatic
+                    && typed::has_between(sql, channel, typed_since..cutoff, true)?
+                || is_smaller && self.is_too_small(sql, channel)?,
+        )
     }
 }

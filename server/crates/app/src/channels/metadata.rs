@@ -409,7 +409,7 @@ impl UpdatePlan {
         let name = &stored.name;
         let old = ChannelLimits::new(stored.metadata.retention, &self.limits);
         let new = ChannelLimits::new(retention, &self.limits);
-        if !new.is_shorter_than(old) || !new.would_delete(sql, name, self.now)? {
+        if !new.is_shorter_than(old) || !new.would_delete(old, sql, name, self.now)? {
             return Ok(());
         }
         let limit = match retention {

@@ -27,7 +27,7 @@ async fn save_partitions(server: Arc<Server>) {
     let partitions = &server.cluster.peers.partitions;
     let save_all = || {
         let list = partitions.list();
-        server.store.transact(move |sql| Ok(save(sql, &list)?))
+        server.store.transact(move |sql| save(sql, &list))
     };
     let mut healed = partitions.healed.listen();
     loop {

@@ -389,7 +389,7 @@ fn attachment_is_linked_however_long_the_text_is() {
             (&long, "the end"),
         ] {
             let mut notification = message(&("motion\n".repeat(9000) + "the end"));
-            let file = json!({"name": "door.jpg", "url": url, "expires": 1}).to_string();
+            let file = json!({"name": "door.jpg", "url": url, "size": 1}).to_string();
             notification.message.headers.set("attachment", &file);
             let server = HttpServer::start("200 OK", "");
             send(&sender(), &format!("{kind}{}/x", server.url), &notification);

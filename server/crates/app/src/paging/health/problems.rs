@@ -2,13 +2,13 @@
 //!
 //! They are level-triggered: every server periodically finds the current problems, and opens,
 //! updates or resolves alerts until the unresolved ones match them. The alerts about rejected
-//! schedules and secrets are opened by that event instead, and end a day after it.
+//! schedules and secrets, and about evicted files, are opened by that event instead, and end a day after it.
 //!
 //! The priority of each is that of its [`Consequence`].
 
 use super::{liveness, watchdog};
 use crate::accounts::db::acl::{self, SecretName};
-use crate::attachments;
+use crate::attachments::{self, Attachments};
 use crate::context::{Result, Server, SqlResult, usage};
 use crate::paging::alerts::commands::change_item;
 use crate::paging::alerts::db::Alert;
@@ -23,6 +23,7 @@ use crate::paging::oncall::policy::Policy;
 use crate::paging::time::{DAY_MS, Zone, certificate_notice};
 use crate::publish::submission::PublishFuture;
 use crate::schedules::scheduler::Rejection;
+use futures::FutureExt;
 use hubbub_auth::digest;
 use hubbub_auth::records::Role;
 use hubbub_broker::Principal;
@@ -38,6 +39,7 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::oncall::{CoverageProblem, Impact, Obstacle};
 use hubbub_store::{DiskSpace, Sql};
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// The header that identifies the state of a problem that was last published.
@@ -61,6 +63,8 @@ const MAX_PRIORITY: u8 = 5;
 const PRIVATE_CHANNEL: &str = "a private channel";
 pub(crate) const REDUNDANCY_KEY: &str = "redundancy";
 const DISK_KEY: &str = "disk";
+const FILES_KEY: &str = "files";
+const EVICTED_FILES_KEY: &str = "evicted-files";
 /// Disk space is low below a tenth of the disk, or below this many bytes if that is less.
 const LOW_DISK_BYTES: u64 = 2 << 30;
 
@@ -394,7 +398,7 @@ impl Inspection<'_> {
             budget.div_ceil(1 << 20)
         );
         let is_low = attachments::quota::is_running_out(sql, budget)?;
-        Ok(is_low.then(|| Problem::new("files", title, &text, Consequence::Minor)))
+        Ok(is_low.then(|| Problem::new(FILES_KEY, title, &text, Consequence::Minor)))
     }
 
     fn expiring_certificate(&self) -> Option<Problem> {
@@ -428,7 +432,7 @@ impl Inspection<'_> {
     /// running. The database's registry says which are running, because servers that have lost
     /// their link would disagree.
     fn persists_unseen(&self, sql: &mut dyn Sql, alert: &Alert) -> SqlResult<bool> {
-        if alert.key.starts_with(REJECTED_SCHEDULES) {
+        if alert.key.starts_with(REJECTED_SCHEDULES) || alert.key == EVICTED_FILES_KEY {
             return Ok(self.now.ms_since(alert.opened_at) < DAY_MS);
         }
         if alert.key.starts_with(REJECTED_SECRET) {
@@ -444,6 +448,41 @@ impl Inspection<'_> {
 }
 
 impl Server {
+    /// Creates the attachment store, of at most `budget` bytes. The admins are alerted before it evicts
+    /// a kept file.
+    pub fn open_attachments(self: &Arc<Self>, budget: u64) -> Attachments {
+        let _ = self.paging.file_budget.set(budget);
+        let server = self.clone();
+        let warn = move || {
+            let server = server.clone();
+            async move {
+                if let Err(error) = server.report_eviction().await {
+                    log::warn!("cannot report that files are evicted: {}", error.message);
+                }
+            }
+            .boxed()
+        };
+        Attachments::new(&self.store, budget, Box::new(warn))
+    }
+
+    /// Alerts the admins to the eviction of kept files, unless they have been warned. A large upload or
+    /// a burst can outrun the periodic check.
+    async fn report_eviction(&self) -> Result<()> {
+        let title = "New files are pushing out old ones";
+        let text = "A new file did not fit, so the hub deletes the oldest ones that people have sent or \
+                    that a channel keeps. Start the server with a larger --files.";
+        let mut item =
+            Problem::new(EVICTED_FILES_KEY, title, text, Consequence::Minor).opening(None);
+        item.headers.set(header::KEY, EVICTED_FILES_KEY);
+        let report = HubMessage::new(HUB_ALERTS, item, |sql| {
+            Ok(
+                alerts::db::unresolved(sql, HUB_ALERTS, FILES_KEY)?.is_none()
+                    && alerts::db::unresolved(sql, HUB_ALERTS, EVICTED_FILES_KEY)?.is_none(),
+            )
+        });
+        self.publish_hub_alert(report).await?.await.map(drop)
+    }
+
     /// Alerts the admins to a rejected schedule, unless an alert about its sender is still
     /// unresolved and as urgent.
     ///

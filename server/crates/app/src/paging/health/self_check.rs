@@ -39,11 +39,6 @@ impl Server {
         self.delivery.sender.settings.is_drill
     }
 
-    /// Makes the self-check warn before attachments outgrow `budget` bytes.
-    pub fn watch_file_budget(&self, budget: u64) {
-        let _ = self.paging.file_budget.set(budget);
-    }
-
     /// Returns whether the hub can page, according to this server's latest self-check.
     pub fn paging_health(&self) -> PagingHealth {
         if self.is_drill() {

@@ -17,6 +17,9 @@ const MAX_SKEW: Duration = Duration::from_millis(2_000);
 /// Writing or deleting this many bytes is as much work as one short message.
 const UNIT_BYTES: usize = 4_096;
 
+/// The number of typed messages above which a full channel is shrunk by a further percent.
+const MAX_TYPED_WITHOUT_SLACK: i64 = 1_000;
+
 /// Returns the work of writing or deleting `messages` of `bytes` in total: one unit per message, and
 /// one per 4 KiB.
 pub fn cost(messages: usize, bytes: usize) -> usize {
@@ -146,7 +149,14 @@ impl<'a> Deleter<'a> {
 
     /// Like [`Deleter::shrink`], for a limit of the channel's own retention.
     pub(super) fn enforce(&mut self, id: i64, metric: SizeMetric, max: i64) -> Result<bool, Error> {
-        if !self.channel(id).is_some_and(|channel| channel.is_automatic) {
+        let Some(channel) = self.channel(id) else {
+            return Ok(true);
+        };
+        // Each call reads all typed messages. If there are many, make room, so that not every message
+        // causes a call. A non-durable channel has its slack above the limit.
+        let has_many = channel.is_durable && channel.typed.messages > MAX_TYPED_WITHOUT_SLACK;
+        let max = if has_many { max - max / 100 } else { max };
+        if !channel.is_automatic {
             return self.shrink(id, metric, max);
         }
         let typed = self.count_typed(id, metric)?;

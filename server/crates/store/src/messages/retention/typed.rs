@@ -5,8 +5,9 @@
 //! limit on the size takes the other messages first.
 
 use crate::{Error, Sql, SqlExt};
-use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
+use hubbub_shared::{Retention, Timestamp};
+use std::ops::Range;
 
 /// Expands to an SQL condition on `message` that the partial index `message_typed` serves. It is NULL
 /// for a message without headers.
@@ -24,6 +25,11 @@ macro_rules! is_automatic {
     () => {
         "(NOT is_durable OR coalesce(max_bytes = 4194304 AND max_age_ms >= 2592000000, false))"
     };
+}
+
+/// Like [`is_automatic!`], for the retention of a durable channel.
+pub fn is_automatic(Retention { seconds, bytes }: Retention) -> bool {
+    bytes == Some(4 << 20) && seconds >= Some(30 * 86_400)
 }
 
 /// The number of some messages, and their total size in bytes.
@@ -61,23 +67,22 @@ pub fn usage(sql: &mut dyn Sql, channel: &str, skips_typed: bool) -> Result<Usag
     })
 }
 
-/// Returns `true` if a flushed channel has a message from before `cutoff`. With `skips_typed`, a typed
-/// one does not count.
-pub fn has_older(
+/// Returns `true` if a flushed channel has a message from `period` that is typed, or one that is not.
+pub fn has_between(
     sql: &mut dyn Sql,
     channel: &str,
-    cutoff: Timestamp,
-    skips_typed: bool,
+    period: Range<Timestamp>,
+    is_typed: bool,
 ) -> Result<bool, Error> {
     let select = concat!(
         "SELECT 1 FROM message
-        WHERE channel = (SELECT id FROM channel WHERE name = $1) AND hlc < $2
-            AND NOT ($3 AND coalesce(",
+        WHERE channel = (SELECT id FROM channel WHERE name = $1) AND hlc >= $2 AND hlc < $3
+            AND coalesce(",
         is_typed!(),
-        ", false)) LIMIT 1"
+        ", false) = $4 LIMIT 1"
     );
-    let before = Hlc::at(cutoff.max(Timestamp::EPOCH));
-    sql.exists(select, &[&channel, &before, &skips_typed])
+    let [start, end] = [period.start, period.end].map(|at| Hlc::at(at.max(Timestamp::EPOCH)));
+    sql.exists(select, &[&channel, &start, &end, &is_typed])
 }
 
 /// Makes the cleanup consider the typed messages of channels whose retention has changed. It has
