@@ -14,6 +14,7 @@ import socketserver
 import sys
 import threading
 import time
+from urllib.error import HTTPError
 from urllib.parse import urlsplit
 
 from playwright.sync_api import expect, sync_playwright
@@ -89,6 +90,14 @@ def open_tab(context, path):
     page.goto(f"{URL}/{path}")
     expect_online(page)
     return page
+
+
+def log_in_as_bob(page):
+    """Returns another browser, and its tab."""
+    context = page.context.browser.new_context(viewport=DESKTOP)
+    tab = context.new_page()
+    log_in(tab, f"{URL}/general", "bob")
+    return context, tab
 
 
 def go_offline(*pages):
@@ -302,6 +311,93 @@ def offline_page_recovers_in_a_direct_conversation(page):
     expect(box(page)).to_have_attribute("aria-label", "Message to bob")
 
 
+def keys_in_flight_go_nowhere_when_a_channel_is_lost(page):
+    context, tab = log_in_as_bob(page)
+    command("private", ann, action="create", channel="hr", members=["bob"])
+    switch_to(tab, "hr")
+    box(tab).fill("we will let")
+    command("private", ann, action="remove", channel="hr", members=["bob"])
+    expect(box(tab)).not_to_have_attribute("aria-label", "Message to hr")
+    tab.keyboard.type(" carol go")
+    expect(box(tab)).to_be_empty()
+    expect(box(tab)).not_to_be_focused()
+    tab.keyboard.press("Alt+ArrowDown")
+    expect(box(tab)).to_be_focused()
+    context.close()
+
+
+def recovered_message_keeps_its_attachment(page):
+    context, tab = log_in_as_bob(page)
+    attach(tab, "plan.txt")
+    send(tab, "the plan")
+    expect_delivered(tab, "the plan")
+    attachment = history("general")[-1]["headers"]["attachment"]
+    # The hub refuses this message of an earlier page load, because of its time.
+    unsent = {"channel": "#general", "data": "again", "headers": {"attachment": attachment}, "dueAt": "2020-01-01T09:30:00Z"}
+    tab.evaluate("it => localStorage['hubbub-unsent:1'] = JSON.stringify({ ...it, once: '1', author: 'bob', queuedAt: 1 })", unsent)
+    for _ in range(2):
+        tab.reload()
+        expect_online(tab)
+        expect(box(tab)).to_have_value("again")
+        expect(tab.locator(".file-previews bdi")).to_have_text(["plan.txt"])
+    click(tab, "Now")
+    box(tab).press("Enter")
+    expect_delivered(tab, "again")
+    assert json.loads(history("general")[-1]["headers"]["attachment"]) == json.loads(attachment)
+    context.close()
+
+
+def input_outlasts_an_expired_login(page):
+    context, tab = log_in_as_bob(page)
+    go_offline(tab)
+    send(tab, "queued before the expiry")
+    box(tab).fill("a draft before the expiry")
+    tab.goto("about:blank")
+    Network.restore()
+    tab.goto(f"{URL}/static/icon.svg")
+    tab.evaluate("localStorage['hubbub-login'] = JSON.stringify({ ...JSON.parse(localStorage['hubbub-login']), expiresAt: 1 })")
+    tab.goto(f"{URL}/general")
+    expect(tab.locator(".login .error")).to_contain_text("Log in again to get back your drafts")
+    assert "before the expiry" not in tab.content()
+    log_in(tab, f"{URL}/general", "bob")
+    expect_delivered(tab, "queued before the expiry")
+    expect(box(tab)).to_have_value("a draft before the expiry")
+    context.close()
+
+
+def offline_logout_asks_and_says_that_the_login_is_valid(page):
+    context, tab = log_in_as_bob(page)
+    tab.evaluate("navigator.serviceWorker.ready.then(() => {})")
+    go_offline(tab)
+    send(tab, "never sent")
+    click(tab, "Settings")
+    click(tab, "Log out")
+    expect(tab.locator("#settings")).to_contain_text("deletes 1 unsent message")
+    expect(tab.locator("#settings")).to_contain_text("hubbub token logout")
+    audit(tab, "logout")
+    with tab.expect_navigation():
+        click(tab, "Log out anyway")
+    Network.restore()
+    expect(tab.locator(".login .error")).to_contain_text("the hub could not end it")
+
+    # Without a WebSocket, as at the start of a ban, the token's secret ends the login.
+    log_in(tab, f"{URL}/general", "bob")
+    token = tab.evaluate("import('/static/core/storage.js').then(({ loadLogin }) => loadLogin().token)")
+    tab.evaluate("() => { window.WebSocket = class { close() {} }; }")
+    go_offline(tab)
+    Network.restore()
+    click(tab, "Settings")
+    click(tab, "Log out")
+    with tab.expect_navigation():
+        click(tab, "Log out anyway")
+    expect(tab.locator(".login")).to_be_visible()
+    expect(tab.locator(".login .error")).to_be_empty()
+    with contextlib.suppress(HTTPError):
+        command("channels", token)
+        raise AssertionError("the login is still valid")
+    context.close()
+
+
 for name, role in ("ann", "admin"), ("bob", "member"):
     command("account", action="add", name=name, password="correct-horse", role=role)
 ann, bob = (command("token", action="create", of=name)["token"] for name in ("ann", "bob"))
@@ -327,6 +423,10 @@ with sync_playwright() as playwright:
         refused_message_returns_whole,
         stored_message_is_recognized_after_a_long_stall,
         offline_page_recovers_in_a_direct_conversation,
+        keys_in_flight_go_nowhere_when_a_channel_is_lost,
+        recovered_message_keeps_its_attachment,
+        input_outlasts_an_expired_login,
+        offline_logout_asks_and_says_that_the_login_is_valid,
     ):
         step(page)
         assert not errors, errors

@@ -22,6 +22,7 @@ function openTab(key) {
   const state = { commands: [] };
   const store = Object.assign(new EventEmitter(), { state, savedSession: { author: "ann" } });
   Object.assign(store, { notify() {}, setError: (error) => Object.assign(state, { error }) });
+  store.conversations = { get: (key) => (key === "lost" ? undefined : { key }) };
   state.current = { key };
   const drafts = new DraftController(store);
   const open = (key) => {
@@ -55,6 +56,12 @@ test("a refused message joins the draft of its own conversation", () => {
   const text = "new\nLayoffs\nrefused";
   const expected = { ...OPTIONS, text, title: "Budget", files: ["file"], error: "Not sent" };
   assert.deepEqual(open("staff"), expected);
+});
+
+test("a refused message is shown if its conversation is gone", () => {
+  const { state, drafts } = openTab("general");
+  drafts.add("lost", { text: "refused", error: "Not sent" });
+  assert.equal(state.error, "Not sent. You wrote to lost: refused");
 });
 
 test("a failed command returns to the conversation in which it was typed", async () => {

@@ -73,6 +73,7 @@ def log_out(page):
     with page.expect_navigation():
         page.get_by_role("button", name="Log out").click()
     expect(page.locator(".login")).to_be_visible()
+    expect(page.locator(".login .error")).not_to_contain_text("could not end")
 
 
 def page_recovers_from_a_failed_request(page, _):
@@ -308,6 +309,17 @@ def every_end_of_a_login_clears_all_tabs(page, _):
         for tab in (first, second):
             expect(tab.locator(".login")).to_be_visible()
             assert "carol" not in tab.content() + tab.locator("textarea").input_value(), end
+        if stays:
+            expect(second.locator(".login .error")).to_contain_text("drafts and unsent messages were deleted")
+        if end is expire_while_offline:
+            # The draft is kept only until somebody else logs in.
+            first.get_by_role("button", name="Use a token").click()
+            submit(first.locator("#token"), OPERATOR_TOKEN)
+            expect_online(second)
+            assert "draft about" not in second.evaluate("JSON.stringify(localStorage)")
+            expect_online(first)
+            with second.expect_navigation():
+                log_out(first)
         # Leaving the page saves its state.
         second.reload()
         stored = second.evaluate("JSON.stringify([localStorage, sessionStorage])")

@@ -39,7 +39,7 @@ import { Store } from "./store.js";
  * @property {Pick<SessionController,
  *   "logIn" | "logOut" | "promptLogin" | "rename" | "changePassword" | "setPreferences"
  *   | "createOwnToken" | "fetchOwnAccess" | "prepareSecondFactor" | "turnOnSecondFactor"
- *   | "turnOffSecondFactor">} session
+ *   | "turnOffSecondFactor" | "countUnsent">} session
  * @property {Pick<SsoController, "findProvider" | "start">} sso
  * @property {Pick<NavigationController,
  *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "openMessage" | "leave"

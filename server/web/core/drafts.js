@@ -8,6 +8,8 @@ import { containsMarkdown } from "../lib/markdown.js";
 import { escapeCommand } from "./command-parser.js";
 import { toLocalInput } from "./schedules.js";
 
+/** @typedef {Readonly<{ name: string, size: number, url: string }>} UploadedFile */
+/** @typedef {File | UploadedFile} DraftFile */
 /**
  * @typedef {object} Draft
  * @property {string} text
@@ -15,7 +17,7 @@ import { toLocalInput } from "./schedules.js";
  * @property {string} priority
  * @property {string} tags
  * @property {string} time When to send it, as the value of a `datetime-local` input. Empty for now.
- * @property {readonly File[]} files
+ * @property {readonly DraftFile[]} files
  * @property {string} error Why an attempt to send it has failed.
  * @property {DeepReadonly<WireMessage>} [replaces] The scheduled message of which it is an edit.
  */

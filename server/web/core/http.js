@@ -1,10 +1,14 @@
 // Requests that use the HTTP API instead of the WebSocket.
 
+/** @import { UploadedFile } from "./drafts.js" */
 /** @import { SignupArgs } from "./protocol.js" */
 
 import { fetchFromHub } from "../lib/fetch.js";
 
 const DIAGNOSIS_TIMEOUT_MS = 10_000;
+const LOGOUT_TIMEOUT_MS = 5000;
+/** The hub's refusal to end a session that is over. No code tells it from a banned address. */
+const NO_SUCH_SESSION = "log in to delete a token";
 
 /** An error response from the hub. */
 export class HttpError extends Error {
@@ -82,6 +86,25 @@ export async function diagnoseConnection() {
 export const signUp = (args) => requestJson("/v1/signup", args);
 
 /**
+ * Ends a session without logging in, which also works during a ban. Returns whether it is over.
+ * @param {string} token
+ */
+export async function endSession(token) {
+  try {
+    const response = await fetchFromHub("/v1/token", {
+      method: "POST",
+      body: JSON.stringify({ action: "delete", of: token }),
+      redirect: "error",
+      signal: AbortSignal.timeout(LOGOUT_TIMEOUT_MS),
+    });
+    const reply = await response.json();
+    return response.ok || reply.error === NO_SUCH_SESSION;
+  } catch {
+    return false;
+  }
+}
+
+/**
  * Uploads a file and returns the value for its `attachment` header.
  * @param {File} file
  * @param {string} subject The destination: a channel or `person:NAME`.
@@ -90,7 +113,7 @@ export const signUp = (args) => requestJson("/v1/signup", args);
 export async function uploadFile(file, subject, token) {
   const url = `/v1/file?${new URLSearchParams({ for: subject, filename: file.name })}`;
   const headers = token ? { Authorization: `Bearer ${token}` } : undefined;
-  /** @type {{ attachment?: { url: string }, error?: string }} */
+  /** @type {{ attachment?: UploadedFile, error?: string }} */
   const reply = await fetchFromHub(url, { method: "PUT", headers, body: file })
     .then((response) => response.json())
     .catch(() => ({}));

@@ -114,6 +114,10 @@ export const conversationName = (state, key) =>
  */
 export const hasSessionToken = ({ loginExpiresAt }) => loginExpiresAt !== null;
 
+/** Advice for a session that the hub could not end at its logout. */
+export const HOW_TO_END_LOGIN =
+  "To end it later, run hubbub token logout with your user name, or change your password.";
+
 /**
  * Returns the user's sessions, except the one of this browser.
  * @param {{ readonly user: { readonly account?: string } }} state

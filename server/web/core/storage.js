@@ -38,7 +38,7 @@ import { foldKey } from "./names.js";
  *   unsent: Omit<UnsentMessage, "queuedAt">[]
  * }} OldSnapshot
  */
-/** @typedef {Partial<Omit<Draft, "files">> & { author?: string }} SavedDraft */
+/** @typedef {Partial<Draft> & { author?: string }} SavedDraft Has only uploaded files. */
 /**
  * The login that all tabs share. It is stored apart from the snapshot, which every tab saves.
  * @typedef {object} Login
@@ -110,6 +110,15 @@ class SavedRecords {
     for (const [id] of this.entries()) this.delete(id);
   }
 
+  /** @param {SavedRecords<T>} target */
+  moveTo(target) {
+    for (const [id, record] of this.entries()) {
+      // There may be no room for a second copy.
+      this.delete(id);
+      target.set(id, record);
+    }
+  }
+
   /**
    * Calls `listener` when another tab changes a record.
    * @param {(id: string) => void} listener
@@ -125,6 +134,31 @@ class SavedRecords {
 export const savedDrafts = new SavedRecords("hubbub-draft:");
 /** @type {SavedRecords<UnsentMessage>} By idempotency key. */
 export const savedOutbox = new SavedRecords("hubbub-unsent:");
+/** @type {SavedRecords<SavedDraft>} */
+export const setAsideDrafts = new SavedRecords("hubbub-aside-draft:");
+/** @type {SavedRecords<UnsentMessage>} */
+export const setAsideOutbox = new SavedRecords("hubbub-aside-unsent:");
+
+/** Whether there are drafts or unsent messages. */
+export const hasUnsentInput = () => savedDrafts.entries().length + savedOutbox.entries().length > 0;
+
+/** Keeps the drafts and the unsent messages for the next login. No page shows or sends them. */
+export function setInputAside() {
+  savedDrafts.moveTo(setAsideDrafts);
+  savedOutbox.moveTo(setAsideOutbox);
+}
+
+/**
+ * Deletes the records that were set aside, and returns those that `identity` has written.
+ * @template {{ author?: string }} T
+ * @param {SavedRecords<T>} records
+ * @param {string} identity
+ */
+export function takeSetAside(records, identity) {
+  const own = records.entries().filter(([, { author }]) => author === identity);
+  records.clear();
+  return own;
+}
 
 /** @returns {Snapshot} */
 export function loadSnapshot() {
@@ -257,6 +291,7 @@ export function onDeviceSaved(listener) {
 
 /**
  * Deletes the snapshot, the drafts, the unsent messages and the login, and disables further saves.
+ * What was set aside remains.
  * @param {Preferences} [preferences] The preferences to keep.
  */
 export function clearStorage(preferences) {

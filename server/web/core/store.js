@@ -72,6 +72,7 @@ import { loadLogin, saveChanges } from "./storage.js";
  * @property {[]} change The state changed and must be rendered.
  * @property {[]} route The URL changed and `page` was updated.
  * @property {[]} accountChanged Another account logged in. The previous one's input must go.
+ * @property {[]} loggedIn A handshake has succeeded, and not anonymously.
  * @property {[]} sessionEnded The login has ended, and the page is about to reload.
  * @property {[]} conversationSwitched `current` changed.
  * @property {[]} conversationOpened The user opened a conversation with a command or shortcut.

@@ -8,10 +8,19 @@
 /** @import { Options } from "./controls.js" */
 
 import { isAnonymous } from "../core/names.js";
-import { findPerson, hasSessionToken } from "../core/people.js";
+import { findPerson, HOW_TO_END_LOGIN, hasSessionToken } from "../core/people.js";
 import { $$, closeOnBackdropClick } from "../lib/dom.js";
 import { h } from "../lib/tree.js";
-import { bind, copyable, form, formError, select, submitButton, textButton } from "./controls.js";
+import {
+  bind,
+  button,
+  copyable,
+  form,
+  formError,
+  select,
+  submitButton,
+  textButton,
+} from "./controls.js";
 import { rephrase } from "./delivery/descriptions.js";
 import { DeviceControl } from "./device-control.js";
 import { Dialog } from "./dialog.js";
@@ -185,15 +194,42 @@ export class SettingsDialog {
       user.account ?? "None",
       user.account && hasPassword && textButton("Change password", () => this.open("password")),
       textButton(isLoggedIn ? "Log out" : "Log in", () => {
+        if (isLoggedIn) return this.#logOut();
         this.#dialog.close();
-        if (isLoggedIn) this.#session.logOut();
-        else this.#session.promptLogin();
+        this.#session.promptLogin();
       }),
       user.account &&
         hasToken &&
         (!hasSessionToken(this.#state)
           ? h("p", {}, HINTS.settings.enteredToken)
           : !connection.isOnline && h("p", { class: "warning" }, HINTS.settings.offlineLogout)),
+    );
+  }
+
+  /** Logs out, but asks first if that discards messages or leaves the login valid. */
+  #logOut() {
+    const logOut = () => {
+      this.#dialog.close();
+      this.#session.logOut();
+    };
+    const count = this.#session.countUnsent();
+    const staysValid = hasSessionToken(this.#state) && this.#state.connection.lostAt !== null;
+    if (!count && !staysValid) return logOut();
+
+    const unsent = count === 1 ? "1 unsent message" : `${count} unsent messages`;
+    this.#show("Log out?", () =>
+      h(
+        "div",
+        { class: "form" },
+        count > 0 && h("p", {}, `Logging out deletes ${unsent} and your drafts.`),
+        staysValid && h("p", {}, `${HINTS.settings.offlineLogout} ${HOW_TO_END_LOGIN}`),
+        h(
+          "div",
+          { class: "row" },
+          button("Log out anyway", logOut, "danger"),
+          button("Stay logged in", this.#dialog.close, "", { autofocus: true }),
+        ),
+      ),
     );
   }
 

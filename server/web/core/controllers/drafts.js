@@ -1,7 +1,8 @@
 // Keeps one draft for each conversation, which all tabs share.
 //
 // A tab saves a draft only when it changes it, and takes over the changes of the others, so there
-// is never a second version that could overwrite the first. Files stay in the tab that has them.
+// is never a second version that could overwrite the first. Files stay in the tab that has them,
+// unless they are on the hub already.
 
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Draft } from "../drafts.js" */
@@ -11,7 +12,7 @@
 import { containsSecret } from "../command-parser.js";
 import { EMPTY_DRAFT, hasOptions, mergeDrafts, toDraft } from "../drafts.js";
 import { foldKey, nameOf } from "../names.js";
-import { savedDrafts } from "../storage.js";
+import { savedDrafts, setAsideDrafts, takeSetAside } from "../storage.js";
 
 /**
  * Returns the ID of the edit of a scheduled message, which covers its conversation's draft.
@@ -31,6 +32,7 @@ export class DraftController {
     savedDrafts.onChange((id) => this.#load(id));
     store.on("conversationSwitched", () => this.#show());
     store.on("accountChanged", () => this.#forgetOtherAccounts());
+    store.on("loggedIn", () => this.#restoreSetAside());
   }
 
   /**
@@ -58,8 +60,11 @@ export class DraftController {
     if (id === this.#shownId) {
       this.#store.setError(null);
       this.#store.emit("announce", input.error);
-    } else {
+    } else if (this.#store.conversations.get(key)) {
       this.#store.setError(`A message is back in your draft for ${nameOf(key)}. ${input.error}`);
+    } else {
+      // The user may be unable to open the conversation, and so to see its draft.
+      this.#store.setError(`${input.error}. You wrote to ${nameOf(key)}: ${input.text ?? ""}`);
     }
   }
 
@@ -106,10 +111,10 @@ export class DraftController {
     this.#drafts.set(id, draft);
     this.#show();
 
-    const { files: _, ...saved } = draft;
+    const saved = { ...draft, files: draft.files.filter((file) => !(file instanceof File)) };
     if (containsSecret(saved.text)) saved.text = "";
     const { author } = this.#store.savedSession;
-    if (saved.text || saved.replaces || hasOptions(draft))
+    if (saved.text || saved.files.length || saved.replaces || hasOptions(draft))
       savedDrafts.set(id, { ...saved, author });
     else savedDrafts.delete(id);
   }
@@ -118,9 +123,21 @@ export class DraftController {
   #load(id) {
     const { author: _, ...saved } = savedDrafts.get(id) ?? {};
     const { files, error } = this.#drafts.get(id) ?? EMPTY_DRAFT;
-    this.#drafts.set(id, { ...EMPTY_DRAFT, ...saved, files });
+    const ownFiles = files.filter((file) => file instanceof File);
+    this.#drafts.set(id, {
+      ...EMPTY_DRAFT,
+      ...saved,
+      files: [...(saved.files ?? []), ...ownFiles],
+    });
     this.#show();
     if (error || saved.error) this.#store.emit("change");
+  }
+
+  #restoreSetAside() {
+    for (const [id, saved] of takeSetAside(setAsideDrafts, this.#store.identity)) {
+      const merged = mergeDrafts({ ...EMPTY_DRAFT, ...saved }, this.#drafts.get(id) ?? EMPTY_DRAFT);
+      this.#save(id, { ...merged, replaces: saved.replaces });
+    }
   }
 
   #forgetOtherAccounts() {

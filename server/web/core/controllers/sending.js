@@ -18,6 +18,7 @@ import { maxId, toHubId } from "../ids.js";
 import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
 import { createKey, KEY_HEADER, Outbox } from "../outbox.js";
 import { findPerson } from "../people.js";
+import { savedOutbox, setAsideOutbox, takeSetAside } from "../storage.js";
 import { messagesOf } from "../timeline.js";
 import { isNews, skipsUnread } from "../unread.js";
 
@@ -29,13 +30,13 @@ import { isNews, skipsUnread } from "../unread.js";
 const DELAY_PREFIX = "Still sending: ";
 
 /**
- * Returns the draft of a message from an earlier page load. Of its file, only the URL is left.
+ * Returns the draft of a message from an earlier page load. Its file is on the hub already.
  * @param {UnsentMessage} message
  */
 function recoverDraft(message) {
   const draft = toDraft(message, message.dueAt);
-  const { url } = JSON.parse(message.headers?.attachment ?? "{}");
-  return url ? { ...draft, text: `${draft.text} ${url}` } : draft;
+  const attachment = message.headers?.attachment;
+  return attachment ? { ...draft, files: [JSON.parse(attachment)] } : draft;
 }
 
 export class SendingController {
@@ -61,6 +62,11 @@ export class SendingController {
       onDelay: (reason) => {
         if (store.state.error !== DELAY_PREFIX + reason) store.setError(DELAY_PREFIX + reason);
       },
+    });
+    store.on("loggedIn", () => {
+      for (const [once, message] of takeSetAside(setAsideOutbox, store.identity)) {
+        savedOutbox.set(once, message);
+      }
     });
     store.on("accountChanged", () => {
       this.#outbox.keepOnly(store.identity);
@@ -184,7 +190,8 @@ export class SendingController {
       const echo = store.conversations.addPending(conversation, { data: file.name }, Date.now());
       store.notify();
       try {
-        const attachment = await uploadFile(file, subject, credentials.token);
+        const attachment =
+          file instanceof File ? await uploadFile(file, subject, credentials.token) : file;
         if (!this.#uploads.has(upload)) return;
         if (store.identity !== identity) throw new Error("your login has changed");
 

@@ -3,7 +3,8 @@
 // Passwords are never stored. They are exchanged for a token, which all tabs share. The browser
 // discards it when it closes, unless the user chooses to stay logged in.
 //
-// However a login ends, each tab deletes the saved data and reloads, which clears its memory.
+// However a login ends, each tab deletes the saved data and reloads, which clears its memory. Only
+// after an expiry, the drafts and the unsent messages wait for the same account's next login.
 
 /** @import { Connection } from "../connection.js" */
 /** @import { Commands, Credentials, HubEvent, Request } from "../protocol.js" */
@@ -14,15 +15,19 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode, ProtocolError } from "../connection.js";
+import { endSession } from "../http.js";
 import { CLIENT_NAME } from "../names.js";
-import { hasSessionToken, otherSessions } from "../people.js";
+import { HOW_TO_END_LOGIN, hasSessionToken, otherSessions } from "../people.js";
 import { pushedNotifications } from "../push.js";
 import {
   clearStorage,
+  hasUnsentInput,
   loadLogin,
   onLoginSaved,
+  savedOutbox,
   saveEndReason,
   saveLogin,
+  setInputAside,
   takeEndReason,
 } from "../storage.js";
 
@@ -36,6 +41,9 @@ const DAY_MS = 86_400_000;
 const EXPIRY_CHECK_INTERVAL_MS = 5000;
 const TOKEN = /^tk_\w{29}$/;
 const LOGGED_OUT = "This login was ended, perhaps from another device or by a new password.";
+const INPUT_DELETED = "Your drafts and unsent messages were deleted from this browser.";
+const INPUT_KEPT = "Log in again to get back your drafts and unsent messages.";
+const STILL_VALID = `This browser has forgotten your login, but the hub could not end it. ${HOW_TO_END_LOGIN}`;
 const WRONG_CODE = "That code is wrong or has been used. Try the next one.";
 const WRONG_FIRST_CODE = "That code is wrong. Try the next one, and check your phone's clock.";
 const NEEDS_SESSION = "You are logged in with a token. Log in with your password and a code first.";
@@ -48,6 +56,9 @@ const needsCode = (error) => error instanceof ProtocolError && error.reason === 
 
 /** @param {unknown} error */
 const isRevoked = (error) => error instanceof ProtocolError && error.reason === "invalid-token";
+
+/** @param {unknown} error */
+const hasExpired = (error) => error instanceof ProtocolError && error.reason === "token-expired";
 
 export class SessionController {
   #store;
@@ -90,10 +101,12 @@ export class SessionController {
         ? data.token === this.#store.credentials.token
         : savedSession.owner;
       if (data.isLogout) this.#followLogOut();
-      else if (isAffected && !this.#isReplacingToken) this.#end(data.reason);
+      else if (isAffected && !this.#isReplacingToken) this.#end(data.reason, data);
     };
     const checkExpiry = () => {
-      if ((state.loginExpiresAt ?? Infinity) <= Date.now()) this.#end("your login has expired");
+      if ((state.loginExpiresAt ?? Infinity) <= Date.now()) {
+        this.#end("your login has expired", { isExpiry: true });
+      }
     };
     checkExpiry();
     setInterval(checkExpiry, EXPIRY_CHECK_INTERVAL_MS);
@@ -145,6 +158,7 @@ export class SessionController {
       throw new Error("login required");
     }
     this.#store.savedSession.author = this.#store.identity;
+    if (this.#store.identity) this.#store.emit("loggedIn");
     this.#wasOnline = true;
     this.#endReason = "";
     this.#store.emit("hideLogin");
@@ -210,6 +224,11 @@ export class SessionController {
     this.#store.save();
   }
 
+  /** Returns the number of messages that a logout would discard, in all tabs. */
+  countUnsent() {
+    return savedOutbox.entries().length;
+  }
+
   /**
    * Deletes all saved data, revokes the session token and reloads all tabs of this browser. A token
    * that the user has entered stays valid.
@@ -220,8 +239,13 @@ export class SessionController {
     this.#tabs.postMessage({ isLogout: true });
     this.#clear();
     await this.#hooks.beforeLogOut(isSessionToken);
-    if (token && isSessionToken)
-      await this.#connection.request("token", { action: "delete", of: token }).catch(() => {});
+    if (token && isSessionToken) {
+      const isEnded = await this.#connection.request("token", { action: "delete", of: token }).then(
+        () => true,
+        () => endSession(token),
+      );
+      if (!isEnded) saveEndReason(STILL_VALID);
+    }
     this.#connection.disconnect();
     for (const notification of await pushedNotifications()) notification.close();
     location.replace("/");
@@ -379,14 +403,19 @@ export class SessionController {
    * Deletes the data of a login that was revoked or has expired, and reloads the page. The device
    * and the notifications of open alerts remain, so that an expiry does not stop anybody's pages.
    * @param {string} reason
+   * @param {{ isExpiry?: boolean, hadInput?: boolean }} details `hadInput` means that another tab
+   *   has found drafts or unsent messages.
    */
-  async #end(reason) {
+  async #end(reason, { isExpiry = false, hadInput = false }) {
     // Another tab may have replaced the token, as it does when it changes the password.
     if (this.#isEnding || this.#adoptLogin()) return;
+    hadInput ||= hasUnsentInput();
+    if (isExpiry) setInputAside();
     this.#clear(this.#store.state.preferences);
     this.#connection.disconnect();
-    saveEndReason(reason);
-    this.#tabs.postMessage({ reason, token: this.#store.credentials.token });
+    const fate = isExpiry ? INPUT_KEPT : INPUT_DELETED;
+    saveEndReason(hadInput ? `${reason.replace(/\.$/, "")}. ${fate}` : reason);
+    this.#tabs.postMessage({ reason, isExpiry, hadInput, token: this.#store.credentials.token });
     for (const notification of await pushedNotifications()) {
       if (!notification.data?.ackUrl) notification.close();
     }
@@ -422,7 +451,8 @@ export class SessionController {
       });
     } catch (error) {
       if (hasCode(error, "not-allowed") && store.state.hasToken && !this.#isLoggingIn) {
-        if (this.#hasLogin) this.#end(isRevoked(error) ? LOGGED_OUT : errorMessage(error));
+        const reason = isRevoked(error) ? LOGGED_OUT : errorMessage(error);
+        if (this.#hasLogin) this.#end(reason, { isExpiry: hasExpired(error) });
         else if (!this.#adoptLogin()) saveLogin({});
       }
       if (needsCode(error)) this.promptLogin(code ? WRONG_CODE : "", { asksForCode: true });

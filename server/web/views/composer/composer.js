@@ -152,6 +152,11 @@ export class Composer {
   }
 
   #showConversation() {
+    // The user may be typing for the previous conversation, as when it is deleted. Those keys must
+    // go nowhere, so only `conversationOpened` returns the focus.
+    const focused = document.activeElement;
+    if (focused instanceof HTMLElement && this.#form.contains(focused)) focused.blur();
+
     const { key } = this.#state.current;
     const reason = readOnlyReason(key);
     this.#form.hidden = !key;
@@ -325,8 +330,11 @@ export class Composer {
   #attach(files, key = this.#state.current.key) {
     if (!key || readOnlyReason(key) || !files.length) return;
     const { current, draft } = this.#state;
-    if (key === current.key) this.#actions.drafts.update({ files: [...draft.files, ...files] });
-    else this.#actions.drafts.add(key, { files });
+    if (key !== current.key) {
+      this.#actions.drafts.add(key, { files });
+      return;
+    }
+    this.#actions.drafts.update({ files: [...draft.files, ...files] });
     announce(`Attached ${files.map(({ name }) => name).join(", ")}. Press Enter to send.`);
     this.focus();
   }

@@ -1,5 +1,7 @@
 // Displays the files of a draft in the composer.
 
+/** @import { DraftFile } from "../../core/drafts.js" */
+
 import { $ } from "../../lib/dom.js";
 import { formatBytes } from "../../lib/format.js";
 import { h, icon, renderTree } from "../../lib/tree.js";
@@ -10,7 +12,7 @@ const THUMBNAIL_TYPE = /^image\/(png|jpeg|gif|webp|avif)$/;
 export class FilePreviews {
   #list = $(".file-previews");
   #onRemove;
-  /** @type {Map<File, string>} The object URLs of the pictures that are displayed. */
+  /** @type {Map<DraftFile, string>} The object URLs of the pictures that are displayed. */
   #thumbnails = new Map();
 
   /** @param {(index: number) => void} onRemove */
@@ -18,7 +20,7 @@ export class FilePreviews {
     this.#onRemove = onRemove;
   }
 
-  /** @param {readonly File[]} files */
+  /** @param {readonly DraftFile[]} files */
   render(files) {
     for (const [file, url] of this.#thumbnails) {
       if (files.includes(file)) continue;
@@ -31,11 +33,11 @@ export class FilePreviews {
   }
 
   /**
-   * @param {File} file
+   * @param {DraftFile} file
    * @param {number} index
    */
   #renderFile(file, index) {
-    if (THUMBNAIL_TYPE.test(file.type) && !this.#thumbnails.has(file)) {
+    if (file instanceof File && THUMBNAIL_TYPE.test(file.type) && !this.#thumbnails.has(file)) {
       this.#thumbnails.set(file, URL.createObjectURL(file));
     }
     const url = this.#thumbnails.get(file);
