@@ -25,7 +25,7 @@ const SPECS = [
     "channels channel group since ack in_flight wait attempts",
     "join",
   ),
-  spec("create", "CHANNEL [keep=TIME] [TOPIC…]", "channel keep topic"),
+  spec("create", "CHANNEL [keep=TIME [force=on]] [TOPIC…]", "channel keep force topic"),
   spec("topic", "CHANNEL [TOPIC…]", "channel topic"),
   spec("who", "CHANNEL", "channel", "names"),
   spec("history", "CHANNEL [N]", "channel limit since after"),
@@ -107,6 +107,12 @@ test("options are accepted in any position", () => {
     channel: "ops",
     keep: "30d",
     topic: "Release day",
+  });
+  assertParses("create ops keep=1d force=on", {
+    op: "create",
+    channel: "ops",
+    keep: "1d",
+    force: "on",
   });
   assertParses("join jobs more", { op: "subscribe", channels: ["jobs", "more"] });
   assertParses("join group=workers ack=on jobs", {

@@ -22,6 +22,7 @@ const OPTIONS = [
   "wait",
   "attempts",
   "keep",
+  "force",
   "role",
   "can",
   "expires",
