@@ -326,6 +326,26 @@ def keys_in_flight_go_nowhere_when_a_channel_is_lost(page):
     context.close()
 
 
+def own_switch_keeps_the_cursor(page):
+    context = page.context.browser.new_context(viewport=DESKTOP, has_touch=True, is_mobile=True)
+    tab = context.new_page()
+    log_in(tab, f"{URL}/general", "bob")
+    assert not tab.evaluate("matchMedia('(hover: hover)').matches")
+    command("private", ann, action="create", channel="party", members=["bob"])
+    switch_to(tab, "party")
+    box(tab).focus()
+    for switch, name in (
+        (tab.go_back, "general"),
+        (tab.go_forward, "party"),
+        (lambda: send(tab, "/leave"), "general"),
+        (lambda: tab.keyboard.press("Alt+ArrowDown"), "ann"),
+    ):
+        switch()
+        expect(box(tab)).to_have_attribute("aria-label", f"Message to {name}")
+        expect(box(tab)).to_be_focused()
+    context.close()
+
+
 def recovered_message_keeps_its_attachment(page):
     context, tab = log_in_as_bob(page)
     attach(tab, "plan.txt")
@@ -424,6 +444,7 @@ with sync_playwright() as playwright:
         stored_message_is_recognized_after_a_long_stall,
         offline_page_recovers_in_a_direct_conversation,
         keys_in_flight_go_nowhere_when_a_channel_is_lost,
+        own_switch_keeps_the_cursor,
         recovered_message_keeps_its_attachment,
         input_outlasts_an_expired_login,
         offline_logout_asks_and_says_that_the_login_is_valid,

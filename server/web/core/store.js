@@ -74,9 +74,11 @@ import { loadLogin, saveChanges } from "./storage.js";
  * @property {[]} accountChanged Another account logged in. The previous one's input must go.
  * @property {[]} loggedIn A handshake has succeeded, and not anonymously.
  * @property {[]} sessionEnded The login has ended, and the page is about to reload.
- * @property {[]} conversationSwitched `current` changed.
+ * @property {[isForced: boolean]} conversationSwitched `current` changed. `isForced` means that the
+ *   previous one was removed, and not by the user on this page.
  * @property {[]} conversationOpened The user opened a conversation with a command or shortcut.
- * @property {[conversation: Conversation]} conversationRemoved
+ * @property {[conversation: Conversation, isForced: boolean]} conversationRemoved `isForced` is false
+ *   if the user has left it on this page.
  * @property {[conversation: Conversation]} joined A conversation is subscribed and counted.
  * @property {[conversation: DeepReadonly<Conversation>]} read The read marker advanced.
  * @property {[message: Message, previous: unknown]} amended A message was edited or deleted.

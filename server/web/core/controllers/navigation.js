@@ -64,11 +64,11 @@ export class NavigationController {
     this.#history = loaders.history;
     this.#attention = viewer.attention;
     this.#isScrolledToEnd = viewer.isScrolledToEnd;
-    store.on("conversationRemoved", (conversation) => {
+    store.on("conversationRemoved", (conversation, isForced) => {
       if (conversation !== store.state.current) return;
       const key = this.#firstKey();
       if (isConversationUrl()) history.replaceState(null, "", urlOf(key));
-      this.#switchTo(key);
+      this.#switchTo(key, { isForced });
       this.route();
     });
   }
@@ -277,7 +277,7 @@ export class NavigationController {
   }
 
   /** @param {string} key */
-  #switchTo(key) {
+  #switchTo(key, { isForced = false } = {}) {
     const store = this.#store;
     const { state } = store;
     const conversation = key ? store.conversations.getOrCreate(key) : this.#startPage;
@@ -294,7 +294,7 @@ export class NavigationController {
     state.scheduled = [];
     conversation.isUnopened = false;
     if (!conversation.isPreview) store.savedSession.currentKey = key;
-    store.emit("conversationSwitched");
+    store.emit("conversationSwitched", isForced);
     this.#history.open();
     store.notify();
     this.#subscriptions.refreshDetails();

@@ -61,6 +61,8 @@ export class SyncController {
   #joins = new WeakMap();
   /** @type {WeakSet<Conversation>} Those whose subscription the hub has refused or revoked. */
   #denied = new WeakSet();
+  /** @type {WeakSet<Conversation>} Those that the user is leaving on this page. */
+  #leaving = new WeakSet();
   /** @type {Set<Conversation>} The conversations whose marker the hub has yet to receive. */
   #unsentMarkers = new Set();
   /**
@@ -226,6 +228,8 @@ export class SyncController {
    */
   async leave(conversation) {
     const { channel, isListed } = conversation;
+    // The hub may announce the removal before it replies.
+    this.#leaving.add(conversation);
     try {
       if (isListed && this.isStoredOnHub) {
         const args = /** @type {const} */ ({ action: "remove", channel: `#${channel}` });
@@ -234,6 +238,8 @@ export class SyncController {
       this.#drop(conversation);
     } catch (error) {
       this.#store.setError(`Could not leave: ${errorMessage(error)}`);
+    } finally {
+      this.#leaving.delete(conversation);
     }
   }
 
@@ -362,7 +368,7 @@ export class SyncController {
     this.#staleChannels.clear();
     this.#store.conversations.clear();
     this.#store.emit("accountChanged");
-    this.#store.emit("conversationRemoved", state.current);
+    this.#store.emit("conversationRemoved", state.current, true);
   }
 
   /** Discards what the hub has sent to an earlier login, which this one may not be able to read. */
@@ -575,7 +581,7 @@ export class SyncController {
   #drop(conversation) {
     if (this.#store.conversations.get(conversation.key) !== conversation) return;
     this.#subscriptions.unsubscribe(conversation.key);
-    this.#store.emit("conversationRemoved", conversation);
+    this.#store.emit("conversationRemoved", conversation, !this.#leaving.has(conversation));
     this.#store.notify();
   }
 

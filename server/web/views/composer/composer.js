@@ -59,7 +59,11 @@ export class Composer {
   constructor({ state, actions, on }) {
     this.#state = state;
     this.#actions = actions;
-    on("conversationSwitched", () => this.#showConversation());
+    on("conversationSwitched", (isForced) => {
+      // The user may be in the middle of a sentence, whose rest must not go to other readers.
+      if (isForced) this.#blur();
+      this.#showConversation();
+    });
     on("accountChanged", () => {
       this.#history = [];
       this.#historyIndex = null;
@@ -151,12 +155,12 @@ export class Composer {
       : "";
   }
 
-  #showConversation() {
-    // The user may be typing for the previous conversation, as when it is deleted. Those keys must
-    // go nowhere, so only `conversationOpened` returns the focus.
+  #blur() {
     const focused = document.activeElement;
     if (focused instanceof HTMLElement && this.#form.contains(focused)) focused.blur();
+  }
 
+  #showConversation() {
     const { key } = this.#state.current;
     const reason = readOnlyReason(key);
     this.#form.hidden = !key;
@@ -166,6 +170,7 @@ export class Composer {
     $(".read-only-hint").hidden = !reason;
     $(".read-only-hint").textContent = reason;
     this.#input.setAttribute("aria-label", `Message to ${nameOf(key)}`);
+    this.#suggestions.hide();
     this.#options.close();
     this.#showDraft();
     this.#historyIndex = null;
