@@ -211,6 +211,48 @@ def editing_a_scheduled_message_spares_it_and_the_draft(page):
     assert command("schedules")["schedules"] == []
 
 
+def edit_of_a_sent_message_waits_like_a_draft(page):
+    def editor(tab):
+        return tab.get_by_role("textbox", name="Edit message")
+
+    switch_to(page, "general")
+    expect_delivered(page, "good morning")
+    box(page).press("ArrowUp")
+    editor(page).fill("good evening")
+    switch_to(page, "ops")
+    expect(editor(page)).to_have_count(0)
+    page.go_back()
+    expect(editor(page)).to_have_value("good evening")
+
+    # After a forced switch, an editor that took the focus would get keys meant for other readers.
+    page.reload()
+    expect_online(page)
+    expect(editor(page)).to_have_value("good evening")
+    expect(editor(page)).not_to_be_focused()
+
+    other_row = page.locator(".log .message", has_text="hello")
+    other_row.hover()
+    click(other_row, "Message actions")
+    click(other_row, "Cancel")
+    expect(editor(page)).to_have_value("good evening")
+
+    tab = open_tab(page.context, "general")
+    editor(tab).fill("good night")
+    expect(editor(page)).to_have_value("good night")
+    editor(tab).press("Enter")
+    for each in tab, page:
+        expect(editor(each)).to_have_count(0)
+    assert texts("general")[-1] == "good night"
+    tab.close()
+
+    box(page).press("ArrowUp")
+    editor(page).fill("never mind")
+    editor(page).press("Escape")
+    expect(box(page)).to_be_focused()
+    expect(editor(page)).to_have_count(0)
+    assert "never mind" not in page.evaluate("JSON.stringify(localStorage)")
+
+
 def two_tabs_send_through_an_outage(page):
     first, second, third = (open_tab(page.context, "ops") for _ in range(3))
     go_offline(first, second, third)
@@ -438,6 +480,7 @@ with sync_playwright() as playwright:
     for step in (
         draft_stays_in_its_conversation_with_every_option,
         editing_a_scheduled_message_spares_it_and_the_draft,
+        edit_of_a_sent_message_waits_like_a_draft,
         two_tabs_send_through_an_outage,
         failed_upload_returns_to_the_draft,
         refused_message_returns_whole,

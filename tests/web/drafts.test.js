@@ -90,6 +90,17 @@ test("the edit of a scheduled message keeps its other headers, and outlasts a re
   assert.deepEqual(tab.state.draft, { ...EMPTY_DRAFT, text: "draft" });
 });
 
+test("the edit of a sent message is kept beside the draft, until the message is deleted", () => {
+  const { drafts } = openTab("ops");
+  drafts.update({ text: "draft" });
+  drafts.setEditedText("m1", "better words");
+
+  const tab = openTab("ops");
+  assert.deepEqual([tab.state.draft.text, tab.drafts.editedText("m1")], ["draft", "better words"]);
+  tab.store.emit("amended", { id: "m1", headers: { deletedBy: "bob" } });
+  assert.doesNotMatch(JSON.stringify(storage), /better words/);
+});
+
 test("another account gets no drafts", () => {
   const { store, state, drafts } = openTab("ops");
   drafts.update({ text: "private", ...OPTIONS, files: ["file"] });

@@ -84,7 +84,7 @@ import { loadLogin, saveChanges } from "./storage.js";
  * @property {[message: Message, previous: unknown]} amended A message was edited or deleted.
  *   `previous` is its former payload, if that was in memory.
  * @property {[target: ScrollTarget]} scroll The message list must scroll.
- * @property {[]} draftChanged `draft` changed.
+ * @property {[]} draftChanged `draft` changed, or another draft or an unfinished edit did.
  * @property {[contacts: ContactInfo[]]} contactsLoaded The hub listed the user's contact methods.
  * @property {[page: PageEvent]} paged An escalation policy has paged the user.
  * @property {[]} silencesChanged

@@ -20,9 +20,15 @@ import { savedDrafts, setAsideDrafts, takeSetAside } from "../storage.js";
  */
 const editId = (key) => `${foldKey(key)}\nedit`;
 
+/**
+ * Returns the ID of the edit of a sent message, whose row shows it in place of the composer.
+ * @param {string} messageId
+ */
+const sentEditId = (messageId) => `\nsent ${messageId}`;
+
 export class DraftController {
   #store;
-  /** @type {Map<string, Draft>} By folded conversation key, or {@link editId}. */
+  /** @type {Map<string, Draft>} By folded conversation key, {@link editId} or {@link sentEditId}. */
   #drafts = new Map();
 
   /** @param {Store} store */
@@ -33,6 +39,9 @@ export class DraftController {
     store.on("conversationSwitched", () => this.#show());
     store.on("accountChanged", () => this.#forgetOtherAccounts());
     store.on("loggedIn", () => this.#restoreSetAside());
+    store.on("amended", ({ id, headers }) => {
+      if (headers.deletedBy) this.setEditedText(id, "");
+    });
   }
 
   /**
@@ -91,6 +100,24 @@ export class DraftController {
   endEdit(key = this.#store.state.current.key) {
     this.#save(editId(key), EMPTY_DRAFT);
     this.#store.setError(null);
+  }
+
+  /**
+   * Returns the text of the unfinished edit of a sent message, or "" if there is none.
+   * @param {string} messageId
+   */
+  editedText(messageId) {
+    return this.#drafts.get(sentEditId(messageId))?.text ?? "";
+  }
+
+  /**
+   * Keeps the text of the unfinished edit of a sent message. An empty text discards the edit.
+   * @param {string} messageId
+   * @param {string} text
+   */
+  setEditedText(messageId, text) {
+    if (text === this.editedText(messageId)) return;
+    this.#save(sentEditId(messageId), { ...EMPTY_DRAFT, text });
   }
 
   get #shownId() {

@@ -90,7 +90,10 @@ export class MessageList {
     this.#composer = composer;
     this.#onSelectResult = onSelectResult;
     this.#scheduledRows = new ScheduledRows(context, composer);
-    this.#menu = new MessageMenu(context, (id) => this.#rowCache.get(id)?.element);
+    this.#menu = new MessageMenu(context, {
+      rowOf: (id) => this.#rowCache.get(id)?.element,
+      messages: () => this.#renderedMessages(),
+    });
     composer.editLastMessage = () => this.#editLastMessage();
 
     this.#container.onscroll = () => this.#onScroll();
@@ -196,7 +199,7 @@ export class MessageList {
     const focusedId = this.#focusedRow()?.dataset.id;
     this.#preserveScroll(() => {
       renderTree(this.#list, children);
-      this.#menu.reattach();
+      this.#menu.render();
     });
     if (focusedId && !this.#focusedRow()) {
       this.#rowCache.get(focusedId)?.element.focus({ preventScroll: true });
@@ -267,11 +270,14 @@ export class MessageList {
     return $$(".message", this.#list).find((row) => row.contains(document.activeElement));
   }
 
-  #editLastMessage() {
-    const message = [...this.#rowCache.values()]
+  #renderedMessages() {
+    return [...this.#rowCache.values()]
       .map(({ item }) => item)
-      .filter((item) => item?.type === "message")
-      .findLast((item) => this.#menu.canEdit(item));
+      .filter((item) => item?.type === "message");
+  }
+
+  #editLastMessage() {
+    const message = this.#renderedMessages().findLast((item) => this.#menu.canEdit(item));
     if (!message || !this.#isFollowing) return false;
     this.#menu.edit(message, () => this.#composer.focus());
     return true;

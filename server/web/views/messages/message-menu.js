@@ -1,4 +1,7 @@
 // The menu of a message, and the forms that edit and delete it in place.
+//
+// One panel is open at a time. The text of an edit is kept with the drafts, and its form returns
+// whenever the message is in the list and no other panel is open.
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { Message } from "../../core/conversations.js" */
@@ -12,12 +15,29 @@ import { createElement, h, icon, mount } from "../../lib/tree.js";
 import { button, form, submitButton } from "../controls.js";
 
 /** @typedef {DeepReadonly<Message>} Target */
+/**
+ * @typedef {object} List
+ * @property {(id: string) => HTMLElement | undefined} rowOf Returns the row of a message.
+ * @property {() => Target[]} messages Returns the messages that have a row.
+ */
+/**
+ * @typedef {object} OpenPanel
+ * @property {string} id The message's ID.
+ * @property {HTMLElement} panel
+ * @property {{ input: HTMLTextAreaElement, keptText: string }} [editor] `keptText` is what the
+ *   drafts had of this edit when the form last read or changed it.
+ * @property {boolean} [wasFocused]
+ * @property {() => void} [returnFocus]
+ * @property {string} [error]
+ */
 
 const MAX_EDITOR_HEIGHT_PX = 320;
 
 /** @param {HTMLTextAreaElement} input */
 function fitHeight(input) {
   input.style.height = "";
+  // A hidden input has no height to measure.
+  if (!input.scrollHeight) return;
   const borders = input.offsetHeight - input.clientHeight;
   input.style.height = `${Math.min(input.scrollHeight + borders, MAX_EDITOR_HEIGHT_PX)}px`;
 }
@@ -25,11 +45,15 @@ function fitHeight(input) {
 /**
  * Creates a text area that grows with its text, and submits its form on Enter.
  * @param {string} value
+ * @param {() => void} onInput
  */
-function createEditor(value) {
+function createEditor(value, onInput) {
   const props = { class: "field", rows: 1, "aria-label": "Edit message", value };
   const input = createElement(h("textarea", props));
-  input.oninput = () => fitHeight(input);
+  input.oninput = () => {
+    fitHeight(input);
+    onInput();
+  };
   input.onkeydown = (event) => {
     if (event.key !== "Enter" || event.shiftKey) return;
     event.preventDefault();
@@ -41,22 +65,25 @@ function createEditor(value) {
 export class MessageMenu {
   #state;
   #messages;
-  #rowOf;
+  #drafts;
+  #list;
   /**
    * The open panel. It outlives the message's row, which may be rendered again during an edit.
-   * @type {{ id: string, panel: HTMLElement, returnFocus?: () => void, error?: string } | undefined}
+   * @type {OpenPanel | undefined}
    */
   #open;
 
   /**
    * @param {ViewContext} context
-   * @param {(id: string) => HTMLElement | undefined} rowOf Returns the row of a message.
+   * @param {List} list
    */
-  constructor({ state, actions, on }, rowOf) {
+  constructor({ state, actions, on }, list) {
     this.#state = state;
     this.#messages = actions.messages;
-    this.#rowOf = rowOf;
+    this.#drafts = actions.drafts;
+    this.#list = list;
     on("conversationSwitched", () => this.#remove());
+    on("draftChanged", () => this.#followKeptText());
     on("amended", ({ id, headers }) => {
       if (headers.deletedBy && id === this.#open?.id) this.#close();
     });
@@ -84,14 +111,10 @@ export class MessageMenu {
     return h("button", props, icon("more"));
   }
 
-  /** Moves the open panel into its row, if the row has been replaced. */
-  reattach() {
-    if (!this.#open || this.#open.panel.isConnected) return;
-    const { id, panel } = this.#open;
-    this.#rowOf(id)?.querySelector(".content")?.append(panel);
-    if (document.activeElement === document.body) {
-      $$("textarea, button", panel)[0]?.focus({ preventScroll: true });
-    }
+  /** Puts the open panel, or else an unfinished edit, into its row. */
+  render() {
+    if (!this.#open) this.#resumeEdit();
+    this.#attach();
   }
 
   /**
@@ -99,24 +122,7 @@ export class MessageMenu {
    * @param {() => void} [returnFocus] Runs afterwards. By default, the message gets the focus.
    */
   edit(message, returnFocus) {
-    const input = createEditor(String(message.data));
-    const submit = async () => {
-      const text = input.value.trimEnd();
-      if (text === message.data) this.#close();
-      else if (!text) this.confirmDelete(message, returnFocus);
-      else await this.#run(this.#messages.edit(message, text), "Not saved");
-    };
-    const cancel = button("Cancel", () => this.#close());
-    const view = () =>
-      form(
-        { submit, className: "message-editor message-panel" },
-        input,
-        h("div", { class: "actions" }, submitButton("Save"), cancel, this.#renderError()),
-      );
-
-    this.#show(message, view, returnFocus);
-    fitHeight(input);
-    input.form?.scrollIntoView({ block: "nearest" });
+    this.#show(this.#createEditPanel(message), returnFocus);
   }
 
   /**
@@ -133,20 +139,88 @@ export class MessageMenu {
         button("Cancel", () => this.#close()),
         this.#renderError(),
       );
-    this.#show(message, view, returnFocus);
+    this.#show(this.#createPanel(message, view), returnFocus);
   }
 
   /** @param {Target} message */
   #showMenu(message) {
-    this.#show(message, () =>
+    const view = () =>
       h(
         "div",
         { class: "actions message-panel", role: "group", "aria-label": "Message actions" },
         this.canEdit(message) && button("Edit", () => this.edit(message)),
         button("Delete", () => this.confirmDelete(message)),
         button("Cancel", () => this.#close()),
-      ),
-    );
+      );
+    this.#show(this.#createPanel(message, view));
+  }
+
+  /**
+   * @param {Target} message
+   * @returns {OpenPanel}
+   */
+  #createEditPanel(message) {
+    const keptText = this.#drafts.editedText(message.id);
+    const input = createEditor(keptText || String(message.data), () => {
+      editor.keptText = input.value === message.data ? "" : input.value;
+      this.#drafts.setEditedText(message.id, editor.keptText);
+    });
+    const editor = { input, keptText };
+
+    const submit = async () => {
+      const text = input.value.trimEnd();
+      if (text === message.data) this.#close();
+      else if (text) await this.#run(this.#saveEdit(message, text), "Not saved");
+      else {
+        this.confirmDelete(message, this.#open?.returnFocus);
+        this.#drafts.setEditedText(message.id, "");
+      }
+    };
+    const cancel = button("Cancel", () => this.#close());
+    const view = () =>
+      form(
+        { submit, className: "message-editor message-panel" },
+        input,
+        h("div", { class: "actions" }, submitButton("Save"), cancel, this.#renderError()),
+      );
+    return { ...this.#createPanel(message, view), editor };
+  }
+
+  /**
+   * Sends an edit, and discards its kept text even if its form has gone in the meantime.
+   * @param {Target} message
+   * @param {string} text
+   */
+  async #saveEdit(message, text) {
+    await this.#messages.edit(message, text);
+    const isUnchanged = this.#drafts.editedText(message.id).trimEnd() === text;
+    if (isUnchanged) this.#drafts.setEditedText(message.id, "");
+  }
+
+  /** Opens the last unfinished edit in the list. It takes no focus, since nobody asked for it. */
+  #resumeEdit() {
+    const message = this.#list
+      .messages()
+      .findLast((message) => this.#drafts.editedText(message.id) && this.canEdit(message));
+    if (message) this.#open = this.#createEditPanel(message);
+  }
+
+  /** Updates or closes the form of an edit that was changed elsewhere, as in another tab. */
+  #followKeptText() {
+    if (!this.#open?.editor) return;
+    const { id, editor, panel } = this.#open;
+    const text = this.#drafts.editedText(id);
+    if (text === editor.keptText) return;
+
+    if (text) {
+      editor.keptText = text;
+      editor.input.value = text;
+      fitHeight(editor.input);
+    } else if (panel.contains(document.activeElement)) {
+      this.#close();
+    } else {
+      this.#remove();
+    }
   }
 
   #renderError() {
@@ -154,22 +228,45 @@ export class MessageMenu {
   }
 
   /**
-   * Opens a panel in the message's row, in place of any other panel.
+   * Removes the open panel, and creates its successor.
    * @param {Target} message
    * @param {() => Tree<"div" | "form">} view
-   * @param {() => void} [returnFocus]
+   * @returns {OpenPanel}
    */
-  #show({ id }, view, returnFocus) {
+  #createPanel({ id }, view) {
     this.#remove();
     const panel = mount(view);
-    this.#open = { id, panel, returnFocus };
     onEscape(panel, (event) => {
       event.preventDefault();
       this.#close();
     });
-    this.reattach();
-    $$("textarea, button", panel)[0]?.focus();
-    panel.scrollIntoView({ block: "nearest" });
+    panel.addEventListener("focusin", () => {
+      if (this.#open) this.#open.wasFocused = true;
+    });
+    return { id, panel };
+  }
+
+  /**
+   * Opens and focuses a panel in its message's row.
+   * @param {OpenPanel} open
+   * @param {() => void} [returnFocus]
+   */
+  #show(open, returnFocus) {
+    this.#open = { ...open, returnFocus };
+    this.#attach();
+    $$("textarea, button", open.panel)[0]?.focus();
+    open.panel.scrollIntoView({ block: "nearest" });
+  }
+
+  /** Moves the open panel into its row, if it is new or the row has been replaced. */
+  #attach() {
+    if (!this.#open || this.#open.panel.isConnected) return;
+    const { id, panel, editor, wasFocused } = this.#open;
+    this.#list.rowOf(id)?.querySelector(".content")?.append(panel);
+    if (editor) fitHeight(editor.input);
+    if (wasFocused && document.activeElement === document.body) {
+      $$("textarea, button", panel)[0]?.focus({ preventScroll: true });
+    }
   }
 
   /**
@@ -187,11 +284,15 @@ export class MessageMenu {
     }
   }
 
+  /** Closes the open panel, and discards its edit, if it has one. */
   #close() {
     const open = this.#open;
+    if (!open) return;
     this.#remove();
-    if (open?.returnFocus) open.returnFocus();
-    else if (open) this.#rowOf(open.id)?.focus({ preventScroll: true });
+    if (open.editor) this.#drafts.setEditedText(open.id, "");
+    this.render();
+    if (open.returnFocus) open.returnFocus();
+    else this.#list.rowOf(open.id)?.focus({ preventScroll: true });
   }
 
   #remove() {
