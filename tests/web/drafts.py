@@ -18,7 +18,7 @@ from urllib.error import HTTPError
 from urllib.parse import urlsplit
 
 from playwright.sync_api import expect, sync_playwright
-from support import DESKTOP, auditor, click, commander, expect_online, log_in, serve
+from support import DESKTOP, auditor, click, commander, expect_online, log_in, log_out, serve
 
 HUB, OPERATOR_TOKEN, AXE = sys.argv[1:4]
 command = commander(HUB, OPERATOR_TOKEN)
@@ -111,6 +111,17 @@ def attach(page, *names):
         page.locator(".input-box .attach").click()
     chooser.value.set_files([{"name": name, "mimeType": "text/plain", "buffer": b"contents"} for name in names])
     expect(page.locator(".file-previews li")).to_have_count(len(names))
+
+
+def expect_saved_files(page, count):
+    """Waits until IndexedDB has this many files."""
+    count_files = """() => new Promise((resolve) => {
+      indexedDB.open("hubbub").onsuccess = ({ target: { result: database } }) => {
+        database.transaction("files").objectStore("files").count().onsuccess = ({ target }) => resolve(target.result);
+        database.close();
+      };
+    })"""
+    wait_until(page, lambda: page.evaluate(count_files) == count)
 
 
 def fill_options(page, title):
@@ -306,6 +317,43 @@ def failed_upload_returns_to_the_draft(page):
     expect(page.locator(".banner")).to_be_hidden()
 
 
+def files_outlast_a_reload_but_not_a_logout(page):
+    context, tab = log_in_as_bob(page)
+    attach(tab, "a.txt", "b.txt")
+    with tab.expect_file_chooser() as chooser:
+        tab.locator(".input-box .attach").click()
+    chooser.value.set_files({"name": "c.png", "mimeType": "image/png", "buffer": tab.request.get(f"{URL}/static/icons/badge.png").body()})
+    expect_saved_files(tab, 3)
+    tab.reload()
+    expect_online(tab)
+    expect(tab.locator(".file-previews bdi")).to_have_text(["a.txt", "b.txt", "c.png"])
+    wait_until(tab, lambda: tab.locator(".file-previews img").evaluate("image => image.naturalWidth"))
+    click(tab, "Remove c.png")
+    expect_saved_files(tab, 2)
+
+    # The page is left during the upload, and another tab sends the files.
+    Network.drops_replies = True
+    send(tab, "two files")
+    expect(tab.locator(".log .pending")).to_contain_text("a.txt")
+    tab.goto("about:blank")
+    Network.cut()
+    Network.restore()
+    tab = open_tab(context, "general")
+    expect(tab.locator(".file-previews bdi")).to_have_text(["a.txt", "b.txt"])
+    box(tab).press("Enter")
+    wait_until(tab, lambda: texts("general")[-2:] == ["two files", "b.txt"])
+    url = json.loads(history("general")[-1]["headers"]["attachment"])["url"]
+    assert tab.request.get(HUB + urlsplit(url).path).text() == "contents"
+    expect_saved_files(tab, 0)
+    expect_delivered(tab, "b.txt")
+
+    attach(tab, "private.txt")
+    expect_saved_files(tab, 1)
+    log_out(tab)
+    expect_saved_files(tab, 0)
+    context.close()
+
+
 def refused_message_returns_whole(page):
     sockets = []
     page.on("websocket", lambda opened: sockets.append(opened))
@@ -414,6 +462,8 @@ def input_outlasts_an_expired_login(page):
     go_offline(tab)
     send(tab, "queued before the expiry")
     box(tab).fill("a draft before the expiry")
+    attach(tab, "kept.txt")
+    expect_saved_files(tab, 1)
     tab.goto("about:blank")
     Network.restore()
     tab.goto(f"{URL}/static/icon.svg")
@@ -424,6 +474,9 @@ def input_outlasts_an_expired_login(page):
     log_in(tab, f"{URL}/general", "bob")
     expect_delivered(tab, "queued before the expiry")
     expect(box(tab)).to_have_value("a draft before the expiry")
+    box(tab).press("Enter")
+    expect_delivered(tab, "a draft before the expiry")
+    assert "kept.txt" in history("general")[-1]["headers"]["attachment"]
     context.close()
 
 
@@ -483,6 +536,7 @@ with sync_playwright() as playwright:
         edit_of_a_sent_message_waits_like_a_draft,
         two_tabs_send_through_an_outage,
         failed_upload_returns_to_the_draft,
+        files_outlast_a_reload_but_not_a_logout,
         refused_message_returns_whole,
         stored_message_is_recognized_after_a_long_stall,
         offline_page_recovers_in_a_direct_conversation,

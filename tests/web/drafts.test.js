@@ -3,10 +3,12 @@
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import { beforeEach, test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { DraftController } from "../../server/web/core/controllers/drafts.js";
 import { SlashCommandController } from "../../server/web/core/controllers/slash-commands.js";
 import { EMPTY_DRAFT, toContent } from "../../server/web/core/drafts.js";
 import { channelArgument } from "../../server/web/core/names.js";
+import { loadFile } from "../../server/web/core/saved-files.js";
 import { fakeLocalStorage } from "./fake-storage.js";
 
 const OPTIONS = { title: "Layoffs", priority: "4", tags: "hr", time: "2030-01-01T09:30" };
@@ -101,9 +103,19 @@ test("the edit of a sent message is kept beside the draft, until the message is 
   assert.doesNotMatch(JSON.stringify(storage), /better words/);
 });
 
+test("a file that the browser cannot save is reported, and stays available in its tab", async () => {
+  const { state, drafts } = openTab("ops");
+  const file = new File(["contents"], "a.txt");
+  // Node.js has no IndexedDB.
+  drafts.attach("ops", [file]);
+  await setImmediate();
+  assert.match(state.error, /could not save a\.txt/);
+  assert.equal(await loadFile(state.draft.files[0]), file);
+});
+
 test("another account gets no drafts", () => {
   const { store, state, drafts } = openTab("ops");
-  drafts.update({ text: "private", ...OPTIONS, files: ["file"] });
+  drafts.update({ text: "private", ...OPTIONS, files: [{ name: "a.txt", key: "1" }] });
   store.identity = "bob";
   store.emit("accountChanged");
   assert.deepEqual([state.draft, Object.keys(storage)], [EMPTY_DRAFT, []]);

@@ -52,7 +52,8 @@ import { Store } from "./store.js";
  *   } subscriptions
  * @property {Pick<MessageController, "edit" | "delete">} messages
  * @property {Pick<DraftController,
- *   "update" | "add" | "beginEdit" | "endEdit" | "editedText" | "setEditedText">} drafts
+ *   "update" | "attach" | "removeFile" | "beginEdit" | "endEdit" | "editedText"
+ *   | "setEditedText">} drafts
  * @property {Pick<SendingController, "send" | "cancelScheduled" | "requireOnline">} sending
  * @property {Pick<SlashCommandController, "run">} commands
  * @property {Omit<ChannelController, "start" | `handle${string}`>} channels

@@ -9,7 +9,11 @@ import { escapeCommand } from "./command-parser.js";
 import { toLocalInput } from "./schedules.js";
 
 /** @typedef {Readonly<{ name: string, size: number, url: string }>} UploadedFile */
-/** @typedef {File | UploadedFile} DraftFile */
+/**
+ * A file that has yet to be uploaded. `key` finds its contents in `saved-files.js`.
+ * @typedef {Readonly<{ name: string, size: number, type: string, key: string }>} LocalFile
+ */
+/** @typedef {LocalFile | UploadedFile} DraftFile */
 /**
  * @typedef {object} Draft
  * @property {string} text

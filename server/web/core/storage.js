@@ -38,7 +38,7 @@ import { foldKey } from "./names.js";
  *   unsent: Omit<UnsentMessage, "queuedAt">[]
  * }} OldSnapshot
  */
-/** @typedef {Partial<Draft> & { author?: string }} SavedDraft Has only uploaded files. */
+/** @typedef {Partial<Draft> & { author?: string }} SavedDraft */
 /**
  * The login that all tabs share. It is stored apart from the snapshot, which every tab saves.
  * @typedef {object} Login

@@ -1,8 +1,7 @@
 // Keeps one draft for each conversation, which all tabs share.
 //
 // A tab saves a draft only when it changes it, and takes over the changes of the others, so there
-// is never a second version that could overwrite the first. Files stay in the tab that has them,
-// unless they are on the hub already.
+// is never a second version that could overwrite the first.
 
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Draft } from "../drafts.js" */
@@ -12,6 +11,8 @@
 import { containsSecret } from "../command-parser.js";
 import { EMPTY_DRAFT, hasOptions, mergeDrafts, toDraft } from "../drafts.js";
 import { foldKey, nameOf } from "../names.js";
+import { createKey } from "../outbox.js";
+import { deleteFile, deleteOrphanedFiles, saveFile } from "../saved-files.js";
 import { savedDrafts, setAsideDrafts, takeSetAside } from "../storage.js";
 
 /**
@@ -78,6 +79,25 @@ export class DraftController {
   }
 
   /**
+   * Adds files to the draft of a conversation.
+   * @param {string} key
+   * @param {File[]} chosen
+   */
+  attach(key, chosen) {
+    const files = chosen.map((file) => this.#keepFile(file));
+    const { current, draft } = this.#store.state;
+    if (key === current.key) this.update({ files: [...draft.files, ...files] });
+    else this.add(key, { files });
+  }
+
+  /** @param {number} index The position of a file in the current conversation's draft. */
+  removeFile(index) {
+    const { files } = this.#store.state.draft;
+    this.update({ files: files.toSpliced(index, 1) });
+    if (files[index]) deleteFile(files[index]);
+  }
+
+  /**
    * Returns a command that has failed to the draft of a conversation, unless that has new text.
    * @param {string} key
    * @param {string} text
@@ -125,6 +145,21 @@ export class DraftController {
     return this.#drafts.get(editId(key))?.replaces ? editId(key) : foldKey(key);
   }
 
+  /**
+   * Saves the contents of a file, and returns the reference that a draft holds.
+   * @param {File} file
+   */
+  #keepFile(file) {
+    const { name, size, type } = file;
+    const key = createKey();
+    saveFile(key, file).catch(() => {
+      this.#store.setError(
+        `The browser could not save ${name}. Send it before you close this tab.`,
+      );
+    });
+    return { name, size, type, key };
+  }
+
   #show() {
     this.#store.state.draft = this.#drafts.get(this.#shownId) ?? EMPTY_DRAFT;
     this.#store.emit("draftChanged");
@@ -138,7 +173,7 @@ export class DraftController {
     this.#drafts.set(id, draft);
     this.#show();
 
-    const saved = { ...draft, files: draft.files.filter((file) => !(file instanceof File)) };
+    const saved = { ...draft };
     if (containsSecret(saved.text)) saved.text = "";
     const { author } = this.#store.savedSession;
     if (saved.text || saved.files.length || saved.replaces || hasOptions(draft))
@@ -149,22 +184,19 @@ export class DraftController {
   /** @param {string} id */
   #load(id) {
     const { author: _, ...saved } = savedDrafts.get(id) ?? {};
-    const { files, error } = this.#drafts.get(id) ?? EMPTY_DRAFT;
-    const ownFiles = files.filter((file) => file instanceof File);
-    this.#drafts.set(id, {
-      ...EMPTY_DRAFT,
-      ...saved,
-      files: [...(saved.files ?? []), ...ownFiles],
-    });
+    const { error } = this.#drafts.get(id) ?? EMPTY_DRAFT;
+    this.#drafts.set(id, { ...EMPTY_DRAFT, ...saved });
     this.#show();
     if (error || saved.error) this.#store.emit("change");
   }
 
   #restoreSetAside() {
+    if (!setAsideDrafts.entries().length) return;
     for (const [id, saved] of takeSetAside(setAsideDrafts, this.#store.identity)) {
       const merged = mergeDrafts({ ...EMPTY_DRAFT, ...saved }, this.#drafts.get(id) ?? EMPTY_DRAFT);
       this.#save(id, { ...merged, replaces: saved.replaces });
     }
+    deleteOrphanedFiles();
   }
 
   #forgetOtherAccounts() {
@@ -173,6 +205,7 @@ export class DraftController {
       if (author === this.#store.identity) this.#load(id);
       else savedDrafts.delete(id);
     }
+    deleteOrphanedFiles();
     this.#show();
   }
 }

@@ -3,7 +3,7 @@
 
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
-/** @import { Draft } from "../drafts.js" */
+/** @import { Draft, DraftFile } from "../drafts.js" */
 /** @import { Outcome, UnsentMessage } from "../outbox.js" */
 /** @import { Content } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
@@ -18,6 +18,7 @@ import { maxId, toHubId } from "../ids.js";
 import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
 import { createKey, KEY_HEADER, Outbox } from "../outbox.js";
 import { findPerson } from "../people.js";
+import { deleteFile, loadFile } from "../saved-files.js";
 import { savedOutbox, setAsideOutbox, takeSetAside } from "../storage.js";
 import { messagesOf } from "../timeline.js";
 import { isNews, skipsUnread } from "../unread.js";
@@ -37,6 +38,19 @@ function recoverDraft(message) {
   const draft = toDraft(message, message.dueAt);
   const attachment = message.headers?.attachment;
   return attachment ? { ...draft, files: [JSON.parse(attachment)] } : draft;
+}
+
+/**
+ * Uploads a file unless the hub has it already, and returns the value for its `attachment` header.
+ * @param {DraftFile} file
+ * @param {string} subject The destination: a channel or `person:NAME`.
+ * @param {string} [token]
+ */
+async function toAttachment(file, subject, token) {
+  if ("url" in file) return file;
+  const contents = await loadFile(file);
+  if (!contents) throw new Error("the browser has not kept it. Remove it, and attach it again");
+  return uploadFile(contents, subject, token);
 }
 
 export class SendingController {
@@ -190,8 +204,7 @@ export class SendingController {
       const echo = store.conversations.addPending(conversation, { data: file.name }, Date.now());
       store.notify();
       try {
-        const attachment =
-          file instanceof File ? await uploadFile(file, subject, credentials.token) : file;
+        const attachment = await toAttachment(file, subject, credentials.token);
         if (!this.#uploads.has(upload)) return;
         if (store.identity !== identity) throw new Error("your login has changed");
 
@@ -204,7 +217,8 @@ export class SendingController {
               headers: { ...headers, attachment: JSON.stringify(attachment) },
             }
           : { data: `${data} ${attachment.url}`.trim() };
-        this.#enqueue(conversation, content, { ...rest, files: [file] });
+        this.#enqueue(conversation, content, { ...rest, files: [attachment] });
+        deleteFile(file);
         upload.rest = { ...rest, text: "", files: rest.files.slice(1) };
       } catch (error) {
         this.#abandon(upload, errorMessage(error));

@@ -19,6 +19,7 @@ import { endSession } from "../http.js";
 import { CLIENT_NAME } from "../names.js";
 import { HOW_TO_END_LOGIN, hasSessionToken, otherSessions } from "../people.js";
 import { pushedNotifications } from "../push.js";
+import { deleteOrphanedFiles } from "../saved-files.js";
 import {
   clearStorage,
   hasUnsentInput,
@@ -118,6 +119,8 @@ export class SessionController {
    * @param {Request} request
    */
   async handshake(request) {
+    // A page that is about to reload would take the input that was set aside, and not save it.
+    if (this.#isEnding) throw new Error("the login has ended");
     const { state } = this.#store;
     state.error = this.#endReason || null;
     const { name, account, server, servers, needs_setup, limits } = await this.#hello(request);
@@ -238,6 +241,7 @@ export class SessionController {
     const isSessionToken = hasSessionToken(this.#store.state);
     this.#tabs.postMessage({ isLogout: true });
     this.#clear();
+    const filesDeleted = deleteOrphanedFiles();
     await this.#hooks.beforeLogOut(isSessionToken);
     if (token && isSessionToken) {
       const isEnded = await this.#connection.request("token", { action: "delete", of: token }).then(
@@ -248,6 +252,7 @@ export class SessionController {
     }
     this.#connection.disconnect();
     for (const notification of await pushedNotifications()) notification.close();
+    await filesDeleted;
     location.replace("/");
   }
 
@@ -416,6 +421,7 @@ export class SessionController {
     const fate = isExpiry ? INPUT_KEPT : INPUT_DELETED;
     saveEndReason(hadInput ? `${reason.replace(/\.$/, "")}. ${fate}` : reason);
     this.#tabs.postMessage({ reason, isExpiry, hadInput, token: this.#store.credentials.token });
+    await deleteOrphanedFiles();
     for (const notification of await pushedNotifications()) {
       if (!notification.data?.ackUrl) notification.close();
     }

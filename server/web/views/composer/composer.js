@@ -41,7 +41,7 @@ export class Composer {
   );
   #placeholder = this.#input.placeholder;
   #files = new FilePreviews((index) => {
-    this.#actions.drafts.update({ files: this.#state.draft.files.toSpliced(index, 1) });
+    this.#actions.drafts.removeFile(index);
     this.focus();
   });
   /** @type {Listbox<Suggestion>} */
@@ -334,12 +334,8 @@ export class Composer {
    */
   #attach(files, key = this.#state.current.key) {
     if (!key || readOnlyReason(key) || !files.length) return;
-    const { current, draft } = this.#state;
-    if (key !== current.key) {
-      this.#actions.drafts.add(key, { files });
-      return;
-    }
-    this.#actions.drafts.update({ files: [...draft.files, ...files] });
+    this.#actions.drafts.attach(key, files);
+    if (key !== this.#state.current.key) return;
     announce(`Attached ${files.map(({ name }) => name).join(", ")}. Press Enter to send.`);
     this.focus();
   }
