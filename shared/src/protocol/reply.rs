@@ -634,6 +634,9 @@ pub struct ImportReply {
     /// The number of imported messages. Duplicates and messages that their channel would no longer
     /// retain are not counted.
     pub added: u64,
+    /// The number of messages that are older than their channel's retention, and were skipped.
+    #[serde(default)]
+    pub expired: u64,
 }
 
 /// The reply to `schedule`.

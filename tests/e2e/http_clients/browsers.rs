@@ -145,7 +145,7 @@ fn web_client_keeps_drafts_and_sends_each_message_once() {
     chromium
         .args([url(&hub, ""), hub.token()])
         .arg(program(AXE).get_program());
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 11);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 14);
 }
 
 #[test]

@@ -281,3 +281,22 @@ fn any_connection_of_an_older_release_prevents_migration() {
     let error = Postgres::open(url, "novice").map(drop).unwrap_err();
     assert_eq!(error.kind, ErrorKind::InUse, "{error}");
 }
+
+#[test]
+#[ignore = "slow system test"]
+fn migration_may_outlast_the_statement_timeout() {
+    let storage = Backend::Postgres.storage();
+    storage.sql(
+        "CREATE SEQUENCE public.statements;
+        CREATE FUNCTION public.delay() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF nextval('public.statements') = 1 THEN PERFORM pg_sleep(12); END IF;
+        END $$;
+        CREATE EVENT TRIGGER delay ON ddl_command_start WHEN TAG IN ('CREATE INDEX')
+            EXECUTE FUNCTION public.delay()",
+    );
+    Postgres::open(storage.postgres_url().unwrap().parse().unwrap(), "novice").unwrap();
+    assert_eq!(
+        storage.sql("SELECT is_called FROM public.statements"),
+        ["t"]
+    );
+}

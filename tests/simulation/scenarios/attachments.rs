@@ -9,6 +9,7 @@ simulate!(
     admins_are_told_before_a_kept_file_is_evicted,
     large_upload_does_not_outrun_the_alert,
     file_without_its_message_is_no_longer_kept,
+    camera_leaves_room_for_members,
 );
 
 /// Sends a file of `bytes` bytes to `path`, and returns its name.
@@ -120,4 +121,37 @@ fn file_without_its_message_is_no_longer_kept(world: &World) {
     upload_to(&hub, "/camera", 600_000);
     let statuses = [kept, orphan].map(|name| download_status(&hub, &name));
     assert_eq!(statuses, [200, 404]);
+}
+
+fn camera_leaves_room_for_members(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub().args(["--files=1MiB"]));
+    f.run("account add bob role=member");
+    let [camera, bob] =
+        ["root", "bob"].map(|name| format!("Authorization: Bearer {}", f.token(name)));
+    let upload = |login: &str| {
+        let response = f
+            .hub
+            .http("PUT /ops", &[login, "Filename: a"], "x".repeat(50_000))
+            .ok();
+        let url = text(&response["attachment"]["url"]);
+        url.rsplit('/').next().unwrap().to_owned()
+    };
+    let count_stored = |names: &[String]| {
+        let statuses = names.iter().map(|name| download_status(&f.hub, name));
+        statuses.filter(|status| *status == 200).count()
+    };
+
+    let mut pictures = Vec::new();
+    let mut snapshots = Vec::new();
+    for _ in 0..3 {
+        snapshots.extend((0..if pictures.is_empty() { 25 } else { 2 }).map(|_| upload(&camera)));
+        pictures.push(upload(&bob));
+    }
+    assert_eq!(count_stored(&pictures), 3);
+
+    // A member's flood leaves the camera about half of the space.
+    for _ in 0..30 {
+        upload(&bob);
+    }
+    assert_eq!(count_stored(&snapshots), 10);
 }

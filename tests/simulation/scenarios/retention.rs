@@ -12,6 +12,7 @@ simulate!(
     typed_messages_outlast_the_retention_that_alerts_bring,
     chosen_age_applies_to_typed_messages,
     chosen_size_takes_typed_messages_last,
+    full_channel_of_typed_messages_is_not_shrunk_for_each,
     shorter_retention_deletes_only_if_forced,
     expired_messages_need_no_force,
     import_keeps_every_message_or_fails,
@@ -136,6 +137,30 @@ fn chosen_size_takes_typed_messages_last(world: &World) {
     assert_eq!(rows(world).last().unwrap(), "x");
 }
 
+fn full_channel_of_typed_messages_is_not_shrunk_for_each(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("create ops keep=forever/128KiB");
+    let remark = json!({"op": "publish", "channel": "ops", "data": "x".repeat(60), "headers": {"typed": "true"}, "id": 1});
+    for _ in 0..2_000 {
+        f.operator.send_json(remark.clone());
+    }
+    for _ in 0..2_000 {
+        f.operator.reply("publish").ok();
+    }
+    world.advance(30 * SECOND);
+    let mut counts = vec![rows(world).len()];
+    assert!((1_001..2_000).contains(&counts[0]), "{counts:?}");
+
+    for _ in 0..8 {
+        flood(world, &f.hub, 1, 60);
+        counts.push(rows(world).len());
+    }
+    let shrinks = counts
+        .array_windows()
+        .filter(|[before, after]| after <= before);
+    assert!(shrinks.count() <= 1, "{counts:?}");
+}
+
 fn shorter_retention_deletes_only_if_forced(world: &World) {
     let hub = world.hub().args(["--history-messages=8"]).start();
     hub.operator().call("create ops keep=forever").ok();
@@ -196,6 +221,9 @@ fn import_keeps_every_message_or_fails(world: &World) {
     assert_eq!(import(&messages).json()["added"], 9);
     world.advance(MINUTE);
     assert_eq!(history_texts(&mut f.hub.operator(), "copy").len(), 9);
+
+    f.hub.operator().call("create copy keep=1d force=on").ok();
+    assert_eq!(import(&messages).json()["expired"], 9);
 }
 
 fn messages_of_a_private_channel_are_imported_only_into_one(world: &World) {

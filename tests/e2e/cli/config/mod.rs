@@ -371,6 +371,30 @@ fn prune_asks_and_spares_people_messages_and_the_caller() {
 }
 
 #[test]
+fn prune_names_the_backlog_of_a_route() {
+    let route = format!(
+        "route add ops http://{}/down",
+        hubbub_tests::port::reserve()
+    );
+    let hub = team_hub(&[&route, "publish ops hello"]);
+    let refused = run(&hub, "apply hub.toml --prune", "route = []", &[]);
+    assert!(
+        refused
+            .stdout
+            .contains("1 waiting notification would not be sent"),
+        "{refused:?}"
+    );
+
+    let applied = run(&hub, "apply hub.toml --prune --yes", "route = []", &[]);
+    assert!(
+        applied
+            .stderr
+            .contains("did not send 1 waiting notification"),
+        "{applied:?}"
+    );
+}
+
+#[test]
 fn prune_refuses_to_delete_what_the_file_refers_to() {
     let hub = team_hub(&[
         "account add nas",

@@ -159,3 +159,21 @@ fn invalid_import_is_rejected_with_line_numbers(storage: &Storage) {
             .contains("requires a shared database")
     );
 }
+
+#[test]
+fn export_and_import_say_that_files_stay_behind() {
+    let [old, new] = [(); 2].map(|()| hub::builder().start());
+    old.http("POST /ops", &[], "see /file/a").ok();
+    old.http("PUT /ops", &["Filename: a.txt"], "report").ok();
+    let exported = hubbub(&old, ["history", "ops", "--export"]);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("ops.jsonl");
+    std::fs::write(&file, exported.ok()).unwrap();
+
+    for stderr in [exported.stderr, try_import(&new, &file).stderr] {
+        assert!(
+            stderr.contains("files or long texts of 1 message."),
+            "{stderr}"
+        );
+    }
+}

@@ -80,6 +80,8 @@ pub(super) struct Snapshot {
     pub accounts: Vec<AccountInfo>,
     /// The channels among the entries that have had messages.
     pub used_channels: BTreeSet<String>,
+    /// The number of waiting notifications of each route, by the ID of its entry.
+    pub backlogs: BTreeMap<String, u64>,
 }
 
 impl Snapshot {
@@ -107,6 +109,20 @@ impl Snapshot {
         let access: AccessReply = Call::new(Op::Access, json!({})).send(client).await?;
         entries.extend(access_entries(&access)?);
         entries.extend(paging_entries(client).await?);
+
+        let list: RoutesReply = Call::new(Op::Routes, json!({})).send(client).await?;
+        check_complete(list.truncated, "routes")?;
+        let mut backlogs = BTreeMap::new();
+        for route in list
+            .routes
+            .iter()
+            .filter(|route| route.source != WATCHDOG_SOURCE)
+        {
+            let entry = canonical::route(route);
+            backlogs.insert(entry.id.clone(), route.status.waiting);
+            entries.push(entry);
+        }
+
         entries.extend(monitor_entries(client).await?);
         entries.sort_by_cached_key(|it| (it.kind, it.name().to_ascii_lowercase(), sort_key(it)));
         disambiguate_variables(&mut entries);
@@ -114,6 +130,7 @@ impl Snapshot {
             entries,
             accounts: access.accounts,
             used_channels,
+            backlogs,
         })
     }
 
@@ -177,11 +194,6 @@ async fn paging_entries(client: &Client) -> Result<Vec<Entry>, Failure> {
     let silences = list.silences.iter();
     let lasting = silences.filter(|it| it.hours.is_some() && it.recurs_until.is_none());
     entries.extend(lasting.map(canonical::silence));
-
-    let list: RoutesReply = Call::new(Op::Routes, json!({})).send(client).await?;
-    check_complete(list.truncated, "routes")?;
-    let routes = list.routes.iter().filter(|it| it.source != WATCHDOG_SOURCE);
-    entries.extend(routes.map(canonical::route));
     Ok(entries)
 }
 

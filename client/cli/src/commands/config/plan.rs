@@ -12,6 +12,7 @@ use hubbub_client::oncall::PolicyReply;
 use hubbub_client::reply::Done;
 use hubbub_console::exit::Failure;
 use hubbub_shared::Op;
+use hubbub_shared::encoding::text::pluralize;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -252,7 +253,17 @@ impl Planner<'_> {
                 let preview = deletion(entry).remove(0).with("dry_run", true);
                 preview.send::<Done>(self.client).await?.warning
             }
-            Kind::Token | Kind::Route => Some(format!("its ID is {}", entry.id)),
+            Kind::Token => Some(format!("its ID is {}", entry.id)),
+            Kind::Route => {
+                let mut note = format!("its ID is {}", entry.id);
+                if let Some(&waiting @ 1..) = self.hub.backlogs.get(&entry.id) {
+                    note += &format!(
+                        "; {} would not be sent",
+                        pluralize(waiting, "waiting notification")
+                    );
+                }
+                Some(note)
+            }
             _ if entry.has("members") => Some("the channel becomes public".to_owned()),
             _ if entry.has("ping-key") => Some("its ping URL stops working".to_owned()),
             _ => None,

@@ -7,12 +7,13 @@ use hubbub_client::reply::{ChannelsReply, HistoryReply, ImportReply};
 use hubbub_client::{Client, Code, Error, Message};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_result, push_json};
+use hubbub_console::output::{Output, print_result, print_warning, push_json};
 use hubbub_console::progress::MessageCounter;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::notification::Notification;
 use hubbub_shared::names::{is_system_channel, strip_hash};
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -51,6 +52,7 @@ pub(crate) async fn export(
     // Progress output would interleave with the messages on a terminal.
     let mut progress = MessageCounter::new(!std::io::stdout().is_terminal());
     let mut count = 0;
+    let mut file_count = 0;
     let mut first_time = None;
     let mut missing_servers = BTreeSet::new();
     let mut after = since.unwrap_or_else(|| MessageId::default().to_string());
@@ -65,6 +67,7 @@ pub(crate) async fn export(
             if is_private {
                 json.insert_str(json.len() - 1, r#","private":true"#);
             }
+            file_count += u64::from(links_to_file(&json));
             push_json(&json, &mut lines);
             lines.push(b'\n');
         }
@@ -92,7 +95,7 @@ pub(crate) async fn export(
     }
 
     progress.clear();
-    out.flush()?;
+    print_warning(&mut out, file_warning(file_count).as_deref())?;
     let _ = client.close().await;
     if missing_servers.is_empty() {
         return Ok(());
@@ -116,6 +119,30 @@ async fn is_private(client: &Client, channel: &str) -> Result<bool, Failure> {
         .command("channels", json!({ "match": channel }))
         .await?;
     Ok(list.channels.iter().any(|row| row.private))
+}
+
+/// Returns `true` if an exported message has a file on a hub, which may be the rest of a long text.
+fn links_to_file(json: &str) -> bool {
+    const PATH: &str = "/file/";
+    // Most messages need no parsing.
+    if !json.contains(PATH) {
+        return false;
+    }
+    let Ok(message) = serde_json::from_str::<Message>(json) else {
+        return false;
+    };
+    let attachment = Notification::from_headers(&message.headers).attachment;
+    attachment.is_some_and(|file| file.url.contains(PATH))
+}
+
+fn file_warning(count: u64) -> Option<String> {
+    (count > 0).then(|| {
+        format!(
+            "the export has only links to the files or long texts of {}. They stay on the exporting \
+             hub for as long as their messages do; to move them, restore a backup",
+            pluralize(count, "message")
+        )
+    })
 }
 
 /// Import messages exported with history --export
@@ -161,11 +188,13 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
         first_line: 1,
         batch: Vec::new(),
         added: 0,
+        expired: 0,
     };
     let mut progress = MessageCounter::new(true);
     let mut line = String::new();
     let mut line_number = 0;
     let mut count = 0;
+    let mut file_count = 0;
     let mut bytes_read = 0;
     let mut batch_bytes = 0;
 
@@ -193,19 +222,23 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
             })?;
             importer.batch.push(message);
             count += 1;
+            file_count += u64::from(links_to_file(&line));
             batch_bytes += line.len();
         }
     }
 
     progress.clear();
-    let added = importer.added;
+    let Importer { added, expired, .. } = importer;
     let mut summary = format!("imported {}", pluralize(added, "message"));
-    if let skipped @ 1.. = count - added.min(count) {
-        summary +=
-            &format!("; skipped {skipped} already present or older than the channel's retention");
+    if let present @ 1.. = count.saturating_sub(added + expired) {
+        summary += &format!("; skipped {present} already present");
     }
-    let result = json!({ "read": count, "added": added });
+    if expired > 0 {
+        summary += &format!("; skipped {expired} older than the channel's retention");
+    }
+    let result = json!({ "read": count, "added": added, "expired": expired });
     print_result(globals.json, &result, |out| out.line(&summary))?;
+    print_warning(&mut Output::lock(), file_warning(file_count).as_deref())?;
     let _ = importer.client.close().await;
     Ok(())
 }
@@ -218,6 +251,8 @@ struct Importer {
     batch: Vec<Box<RawValue>>,
     /// The number of messages that the hub has stored, excluding those it skipped.
     added: u64,
+    /// The number of messages that it has skipped because of their age.
+    expired: u64,
 }
 
 impl Importer {
@@ -255,6 +290,7 @@ impl Importer {
             Failure::new(exit, format!("lines {first_line} to {last_line}: {message}"))
         })?;
         self.added += reply.added;
+        self.expired += reply.expired;
         Ok(())
     }
 }

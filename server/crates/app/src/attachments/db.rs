@@ -191,6 +191,13 @@ pub(crate) fn abandoned(sql: &mut dyn Sql, max_idle_ms: i64) -> Result<Vec<i64>,
     sql.query(select, &[&max_idle_ms])
 }
 
+/// Returns the charge of a tenant's attachments that are not [kept](lifetime), in bytes.
+pub(crate) fn unkept_usage(sql: &mut dyn Sql, tenant: Tenant) -> Result<u64, Error> {
+    let select = "SELECT CAST(coalesce(sum(charged), 0) AS BIGINT) FROM attachment
+        WHERE owner = $1 AND state < 2 AND is_kept = false";
+    sql.query_one(select, &[&owner(tenant)])
+}
+
 /// Returns each owner of [kept](lifetime) attachments, with their charge in bytes.
 pub(crate) fn kept_usage(sql: &mut dyn Sql) -> Result<Vec<(Tenant, u64)>, Error> {
     let select = "SELECT owner, CAST(sum(charged) AS BIGINT) FROM attachment

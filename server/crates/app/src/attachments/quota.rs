@@ -3,6 +3,7 @@
 use super::{MIN_CHARGE, db};
 use hubbub_broker::quota::Tenant;
 use hubbub_shared::Timestamp;
+use hubbub_shared::tenant::Tier;
 use hubbub_store::{Error, Sql};
 
 /// Attachment quota usage of one tenant and of the whole hub.
@@ -11,6 +12,9 @@ pub(super) struct FileUsage {
     tenant: Tenant,
     tenant_bytes: u64,
     total_bytes: u64,
+    /// The bytes of other tenants that an account may evict: what the machines of the unlimited
+    /// tenants hold beyond half of the budget. Otherwise one camera would leave people no room.
+    surplus_bytes: u64,
     budget: u64,
 }
 
@@ -21,10 +25,15 @@ impl FileUsage {
         total_bytes: u64,
         budget: u64,
     ) -> Result<FileUsage, Error> {
+        let mut surplus_bytes = 0;
+        if tenant.tier == Tier::Account && total_bytes > budget / 2 {
+            surplus_bytes = db::unkept_usage(sql, Tenant::default())?.saturating_sub(budget / 2);
+        }
         Ok(Self {
             tenant,
             tenant_bytes: db::usage(sql, tenant)?,
             total_bytes,
+            surplus_bytes,
             budget,
         })
     }
@@ -40,6 +49,15 @@ impl FileUsage {
         self.budget.min(MIN_CHARGE as u64).max(size as u64)
     }
 
+    /// Returns the usage after `bytes` of the surplus are evicted.
+    fn without_surplus(self, bytes: u64) -> FileUsage {
+        FileUsage {
+            total_bytes: self.total_bytes.saturating_sub(bytes),
+            surplus_bytes: self.surplus_bytes.saturating_sub(bytes),
+            ..self
+        }
+    }
+
     /// Returns `true` if an attachment of `size` bytes fits after `freed` bytes are evicted.
     fn fits(self, size: usize, freed: u64) -> bool {
         let bytes = self.charge(size);
@@ -52,7 +70,8 @@ impl FileUsage {
     /// evicted.
     pub(super) fn fits_after_eviction(self, size: usize) -> bool {
         if self.tenant.is_limited() {
-            self.fits(size, self.tenant_bytes)
+            self.without_surplus(self.surplus_bytes)
+                .fits(size, self.tenant_bytes)
         } else {
             self.fits(size, self.total_bytes)
         }
@@ -70,20 +89,36 @@ pub(super) struct Victims {
 /// Selects the attachments to evict, oldest first, so that `size` bytes fit. Selects none if
 /// eviction cannot free enough.
 ///
-/// The [kept](super::lifetime) attachments are selected last, and otherwise the tenant's own first. Only
-/// unlimited tenants may evict those of other tenants.
+/// The surplus is selected first, and the [kept](super::lifetime) attachments last. Otherwise the tenant's
+/// own come first, and only unlimited tenants may evict those of other tenants.
 pub(super) fn select_victims(
     sql: &mut dyn Sql,
-    usage: FileUsage,
+    mut usage: FileUsage,
     size: usize,
 ) -> Result<Victims, Error> {
     if !usage.fits_after_eviction(size) {
         return Ok(Victims::default());
     }
 
+    let mut victims = Victims::default();
+    let mut after = (Timestamp::MIN, 0);
+    let needs_surplus = |usage: FileUsage| usage.surplus_bytes > 0 && !usage.fits(size, 0);
+    while needs_surplus(usage) {
+        let page = db::oldest_by_owner(sql, Tenant::default(), false, after)?;
+        let Some(last) = page.last() else {
+            break;
+        };
+        after = last.cursor;
+        for candidate in page {
+            if needs_surplus(usage) {
+                victims.ids.push(candidate.cursor.1);
+                usage = usage.without_surplus(candidate.charged);
+            }
+        }
+    }
+
     let tenant = usage.tenant;
     let fits = |freed| usage.fits(size, freed);
-    let mut victims = Victims::default();
     let mut freed = 0;
     let page_queries = [db::oldest_by_owner, db::oldest_by_other_owners];
     let page_queries = &page_queries[..if tenant.is_limited() { 1 } else { 2 }];
@@ -129,6 +164,7 @@ pub(crate) fn is_running_out(sql: &mut dyn Sql, budget: u64) -> Result<bool, Err
     }
     for (tenant, kept) in owners {
         let usage = FileUsage::read(sql, tenant, total_bytes, budget)?;
+        let usage = usage.without_surplus(usage.surplus_bytes);
         let evicted_first = usage.tenant_bytes.saturating_sub(kept);
         if tenant.is_limited() && !usage.fits((kept / 4) as usize, evicted_first) {
             return Ok(true);

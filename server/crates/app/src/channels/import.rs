@@ -82,25 +82,26 @@ pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
     let import = call.transact_channels(names.clone(), move |sql, call| {
         store(sql, &channels, &messages, &call.server.broker)
     });
-    let added = import.await?;
-    if added > 0 {
+    let reply = import.await?;
+    if reply.added > 0 {
         for name in &names {
             call.audit(&format!("channel/{name}"), "imported messages");
         }
     }
-    Ok(Reply::Import(ImportReply { added }))
+    Ok(Reply::Import(reply))
 }
 
-/// Stores `messages`, which belong to `channels`, and returns how many were new. Skips those that are
+/// Stores `messages`, which belong to `channels`, and counts the new ones. Skips those that are
 /// older than a retention that somebody has chosen, and refuses all if a channel would lose any other.
 fn store(
     sql: &mut dyn Transaction,
     channels: &BTreeSet<String>,
     messages: &[Message],
     broker: &Broker,
-) -> SqlResult<u64> {
+) -> SqlResult<ImportReply> {
     let now = clock::timestamp();
     let mut added = 0;
+    let mut expired = 0;
     for channel in channels {
         sql.flush_channel(channel)?;
     }
@@ -112,6 +113,7 @@ fn store(
         let limits = limits(channel);
         let is_old = timestamp_and_hlc(message).is_some_and(|(at, _)| at < limits.cutoff(now));
         if is_old && !limits.is_automatic {
+            expired += 1;
             continue;
         }
         if is_old && message.headers.get(TYPED).is_none() {
@@ -129,7 +131,7 @@ fn store(
             return Err(too_short(channel).into());
         }
     }
-    Ok(added)
+    Ok(ImportReply { added, expired })
 }
 
 fn too_short(channel: &str) -> ProtocolError {

@@ -194,6 +194,26 @@ fn deleted_text_survives_neither_in_a_late_page_nor_a_reconnect() {
 }
 
 #[test]
+fn messages_of_a_deleted_channel_disappear() {
+    let mut app = app_with_account();
+    answer_counts(&mut app, ops(2, 2, 0), |_| {});
+    app.activate(1);
+    let request = page_request(&mut app);
+    answer_page(&mut app, request, 1..3, false);
+
+    let notice = json!({ "code": "deleted", "channel": "ops", "message": "ops was deleted" });
+    app.handle_incoming(StreamItem::Event(Event::Notice(
+        from_value(notice).unwrap(),
+    )));
+    answer_counts(&mut app, ops(2, 2, 1), |_| {});
+    assert!(
+        entry_texts(&app)
+            .iter()
+            .all(|text| !text.starts_with("eve:"))
+    );
+}
+
+#[test]
 fn only_a_real_tombstone_counts_as_deleted() {
     let mut app = app_in_ops();
     receive_notification(&mut app, json!({ "deleted-by": "admin" }));
