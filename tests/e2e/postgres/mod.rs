@@ -8,6 +8,7 @@ mod maintenance;
 mod migration;
 mod ordering;
 mod outages;
+mod publications;
 mod readiness;
 mod shared_state;
 mod sql_publish;

@@ -192,7 +192,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
         Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 113"),
         None => ("PRAGMA user_version", "PRAGMA user_version = 113"),
     };
-    assert_eq!(storage.sql(select), ["114"], "undo the new migration below");
+    assert_eq!(storage.sql(select), ["115"], "undo the new migration below");
     storage.sql(update);
 
     alpha.terminate();
@@ -207,6 +207,10 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     beta.operator().call("publish orders before").ok();
 
     for undo in [
+        "DROP TABLE quota_use",
+        "ALTER TABLE destination DROP COLUMN is_partial",
+        "ALTER TABLE destination DROP COLUMN dropped",
+        "ALTER TABLE destination DROP COLUMN dropped_ms",
         "DROP TABLE lost_server",
         "DROP TABLE network_partition",
         "DROP TABLE unmarked_write_behind",
@@ -223,7 +227,14 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
         storage.sql(undo);
     }
     if storage.postgres_url().is_some() {
-        storage.sql("ALTER TABLE hub DROP COLUMN restricted_function");
+        for undo in [
+            "ALTER TABLE hub DROP COLUMN restricted_function",
+            "ALTER TABLE hub DROP CONSTRAINT hub_pkey",
+            "ALTER TABLE schedule DROP CONSTRAINT schedule_pkey, ADD UNIQUE (job)",
+            "ALTER TABLE staged_message DROP CONSTRAINT staged_message_pkey",
+        ] {
+            storage.sql(undo);
+        }
     }
     beta.terminate();
     beta.wait_exit();

@@ -17,7 +17,8 @@ pub(crate) const LATEST_VERSION: u32 = BASELINE_VERSION + MIGRATIONS.len() as u3
 #[derive(Clone, Copy)]
 pub(crate) struct Migration {
     /// Runs first, on both databases. Use the types `BIGINT`, `BOOLEAN`, `TEXT` and `BYTEA`, and
-    /// `BIGSERIAL PRIMARY KEY` for ids that must not be reused.
+    /// `BIGSERIAL PRIMARY KEY` for ids that must not be reused. Every table needs a primary key,
+    /// because the database may be published for logical replication.
     pub common: &'static str,
     pub sqlite: &'static str,
     pub postgres: &'static str,
@@ -69,6 +70,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         common: include_str!("../schema/114.sql"),
         sqlite: include_str!("../schema/114.sqlite.sql"),
         postgres: include_str!("../schema/114.postgres.sql"),
+    },
+    Migration {
+        common: include_str!("../schema/115.sql"),
+        sqlite: "",
+        postgres: include_str!("../schema/115.postgres.sql"),
     },
 ];
 
@@ -126,6 +132,7 @@ pub(crate) const TABLES: &[&str] = &[
     "alert_fact",
     "second_factor",
     "password_use",
+    "quota_use",
     // Append here.
 ];
 

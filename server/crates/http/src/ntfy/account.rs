@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The health of the server.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Health {
-    /// Whether the server accepts durable messages.
+    /// Whether the server accepts durable messages and alerts.
     healthy: bool,
     /// The state of the database. Omitted if the database is SQLite and is working normally.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -22,10 +22,9 @@ pub(crate) struct Health {
 
 impl Health {
     pub(crate) fn new(server: &Server) -> Health {
-        let store = server.store.health();
         Health {
-            healthy: store.as_ref().is_none_or(|store| store.writable),
-            store,
+            healthy: server.is_database_healthy(),
+            store: server.store.health(),
         }
     }
 }

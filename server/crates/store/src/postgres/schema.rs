@@ -46,10 +46,13 @@ pub(super) fn upgrade(connection: &mut PgConnection) -> Result<(), Error> {
     }
 
     let notices = UpgradeNotices::collect(version, |select| connection.query(select, &[]))?;
-    for (version, migration) in migrations::pending(MIGRATIONS, version) {
+    for (_, migration) in migrations::pending(MIGRATIONS, version) {
         connection.execute_within(MIGRATION_TIMEOUT, migration.common)?;
         connection.execute_within(MIGRATION_TIMEOUT, migration.postgres)?;
-        connection.execute_batch(&format!("UPDATE hubbub.hub SET version = {version}"))?;
+    }
+    // In a published database, `hub` can be updated only once a migration has given it a primary key.
+    if version != LATEST_VERSION {
+        connection.execute_batch(&format!("UPDATE hubbub.hub SET version = {LATEST_VERSION}"))?;
     }
     privileges::revoke_defaults(connection)?;
     connection.execute_within(MIGRATION_TIMEOUT, "COMMIT")?;

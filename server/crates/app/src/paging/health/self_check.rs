@@ -225,6 +225,9 @@ async fn probe(server: &Server, is_suspicious: bool) -> Result<Option<DiskSpace>
             let id = queue::open(sql, "probe")?;
             queue::delete(sql, id)?;
         }
+        if watched.is_postgres() {
+            status::check_postgres_writes(sql)?;
+        }
         // If an admin has resolved the alert, the servers and replicas lost before then are
         // forgotten.
         let alert = alerts::db::latest(sql, HUB_ALERTS, REDUNDANCY_KEY)?;
@@ -278,7 +281,7 @@ impl OutageDetector {
 
     /// Records the result of a check, which is `None` if the database has failed it.
     fn record(&mut self, result: Option<PagingHealth>) {
-        let health = result.unwrap_or(Err("the database does not accept alerts"));
+        let health = result.unwrap_or(Err(status::DATABASE_FAILURE));
         if std::mem::replace(&mut *self.server.paging.health.lock(), health) != health
             && let Err(reason) = health
         {

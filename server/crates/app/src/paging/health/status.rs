@@ -1,5 +1,6 @@
 //! Whether the hub can page.
 
+use crate::context::Server;
 use crate::paging::alerts::{self, quota};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::monitors;
@@ -19,6 +20,34 @@ const MAX_TIMER_ATTEMPTS: u32 = 12;
 
 /// `Ok` if the hub can page, or else the reason why it cannot, which anybody may read.
 pub(crate) type PagingHealth = Result<(), &'static str>;
+
+/// The reason if a self-check has failed on the database.
+pub(super) const DATABASE_FAILURE: &str = "the database does not accept alerts";
+
+impl Server {
+    /// Returns `true` unless the database has failed this server's latest write, or its latest
+    /// self-check. A database that refuses only some writes fails every self-check.
+    pub fn is_database_healthy(&self) -> bool {
+        self.store.is_writable() && *self.paging.health.lock() != Err(DATABASE_FAILURE)
+    }
+}
+
+/// Checks that PostgreSQL permits the writes that paging needs, without changing a row. It refuses
+/// them for a missing privilege, or in a table that is published without a suitable replica identity.
+pub(super) fn check_postgres_writes(sql: &mut dyn Sql) -> Result<(), Error> {
+    let writes = "WITH
+        stamps AS (UPDATE hub SET alive_ms = alive_ms WHERE false),
+        positions AS (UPDATE durable_position SET position = position WHERE false),
+        channels AS (UPDATE channel SET last_seq = last_seq WHERE false),
+        quotas AS (UPDATE quota_usage SET used = used WHERE false),
+        monitors AS (UPDATE monitor SET is_down = is_down WHERE false),
+        alerts AS (UPDATE alert SET round = round WHERE false),
+        deliveries AS (UPDATE alert_delivery SET state = state WHERE false),
+        destinations AS (UPDATE destination SET success_ms = success_ms WHERE false),
+        jobs AS (UPDATE job SET due_ms = due_ms WHERE false)
+        DELETE FROM schedule WHERE false";
+    sql.execute(writes, &[]).map(drop)
+}
 
 /// Checks that there is room for alerts, that no timer and no page is overdue at `now`, and that
 /// somebody is notified of each alert.

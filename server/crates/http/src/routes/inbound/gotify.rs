@@ -62,7 +62,7 @@ pub(crate) fn version() -> Response {
 
 /// Answers `GET /health`.
 pub(crate) fn health(server: &Server) -> Response {
-    let is_healthy = server.store.is_writable();
+    let is_healthy = server.is_database_healthy();
     let database = if is_healthy { "green" } else { "red" };
     response::json(&json!({"health": "green", "database": database}))
 }
