@@ -226,6 +226,25 @@ fn alertmanager_installations_do_not_resolve_each_other() {
 
 #[test]
 #[ignore = "system test"]
+fn alertmanager_renews_and_resolves_an_alert_with_a_future_start() {
+    let (hub, receiver, webhook) = paged_by_alertmanager();
+    let alertmanager = Alertmanager::start(webhook);
+    alertmanager.post_alert("2100-01-01T00:00:00Z", "2101-01-01T00:00:00Z");
+    assert_eq!(next_event(&receiver), "alert.opened");
+    call(&hub, "alert", json!({"action": "ack", "channel": "ops"}));
+
+    alertmanager.post_alert("2102-01-01T00:00:00Z", FIRING);
+    let count = || only_alert(&hub, "unresolved")["count"].as_u64().unwrap();
+    let before = count();
+    wait::until("the renewal", || (count() > before + 1).then_some(()));
+    assert_eq!(only_alert(&hub, "unresolved")["state"], "acked");
+
+    alertmanager.resolve();
+    assert_eq!(next_event(&receiver), "alert.resolved");
+}
+
+#[test]
+#[ignore = "system test"]
 fn alertmanager_pages_again_after_a_silence_has_hidden_the_resolution() {
     let (hub, receiver, webhook) = paged_by_alertmanager();
     let alertmanager = Alertmanager::start(webhook);

@@ -16,6 +16,10 @@ pub const STATE: &str = "alert";
 /// The header that holds the alert's key. If it is absent, the hub derives the key from the title
 /// and the text.
 pub const KEY: &str = "sequence";
+/// The header that makes [`KEY`] local to the message's sender, as PagerDuty's `dedup_key` is. It holds
+/// a hash of the routing key, which tells apart the senders that have no token. The hub removes
+/// this header.
+pub const ROUTING_KEY: &str = "alert-routing-key";
 /// The header that limits an acknowledgment to a duration such as `2h`. The alert then reopens.
 pub const ACK_FOR: &str = "alert-for";
 /// The header that names members of an alert group: all that fire if the message opens the alert, and

@@ -7,6 +7,7 @@ use crate::channels::durable::make_persistent;
 use crate::channels::sync::ChannelSync;
 use crate::chat::db::conversations;
 use crate::paging::alerts::escalation::Pager;
+use crate::paging::alerts::key::Sender;
 use crate::paging::alerts::responders::unseen_alert;
 use crate::paging::alerts::transition::{self, AlertMessage};
 use crate::paging::alerts::{self, quota};
@@ -71,12 +72,44 @@ pub struct EffectContext {
 }
 
 impl EffectContext {
+    /// Refuses an `item` that exceeds its author's quota of alerts, or changes an alert without the
+    /// permission.
+    fn admit_message(
+        &self,
+        sql: &mut dyn HubLock,
+        channel: &str,
+        item: &Item<'_>,
+        author: &AlertAuthor,
+    ) -> Result<(), Error> {
+        let principal = author.actor.as_ref().map(|actor| &actor.principal);
+        let sender = Sender::new(author.tenant, principal, item);
+        let key = &sender.select_key(sql, &self.access, channel, item)?;
+        if let Some(tenant) = author.tenant {
+            quota::check(sql, channel, key, item, tenant, &sender.token)?;
+        }
+
+        let Some(principal) = principal else {
+            return Ok(());
+        };
+        if self.is_revoked_ack(sql, channel, key, item, principal)? {
+            let message = format!("you may no longer acknowledge the alerts of {channel}");
+            return Err(ProtocolError::new(Code::NotAllowed, message).into());
+        }
+        if let Some(tenant) = author.tenant
+            && self.is_unseen_change(sql, channel, key, item, principal, tenant)?
+        {
+            return Err(unseen_alert(channel).into());
+        }
+        Ok(())
+    }
+
     /// Returns `true` if `item` acknowledges or resolves an alert that `author` can neither read nor
     /// has reported, on behalf of `tenant`.
     fn is_unseen_change(
         &self,
         sql: &mut dyn HubLock,
         channel: &str,
+        key: &str,
         item: &Item<'_>,
         author: &Principal,
         tenant: Tenant,
@@ -87,7 +120,7 @@ impl EffectContext {
         {
             return Ok(false);
         }
-        let alert = alerts::db::unresolved(sql, channel, &transition::key_of(item))?;
+        let alert = alerts::db::unresolved(sql, channel, key)?;
         Ok(alert.is_some_and(|alert| !transition::has_reported(&alert, tenant)))
     }
 
@@ -105,13 +138,14 @@ impl EffectContext {
         &self,
         sql: &mut dyn HubLock,
         channel: &str,
+        key: &str,
         item: &Item<'_>,
         author: &Principal,
     ) -> Result<bool, Error> {
         if alert_state(channel, item) != Some(AlertState::Acked) {
             return Ok(false);
         }
-        let Some(alert) = alerts::db::latest(sql, channel, &transition::key_of(item))? else {
+        let Some(alert) = alerts::db::latest(sql, channel, key)? else {
             return Ok(false);
         };
         // Loading the ACLs can be slow, so skip an acknowledgment that changes nothing.
@@ -237,37 +271,9 @@ impl BatchEffects {
             .map(|(_, record)| urgency(&record.item, author));
         transaction.set_urgency(urgencies.max().unwrap_or(Urgency::Ordinary))?;
         let transaction = transaction.lock_hub()?;
-        if let Some(tenant) = author.tenant {
-            let token = author.actor.as_ref().and_then(|it| it.principal.token());
-            for (_, record) in messages.iter() {
-                quota::check(
-                    transaction,
-                    channel,
-                    &record.item,
-                    tenant,
-                    token.unwrap_or_default(),
-                )?;
-            }
-        }
-        if let Some(Actor { principal, .. }) = &author.actor {
-            let context = &self.context;
-            for (_, record) in messages.iter() {
-                if context.is_revoked_ack(transaction, channel, &record.item, principal)? {
-                    let message = format!("you may no longer acknowledge the alerts of {channel}");
-                    return Err(ProtocolError::new(Code::NotAllowed, message).into());
-                }
-                if let Some(tenant) = author.tenant
-                    && context.is_unseen_change(
-                        transaction,
-                        channel,
-                        &record.item,
-                        principal,
-                        tenant,
-                    )?
-                {
-                    return Err(unseen_alert(channel).into());
-                }
-            }
+        for (_, record) in messages.iter() {
+            self.context
+                .admit_message(transaction, channel, &record.item, author)?;
         }
         if let Some(precondition) = &author.precondition
             && !precondition(transaction)?
@@ -334,7 +340,7 @@ impl BatchEffects {
             let old_len = record.item.payload.len() + record.item.headers.map_or(0, str::len);
             self.added_bytes += new.byte_len().saturating_sub(old_len);
             if new.headers.get(ACK_FOR).is_some()
-                && let key = transition::key_of(&record.item)
+                && let key = transition::key_of(&new.item())
                 && let Some(alert) = alerts::db::latest(pager.sql, channel, &key)?
             {
                 self.snoozes += 1;

@@ -3,6 +3,9 @@
 //! Each *sender* reports all of its own firing members, and cannot change those of another. Reports
 //! come from the same sender if they give the same name for it, or if they share a member with the
 //! same start time, as the replicas of one Alertmanager do.
+//!
+//! A start time may be in the future: Alertmanager fires such an alert at once, and passes the time on
+//! (prometheus/alertmanager#4360). It then identifies the firing, but does not date it.
 
 use super::transition::{DELETED_TEXT, MAX_STORED_BYTES};
 use hubbub_auth::digest;
@@ -18,6 +21,8 @@ const LATE_REPORT_MS: i64 = 5 * 60_000;
 /// How long a sender's members fire without a report. Alertmanager and Grafana repeat a
 /// notification after five days at the latest.
 const SENDER_TTL_MS: i64 = 7 * 86_400_000;
+/// By how much two clocks that are both right may differ, including the rounding of times.
+const CLOCK_TOLERANCE_MS: i64 = 3_000;
 /// The number of names that are remembered for one sender.
 const MAX_REPLICAS: usize = 8;
 /// The number of a sender's tags that are compared with those of the others, which bounds the time.
@@ -159,7 +164,6 @@ impl Group {
         let authors = self.0.extract_if(.., is_author);
         let mut sender = authors.reduce(Sender::merge).unwrap_or_default();
         reporter.clone_into(&mut sender.reporter);
-        sender.reported_at = now;
 
         let mut change = Change::default();
         if is_list && report.firing.is_empty() {
@@ -168,6 +172,7 @@ impl Group {
         } else {
             change = sender.apply(&report, content, now);
         }
+        sender.reported_at = now;
         sender.replicas.retain(|name| *name != report.sender);
         sender.replicas.insert(0, report.sender);
 
@@ -271,16 +276,21 @@ impl Sender {
             // A resolved member that another replica reports as firing is a late report. From the
             // replica that resolved it, it has fired again, because one replica's reports arrive in
             // order.
+            let is_superseded = |resolved: &Timestamp| {
+                *resolved == start || *resolved > start && !is_future(*resolved, now)
+            };
             let is_late = start != Timestamp::EPOCH
                 && self.resolved_by != report.sender
-                && self.resolved.get(id) >= Some(&start);
+                && self.resolved.get(id).is_some_and(is_superseded);
             if !is_late {
                 firing.insert(id.clone(), later_start(id, start).unwrap_or(start));
             }
         }
         let mut has_resolution = false;
         for (id, &start) in &report.resolved {
-            if let Some(current) = later_start(id, start).filter(|at| *at >= report.ended_at) {
+            if let Some(current) = later_start(id, start)
+                && self.is_late_resolution(report, id, current, now)
+            {
                 firing.insert(id.clone(), current);
             } else {
                 has_resolution |= self.omitted > 0
@@ -299,7 +309,7 @@ impl Sender {
         } else {
             firing != report.firing
         };
-        let has_news = self.is_news(&firing, omitted);
+        let has_news = self.is_news(&firing, omitted, now);
         let is_repeated_resolution = firing.is_empty() && !report.resolved.is_empty();
         if !has_news && !has_resolution && (is_outdated || is_repeated_resolution) {
             return Change::default();
@@ -333,12 +343,44 @@ impl Sender {
         }
     }
 
+    /// Returns `true` if `report` resolves an earlier firing of the member `id`, and not the one whose
+    /// start is `current`. The start in the report must be before that.
+    fn is_late_resolution(
+        &self,
+        report: &GroupReport,
+        id: &str,
+        current: Timestamp,
+        now: Timestamp,
+    ) -> bool {
+        let start = report.resolved[id];
+        let end = report.ended_at;
+        if end > current {
+            return false;
+        }
+
+        let is_in_order = self.replicas.first() == Some(&report.sender);
+        let is_repeated = self.resolved.get(id) == Some(&start);
+        if is_repeated && (!is_in_order || self.resolved_by == report.sender) {
+            return true;
+        }
+
+        // If a client ends an alert without naming its start, Alertmanager makes the end the start
+        // (`postAlertsHandler` in its `api/v2/api.go`).
+        let has_unknown_start = start == end;
+        let has_ended_early = is_future(current, self.reported_at)
+            && !is_future(self.reported_at, end)
+            && !is_future(end, now);
+        !(has_unknown_start && is_in_order || has_ended_early)
+    }
+
     /// Returns `true` if a report has a new member. Of an oversized group, only the size and the
     /// members that have started last are known.
-    fn is_news(&self, firing: &Members, omitted: u64) -> bool {
+    fn is_news(&self, firing: &Members, omitted: u64, now: Timestamp) -> bool {
         let oldest = self.firing.iter().map(|(id, start)| (start, id)).min();
-        let is_new = |(id, start)| {
-            self.firing.get(id) != Some(start)
+        let is_new = |(id, start): (&String, &Timestamp)| {
+            // A client that renews its alert moves a future start along.
+            let is_same_firing = |known: &Timestamp| known == start || is_future(*start, now);
+            !self.firing.get(id).is_some_and(is_same_firing)
                 && self.silenced.get(id) != Some(start)
                 && (self.omitted == 0 || Some((start, id)) > oldest)
         };
@@ -380,6 +422,11 @@ impl Sender {
             }
         }
     }
+}
+
+/// Returns `true` if `time` is after `now`, by more than the difference between two clocks.
+fn is_future(time: Timestamp, now: Timestamp) -> bool {
+    time.ms_since(now) > CLOCK_TOLERANCE_MS
 }
 
 /// Returns the form in which a name is stored, which outlasts the deletion of its message. A hash

@@ -2,7 +2,7 @@
 //! other tokens of an account.
 
 use super::db;
-use super::transition::{key_of, requested_priority};
+use super::transition::requested_priority;
 use crate::context::usage::{self, StoredResource, StoredUsage};
 use hubbub_broker::Item;
 use hubbub_broker::quota::Tenant;
@@ -14,14 +14,15 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_store::{Error, HubLock, Sql};
 
-/// Checks that the alert that `item` opens, if any, fits the quota of `tenant`, or the reserve of
-/// its [`token`](db::Alert::token).
+/// Checks that the alert that `item` opens under `key`, if any, fits the quota of `tenant`, or the
+/// reserve of its [`token`](db::Alert::token).
 ///
 /// # Errors
 /// `too-many` if it does not.
 pub(crate) fn check(
     sql: &mut dyn HubLock,
     channel: &str,
+    key: &str,
     item: &Item<'_>,
     tenant: Tenant,
     token: &str,
@@ -33,7 +34,7 @@ pub(crate) fn check(
     let Some(message) = describe_excess(usage, tenant) else {
         return Ok(());
     };
-    if db::unresolved(sql, channel, &key_of(item))?.is_some() {
+    if db::unresolved(sql, channel, key)?.is_some() {
         return Ok(());
     }
 

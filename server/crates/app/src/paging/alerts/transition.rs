@@ -4,7 +4,7 @@ use super::clock;
 use super::db::{self, Alert, Snooze};
 use super::escalation::Pager;
 use super::group::{self, Content, Group};
-use super::key::normalize_key;
+use super::key::{Sender, normalize_key};
 use super::outsiders::{Action, Interruption};
 use super::timeline;
 use crate::paging::delivery::job;
@@ -69,15 +69,12 @@ pub(crate) struct AlertMessage<'a> {
 }
 
 impl AlertMessage<'_> {
-    /// Returns the id of the author's token, or an empty string.
-    fn token(&self) -> &str {
-        self.principal
-            .and_then(Principal::token)
-            .unwrap_or_default()
+    fn identify_sender(&self) -> Sender<'_> {
+        Sender::new(self.tenant, self.principal, self.item)
     }
 }
 
-/// Returns the key of the alert that a message is about.
+/// Returns the key that a message names. See [`Sender::select_key`] for the alert that it changes.
 pub(crate) fn key_of(item: &Item<'_>) -> String {
     let headers = Headers::trusted(item.headers);
     match headers.get(header::KEY) {
@@ -96,13 +93,19 @@ pub(crate) fn apply<'a>(
     message: &AlertMessage<'a>,
 ) -> Result<ItemBuf<'a>, Error> {
     let mut item = message.item.to_borrowed_message();
-    for name in [header::ID, header::COUNT, header::DUPLICATE] {
+    for name in [
+        header::ID,
+        header::COUNT,
+        header::DUPLICATE,
+        header::ROUTING_KEY,
+    ] {
         item.headers.remove(name);
     }
     if message.state != AlertState::Acked {
         item.headers.remove(header::ACK_FOR);
     }
-    let key = key_of(message.item);
+    let sender = message.identify_sender();
+    let key = sender.select_key(pager.sql, pager.access, message.channel, message.item)?;
     item.headers.set(header::KEY, &key);
 
     let mut alert = db::latest(pager.sql, message.channel, &key)?;
@@ -149,7 +152,7 @@ pub(crate) fn apply<'a>(
         }
     }
 
-    show_state(&mut item, alert.as_ref(), message, &key);
+    show_state(&mut item, alert.as_ref(), message);
     if !has_changed {
         item.headers.set(header::DUPLICATE, "true");
     }
@@ -270,7 +273,7 @@ fn new_alert(message: &AlertMessage<'_>, key: String, now: Timestamp) -> Alert {
         channel: message.channel.to_owned(),
         key,
         tenant: message.tenant,
-        token: message.token().to_owned(),
+        token: message.identify_sender().token,
         opened_by: message.author.to_owned(),
         opened_at: now,
         ..Alert::default()
@@ -355,12 +358,7 @@ fn update_group(
 
 /// Makes a message say which alert it is about, what state that is in, and who has caused it. In
 /// clients, the message replaces the earlier ones of its alert.
-fn show_state(
-    item: &mut ItemBuf<'_>,
-    alert: Option<&Alert>,
-    message: &AlertMessage<'_>,
-    key: &str,
-) {
+fn show_state(item: &mut ItemBuf<'_>, alert: Option<&Alert>, message: &AlertMessage<'_>) {
     let state = alert.map_or(message.state, Alert::state);
     let headers = &mut item.headers;
     headers.set(header::STATE, state.as_str());
@@ -382,8 +380,8 @@ fn show_state(
     let change = describe_change(state, by.unwrap_or(message.author));
     let problem = alert.map(|it| it.payload().to_text()).unwrap_or_default();
     let text = item.payload.get().to_text();
-    let has_no_text =
-        text.trim().is_empty() || message.state.default_text(key).as_deref() == Some(&*text);
+    let placeholder = message.state.default_text(&key_of(message.item));
+    let has_no_text = text.trim().is_empty() || placeholder.as_deref() == Some(&*text);
     if has_no_text && alert.is_some() {
         item.payload = Payload::Text(&format!("{change}: {problem}")).to_buf();
         headers.set(header::CHANGE, &change);
@@ -660,7 +658,8 @@ fn is_recovery(alert: &Alert, resolution: &AlertMessage<'_>) -> bool {
         return has_reported(alert, tenant);
     }
     // A script may have the account of the person who has looked into its alert.
-    let is_opener = resolution.author == alert.opened_by && resolution.token() == alert.token;
+    let is_opener =
+        resolution.author == alert.opened_by && resolution.identify_sender().token == alert.token;
     let is_responder = !is_opener && alert.acked_by.as_deref() == Some(resolution.author);
     let is_sender = match resolution.principal.and_then(Principal::account) {
         Some(_) => alert.tenant.is_some_and(|opener| opener.id == tenant.id),

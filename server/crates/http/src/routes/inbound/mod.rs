@@ -68,6 +68,8 @@ struct InboundMessage {
     alert: Option<(AlertState, String)>,
     /// The value of the [`alert::MEMBERS`] header.
     members: String,
+    /// The value of the [`alert::ROUTING_KEY`] header.
+    routing_key: String,
 }
 
 impl HttpSession {
@@ -345,6 +347,7 @@ impl InboundMessage {
             (alert::STATE, state),
             (alert::KEY, key),
             (alert::MEMBERS, &self.members),
+            (alert::ROUTING_KEY, &self.routing_key),
         ] {
             if !value.is_empty() {
                 headers.append(name, value);

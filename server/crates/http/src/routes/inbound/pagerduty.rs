@@ -1,4 +1,7 @@
 //! PagerDuty's Events API v2. The `routing_key` in the body is a Hubbub token.
+//!
+//! In PagerDuty, each routing key has its own `dedup_key`s (`docs/events-API-v2/02-Trigger-Events.md`
+//! in PagerDuty/developer-docs). The header `alert-routing-key` asks the hub for the same.
 
 use super::alertmanager::{self, INSTALLATION_LABELS};
 use super::{Converted, InboundMessage, parse_object, to_key};
@@ -30,6 +33,10 @@ const MAX_TEXT_BYTES: usize = 4000;
 const MIN_FIELD_BYTES: usize = 100;
 /// The number of alerts that are read from a text, which bounds the memory.
 const MAX_TEXT_ALERTS: usize = 5_000;
+/// The `dedup_key` of all that Uptime Kuma sends without a monitor, since 2.1.2 and before: its
+/// warnings about certificates and domains, and its tests. It never resolves them. See
+/// `server/notification-providers/pagerduty.js` in louislam/uptime-kuma.
+const KUMA_SHARED_KEYS: [&str; 2] = ["Uptime Kuma/test", "Uptime Kuma/undefined"];
 
 /// The response to a PagerDuty event.
 #[derive(Serialize, JsonSchema)]
@@ -96,9 +103,13 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
         _ => return invalid("acknowledge and resolve require the dedup_key of the trigger"),
     };
 
-    let key = to_key(&dedup_key);
     let payload = &event["payload"];
     let summary = text(&payload["summary"]).trim();
+    let key = if KUMA_SHARED_KEYS.contains(&&*dedup_key) && !summary.is_empty() {
+        hash_key(kuma_subject(summary))
+    } else {
+        to_key(&dedup_key)
+    };
     let mut content = match state {
         AlertState::Open if summary.is_empty() => {
             return invalid(
@@ -127,6 +138,12 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
         content.add_image(text(&image["src"]));
     }
 
+    // A group keeps its senders apart by itself, and their replicas may have different tokens.
+    content.members = members(&event);
+    if content.members.is_empty() {
+        content.routing_key = hash_key(text(&event["routing_key"]));
+    }
+
     let accepted = Accepted {
         status: "success",
         message: "Event processed",
@@ -135,11 +152,20 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     Ok(Converted {
         message: Some(InboundMessage {
             alert: Some((state, key)),
-            members: members(&event),
             ..content
         }),
         response: Some(response::json(&accepted).with_status(StatusCode::ACCEPTED)),
     })
+}
+
+/// Returns what a warning of Uptime Kuma is about: its summary without the days that are left.
+fn kuma_subject(summary: &str) -> &str {
+    let warning = summary.trim_start_matches("[Uptime Kuma Alert] ");
+    let warning = warning.trim_start_matches("[undefined] ");
+    [" will expire in ", " will be expired in "]
+        .into_iter()
+        .find_map(|countdown| warning.rsplit_once(countdown))
+        .map_or(warning, |(subject, _)| subject)
 }
 
 /// Lists the payload's descriptive fields and custom details as `name: value` lines.
