@@ -47,7 +47,7 @@ def factor_is_turned_on(page, other):
     submit(dialog.get_by_label("Current password"), "correct-horse")
     expect(dialog.locator(".problem")).to_contain_text("at 127.0.0.1")
     submit(dialog.get_by_label("Code", exact=True), "12345")
-    expect(dialog.get_by_role("alert")).to_contain_text("code is wrong")
+    expect(dialog.get_by_role("alert")).to_contain_text("clock must agree")
     audit(page, "second-factor")
 
     # The hub also accepts the next step's code, so nobody has to wait for it.

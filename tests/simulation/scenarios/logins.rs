@@ -252,7 +252,10 @@ fn code_works_once_on_any_server(world: &World) {
         &log_in(&other, "wrong password", &factor.code(0)),
         &["wrong name"],
     );
-    assert_contains(&log_in(&other, PASSWORD, &factor.code(-2)), &["wrong code"]);
+    assert_contains(
+        &log_in(&other, PASSWORD, &factor.code(-2)),
+        &["wrong code", "clock", " UTC"],
+    );
     assert_eq!(log_in(&other, PASSWORD, &factor.code(0)), "ok");
     for earlier in [0, -1] {
         assert_contains(

@@ -84,10 +84,10 @@ impl SecondFactor {
             ..SecondFactor::default()
         };
         if factor.check(code, now) != CodeCheck::Accepted {
-            return Err(ProtocolError::bad_argument(
-                "wrong code; enter the six digits that the authenticator app shows now, and check \
-                 that its clock is right",
-            ));
+            return Err(ProtocolError::bad_argument(format!(
+                "wrong code; enter the six digits that the authenticator app shows now; {}",
+                clock_advice(now)
+            )));
         }
 
         let mut codes = Vec::new();
@@ -139,6 +139,17 @@ impl SecondFactor {
             None => Duration::ZERO,
         }
     }
+}
+
+/// Returns the advice that follows every wrong code, given the hub's time. It does not say whether
+/// the code is right at another time, because that would give a guesser a code for later.
+pub fn clock_advice(now: Timestamp) -> String {
+    let minutes = now.unix_ms().div_euclid(60_000).rem_euclid(24 * 60);
+    format!(
+        "the app's clock must agree with the hub's, which reads {:02}:{:02} UTC",
+        minutes / 60,
+        minutes % 60
+    )
 }
 
 /// Returns a generator of six digits every 30 seconds with HMAC-SHA-1, which every app supports.

@@ -45,8 +45,6 @@ const LOGGED_OUT = "This login was ended, perhaps from another device or by a ne
 const INPUT_DELETED = "Your drafts and unsent messages were deleted from this browser.";
 const INPUT_KEPT = "Log in again to get back your drafts and unsent messages.";
 const STILL_VALID = `This browser has forgotten your login, but the hub could not end it. ${HOW_TO_END_LOGIN}`;
-const WRONG_CODE = "That code is wrong or has been used. Try the next one.";
-const WRONG_FIRST_CODE = "That code is wrong. Try the next one, and check your phone's clock.";
 const NEEDS_SESSION = "You are logged in with a token. Log in with your password and a code first.";
 
 /**
@@ -322,9 +320,7 @@ export class SessionController {
    * @param {string} code
    */
   async turnOnSecondFactor(password, secret, code) {
-    const reply = await this.#totp(password, { action: "on", secret, code }).catch((error) => {
-      throw hasCode(error, "bad-argument") ? new Error(WRONG_FIRST_CODE) : error;
-    });
+    const reply = await this.#totp(password, { action: "on", secret, code });
     return reply.recovery_codes;
   }
 
@@ -461,7 +457,8 @@ export class SessionController {
         if (this.#hasLogin) this.#end(reason, { isExpiry: hasExpired(error) });
         else if (!this.#adoptLogin()) saveLogin({});
       }
-      if (needsCode(error)) this.promptLogin(code ? WRONG_CODE : "", { asksForCode: true });
+      if (needsCode(error))
+        this.promptLogin(code ? errorMessage(error) : "", { asksForCode: true });
       else if (!hasCode(error, DISCONNECTED)) this.promptLogin(errorMessage(error));
       throw error;
     }

@@ -6,7 +6,7 @@ use super::{charge_password_change, find_account};
 use crate::context::{OwnedCall, Result, Server, SqlResult, format_time};
 use crate::paging::delivery::{SecurityNotice, Wakeups};
 use hubbub_auth::records::Account;
-use hubbub_auth::second_factor::{CodeCheck, FREE_ATTEMPTS, SecondFactor};
+use hubbub_auth::second_factor::{CodeCheck, FREE_ATTEMPTS, SecondFactor, clock_advice};
 use hubbub_broker::{AccountId, Credential, Principal};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::text::{approximate_duration, pluralize};
@@ -164,17 +164,19 @@ pub(super) async fn verify(
             let table = delivery.current_table(sql)?;
             SecurityNotice { account, text }.send(sql, &table, None, &mut wakeups)?;
         }
-        Ok((check, wakeups))
+        Ok((check, hubbub_store::now(sql)?, wakeups))
     });
-    let (check, wakeups) = commit.await?;
+    let (check, now, wakeups) = commit.await?;
     server.delivery.wake(wakeups);
 
     let message = match check {
         CodeCheck::Accepted | CodeCheck::Recovered => return Ok(()),
-        CodeCheck::Replayed => "this code has been used; wait for the next one",
-        CodeCheck::Wrong => {
-            "wrong code; enter the six digits from your authenticator app, or an unused recovery code"
-        }
+        CodeCheck::Replayed => "this code has been used; wait for the next one".to_owned(),
+        CodeCheck::Wrong => format!(
+            "wrong code; enter the six digits from your authenticator app, or an unused recovery \
+             code; {}",
+            clock_advice(now)
+        ),
         CodeCheck::Throttled(wait) => {
             let message = format!(
                 "too many wrong codes; wait {}, or enter a recovery code",
