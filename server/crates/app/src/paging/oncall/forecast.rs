@@ -1,6 +1,6 @@
 //! Finds the gaps in the [coverage](super::coverage) of the next two weeks.
 
-use super::coverage::{Coverage, StepCoverage};
+use super::coverage::{Coverage, Reach, StepCoverage};
 use super::policy::{DEFAULT_POLICY, Policy, Recipient};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::delivery::db::destinations::{self, DestinationId};
@@ -164,6 +164,7 @@ impl Forecast {
             });
             for reach in steps.iter().flat_map(|step| &step.reaches) {
                 period.end = period.end.min(reach.quiet_until.unwrap_or(Timestamp::MAX));
+                period.end = period.end.min(ban_end(coverage.access, reach));
                 for (destination, _) in &reach.methods {
                     period.end = period.end.min(destination.filter.is_open(at).1);
                 }
@@ -233,6 +234,15 @@ pub(crate) fn followed_policies<'a, const N: usize>(
             policies: tables.map(|it| it.policies.select(&channel, priority, at)),
         })
     })
+}
+
+/// Returns when the ban that keeps a person from being reached ends, or [`Timestamp::MAX`].
+fn ban_end(access: &AccessControl, reach: &Reach<'_>) -> Timestamp {
+    let (Some(Obstacle::Banned), Some(person)) = (reach.obstacle, &reach.person) else {
+        return Timestamp::MAX;
+    };
+    let until = access.cache().ban(&person.name).and_then(|ban| ban.until);
+    until.unwrap_or(Timestamp::MAX)
 }
 
 /// Returns the problems that `steps` show.
