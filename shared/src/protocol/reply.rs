@@ -916,6 +916,9 @@ pub struct TokenInfo {
     /// The account that created the token. Absent for the operator, and hidden from non-admins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+    /// What the token cannot do although its restrictions or its account's rules name it, and why.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// An ACL rule.
@@ -934,6 +937,9 @@ pub struct RuleInfo {
     /// The account that set the rule. Absent for the operator, and hidden from non-admins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+    /// What the account cannot do despite the rule, and why.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// A ban on an account or IP address.
@@ -997,6 +1003,9 @@ pub struct TokenReply {
     /// it expires first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
+    /// What the token cannot do although its restrictions or its account's rules name it, and why.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The reply to `reverse` and `welcome`.

@@ -22,4 +22,5 @@ mod schedules;
 mod sso;
 mod texts;
 mod upgrade;
+mod warnings;
 mod watch;

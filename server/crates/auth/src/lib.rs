@@ -5,6 +5,7 @@
 //! Until access control is configured, a hub that listens on loopback allows everything.
 
 mod cache;
+mod idle_rules;
 mod inboxes;
 pub mod operator;
 mod personal;

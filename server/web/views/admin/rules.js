@@ -22,7 +22,7 @@ import {
   submitButton,
   textButton,
 } from "../controls.js";
-import { describeChannels } from "../delivery/descriptions.js";
+import { describeChannels, rephrase } from "../delivery/descriptions.js";
 import { channelLine, Picker } from "../delivery/pickers.js";
 import { HINTS } from "../hints.js";
 import { FieldError, Task } from "../requests.js";
@@ -207,7 +207,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
 
   /** @param {Readonly<Rule>} rule */
   function describe(rule) {
-    const { who, subject, access, by } = rule;
+    const { who, subject, access, by, warning } = rule;
     const key = `${who} ${subject}`;
     const prompt = {
       question: "Delete this rule?",
@@ -220,7 +220,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
       name: who === "everyone" ? "Everyone" : h("bdi", {}, displayName(state, who)),
       cells: [
         describeAccess(access, subject),
-        describeSubject(subject),
+        warning ? status("warn", rephrase(`${who} ${warning}`)) : describeSubject(subject),
         soft(by ? displayName(state, by) : "–"),
       ],
       actions: state.isAdmin

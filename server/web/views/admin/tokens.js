@@ -2,6 +2,7 @@
 
 /** @import { Actions } from "../../core/app.js" */
 /** @import { AccountInfo, TokenInfo } from "../../core/protocol.js" */
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
@@ -47,8 +48,11 @@ const SCOPES = [
   ["less", "Less"],
 ];
 
-/** @param {readonly string[]} lines */
+/** @param {readonly Child[]} lines */
 const renderLines = (lines) => h("ul", {}, ...lines.map((text) => h("li", {}, text)));
+
+/** @param {string} [warning] What a token or a program cannot do despite its permissions. */
+const renderWarning = (warning) => warning && status("warn", rephrase(`it ${warning}`));
 
 /** @param {string | null} [timestamp] */
 function describeExpiry(timestamp) {
@@ -120,7 +124,8 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
     const create = async () => {
       const { of, label, expires } = draft;
       const can = isRestricted ? `${fields.access}=${fields.readSubject()}` : undefined;
-      const created = await admin.createToken({ of, label, expires: expires || undefined, can });
+      const args = { of, label, expires: expires || undefined, can, dry_run: false };
+      const created = await admin.createToken(args);
       token = null;
       const end = created.expires_at;
       return h(
@@ -133,6 +138,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
           end ? status("warn", `It expires ${formatRelative(end)}.`) : "It does not expire.",
         ),
         copyable(created.token ?? ""),
+        renderWarning(created.warning),
       );
     };
     return form(
@@ -153,9 +159,11 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
 
   /** @param {Readonly<AccountInfo>} account */
   function describeProgram({ name, role }) {
-    const permissions = state.admin.access.rules
-      .filter(({ who }) => foldName(who) === foldName(name))
-      .map(({ access, subject }) => describePermission(access, subject));
+    const rules = state.admin.access.rules.filter(({ who }) => foldName(who) === foldName(name));
+    const permissions = rules.map(
+      ({ access, subject, warning }) =>
+        renderWarning(warning) || describePermission(access, subject),
+    );
     if (role !== "user") permissions.unshift(`What ${role}s may`);
     const remove = () => {
       const task = programs.open(name);
@@ -185,9 +193,13 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
       const [access = "", ...subject] = rule.split("=");
       return describePermission(access, subject.join("="));
     });
+    const disconnection = current
+      ? "You are logged out here."
+      : "Whatever uses it is disconnected.";
     const prompt = {
       question: `Delete ${label || `this ${kind}`}?`,
-      consequence: current ? "You are logged out here." : "Whatever uses it is disconnected.",
+      consequence:
+        kind === "session" ? `${disconnection} Its browser is no longer paged.` : disconnection,
       answer: "Delete",
     };
     // The row disappears, so the outcome is shown above the table.
@@ -207,7 +219,12 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
           by && by !== account && soft(`, from ${displayName(state, by)}`),
         ),
         current ? h("b", {}, `This ${kind}`) : capitalize(kind),
-        permissions ? renderLines(permissions) : soft("Same as the account"),
+        h(
+          "div",
+          {},
+          permissions ? renderLines(permissions) : soft("Same as the account"),
+          renderWarning(info.warning),
+        ),
         soft(capitalize(formatRelative(created_at))),
         soft(
           used_at ? capitalize(formatRelative(used_at)) : "Never",

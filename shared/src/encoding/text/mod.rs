@@ -661,6 +661,7 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         Reply::Decision(decision) if decision.allowed => format!("allowed: {}", decision.reason),
         Reply::Decision(decision) => format!("not allowed: {}", decision.reason),
         Reply::Token(token) => {
+            rows.warning(token.warning.as_deref());
             let expiry = prefixed(" until ", token.expires_at.as_ref().map(|at| rows.time(at)));
             format!(
                 "token {} of {}{expiry}: {}",
@@ -760,6 +761,7 @@ impl RowWriter<'_> {
                 "token {} {}{restrictions}{fields} {}",
                 token.id, token.account, token.label
             ));
+            self.warning(token.warning.as_deref());
         }
         for rule in &list.rules {
             let by = field("by", rule.by.as_ref());
@@ -767,6 +769,7 @@ impl RowWriter<'_> {
                 "rule {} {} {}{by}",
                 rule.who, rule.subject, rule.access
             ));
+            self.warning(rule.warning.as_deref());
         }
         for ban in &list.bans {
             let fields =

@@ -132,6 +132,7 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
 
 fn rule_row(grantee: &str, rule: &RuleInfo, note: &str) -> [String; 5] {
     let by = rule.by.as_deref().unwrap_or_default();
+    let note = rule.warning.as_deref().unwrap_or(note);
     [grantee, &rule.access.to_string(), &rule.subject, by, note].map(str::to_owned)
 }
 
@@ -156,6 +157,7 @@ fn token_table(tokens: &[TokenInfo]) -> Table<'_, TokenInfo> {
         .left("LAST USED", |token| time_or(&token.used_at, "never"))
         .left("FROM", |token| token.used_from.as_deref().unwrap_or(""))
         .left("EXPIRES", |token| time_or(&token.expires_at, "never"))
+        .left("NOTE", |token| token.warning.as_deref().unwrap_or(""))
 }
 
 fn time_or(at: &Option<String>, default: &str) -> String {

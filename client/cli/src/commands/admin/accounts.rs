@@ -376,6 +376,9 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
         if let Some(at) = &reply.expires_at {
             print_notice(&format!("the token expires {}", format_timestamp(at)));
         }
+        if let Some(warning) = &reply.warning {
+            print_notice(&format!("warning: the token {warning}"));
+        }
         Ok(())
     })
     .await

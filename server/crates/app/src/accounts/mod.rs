@@ -405,6 +405,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
             label,
             restrictions,
             expires_at: expires_at.map(format_time),
+            warning: None,
         }));
     }
 
@@ -431,6 +432,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
         label: token.label.clone(),
         restrictions: token.restrictions.clone(),
         expires_at: token.expires_at.map(format_time),
+        warning: server.access.token_warning(&token),
     });
 
     let limited_namespace = (!call.is_admin()).then(|| principal.namespace());
@@ -756,6 +758,7 @@ fn build_list(
             by: authors
                 .and(token.issued_by.account())
                 .map(|issuer| issuer.name.to_string()),
+            warning: access.token_warning(token),
         });
     }
     let now = clock::timestamp();
@@ -775,6 +778,9 @@ fn build_list(
         reply.rules.push(RuleInfo {
             by: author(format!("rule/{}/{}", fold_case(&grantee), rule.subject)),
             implied: cache.rule(&grantee, &rule.subject).is_none(),
+            warning: cache
+                .account(&grantee)
+                .and_then(|account| access.rule_warning(account, &rule)),
             who: grantee,
             access: rule.access,
             subject: rule.subject.to_string(),

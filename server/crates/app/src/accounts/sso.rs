@@ -158,6 +158,7 @@ async fn log_in(
         label: token.label,
         restrictions: None,
         expires_at: Some(format_time(expires_at)),
+        warning: None,
     }))
 }
 
