@@ -64,7 +64,7 @@ import { Store } from "./store.js";
  * @property {Omit<AdminController, "start" | "refresh">} admin
  * @property {Omit<DeliveryController, "start" | "refresh" | `handle${string}`>} delivery
  * @property {OncallController} oncall
- * @property {Pick<DeviceController, "enable" | "disable" | "sendTest">} device
+ * @property {Pick<DeviceController, "enable" | "disable" | "previewDisable" | "sendTest">} device
  */
 /** @typedef {DeepReadonly<State>} ReadonlyState */
 /**

@@ -206,21 +206,23 @@ export class SettingsDialog {
     );
   }
 
-  /** Logs out, but asks first if that discards messages or leaves the login valid. */
-  #logOut() {
+  /** Logs out, but asks first if that discards messages, leaves the login valid or opens a gap in paging. */
+  async #logOut() {
     const logOut = () => {
       this.#dialog.close();
       this.#session.logOut();
     };
+    const gap = await this.#context.actions.device.previewDisable();
     const count = this.#session.countUnsent();
     const staysValid = hasSessionToken(this.#state) && this.#state.connection.lostAt !== null;
-    if (!count && !staysValid) return logOut();
+    if (!count && !staysValid && !gap) return logOut();
 
     const unsent = count === 1 ? "1 unsent message" : `${count} unsent messages`;
     this.#show("Log out?", () =>
       h(
         "div",
         { class: "form" },
+        gap && h("p", { class: "warning" }, `Pages to this device stop. ${rephrase(gap)}`),
         count > 0 && h("p", {}, `Logging out deletes ${unsent} and your drafts.`),
         staysValid && h("p", {}, `${HINTS.settings.offlineLogout} ${HOW_TO_END_LOGIN}`),
         h(

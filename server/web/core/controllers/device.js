@@ -27,6 +27,8 @@ import { loadDevice, onDeviceSaved, saveDevice } from "../storage.js";
  * @property {OncallController} oncall
  */
 
+/** A hub that does not respond must not keep the user from logging out. */
+const PREVIEW_TIMEOUT_MS = 5000;
 const REMOVED = "This device was removed from your contact methods, so it is no longer notified.";
 
 export class DeviceController {
@@ -90,6 +92,20 @@ export class DeviceController {
     return this.#runAction("Not turned off", () =>
       endsWithToken ? this.#forget() : this.#remove(),
     );
+  }
+
+  /**
+   * Returns the hub's warning about the policies that would page fewer people without this device.
+   * @returns {Promise<string | undefined>}
+   */
+  async previewDisable() {
+    const { contactId } = this.#store.state.device;
+    if (!contactId) return;
+    const target = String(contactId);
+    const preview = this.#controllers.oncall.contact({ action: "delete", target, dry_run: true });
+    const timeout = new Promise((_, reject) => setTimeout(reject, PREVIEW_TIMEOUT_MS));
+    const unknown = { warning: "the hub cannot say whether anything else pages you" };
+    return (await Promise.race([preview, timeout]).catch(() => unknown)).warning;
   }
 
   sendTest() {
