@@ -1,6 +1,6 @@
 //! PagerDuty's Events API v2. The `routing_key` in the body is a Hubbub token.
 //!
-//! In PagerDuty, each routing key has its own `dedup_key`s (`docs/events-API-v2/02-Trigger-Events.md`
+//! In PagerDuty, each routing key has its own `dedup_key`s (Events API v2, "Trigger Events",
 //! in PagerDuty/developer-docs). The header `alert-routing-key` asks the hub for the same.
 
 use super::alertmanager::{self, INSTALLATION_LABELS};
