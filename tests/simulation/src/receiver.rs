@@ -19,6 +19,7 @@ pub struct Receiver;
 struct Endpoint {
     response: Option<Response>,
     body: String,
+    headers: Vec<(&'static str, &'static str)>,
     /// Responses with their bodies that come first, and are used once each.
     queued: VecDeque<(Response, String)>,
     /// The requests that the test has not taken yet.
@@ -50,6 +51,11 @@ impl Receiver {
     /// Sets the body of future responses for `path`.
     pub fn set_body(&self, path: &str, body: &str) {
         with_endpoint(path, |endpoint| body.clone_into(&mut endpoint.body));
+    }
+
+    /// Sets the headers of future responses for `path`.
+    pub fn set_headers(&self, path: &str, headers: &[(&'static str, &'static str)]) {
+        with_endpoint(path, |endpoint| endpoint.headers = headers.to_vec());
     }
 
     /// Removes and returns the oldest request for `path`, waiting for one if necessary.
@@ -97,7 +103,10 @@ pub(crate) fn serve(
     });
     log::info!("{} {}: {response:?}", head.method, head.uri.path());
 
-    let builder = http::Response::builder();
+    let mut builder = http::Response::builder();
+    for (name, value) in with_endpoint(&head.uri.path()[1..], |endpoint| endpoint.headers.clone()) {
+        builder = builder.header(name, value);
+    }
     let builder = match response {
         Response::Status(status) => builder.status(status),
         Response::RetryAfter(seconds) => builder.status(503).header("retry-after", seconds),

@@ -66,9 +66,13 @@ impl PostUrl {
         joined
     }
 
-    /// Adds a parameter to the URL's query.
+    /// Sets a parameter of the URL's query.
     pub(crate) fn with_query(mut self, name: &str, value: &str) -> Self {
-        self.url.query_pairs_mut().append_pair(name, value);
+        let pairs = self.url.query_pairs().into_owned();
+        let others = Vec::from_iter(pairs.filter(|(other, _)| other != name));
+        let mut query = self.url.query_pairs_mut();
+        query.clear().extend_pairs(others).append_pair(name, value);
+        drop(query);
         self
     }
 

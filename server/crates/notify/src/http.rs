@@ -32,7 +32,7 @@ pub(crate) const FORM_HEADER: (&str, &str) = ("content-type", "application/x-www
 
 /// How much of a response body is read. After a longer body, the connection is not reused.
 const MAX_BODY_BYTES: u64 = 16 << 10;
-/// How long to wait for a response body. The status alone determines the verdict.
+/// How long to wait for a response body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of each of a connection's buffers, which also limits the response headers.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -98,6 +98,7 @@ pub(crate) struct PostRequest<'a> {
 
 pub(crate) struct PostResponse {
     pub(crate) status: StatusCode,
+    pub(crate) headers: http::HeaderMap,
     /// The delay that the service asked for.
     pub(crate) retry_after: Option<Duration>,
     /// The start of the body, which may contain secrets.
@@ -177,6 +178,7 @@ impl HttpClient {
         Ok(PostResponse {
             status: response.status(),
             retry_after: retry_after(response.headers()),
+            headers: response.into_parts().0.headers,
             redacted: redact(&String::from_utf8_lossy(&body), secrets),
             body,
         })
@@ -258,6 +260,23 @@ impl PostResponse {
         self.with_verdict(verdict)
     }
 
+    /// Like [`PostResponse::outcome`], for a service whose 401, 403 and 404 concern the credential or
+    /// the recipient, and never one message.
+    pub(crate) fn service_outcome(&self) -> SendOutcome {
+        match self.status.as_u16() {
+            401 | 403 | 404 => self.with_verdict(Verdict::Refused),
+            _ => self.outcome(),
+        }
+    }
+
+    /// Returns a [refusal](Verdict::Refused) that a wrong `setting` has caused.
+    pub(crate) fn refusal(&self, setting: FaultySetting) -> SendOutcome {
+        SendOutcome {
+            setting: Some(setting),
+            ..self.with_verdict(Verdict::Refused)
+        }
+    }
+
     /// Returns an outcome that quotes the status and the body.
     pub(crate) fn with_verdict(&self, verdict: Verdict) -> SendOutcome {
         self.explained(verdict, &self.redacted)
@@ -281,6 +300,16 @@ impl PostResponse {
     pub(crate) fn json_field(&self, pointer: &str) -> Option<serde_json::Value> {
         let json = tree::parse(&self.body).ok()?;
         json.pointer(pointer).cloned()
+    }
+
+    /// Returns the string at a JSON Pointer in the body.
+    pub(crate) fn json_text(&self, pointer: &str) -> Option<String> {
+        self.json_field(pointer)?.as_str().map(str::to_owned)
+    }
+
+    /// Returns `true` if the body is `text`, apart from surrounding whitespace.
+    pub(crate) fn has_body(&self, text: &str) -> bool {
+        self.body.trim_ascii() == text.as_bytes()
     }
 
     /// Takes the retry delay from a number of seconds in the body, if there is one.
@@ -402,7 +431,7 @@ fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
     Some(bounded_delay(seconds))
 }
 
-fn bounded_delay(seconds: f64) -> Duration {
+pub(crate) fn bounded_delay(seconds: f64) -> Duration {
     Duration::from_secs_f64(
         seconds.clamp(MIN_RETRY_AFTER.as_secs_f64(), MAX_RETRY_AFTER.as_secs_f64()),
     )

@@ -1,8 +1,8 @@
 //! The result of an attempt, and the redaction of secrets from it.
 
-use crate::Invalid;
 use crate::endpoint::percent_decode;
 use crate::notification::{single_line, truncate};
+use crate::{Invalid, QuotaReport};
 use hubbub_shared::protocol::error::FaultySetting;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,6 +12,9 @@ const MAX_RESPONSE_BYTES: usize = 500;
 /// The length from which a part of a secret is redacted by itself. Shorter parts, such as `api` in
 /// a path, would match ordinary words.
 pub(crate) const MIN_SECRET_PART_BYTES: usize = 6;
+
+/// The interval at which a target that [refuses everything](Verdict::Refused) is tried again.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 
 const REDACTED: &str = "***";
 
@@ -25,8 +28,12 @@ pub struct SendOutcome {
     /// The text of a target that replaces this one, if the service reported that it has moved.
     /// It contains the target's secrets.
     pub moved_to: Option<String>,
-    /// The receipt of an [`Emergency`](crate::Emergency) message.
+    /// Identifies an [`Emergency`](crate::Emergency) message, or a call or a text message whose
+    /// [`Progress`](crate::Progress) is not known yet.
     pub receipt: Option<String>,
+    /// Whether a gateway has accepted the notification, but only some of its services have it.
+    pub is_partial: bool,
+    pub quota: Option<QuotaReport>,
     /// Whether the failure is a temporary outage of the service, and not specific to this recipient
     /// or message.
     pub is_outage: bool,
@@ -44,19 +51,35 @@ pub enum Verdict {
     Retry(Option<Duration>),
     /// The service rejected this notification, but may accept others.
     Rejected,
+    /// The service takes nothing for this target until somebody mends it. Services block senders
+    /// that keep trying, so the target should be paused.
+    Refused,
     /// The target no longer exists.
     Gone,
 }
 
+impl Verdict {
+    /// Returns for how long the target should get no requests, if at all.
+    pub fn pause(self) -> Option<Duration> {
+        match self {
+            Verdict::Retry(pause) => pause,
+            Verdict::Refused => Some(REFUSAL_PAUSE),
+            _ => None,
+        }
+    }
+}
+
 impl SendOutcome {
     /// Creates an outcome from a response whose secrets have already been redacted.
-    pub(crate) fn new(verdict: Verdict, response: &str) -> Self {
+    pub fn new(verdict: Verdict, response: &str) -> Self {
         let response = truncate(&single_line(response), MAX_RESPONSE_BYTES).into_owned();
         Self {
             verdict,
             response,
             moved_to: None,
             receipt: None,
+            is_partial: false,
+            quota: None,
             setting: None,
             is_outage: matches!(verdict, Verdict::Retry(_)),
         }

@@ -4,7 +4,9 @@ use crate::endpoint::PostUrl;
 use crate::http::{FORM_HEADER, HttpClient, HttpOverride, PostRequest, PostResponse, encode_form};
 use crate::jwt_cache::JwtCache;
 use crate::probe::ProbeTls;
+use crate::quota::ConnectionLimit;
 use crate::smtp::Relay;
+use crate::targets::pushover;
 use crate::transport::TransportOptions;
 use crate::{
     Invalid, Link, Network, OutboundMessage, OutboundProxy, Providers, SendOutcome, VapidKey,
@@ -48,6 +50,7 @@ pub struct Sender {
     pub(crate) options: TransportOptions,
     /// The client for the mail relay that was used last.
     relay: Mutex<Option<Arc<Relay>>>,
+    pub(crate) pushover_connections: ConnectionLimit,
     pub(crate) jwt_cache: JwtCache,
     pub(crate) probe_tls: OnceLock<ProbeTls>,
 }
@@ -89,6 +92,7 @@ impl Sender {
             settings,
             options,
             relay: Mutex::default(),
+            pushover_connections: ConnectionLimit::new(pushover::MAX_CONNECTIONS),
             jwt_cache: JwtCache::default(),
             probe_tls: OnceLock::new(),
         }
@@ -119,6 +123,30 @@ impl Sender {
     pub fn probe_mail(&self, providers: &Providers) -> bool {
         let relay = self.relay(providers);
         relay.is_ok_and(|relay| relay.probe().verdict == crate::Verdict::Accepted)
+    }
+
+    /// Posts a form to a provider, or sends a GET request if there is none. Fails unless the provider
+    /// accepts it.
+    pub(crate) fn request(
+        &self,
+        endpoint: &PostUrl,
+        form: Option<&str>,
+        deadline: Instant,
+    ) -> Result<PostResponse, SendOutcome> {
+        self.check_may_send()?;
+        let response = self.http.post(&PostRequest {
+            endpoint,
+            headers: &[FORM_HEADER],
+            body: form.map(str::as_bytes),
+            network: Network::Any,
+            hops: 1,
+            deadline,
+        })?;
+        if response.status.is_success() {
+            Ok(response)
+        } else {
+            Err(response.outcome())
+        }
     }
 
     /// Returns the URL under which links to the hub are built.

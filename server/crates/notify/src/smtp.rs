@@ -3,12 +3,16 @@
 //! The timeout of lettre's blocking client applies to each read, so a relay that drips its replies
 //! could hold a connection forever. A session is therefore a future, which the calling thread drops
 //! at its deadline. That closes the socket.
+//!
+//! The limits are those of Microsoft 365:
+//! <https://learn.microsoft.com/exchange/troubleshoot/send-emails/smtp-submission-improvements>.
 
 use crate::endpoint::percent_decode;
 use crate::outcome::redact;
+use crate::quota::ConnectionLimit;
 use crate::tls::SmtpStream;
 use crate::transport::TransportOptions;
-use crate::{SendOutcome, Verdict};
+use crate::{Quota, SendOutcome, Verdict};
 use async_std::future::timeout;
 use async_std::net::TcpStream;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -22,18 +26,17 @@ use lettre::transport::smtp::authentication::{Credentials, Mechanism};
 use lettre::transport::smtp::client::AsyncSmtpConnection;
 use lettre::transport::smtp::commands::{Data, Mail, Rcpt, Starttls};
 use lettre::transport::smtp::extension::{ClientId, Extension};
-use parking_lot::{Condvar, Mutex};
 use rustls::ClientConfig;
 use std::error::Error;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use url::Url;
 
-/// The maximum number of simultaneous connections to the relay.
-pub(crate) const MAX_CONNECTIONS: usize = 4;
+/// The maximum number of simultaneous connections to the relay. Microsoft 365 refuses a fourth.
+pub(crate) const MAX_CONNECTIONS: usize = 3;
 
 /// How long to wait for the reply to `QUIT`, which does not affect the outcome.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,6 +44,10 @@ const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The permanent reply codes that demand a login or TLS (RFC 4954, section 6). They concern the
 /// hub's configuration rather than one message.
 const AUTHENTICATION_CODES: [u16; 4] = [530, 534, 535, 538];
+
+/// Occurs in the permanent errors by which Microsoft 365 says that the sender's quota is used up. That
+/// passes, and is no fault of the recipient.
+const SENDER_QUOTA_ERROR: &str = "QuotaExceededException";
 
 const NO_TLS: &str = "it does not offer STARTTLS, which its settings require";
 
@@ -73,6 +80,23 @@ enum TlsMode {
 impl SmtpUrl {
     pub(crate) fn user(&self) -> Option<&str> {
         self.login.as_ref().map(|(user, _)| user.as_str())
+    }
+
+    /// Returns the relay's quotas, if they are known. Microsoft 365 takes 10,000 mails a day, and
+    /// silently delays those beyond 30 a minute.
+    pub(crate) fn quotas(&self) -> Vec<Quota> {
+        if self.host != "smtp.office365.com" {
+            return Vec::new();
+        }
+        let quota = |period: &str, share, window| Quota {
+            name: format!("mail {period}"),
+            share,
+            window,
+        };
+        vec![
+            quota("day", 9_000, Duration::from_hours(24)),
+            quota("minute", 20, Duration::from_mins(1)),
+        ]
     }
 }
 
@@ -180,18 +204,7 @@ pub(crate) struct Relay {
     pub(crate) from: Mailbox,
     options: TransportOptions,
     tls: OnceLock<Arc<ClientConfig>>,
-    connections: Mutex<usize>,
-    connection_closed: Condvar,
-}
-
-/// The right to hold one of the relay's [`MAX_CONNECTIONS`].
-struct Permit<'a>(&'a Relay);
-
-impl Drop for Permit<'_> {
-    fn drop(&mut self) {
-        *self.0.connections.lock() -= 1;
-        self.0.connection_closed.notify_one();
-    }
+    connections: ConnectionLimit,
 }
 
 impl Relay {
@@ -201,8 +214,7 @@ impl Relay {
             from,
             options,
             tls: OnceLock::new(),
-            connections: Mutex::new(0),
-            connection_closed: Condvar::new(),
+            connections: ConnectionLimit::new(MAX_CONNECTIONS),
         }
     }
 
@@ -219,7 +231,7 @@ impl Relay {
     fn session(&self, mail: Option<(Address, &[u8])>) -> SendOutcome {
         let deadline = clock::now() + self.options.timeout;
         let time_left = || deadline.saturating_duration_since(clock::now());
-        let Some(_permit) = self.acquire(deadline) else {
+        let Some(_permit) = self.connections.acquire(deadline) else {
             return SendOutcome::retry("all connections to the mail relay are busy");
         };
 
@@ -239,19 +251,6 @@ impl Relay {
         };
         let _ = block_on(timeout(time_left().min(QUIT_TIMEOUT), connection.abort()));
         result.unwrap_or_else(|outcome| outcome)
-    }
-
-    fn acquire(&self, deadline: Instant) -> Option<Permit<'_>> {
-        let mut connections = self.connections.lock();
-        self.connection_closed.wait_while_until(
-            &mut connections,
-            |count| *count >= MAX_CONNECTIONS,
-            deadline,
-        );
-        (*connections < MAX_CONNECTIONS).then(|| {
-            *connections += 1;
-            Permit(self)
-        })
     }
 
     /// Opens a connection, with as much encryption as the URL asks for. Returns `None` if that
@@ -312,7 +311,8 @@ impl Relay {
             let is_about_login = error
                 .status()
                 .is_some_and(|code| AUTHENTICATION_CODES.contains(&code.into()));
-            let verdict = if error.is_permanent() && !is_about_login {
+            let is_over_quota = error.to_string().contains(SENDER_QUOTA_ERROR);
+            let verdict = if error.is_permanent() && !is_about_login && !is_over_quota {
                 Verdict::Rejected
             } else {
                 Verdict::Retry(None)

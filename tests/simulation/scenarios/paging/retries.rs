@@ -15,6 +15,7 @@ simulate!(
     alert_says_whether_it_pages,
     next_page_is_the_retry_of_a_failed_one,
     clock_that_is_set_back_does_not_extend_an_acknowledgment,
+    clock_that_is_set_back_keeps_the_time_of_the_next_repeat,
     clock_that_is_set_back_delays_no_page_and_resolves_no_problem,
 );
 
@@ -204,6 +205,22 @@ fn clock_that_is_set_back_does_not_extend_an_acknowledgment(world: &World) {
     world.advance(5 * SECOND);
     world.fast_forward(31 * MINUTE);
     assert_eq!(f.sent(&pager), ["alert.opened fire"]);
+}
+
+fn clock_that_is_set_back_keeps_the_time_of_the_next_repeat(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let pager = f.pager("ops", "pager", "repeat=30m");
+    f.run("alert open ops key=fire fire");
+    world.advance(10 * MINUTE);
+    assert_eq!(f.sent(&pager), ["alert.opened fire"]);
+
+    world.jump_clock(-3_600);
+    // This report arrives before the hub has noticed the step.
+    f.run("alert open ops key=fire fire");
+    world.advance(19 * MINUTE);
+    assert_eq!(f.sent(&pager), NOTHING);
+    world.advance(2 * MINUTE);
+    assert_eq!(f.sent(&pager), ["alert.repeated fire"]);
 }
 
 fn clock_that_is_set_back_delays_no_page_and_resolves_no_problem(world: &World) {

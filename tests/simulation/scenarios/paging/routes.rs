@@ -8,6 +8,8 @@ simulate!(
     temporary_failures_are_retried_with_the_same_id,
     alert_stays_ahead_of_the_backlog_of_a_busy_target,
     backlog_of_a_deleted_route_becomes_dead_letters,
+    dropped_messages_are_counted,
+    edited_route_keeps_its_backlog_and_what_is_not_named,
     database_outage_stops_routes_but_not_live_delivery,
     lease_of_a_hanging_send_is_renewed_until_it_times_out,
 );
@@ -116,4 +118,48 @@ fn lease_of_a_hanging_send_is_renewed_until_it_times_out(world: &World) {
     assert!(Receiver.take(&hook.path).is_empty());
     assert_eq!(f.next(&hook).id(), first.id());
     assert_eq!(f.sent(&hook), NOTHING);
+}
+
+fn dropped_messages_are_counted(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("ops", "ci", "");
+    for status in [404, 404, 200] {
+        f.respond(&hook, Response::Status(status));
+        f.run("publish ops hello");
+        f.wait_until_idle(&hook);
+    }
+    let route = f.route(hook.id).unwrap();
+    assert_eq!(
+        (&route["state"], &route["dropped"]),
+        (&"ok".into(), &2.into())
+    );
+    assert!(route["last_dropped_at"].is_string(), "{route}");
+}
+
+fn edited_route_keeps_its_backlog_and_what_is_not_named(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let old = f.webhook("ops", "old", "priority=default");
+    let other = f.webhook("ops", "other", "");
+    f.respond(&old, Response::RetryAfter(3_600));
+    f.run("publish ops waiting");
+    f.wait_until_failing(&old);
+
+    let id = old.id;
+    let duplicate = format!("route set {id} {}", Receiver.url(&other.path));
+    assert_eq!(f.operator.call(&duplicate).code(), "bad-argument");
+    let reply = f.run(&format!("route set {id} {}", Receiver.url("new")));
+    assert!(
+        reply["secret"].is_null() && reply["route"]["priority"] == 3,
+        "{reply}"
+    );
+    assert_eq!(summary(&Receiver.next("new")), "message waiting");
+
+    let edit =
+        serde_json::json!({"op": "route", "action": "set", "route_id": id, "source": "builds.>"});
+    f.operator.call_json(edit).ok();
+    f.run("publish ops ignored");
+    f.run("publish builds.main green");
+    assert_eq!(summary(&Receiver.next("new")), "message green");
+    world.advance(MINUTE);
+    assert!(Receiver.take("new").is_empty());
 }

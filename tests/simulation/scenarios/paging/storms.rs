@@ -17,6 +17,8 @@ simulate!(
     one_failure_after_a_storm_holds_no_page_for_long,
     program_gets_every_page_in_the_order_of_priority,
     resolved_storm_stops_paging,
+    end_of_bundled_alerts_is_told_in_a_bundle,
+    reopened_alert_is_not_counted_as_ended,
     resolution_of_a_deleted_alert_waits_for_its_bundled_successor,
     resolution_survives_a_second_deletion,
     last_notification_about_a_flapping_alert_is_true,
@@ -287,12 +289,14 @@ fn resolved_storm_stops_paging(world: &World) {
     pipeline(&mut f.operator, storm("resolved", 100, 4));
     world.advance(30 * SECOND);
 
-    // Exactly the alerts that were named in a page are resolved.
+    // Each alert that was named in a page is resolved, and one more resolution counts the others.
     let sent = f.sent(&phone);
     let (pages, resolutions) = sent.split_at(sent.len() / 2);
     assert!((1..=10).contains(&pages.len()), "{sent:?}");
-    let expected = pages.iter().map(|page| page.replace("opened", "resolved"));
-    assert_eq!(resolutions, Vec::from_iter(expected));
+    assert_eq!(resolutions.len(), pages.len() + 1, "{sent:?}");
+    for page in pages {
+        assert!(resolutions.contains(&page.replace("opened", "resolved")));
+    }
 
     f.respond(&phone, Response::Status(503));
     f.run("alert open ops priority=max key=blip blip");
@@ -301,6 +305,44 @@ fn resolved_storm_stops_paging(world: &World) {
     f.respond(&phone, Response::OK);
     f.run("alert resolve ops blip");
     assert_eq!(f.sent(&phone), NOTHING);
+}
+
+fn end_of_bundled_alerts_is_told_in_a_bundle(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    f.sent(&phone);
+    pipeline(&mut f.operator, storm("open", 200, 4));
+    world.advance(MINUTE);
+    let (pages, alerts) = count_pages(&phone);
+    assert_eq!(alerts, 200);
+
+    pipeline(&mut f.operator, storm("resolved", 200, 4));
+    world.advance(30 * SECOND);
+    assert_eq!(count_pages(&phone), (pages + 1, 200));
+    world.advance(5 * MINUTE);
+    assert_eq!(f.sent(&phone), NOTHING);
+}
+
+fn reopened_alert_is_not_counted_as_ended(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = page_ann(&mut f);
+    pipeline(&mut f.operator, storm("open", 100, 4));
+    world.advance(61 * SECOND);
+    pipeline(&mut f.operator, storm("resolved", 100, 4));
+    world.advance(5 * SECOND);
+    Receiver.take(&phone.path);
+
+    pipeline(&mut f.operator, storm("open", 100, 4));
+    world.advance(2 * MINUTE);
+    let sent = f.sent(&phone);
+    assert!(
+        sent.iter().all(|event| event.starts_with("alert.opened")),
+        "{sent:?}"
+    );
+
+    pipeline(&mut f.operator, storm("resolved", 100, 4));
+    world.advance(30 * SECOND);
+    assert_eq!(count_pages(&phone).1, 100);
 }
 
 fn resolution_of_a_deleted_alert_waits_for_its_bundled_successor(world: &World) {
@@ -321,7 +363,7 @@ fn resolution_of_a_deleted_alert_waits_for_its_bundled_successor(world: &World) 
 
     f.run("alert resolve ops p4-29");
     world.advance(MINUTE);
-    assert_eq!(f.sent(&phone), ["alert.resolved old"]);
+    assert_eq!(f.sent(&phone), ["alert.resolved p4-29"]);
 }
 
 fn resolution_survives_a_second_deletion(world: &World) {

@@ -254,6 +254,7 @@ fn paging(f: &mut Fixture, ann: &mut Client) {
             &format!("policy set ops channels=ops.> repeat=5m rotation:ops 8m={manager}"),
             "silence ops.lab 1d maintenance",
             "monitor add home/cellar cron=\"0 6 * * *\" tz=Europe/Berlin",
+            "route add builds.> telegram:12:fake/-100?api=http://127.0.0.1:8080",
             "publish builds.512 passed",
             "alert open ops.db key=disk priority=high disk full",
             "alert open ops.web key=slow priority=high slow responses",

@@ -18,6 +18,8 @@ use serde::Serialize;
 pub(crate) enum RouteCommand {
     /// Add a route, or replace the conditions of an existing one
     Add(Box<AddRouteArgs>),
+    /// Change a route's source, target or conditions. It keeps its waiting notifications
+    Set(Box<SetRouteArgs>),
     /// List routes with their backlog, last success and last error
     List(RoutesArgs),
     /// Delete a route, and keep its waiting notifications as dead letters
@@ -32,7 +34,7 @@ Example:
 
 Exits with 1 unless the target accepted the notification.")]
     Test(RouteIdArg),
-    /// Send a route's waiting notifications now, instead of at their next retry
+    /// Send a route's waiting notifications now, and resume it if it has ended
     #[command(after_help = "Example:\n  hubbub route retry 3")]
     Retry(RouteIdArg),
 }
@@ -85,6 +87,25 @@ pub(crate) struct AddRouteArgs {
 #[derive(Debug, Args, Serialize)]
 #[command(after_help = "\
 Examples:
+  hubbub route set 3 https://ci.example/new-hook
+  hubbub route set 3 --source 'builds.>' --hours off")]
+pub(crate) struct SetRouteArgs {
+    /// Route ID, as shown by hubbub route list
+    #[serde(rename = "route_id")]
+    id: u64,
+    /// The new target, or `-` to read it from standard input
+    target: Option<String>,
+    /// The new channel or pattern
+    #[arg(long, value_name = "CHANNEL")]
+    source: Option<String>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    conditions: ConditionArgs,
+}
+
+#[derive(Debug, Args, Serialize)]
+#[command(after_help = "\
+Examples:
   hubbub route list 'ops.>'
   hubbub route list --json | jq '.routes[] | select(.state != \"ok\")'")]
 pub(crate) struct RoutesArgs {
@@ -95,13 +116,19 @@ pub(crate) struct RoutesArgs {
 
 /// Runs `hubbub route`.
 pub(crate) async fn route(globals: &Globals, mut command: RouteCommand) -> Result<(), Failure> {
-    if let RouteCommand::Add(args) = &mut command {
-        args.target = read_target(&args.target)?;
+    match &mut command {
+        RouteCommand::Add(args) => args.target = read_target(&args.target)?,
+        RouteCommand::Set(args) => {
+            args.target = args.target.as_deref().map(read_target).transpose()?
+        }
+        _ => {}
     }
 
     let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     let message = match &command {
-        RouteCommand::Add(_) => return hub.print(Op::Route, &command, print_route).await,
+        RouteCommand::Add(_) | RouteCommand::Set(_) => {
+            return hub.print(Op::Route, &command, print_route).await;
+        }
         RouteCommand::List(args) => return hub.print(Op::Routes, args, print_routes).await,
         RouteCommand::Test(_) => return targets::test(hub, Op::Route, &command).await,
         // The target may contain a secret, so it is not printed.

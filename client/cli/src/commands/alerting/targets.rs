@@ -54,6 +54,7 @@ pub(super) fn status_columns<T>(
     table
         .left("STATE", |row| status(row).state)
         .right("WAITING", |row| status(row).waiting)
+        .right("DROPPED", |row| status(row).dropped)
         .left("LAST SUCCESS", |row| {
             time_cell(&status(row).last_success_at)
         })

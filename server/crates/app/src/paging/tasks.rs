@@ -1,8 +1,7 @@
 //! The tasks that send deliveries, claim the due timers of alerts and monitors, show pages in open
 //! clients, and write the liveness stamp. They run on every server.
 
-use super::delivery::dispatcher;
-use super::delivery::emergency;
+use super::delivery::{dispatcher, emergency, receipts};
 use super::health::liveness::{self, Liveness};
 use super::hub_message::HubMessage;
 use super::{alerts, monitors};
@@ -93,6 +92,7 @@ pub(crate) async fn start_timers(server: &Arc<Server>) {
         emergency::TIMER_QUEUE,
         Server::handle_emergency_timers,
     );
+    spawn_consumer(server, receipts::TIMER_QUEUE, Server::handle_receipt_timers);
 }
 
 /// Starts a task that passes the due timers of a queue to `handle`, and publishes the messages that

@@ -1,8 +1,13 @@
 //! The Apprise API, a gateway to many other services.
+//!
+//! Its response has one status for all services of a key, and its log. See `apprise_api/api/views.py`
+//! in <https://github.com/caronc/apprise-api>.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::escape::{self, ZERO_WIDTH_SPACE};
+use crate::http::PostResponse;
+use crate::outcome::redact;
 use crate::sender::SendAttempt;
 use crate::{Invalid, Link, OutboundMessage, SendOutcome, Verdict};
 use hubbub_shared::message::notification::URGENT_PRIORITY;
@@ -13,7 +18,20 @@ use std::sync::Arc;
 /// A bound on the request. Apprise applies the limit of each service itself.
 const MAX_BODY_BYTES: usize = 16 << 10;
 
+/// A success is logged at the level `info`. The level `debug` would show passwords.
+const HEADERS: [(&str, &str); 3] = [
+    ("content-type", "application/json"),
+    ("accept", "application/json"),
+    ("x-apprise-log-level", "info"),
+];
+
 struct Apprise(PostUrl);
+
+/// A line of the gateway's log.
+struct LogLine {
+    level: String,
+    text: String,
+}
 
 pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
     let endpoint = PostUrl::parse(url)?;
@@ -37,15 +55,17 @@ impl Notifier for Apprise {
             "format": "text",
         });
 
-        let response = attempt.post_json(&self.0, &body)?;
+        let response = attempt.post(&self.0, &HEADERS, body.to_string().as_bytes())?;
+        let log = LogLine::read_all(&response);
         Ok(match response.status.as_u16() {
+            // Versions from 2.0.1 answer 404 instead.
             204 => response.explained(
-                Verdict::Rejected,
+                Verdict::Refused,
                 "Apprise has no configuration for this key, and sent nothing",
             ),
-            // At least one of the configured services failed.
-            424 => response.with_verdict(Verdict::Retry(response.retry_after)),
-            _ => response.outcome(),
+            424 => self.failure(&response, &log),
+            200 if log.iter().any(LogLine::is_optional_failure) => self.failure(&response, &log),
+            _ => response.service_outcome(),
         })
     }
 
@@ -55,6 +75,50 @@ impl Notifier for Apprise {
 
     fn endpoint(&self) -> Option<&PostUrl> {
         Some(&self.0)
+    }
+}
+
+impl Apprise {
+    /// Classifies a response by which at least one service has failed. A retry goes to all of them
+    /// again, so there is none if another has the notification.
+    fn failure(&self, response: &PostResponse, log: &[LogLine]) -> SendOutcome {
+        let is_partial = log.iter().any(LogLine::is_success);
+        let (verdict, summary) = if is_partial {
+            (Verdict::Accepted, "only some of its services have it")
+        } else {
+            (
+                Verdict::Retry(response.retry_after),
+                "none of its services has it",
+            )
+        };
+        let mut explanation = summary.to_owned();
+        for line in log.iter().filter(|line| line.level != "INFO") {
+            explanation += &format!("; {}", line.text);
+        }
+        SendOutcome {
+            is_partial,
+            ..response.explained(verdict, &redact(&explanation, self.0.secrets()))
+        }
+    }
+}
+
+impl LogLine {
+    fn read_all(response: &PostResponse) -> Vec<LogLine> {
+        let details = response.json_field("/details").unwrap_or_default();
+        let rows: Vec<[String; 3]> = serde_json::from_value(details).unwrap_or_default();
+        let to_line = |[level, _time, text]: [String; 3]| LogLine { level, text };
+        rows.into_iter().map(to_line).collect()
+    }
+
+    /// Nearly all of Apprise's plugins use one of these wordings.
+    fn is_success(&self) -> bool {
+        self.level == "INFO"
+            && (self.text.starts_with("Sent ") || self.text.ends_with(" sent successfully."))
+    }
+
+    /// The failure of a service with `optional=yes` does not change the status.
+    fn is_optional_failure(&self) -> bool {
+        self.text.starts_with("Optional service ")
     }
 }
 

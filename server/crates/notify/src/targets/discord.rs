@@ -1,9 +1,12 @@
 //! Discord's webhooks.
+//!
+//! See <https://discord.com/developers/docs/resources/webhook#execute-webhook>, and "Invalid Request
+//! Limit" in <https://discord.com/developers/docs/topics/rate-limits>.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::sender::{ChatSyntax, SendAttempt};
-use crate::{Link, SendOutcome, escape};
+use crate::{Link, SendOutcome, Verdict, escape};
 use serde_json::{Map, json};
 use std::sync::Arc;
 
@@ -12,6 +15,9 @@ const MAX_CONTENT_BYTES: usize = 2000;
 
 /// The message flag that turns off link previews, but also pictures.
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
+
+/// The error code for a deleted webhook. Discord restricts senders that use it again.
+const UNKNOWN_WEBHOOK: u32 = 10_015;
 
 const SYNTAX: ChatSyntax = ChatSyntax {
     escape: |text| escape::markdown(text, &[]),
@@ -47,9 +53,18 @@ impl Notifier for Discord {
             pictures = vec![("embeds", json!([embed])), ("flags", json!(0))];
         }
 
-        let mut response = attempt.post_with_pictures(&self.0, &body, pictures)?;
+        // Without `wait`, Discord reports success even if it does not save the message.
+        let endpoint = self.0.clone().with_query("wait", "true");
+        let mut response = attempt.post_with_pictures(&endpoint, &body, pictures)?;
+        if response.status.is_success() {
+            // The body repeats the message.
+            return Ok(response.explained(Verdict::Accepted, ""));
+        }
+        if response.json_field("/code") == Some(UNKNOWN_WEBHOOK.into()) {
+            return Ok(response.with_verdict(Verdict::Gone));
+        }
         response.read_retry_after("/retry_after");
-        Ok(response.outcome())
+        Ok(response.service_outcome())
     }
 
     fn masked(&self) -> String {

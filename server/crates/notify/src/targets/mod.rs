@@ -9,7 +9,7 @@ pub(crate) mod mail;
 mod notifier;
 mod ntfy;
 mod ntfy_ios;
-mod pushover;
+pub(crate) mod pushover;
 mod slack;
 mod telegram;
 mod twilio;
@@ -19,12 +19,13 @@ mod webhook;
 pub use self::ntfy::{TOPIC_HEADER, erase_topic_headers};
 pub use self::pushover::EMERGENCY_DURATION;
 pub(crate) use self::telegram::bot_endpoint;
+pub use self::twilio::Progress;
 pub(crate) use self::twilio::parse_number;
 
 use self::notifier::{Notifier, Parsed};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Context, Invalid, Network, OutboundMessage, Providers, SendOutcome, Sender};
+use crate::{Context, Invalid, Network, OutboundMessage, Providers, Quota, SendOutcome, Sender};
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::fmt;
@@ -311,6 +312,11 @@ impl Target {
     /// Returns a name for the recipient that others may see, if the target is one person's address.
     pub fn recipient(&self) -> Option<String> {
         self.notifier.recipient()
+    }
+
+    /// Returns the quotas on which each notification to the target draws.
+    pub fn quotas(&self, providers: &Providers) -> Vec<Quota> {
+        self.notifier.quotas(providers)
     }
 
     /// Returns the number of deliveries that may be in progress at once.

@@ -2,7 +2,7 @@
 
 use crate::endpoint::PostUrl;
 use crate::sender::SendAttempt;
-use crate::{Invalid, SendOutcome};
+use crate::{Invalid, Providers, Quota, SendOutcome};
 use std::sync::Arc;
 
 pub(super) type Parsed = Result<Arc<dyn Notifier>, Invalid>;
@@ -30,5 +30,9 @@ pub(crate) trait Notifier: Send + Sync {
 
     fn private_topic(&self) -> Option<&str> {
         None
+    }
+
+    fn quotas(&self, _providers: &Providers) -> Vec<Quota> {
+        Vec::new()
     }
 }

@@ -10,7 +10,7 @@ use crate::content::{self, Link};
 use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundMessage, SendOutcome, Sender, Verdict};
+use crate::{Invalid, OutboundMessage, Providers, Quota, SendOutcome, Sender, Verdict};
 use hubbub_shared::message::notification::{Action, ActionKind, MAX_ACTIONS, Notification};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_private_topic;
@@ -22,6 +22,8 @@ pub const TOPIC_HEADER: &str = "topic";
 
 /// The size up to which ntfy's own server sends a text.
 const MAX_TEXT_BYTES: usize = 4096;
+/// The priority at which the app on Android can ring until it is stopped.
+const INSISTENT_PRIORITY: u8 = 5;
 const ACKNOWLEDGE_ID: &str = "acknowledge";
 
 struct PrivateTopic {
@@ -81,6 +83,11 @@ impl Notifier for PrivateTopic {
     fn private_topic(&self) -> Option<&str> {
         Some(&self.name)
     }
+
+    fn quotas(&self, providers: &Providers) -> Vec<Quota> {
+        let upstream = self.upstream.as_ref();
+        upstream.map_or_default(|upstream| upstream.quotas(providers))
+    }
 }
 
 impl Sender {
@@ -129,7 +136,8 @@ impl Sender {
                 action.clear = false;
             }
         }
-        let mut buttons = Vec::from_iter(ack_link.as_deref().map(acknowledge_button));
+        let priority = notification.priority();
+        let mut buttons = Vec::from_iter(ack_link.map(|link| acknowledge_button(&link, priority)));
         buttons.extend(actions.into_iter().filter_map(publishers_button));
         if let Some(link) = link
             && !notification.follows_click()
@@ -144,7 +152,7 @@ impl Sender {
         let mut headers = Headers::default();
         headers.append(TOPIC_HEADER, topic);
         headers.append("title", &title);
-        headers.append("priority", &notification.priority().to_string());
+        headers.append("priority", &priority.to_string());
         headers.append("click", &click);
         let optional = [
             (
@@ -187,17 +195,22 @@ pub fn erase_topic_headers(headers: &Headers<'_>) -> Headers<'static> {
     }
 
     let buttons = Notification::from_headers(headers).buttons();
-    let button = buttons.into_iter().find(|it| it.id == ACKNOWLEDGE_ID);
-    if let Some(link) = button.and_then(|button| button.url) {
-        kept.append("click", &link);
-        kept.append("actions", &json!([acknowledge_button(&link)]).to_string());
+    if let Some(button) = buttons.iter().find(|button| button.id == ACKNOWLEDGE_ID)
+        && let Some(link) = &button.url
+    {
+        kept.append("click", link);
+        kept.append("actions", &json!([button]).to_string());
     }
     kept
 }
 
-fn acknowledge_button(ack_link: &str) -> Value {
+fn acknowledge_button(ack_link: &str, priority: u8) -> Value {
+    // Before version 1.26 of the Android app, only a swipe stops "Keep alerting", so a notification that
+    // may be ringing must stay. See `NotificationService.kt` in
+    // <https://github.com/binwiederhier/ntfy-android>.
+    let clear = priority < INSISTENT_PRIORITY;
     json!({
-        "id": ACKNOWLEDGE_ID, "action": "http", "label": "Acknowledge", "clear": true,
+        "id": ACKNOWLEDGE_ID, "action": "http", "label": "Acknowledge", "clear": clear,
         "url": ack_link, "method": "POST",
     })
 }

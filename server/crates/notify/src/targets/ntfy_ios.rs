@@ -2,20 +2,33 @@
 //!
 //! The request contains only a hash of the channel's URL and the message's id. The app then fetches
 //! the message from the hub.
+//!
+//! The limits are those of ntfy.sh for one address: <https://docs.ntfy.sh/publish/#limitations>.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
+use crate::http::{PostResponse, bounded_delay};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundKind, SendOutcome};
+use crate::{Invalid, OutboundKind, Providers, Quota, QuotaReport, SendOutcome};
 use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
 
 const DEFAULT_UPSTREAM: &str = "https://ntfy.sh";
 
-/// The delay after a 429 response that does not specify one. The quota of ntfy.sh is daily, and it
-/// bans addresses that keep exceeding it.
+/// The wake-ups that an address gets in a day, unless a response says otherwise.
+const DAILY_LIMIT: i64 = 250;
+/// The number of them that are reserved for pages.
+const DAILY_RESERVE: i64 = 100;
+/// An address may make 60 requests at once, and regains one every 5 seconds. Ten are reserved for pages.
+const BURST_SHARE: i64 = 50;
+const BURST_WINDOW: Duration = Duration::from_secs(5 * BURST_SHARE as u64);
+
+/// The error code for too many requests at once, which passes within seconds.
+const BURST_ERROR: u32 = 42_901;
+/// The delay after any other 429 response that does not specify one. ntfy.sh bans addresses that keep
+/// exceeding their daily quota.
 const RATE_LIMIT_DELAY: Duration = Duration::from_secs(3600);
 
 /// The id in a test. The app finds no such message, and shows a placeholder.
@@ -63,11 +76,39 @@ impl NtfyIos {
         };
         let endpoint = self.0.join(&sha256_hex(&format!("{base_url}/{topic}")));
         let mut response = attempt.post(&endpoint, &[("x-poll-id", poll_id)], &[])?;
-        if response.status == 429 {
-            response.retry_after.get_or_insert(RATE_LIMIT_DELAY);
+        let mut quota = quota_report(&response);
+        if response.status == 429 && response.json_field("/code") != Some(BURST_ERROR.into()) {
+            quota.get_or_insert(QuotaReport {
+                spare: -DAILY_RESERVE,
+                resets_in: *response.retry_after.get_or_insert(RATE_LIMIT_DELAY),
+            });
         }
-        Ok(response.outcome())
+        Ok(SendOutcome {
+            quota,
+            ..response.outcome()
+        })
     }
+}
+
+/// Reads a header such as `RateLimit: "messages";r=249;t=3600`, which ntfy sends from version 2.37.
+fn quota_report(response: &PostResponse) -> Option<QuotaReport> {
+    let parameter = |header: &str, prefix: &str| -> Option<u32> {
+        let lines = response.headers.get_all(header).iter();
+        let mut policies = lines
+            .flat_map(|line| line.to_str())
+            .flat_map(|line| line.split(','));
+        let daily = policies.find(|policy| policy.trim().starts_with("\"messages\""))?;
+        let value = daily
+            .split(';')
+            .find_map(|pair| pair.trim().strip_prefix(prefix))?;
+        value.parse().ok()
+    };
+    let limit = parameter("ratelimit-policy", "q=").map_or(DAILY_LIMIT, i64::from);
+    let reserve = DAILY_RESERVE.min(limit * DAILY_RESERVE / DAILY_LIMIT);
+    Some(QuotaReport {
+        spare: i64::from(parameter("ratelimit", "r=")?) - reserve,
+        resets_in: bounded_delay(parameter("ratelimit", "t=")?.into()),
+    })
 }
 
 impl Notifier for NtfyIos {
@@ -98,5 +139,24 @@ impl Notifier for NtfyIos {
 
     fn identity(&self) -> String {
         self.0.url().to_string()
+    }
+
+    fn quotas(&self, _providers: &Providers) -> Vec<Quota> {
+        // A token may belong to a paid plan, which has a quota of its own and allows larger bursts.
+        let token = self.0.authorization();
+        let sender = sha256_hex(&format!("{} {token:?}", self.0.origin()));
+        let mut quotas = vec![Quota {
+            name: format!("ntfy day {sender}"),
+            share: DAILY_LIMIT - DAILY_RESERVE,
+            window: Duration::from_hours(24),
+        }];
+        if token.is_none() {
+            quotas.push(Quota {
+                name: format!("ntfy burst {sender}"),
+                share: BURST_SHARE,
+                window: BURST_WINDOW,
+            });
+        }
+        quotas
     }
 }

@@ -2,14 +2,19 @@
 //!
 //! An *emergency message* rings again and again, until somebody acknowledges it in the app, it is
 //! canceled by its tag, or it expires. Its *receipt* tells whether it has been acknowledged.
+//!
+//! See "Response Format", "Limits" and "Being Friendly" in <https://pushover.net/api>.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
-use crate::http::{FORM_HEADER, PostRequest, PostResponse, encode_form};
+use crate::http::{PostResponse, encode_form};
 use crate::notification::truncate;
 use crate::provider::{Api, is_token};
+use crate::quota::Permit;
 use crate::sender::SendAttempt;
-use crate::{Invalid, Link, Network, Providers, SendOutcome, Sender};
+use crate::{Invalid, Link, Providers, Quota, QuotaReport, SendOutcome, Sender, Verdict};
+use hubbub_shared::protocol::error::FaultySetting;
+use hubbub_shared::{Timestamp, clock};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +22,14 @@ use std::time::{Duration, Instant};
 pub const EMERGENCY_DURATION: Duration = Duration::from_secs(50 * RETRY_S);
 /// The interval at which an emergency message rings, in seconds.
 const RETRY_S: u64 = 60;
+
+/// Pushover may refuse an address that has more requests open.
+pub(crate) const MAX_CONNECTIONS: usize = 2;
+/// The messages that an account may send in a month, unless a response says otherwise.
+const MONTHLY_LIMIT: i64 = 10_000;
+const MONTH: Duration = Duration::from_hours(31 * 24);
+/// One in this many messages is reserved for pages.
+const RESERVE_DIVISOR: i64 = 20;
 
 /// Pushover accepts this many characters.
 const MAX_TITLE_BYTES: usize = 250;
@@ -76,6 +89,7 @@ impl Notifier for Pushover {
             form.extend([("url", url.as_str()), ("url_title", &url_title)]);
         }
 
+        let _permit = sender.pushover_permit(attempt.deadline)?;
         let retry = RETRY_S.to_string();
         let expire = EMERGENCY_DURATION.as_secs().to_string();
         if let Some(emergency) = emergency {
@@ -92,11 +106,10 @@ impl Notifier for Pushover {
 
         let endpoint = pushover.endpoint.join("1/messages.json");
         let response = attempt.post_form(&endpoint.with_secret(&self.0), &form)?;
-        let receipt = response.json_field("/receipt");
-        let receipt = receipt.as_ref().and_then(|value| value.as_str());
         Ok(SendOutcome {
-            receipt: receipt.filter(|it| is_token(it)).map(str::to_owned),
-            ..response.outcome()
+            receipt: response.json_text("/receipt").filter(|text| is_token(text)),
+            quota: quota_report(&response),
+            ..classify(&response)
         })
     }
 
@@ -115,6 +128,40 @@ impl Notifier for Pushover {
     fn recipient(&self) -> Option<String> {
         Some(self.masked())
     }
+
+    fn quotas(&self, _providers: &Providers) -> Vec<Quota> {
+        vec![Quota {
+            name: "pushover".to_owned(),
+            share: MONTHLY_LIMIT - MONTHLY_LIMIT / RESERVE_DIVISOR,
+            window: MONTH,
+        }]
+    }
+}
+
+fn classify(response: &PostResponse) -> SendOutcome {
+    let is_invalid =
+        |field| response.status.is_client_error() && response.json_field(field).is_some();
+    let info = response.json_text("/info").unwrap_or_default();
+    if is_invalid("/token") {
+        response.refusal(FaultySetting::Secret)
+    } else if is_invalid("/user") || info.starts_with("no active devices") {
+        // The latter has the status 200, although nobody gets the message.
+        response.refusal(FaultySetting::To)
+    } else if response.status.is_success() && response.json_field("/status") == Some(0.into()) {
+        response.with_verdict(Verdict::Rejected)
+    } else {
+        response.service_outcome()
+    }
+}
+
+fn quota_report(response: &PostResponse) -> Option<QuotaReport> {
+    let number = |name| -> Option<u32> { response.headers.get(name)?.to_str().ok()?.parse().ok() };
+    let limit = number("x-limit-app-limit").map_or(MONTHLY_LIMIT, i64::from);
+    let resets_at = Timestamp::from_unix_ms(i64::from(number("x-limit-app-reset")?) * 1000);
+    Some(QuotaReport {
+        spare: i64::from(number("x-limit-app-remaining")?) - limit / RESERVE_DIVISOR,
+        resets_in: resets_at.since(clock::timestamp()).min(MONTH),
+    })
 }
 
 impl Sender {
@@ -130,16 +177,26 @@ impl Sender {
             .endpoint
             .join(&format!("1/receipts/{receipt}.json"));
         let endpoint = endpoint.with_query("token", &pushover.sender);
-        let response = self.request(&endpoint, None, self.http.deadline())?;
+        let deadline = self.http.deadline();
+        let _permit = self.pushover_permit(deadline)?;
+        let response = self.request(&endpoint, None, deadline)?;
         Ok(response.json_field("/acknowledged") == Some(1.into()))
     }
 
     /// Stops the emergency messages with this [tag](crate::Emergency::tag). Blocks like
     /// [`Sender::send`], and fails with the outcome of the request.
     pub fn cancel_emergency(&self, providers: &Providers, tag: &str) -> Result<(), SendOutcome> {
-        self.cancel_until(providers.api("pushover")?, tag, self.http.deadline())
+        let deadline = self.http.deadline();
+        let _permit = self.pushover_permit(deadline)?;
+        self.cancel_until(providers.api("pushover")?, tag, deadline)
     }
 
+    fn pushover_permit(&self, deadline: Instant) -> Result<Permit<'_>, SendOutcome> {
+        let permit = self.pushover_connections.acquire(deadline);
+        permit.ok_or_else(|| SendOutcome::retry("all connections to Pushover are busy"))
+    }
+
+    /// The caller must hold a [permit](Sender::pushover_permit).
     fn cancel_until(
         &self,
         pushover: &Api,
@@ -150,28 +207,5 @@ impl Sender {
         let form = encode_form(&[("token", &pushover.sender)]);
         self.request(&pushover.endpoint.join(&path), Some(&form), deadline)?;
         Ok(())
-    }
-
-    /// Posts a form, or sends a GET request if there is none. Fails unless the service accepts it.
-    fn request(
-        &self,
-        endpoint: &PostUrl,
-        form: Option<&str>,
-        deadline: Instant,
-    ) -> Result<PostResponse, SendOutcome> {
-        self.check_may_send()?;
-        let response = self.http.post(&PostRequest {
-            endpoint,
-            headers: &[FORM_HEADER],
-            body: form.map(str::as_bytes),
-            network: Network::Any,
-            hops: 1,
-            deadline,
-        })?;
-        if response.status.is_success() {
-            Ok(response)
-        } else {
-            Err(response.outcome())
-        }
     }
 }

@@ -1,9 +1,12 @@
 //! Incoming webhooks of Slack, and of compatible services such as Mattermost.
+//!
+//! See "Handling errors" in <https://docs.slack.dev/messaging/sending-messages-using-incoming-webhooks>.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::sender::{ChatSyntax, SendAttempt};
 use crate::{Link, SendOutcome, escape};
+use hubbub_shared::protocol::error::FaultySetting;
 use percent_encoding::utf8_percent_encode;
 use serde_json::json;
 use std::sync::Arc;
@@ -49,9 +52,12 @@ impl Notifier for Slack {
         if let Some(url) = content.icon.as_ref().and_then(Link::public_url) {
             pictures.push(("icon_url", json!(url)));
         }
-        Ok(attempt
-            .post_with_pictures(&self.0, &body, pictures)?
-            .outcome())
+        let response = attempt.post_with_pictures(&self.0, &body, pictures)?;
+        // The webhook of a deactivated user gets this with the status 400.
+        if response.has_body("invalid_token") {
+            return Ok(response.refusal(FaultySetting::Secret));
+        }
+        Ok(response.service_outcome())
     }
 
     fn masked(&self) -> String {

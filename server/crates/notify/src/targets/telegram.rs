@@ -3,19 +3,27 @@
 //! The target is `telegram:BOT_TOKEN/CHAT_ID`, optionally followed by `?api=URL` for a self-hosted
 //! Bot API server. `telegram:CHAT_ID` uses the hub's own bot. `CHAT_ID:TOPIC_ID` selects a topic of
 //! a group.
+//!
+//! The limits are from <https://core.telegram.org/bots/faq>, and the errors from `Client.cpp` in
+//! <https://github.com/tdlib/telegram-bot-api>.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
 use crate::sender::{ChatSyntax, SendAttempt};
-use crate::{Invalid, Link, SendOutcome, Verdict, escape};
+use crate::{Invalid, Link, Providers, Quota, SendOutcome, Verdict, escape};
+use hubbub_shared::protocol::error::FaultySetting;
 use serde_json::json;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 const DEFAULT_API: &str = "https://api.telegram.org";
 
 /// Telegram accepts 4,096 characters.
 const MAX_TEXT_BYTES: usize = 4096;
+
+/// A bot may send 20 messages a minute to a group. Those beyond this number are reserved for pages.
+const GROUP_SHARE: i64 = 15;
 
 /// The id of the topic "General", which the API accepts only as the absence of a topic.
 const GENERAL_TOPIC: u32 = 1;
@@ -133,7 +141,14 @@ impl Notifier for Telegram {
         }
 
         response.read_retry_after("/parameters/retry_after");
-        Ok(response.outcome())
+        let description = response.json_text("/description").unwrap_or_default();
+        Ok(match response.status.as_u16() {
+            401 | 404 => response.refusal(FaultySetting::Secret),
+            // The person has not started the bot or has blocked it, or it has left the group.
+            403 => response.refusal(FaultySetting::To),
+            400 if description.ends_with("chat not found") => response.refusal(FaultySetting::To),
+            _ => response.outcome(),
+        })
     }
 
     fn masked(&self) -> String {
@@ -159,6 +174,17 @@ impl Notifier for Telegram {
         // has only the last digits.
         let user = self.chat.parse::<u64>().ok()?;
         Some(format!("Telegram user …{}", user % 10_000))
+    }
+
+    fn quotas(&self, _providers: &Providers) -> Vec<Quota> {
+        if self.recipient().is_some() {
+            return Vec::new();
+        }
+        vec![Quota {
+            name: format!("telegram {}", self.chat.to_ascii_lowercase()),
+            share: GROUP_SHARE,
+            window: Duration::from_mins(1),
+        }]
     }
 }
 

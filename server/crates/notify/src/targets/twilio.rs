@@ -1,9 +1,15 @@
 //! Text messages and calls, through the hub's Twilio account.
+//!
+//! Twilio accepts a request before it knows whether the phone can be reached. The statuses are those of
+//! <https://www.twilio.com/docs/messaging/api/message-resource> and
+//! <https://www.twilio.com/docs/voice/api/call-resource>.
 
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
+use crate::http::PostResponse;
+use crate::provider::is_token;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundKind, OutboundMessage, SendOutcome};
+use crate::{Invalid, OutboundKind, OutboundMessage, Providers, SendOutcome, Sender, Verdict};
 use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::message::notification::shorten;
 use std::sync::Arc;
@@ -19,6 +25,56 @@ const TIME_LIMIT_S: &str = "120";
 
 pub(super) const NEEDS_BASE_URL: &str = "calls are not set up; a key press needs the server option \
                               --base-url, set to a URL that Twilio can reach";
+
+/// How far a call or a text message has come.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Progress {
+    /// Twilio still has it.
+    Queued,
+    /// The carrier has the text message, or the phone is ringing. Some carriers report nothing more.
+    Sent,
+    /// The phone has the text message, or the call was answered, possibly by a mailbox.
+    Delivered,
+    /// The phone has rung or was busy.
+    Unanswered,
+    /// It did not reach the phone, for this reason.
+    Failed(String),
+}
+
+impl Progress {
+    fn read(response: &PostResponse) -> Option<Progress> {
+        let status = response.json_text("/status")?;
+        Some(match status.as_str() {
+            "accepted" | "scheduled" | "queued" | "sending" | "initiated" => Progress::Queued,
+            "sent" | "ringing" => Progress::Sent,
+            "delivered" | "read" | "in-progress" | "completed" => Progress::Delivered,
+            "no-answer" | "busy" => Progress::Unanswered,
+            "failed" | "undelivered" | "canceled" => {
+                let mut reason = format!("Twilio reports it as {status}");
+                if let Some(code) = response
+                    .json_field("/error_code")
+                    .and_then(|code| code.as_u64())
+                {
+                    reason += &format!("; see https://www.twilio.com/docs/api/errors/{code}");
+                }
+                Progress::Failed(reason)
+            }
+            _ => return None,
+        })
+    }
+}
+
+impl Sender {
+    /// Asks for the progress of the call or the text message with this [receipt](SendOutcome::receipt).
+    /// Blocks like [`Sender::send`], and fails with the outcome of the request.
+    pub fn progress(&self, providers: &Providers, receipt: &str) -> Result<Progress, SendOutcome> {
+        let twilio = providers.api("twilio")?;
+        let endpoint = twilio.endpoint.join(&format!("{receipt}.json"));
+        let response = self.request(&endpoint, None, self.http.deadline())?;
+        Progress::read(&response)
+            .ok_or_else(|| response.explained(Verdict::Rejected, "no known status"))
+    }
+}
 
 struct Phone {
     /// In the format of E.164.
@@ -55,11 +111,11 @@ impl Notifier for Phone {
 
         let (resource, content, limit) = if self.is_call {
             let twiml = twiml(attempt.notification, settings.base_url.as_deref());
-            ("Calls.json", ("Twiml", twiml), ("TimeLimit", TIME_LIMIT_S))
+            ("Calls", ("Twiml", twiml), ("TimeLimit", TIME_LIMIT_S))
         } else {
             let body = sms_text(attempt.notification, attempt.sender.hub_url());
             let limit = ("ValidityPeriod", VALIDITY_PERIOD_S);
-            ("Messages.json", ("Body", body), limit)
+            ("Messages", ("Body", body), limit)
         };
         let form = [
             ("To", self.number.as_str()),
@@ -67,8 +123,19 @@ impl Notifier for Phone {
             (content.0, &content.1),
             limit,
         ];
-        let response = attempt.post_form(&twilio.endpoint.join(resource), &form)?;
-        Ok(response.outcome())
+        let endpoint = twilio.endpoint.join(&format!("{resource}.json"));
+        let response = attempt.post_form(&endpoint, &form)?;
+        if !response.status.is_success() {
+            return Ok(response.service_outcome());
+        }
+        if let Some(Progress::Failed(reason)) = Progress::read(&response) {
+            return Ok(response.explained(Verdict::Rejected, &reason));
+        }
+        let sid = response.json_text("/sid").filter(|sid| is_token(sid));
+        Ok(SendOutcome {
+            receipt: sid.map(|sid| format!("{resource}/{sid}")),
+            ..response.explained(Verdict::Accepted, "")
+        })
     }
 
     fn masked(&self) -> String {

@@ -1,13 +1,17 @@
 //! The syntax and the requests of each HTTP target.
 
-use super::server::HttpServer;
+use super::server::{HttpServer, listen, read_request, response};
 use super::*;
-use crate::Verdict;
 use crate::keys::{sha256_hex, sign_webhook};
+use crate::{Provider, Verdict};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use hubbub_shared::encoding::PayloadBuf;
+use hubbub_shared::protocol::error::FaultySetting;
 use serde_json::{Value, json};
+use std::io::Write;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Barrier};
 
 fn device(url: &str) -> String {
     format!("webpush:{url}#p256dh={P256DH}&auth={AUTH}")
@@ -299,7 +303,7 @@ fn apprise_without_configuration_is_a_failure() {
     let sender = sender();
     for (head, verdict) in [
         ("200 OK", Verdict::Accepted),
-        ("204 No Content", Verdict::Rejected),
+        ("204 No Content", Verdict::Refused),
         ("424 Failed Dependency", Verdict::Retry(None)),
     ] {
         let server = HttpServer::start(head, "");
@@ -408,4 +412,60 @@ fn rejected_picture_is_left_out() {
     send(&sender(), &format!("discord:{}", server.url), &notification);
     assert!(server.request().json()["embeds"].is_array());
     assert!(server.request().json()["embeds"].is_null());
+}
+
+#[test]
+fn discord_is_asked_to_wait_until_it_has_saved_the_message() {
+    let server = HttpServer::start("200 OK", "{}");
+    let text = format!("discord:{}/hook?wait=false&thread_id=7", server.url);
+    send(&sender(), &text, &message("hi"));
+    assert_eq!(server.request().path, "/hook?thread_id=7&wait=true");
+}
+
+#[test]
+fn telegram_blames_the_token_only_if_it_is_wrong() {
+    for (head, setting) in [
+        ("401 Unauthorized", FaultySetting::Secret),
+        ("403 Forbidden", FaultySetting::To),
+    ] {
+        let server = HttpServer::start(head, "{}");
+        let text = format!("telegram:1:secret/42?api={}", server.url);
+        assert_eq!(
+            send(&sender(), &text, &message("hi")).setting,
+            Some(setting)
+        );
+    }
+}
+
+#[test]
+fn pushover_gets_two_requests_at_a_time() {
+    // The first requests are answered once a second one is open.
+    let pair = Arc::new(Barrier::new(2));
+    let connections = Arc::new(AtomicUsize::new(0));
+    let count = connections.clone();
+    let address = listen(move |mut stream| {
+        count.fetch_add(1, Ordering::Relaxed);
+        read_request(&mut stream)?;
+        pair.wait();
+        loop {
+            stream.write_all(response("200 OK", "{}").as_bytes())?;
+            read_request(&mut stream)?;
+        }
+    });
+    let pushover = Provider::parse("pushover", &format!("http://app@{address}"), None).unwrap();
+    let context = Context {
+        providers: &Providers([("pushover".into(), pushover)].into()),
+        ..context(Network::Any)
+    };
+    let sender = sender();
+    let target = target("pushover:u123456789abcdefghijklmnopqrst");
+    std::thread::scope(|scope| {
+        for _ in 0..6 {
+            scope.spawn(|| {
+                let outcome = sender.send(&target, &message("hi"), context);
+                assert_eq!(outcome.verdict, Verdict::Accepted);
+            });
+        }
+    });
+    assert_eq!(connections.load(Ordering::Relaxed), 2);
 }

@@ -408,7 +408,8 @@ pub fn undelivered(sql: &mut dyn Sql, since: Timestamp, limit: usize) -> Result<
         "resolved_ms IS NULL AND paging_status = 'active' AND channel <> $2
             AND EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON queue = destination
                 WHERE alert = alert.id AND round = alert.round AND policy IS NOT NULL
-                    AND state IN ('queued', 'retrying') AND queued_ms <= $1 AND failed_priority > 0)
+                    AND state IN ('queued', 'retrying', 'failed') AND queued_ms <= $1
+                    AND failed_priority > 0)
             AND NOT EXISTS (SELECT 1 FROM alert_delivery
                 WHERE alert = alert.id AND round = alert.round AND policy IS NOT NULL
                     AND (state IN ('accepted', 'bundled') OR state = 'queued' AND queued_ms > $1))
@@ -746,17 +747,34 @@ pub fn cancel_delivery(
     Ok(())
 }
 
-/// Records that the pending pages about `alerts` on a destination were counted in another page.
-/// Returns their ids.
+/// Records the result of a call or a text message, in the pages with these ids that it stood for.
+/// Returns their alerts.
+pub(crate) fn settle_pages(
+    sql: &mut dyn HubLock,
+    ids: &[i64],
+    has_failed: bool,
+    error: Option<&str>,
+) -> Result<Vec<AlertId>, Error> {
+    // The time stays, because the next repeat counts from it.
+    let update = "UPDATE alert_delivery SET error = $3,
+            state = CASE WHEN $2 THEN 'failed' WHEN state = 'waiting' THEN 'accepted' ELSE state END
+        WHERE id = ANY($1) RETURNING alert";
+    sql.query(update, &[&ids, &has_failed, &error])
+}
+
+/// Records that the pending pages about `alerts` on a destination, or else their resolutions, were
+/// counted in another. Returns their ids.
 pub fn mark_bundled(
     sql: &mut dyn HubLock,
     destination: QueueId,
     alerts: &[AlertId],
+    are_pages: bool,
 ) -> Result<Vec<i64>, Error> {
     let update = "UPDATE alert_delivery SET state = 'bundled', error = NULL, updated_ms = now_ms()
-        WHERE alert = ANY($2) AND destination = $1 AND step >= 0 AND state IN ('queued', 'retrying')
+        WHERE alert = ANY($2) AND destination = $1 AND state IN ('queued', 'retrying')
+            AND CASE WHEN $3 THEN step >= 0 ELSE reason = 'resolved' END
         RETURNING id";
-    sql.query(update, &[&destination, &alerts])
+    sql.query(update, &[&destination, &alerts, &are_pages])
 }
 
 /// Records that the acknowledgment `link` for `alert` also stands for the `counted` alerts. Of the
@@ -831,6 +849,21 @@ pub fn wants_follow_up(
     };
     let is_superseded = state == DeliveryState::Bundled && notice.alert > alert;
     Ok(notice.reason != DeliveryReason::Resolved && !is_superseded)
+}
+
+/// Returns `true` if the last that a destination's target has heard of any occurrence of an alert was a
+/// bundle that counted its page.
+pub(crate) fn was_counted(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    destination: QueueId,
+) -> Result<bool, Error> {
+    let select =
+        select_thread!("state IN ('accepted', 'waiting', 'bundled') ORDER BY id DESC LIMIT 1");
+    let last: Option<(PendingNotice, DeliveryState)> =
+        sql.query_opt(select, &[&alert, &destination])?;
+    Ok(last
+        .is_some_and(|(notice, state)| state == DeliveryState::Bundled && notice.reason.is_page()))
 }
 
 /// Returns the pages of an alert's current round, by the fingerprint of their destination.

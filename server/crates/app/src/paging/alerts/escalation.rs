@@ -8,7 +8,7 @@ use super::db::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
 use super::{clock, reminder, timeline, transition};
 use crate::paging::delivery::db::destinations::{self, MAX_PAGE_PAUSE};
 use crate::paging::delivery::job::{
-    AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
+    AlertNotice, COUNTED_OWNER, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
 };
 use crate::paging::delivery::{DeliveryService, DeliveryTable, Destination, Skip, Wakeups};
 use crate::paging::health::liveness::Liveness;
@@ -51,6 +51,8 @@ const RESOLVED_STEP: i64 = -2;
 const RETAINED_DELIVERIES: usize = 200;
 /// The longest summary of an alert in a [`PageEvent`].
 const MAX_SUMMARY_BYTES: usize = 300;
+/// The resolutions of bundled alerts are collected, and sent at multiples of this interval.
+const COLLECTION_MS: i64 = 20_000;
 /// The priority of a notification that needs no action, so that it makes no sound.
 const FOLLOW_UP_PRIORITY: &str = "2";
 
@@ -116,6 +118,8 @@ enum Context<'a> {
     Page { is_early: bool },
     /// This message, by this author, has acknowledged or resolved the alert.
     FollowUp(MessageId, &'a str),
+    /// Like `FollowUp`, for a resolution to a target that knows the alert only from a bundle.
+    Counted(MessageId, &'a str),
 }
 
 /// The progress of one call of [`Pager::page`].
@@ -249,8 +253,8 @@ impl<'a> Pager<'a> {
 
     /// Notifies the recipients of an alert that the message `id` has acknowledged or resolved it.
     ///
-    /// A resolution goes to every destination that has received a page, except calls and text
-    /// messages. An acknowledgment goes only to routes. Pages that are still waiting are dropped.
+    /// A resolution goes to every destination that has received a page, even in a bundle, except calls
+    /// and text messages. An acknowledgment goes only to routes. Pages that are still waiting are dropped.
     pub(super) fn follow_up(
         &mut self,
         alert: &Alert,
@@ -266,10 +270,19 @@ impl<'a> Pager<'a> {
             if destination.definition.is_ended
                 || destination.target.is_paid()
                 || reason == DeliveryReason::Acked && destination.source().is_none()
-                || !is_pending && !db::wants_follow_up(self.sql, alert.id, destination.id)?
             {
                 continue;
             }
+            let context = if is_pending || db::wants_follow_up(self.sql, alert.id, destination.id)?
+            {
+                Context::FollowUp(id, by)
+            } else if reason == DeliveryReason::Resolved
+                && db::was_counted(self.sql, alert.id, destination.id)?
+            {
+                Context::Counted(id, by)
+            } else {
+                continue;
+            };
 
             let delivery = NewDelivery {
                 round: alert.round,
@@ -280,7 +293,7 @@ impl<'a> Pager<'a> {
                 reason,
                 ..paged
             };
-            self.enqueue(alert, &delivery, Context::FollowUp(id, by))?;
+            self.enqueue(alert, &delivery, context)?;
         }
         Ok(())
     }
@@ -302,6 +315,23 @@ impl<'a> Pager<'a> {
         queue::ack(self.sql, &[job.lease])?;
         self.cancel_record(&job, None)?;
         Ok(false)
+    }
+
+    /// Cancels the resolution of an alert's previous occurrence, if it waits to be bundled. It could
+    /// otherwise arrive after the new page.
+    fn withdraw_resolution(&mut self, page: &NewDelivery) -> Result<(), Error> {
+        for notice in db::pending_notices(self.sql, page.alert, page.destination)? {
+            let key = alert_job_key(notice.alert, notice.reason);
+            if notice.reason == DeliveryReason::Resolved
+                && let Some(job) = queue::get(self.sql, page.destination, &key)?
+                && job.owner.as_deref() == Some(COUNTED_OWNER)
+                && !job.is_leased
+            {
+                queue::ack(self.sql, &[job.lease])?;
+                self.cancel_record(&job, None)?;
+            }
+        }
+        Ok(())
     }
 
     /// Marks the notification of a job as canceled, unless its record is `reused` by a new job.
@@ -532,10 +562,10 @@ impl<'a> Pager<'a> {
             if let Some(pages) = round.pages.get_mut(fingerprint)
                 && (due_at <= now || pages.last_step >= delay_s)
             {
-                if next_repeat_at(policy, pages, now) <= now {
+                if next_repeat_at(policy, pages) <= now {
                     is_news |= self.repeat(alert, page, pages, round.since)?;
                 }
-                let repeat_at = next_repeat_at(policy, pages, now);
+                let repeat_at = next_repeat_at(policy, pages);
                 round.plan.page_at(PagingStatus::Active, repeat_at);
             }
             // Once quiet hours begin, another method or step may have to take over.
@@ -666,7 +696,7 @@ impl<'a> Pager<'a> {
         context: Context<'_>,
     ) -> Result<bool, Error> {
         let (id, by) = match context {
-            Context::FollowUp(id, by) => (id, Some(by)),
+            Context::FollowUp(id, by) | Context::Counted(id, by) => (id, Some(by)),
             _ => (alert.message_id.parse().unwrap_or_default(), None),
         };
         let Some(record) = db::add_delivery(self.sql, delivery)? else {
@@ -679,6 +709,14 @@ impl<'a> Pager<'a> {
         let key = alert_job_key(alert.id, reason);
         if let Some(replaced) = queue::get(self.sql, destination, &key)? {
             self.cancel_record(&replaced, Some(record))?;
+        }
+        if reason.is_page()
+            && self
+                .table
+                .get(destination)
+                .is_some_and(|target| target.can_bundle())
+        {
+            self.withdraw_resolution(delivery)?;
         }
 
         let mut headers = alert.headers();
@@ -729,10 +767,17 @@ impl<'a> Pager<'a> {
         // Nobody may hide another's report among their own by opening its alert in advance.
         let others = alert.reporters.get(1..).unwrap_or_default().join(",");
         let owner = format!("$alerts/{sender}{others}");
-        let row = NewJob {
+        let mut row = NewJob {
             owner: Some(&owner),
             ..job.to_row()
         };
+        if let Context::Counted(..) = context {
+            row.owner = Some(COUNTED_OWNER);
+            row.due_at = Some(
+                self.now
+                    .add_ms(COLLECTION_MS - self.now.unix_ms() % COLLECTION_MS),
+            );
+        }
         queue::enqueue(self.sql, destination, &[row])?;
         Ok(true)
     }
@@ -760,11 +805,7 @@ fn is_waiting(steps: &[StepCoverage<'_>], elapsed_ms: i64) -> bool {
 }
 
 /// Returns when a policy repeats the `pages` of an address.
-fn next_repeat_at(policy: &Policy, pages: &PageSummary, now: Timestamp) -> Timestamp {
-    // After the clock has been set back, it is unknown how long ago the last page was.
-    if pages.last > now {
-        return now;
-    }
+fn next_repeat_at(policy: &Policy, pages: &PageSummary) -> Timestamp {
     let growing_ms = pages
         .last
         .ms_since(pages.first)

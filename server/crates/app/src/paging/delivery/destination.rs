@@ -148,6 +148,13 @@ impl Destination {
         self.definition.after_s == 0 && !self.target.is_paid() && !self.target.has_emergencies()
     }
 
+    /// Returns `true` if anything but pages waits while only the reserve of its service's quota is left.
+    /// A private topic does without the wake-up instead, and a contact method without chat has only a
+    /// few notices.
+    pub(crate) fn yields_to_pages(&self) -> bool {
+        self.target.private_topic().is_none() && (self.person().is_none() || self.takes_chat())
+    }
+
     /// Returns `true` for a contact method that its person has added.
     pub(crate) fn is_own(&self) -> bool {
         matches!(self.purpose, Purpose::ContactMethod { is_own: true, .. })

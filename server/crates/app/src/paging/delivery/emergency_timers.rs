@@ -13,12 +13,12 @@ use crate::paging::oncall::coverage::Coverage;
 use futures::{StreamExt, stream};
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
-use hubbub_notify::EMERGENCY_DURATION;
+use hubbub_notify::{EMERGENCY_DURATION, Verdict};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_store::queue::Job;
 use std::sync::Arc;
 
-/// Pushover asks for at most two requests at once.
+/// Pushover allows two requests at once.
 const CONCURRENCY: usize = 2;
 
 impl Server {
@@ -40,7 +40,7 @@ impl Server {
     }
 
     /// Polls or cancels the message of a timer. Returns `true` if the message has been acknowledged
-    /// or canceled, or has expired.
+    /// or canceled, has expired, or cannot be followed.
     async fn follow_emergency(&self, job: &Job) -> Result<bool> {
         let Ok(timer) = serde_json::from_str::<EmergencyTimer>(&job.metadata) else {
             return Ok(true);
@@ -73,10 +73,14 @@ impl Server {
                 None => Ok(false),
             }
         });
-        let has_stopped = request.await.unwrap_or_else(|outcome| {
-            log::warn!(destination; "cannot follow an emergency message: {}", outcome.response);
-            false
-        });
+        let has_stopped = match request.await {
+            Ok(has_stopped) => has_stopped,
+            Err(outcome) => {
+                log::warn!(destination; "cannot follow an emergency message: {}", outcome.response);
+                // Pushover blocks an address that keeps repeating a rejected request.
+                return Ok(has_expired || outcome.verdict == Verdict::Rejected);
+            }
+        };
 
         if should_ring
             && has_stopped

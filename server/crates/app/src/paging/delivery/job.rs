@@ -18,6 +18,10 @@ pub(crate) const FOLLOW_UP_JOB_PRIORITY: u8 = 1;
 /// The start of the key of a page's job, by which the store also recognizes it.
 const PAGE_KEY_PREFIX: &str = "page-";
 
+/// The job owner of the resolutions of alerts whose pages were only counted in a bundle. They are
+/// bundled too.
+pub(crate) const COUNTED_OWNER: &str = "$alerts/counted";
+
 /// The [`envelope`] of a delivery.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct DeliveryJob {
@@ -162,9 +166,9 @@ pub(crate) fn alert_job_key(alert: AlertId, reason: DeliveryReason) -> String {
     }
 }
 
-/// Returns the alert whose pages have this [`alert_job_key`].
-pub(crate) fn paged_alert(key: &str) -> Option<AlertId> {
-    key.strip_prefix(PAGE_KEY_PREFIX)?.parse().ok()
+/// Returns the alert that has this [`alert_job_key`].
+pub(crate) fn alert_of_key(key: &str) -> Option<AlertId> {
+    key.split('-').nth(1)?.parse().ok()
 }
 
 /// Returns the priority in a message's headers, if they have a valid one.

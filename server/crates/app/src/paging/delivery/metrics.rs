@@ -37,7 +37,7 @@ pub(super) fn record(kind: &'static str, verdict: Verdict, duration: Duration) {
     let result = match verdict {
         Verdict::Accepted => "accepted",
         Verdict::Retry(_) => "retry",
-        Verdict::Rejected => "rejected",
+        Verdict::Rejected | Verdict::Refused => "rejected",
         Verdict::Gone => "gone",
     };
     ATTEMPTS

@@ -14,6 +14,8 @@ mod emergency_timers;
 pub(crate) mod enqueue;
 pub(crate) mod job;
 pub(crate) mod metrics;
+mod quota;
+pub(crate) mod receipts;
 pub(crate) mod security;
 mod send;
 mod table;

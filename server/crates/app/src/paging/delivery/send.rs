@@ -29,6 +29,21 @@ impl Server {
             .await
     }
 
+    /// Publishes a notification to a private topic, where an iPhone finds it once its app is opened.
+    pub(crate) async fn publish_without_wake_up(
+        &self,
+        destination: &Destination,
+        notification: &OutboundMessage,
+    ) -> SendOutcome {
+        let topic = destination.target.private_topic().unwrap_or_default();
+        let published =
+            self.publish_to_topic(destination, topic, notification, DeliveryScope::Cluster);
+        match published.await {
+            Ok(_) => SendOutcome::new(Verdict::Accepted, "published to the topic"),
+            Err(error) => Invalid(error.message.into_owned()).into(),
+        }
+    }
+
     /// Starts to tell contact methods that they have been removed, one at a time for each person.
     pub(crate) fn send_removal_notices(self: &Arc<Self>, notices: Vec<RemovalNotice>) {
         for notice in notices {

@@ -152,6 +152,10 @@ fn rewind(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Err
     let escalations = "UPDATE alert SET paging_since_ms = paging_since_ms - $2
         WHERE resolved_ms IS NULL AND paging_since_ms > $1";
     sql.execute(escalations, &[&now, &step_ms])?;
+    // Each repeat stays as far from the previous page as it was.
+    let pages = "UPDATE alert_delivery SET updated_ms = updated_ms - $2
+        WHERE updated_ms > $1 AND alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL)";
+    sql.execute(pages, &[&now, &step_ms])?;
     let timers = "UPDATE job SET due_ms = $1, created_ms = $1
         WHERE due_ms > $1 AND queue IN (SELECT id FROM queue WHERE name IN ($2, $3))";
     sql.execute(

@@ -440,7 +440,10 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
         code: code.clone(),
     };
     let results = targets::send_now(call, vec![contact.clone()], kind, &text).await?;
-    match results.into_iter().find(|test| !test.result.accepted) {
+    match results
+        .into_iter()
+        .find(|test| !test.result.accepted && !test.is_waiting)
+    {
         Some(failure) => Err(ProtocolError::bad_argument(format!(
             "the code could not be sent: {}; check the address, or try again with contact verify {id}",
             failure.result.response

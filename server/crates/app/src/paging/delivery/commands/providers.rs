@@ -306,15 +306,20 @@ async fn test(call: Arc<OwnedCall>, kind: &'static str) -> Result<Reply> {
     let text = format!("It works: Hubbub can send by {provider}. This test is from {name}.");
     let sent = targets::send_now(&call, vec![destination.into()], OutboundKind::Test, &text);
     let TestAttempt {
-        result, is_outage, ..
+        result,
+        is_outage,
+        is_waiting,
+        ..
     } = call.in_background(sent).await?.remove(0);
 
     let error = (!result.accepted).then(|| result.response.clone());
-    let store = &call.server.store;
-    let record = store
-        .transact(move |sql| providers::record_test(sql, &stored, error.as_deref(), is_outage));
-    // The response is of use even if it cannot be stored.
-    let _ = record.await;
+    if !is_waiting {
+        let store = &call.server.store;
+        let record = store
+            .transact(move |sql| providers::record_test(sql, &stored, error.as_deref(), is_outage));
+        // The response is of use even if it cannot be stored.
+        let _ = record.await;
+    }
     Ok(Reply::Test(TestReply {
         results: vec![result],
     }))

@@ -10,6 +10,7 @@ use crate::paging::delivery::{DeliveryTable, Destination};
 use crate::paging::health::watchdog;
 use crate::paging::time::Filter;
 use crate::paging::{arguments, lists};
+use hubbub_notify::Target;
 use hubbub_shared::encoding::text::delivery::format_conditions;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::direct::is_personal_channel;
@@ -22,12 +23,13 @@ use hubbub_store::Sql;
 use std::sync::Arc;
 
 pub(crate) async fn route(call: Arc<OwnedCall>) -> Result<Reply> {
-    let actions = ["add", "delete", "test", "retry"];
+    let actions = ["add", "set", "delete", "test", "retry"];
     let table = call.server.delivery.table();
     let action = call.command().choice("action", &actions)?;
     let is_dry_run = arguments::dry_run(&call.command(), action == Some("add"))?;
     let reply = match action {
         Some("add") => Reply::Route(Box::new(change(&call, is_dry_run, add).await?.value)),
+        Some("set") => Reply::Route(Box::new(change(&call, false, set).await?.value)),
         Some("delete") => change(&call, false, delete).await?.value,
         Some("test") => targets::test(&call, vec![find(&call, &table)?]).await?,
         _ => targets::retry(&call, &*find(&call, &table)?).await?,
@@ -77,7 +79,11 @@ fn find(call: &OwnedCall, table: &DeliveryTable) -> Result<Arc<Destination>> {
             return Err(ProtocolError::bad_argument(message));
         }
     };
-    found.ok_or_else(|| ProtocolError::bad_argument("no such route; the routes command lists them"))
+    found.ok_or_else(no_such_route)
+}
+
+fn no_such_route() -> ProtocolError {
+    ProtocolError::bad_argument("no such route; see the list of routes")
 }
 
 fn find_by_address(
@@ -125,7 +131,6 @@ fn parse_source(text: &str) -> Result<Pattern> {
 }
 
 fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
-    let OwnedCall { server, caller, .. } = draft.call;
     let command = &draft.call.command();
     let source = parse_source(&command.required("source")?)?;
     // The id of a route stands for its target, whose secret the caller may not know.
@@ -135,12 +140,7 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         }
         _ => command.required("target")?.into_owned(),
     };
-    check_route(draft.call, &source, &text)?;
-    if targets::parse(&text)?.is_paid() {
-        let message = "calls and text messages only page; add the number with contact add, or to a step of a policy";
-        return Err(ProtocolError::bad_argument(message).into());
-    }
-    let target = targets::parse_outside(draft.call, &text)?;
+    let target = parse_target(draft.call, &source, &text)?;
     let filter = arguments::filter(command, &Filter::default())?;
 
     let old = find_by_address(&draft.table, &source, &target.fingerprint());
@@ -165,10 +165,7 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         destinations::load(draft.sql, &[id])?
     };
 
-    let mut warnings = Vec::new();
-    if let Some(owner) = server.outranked_private_owner(caller, source.as_str()) {
-        warnings.push(format!("the private channel {source} belongs to {owner}"));
-    }
+    let mut warnings = warnings(draft.call, &source, &text);
     if let Some(old) = &old
         && old.filter != filter
         && old.filter != Filter::default()
@@ -176,22 +173,111 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         let conditions = format_conditions(&old.filter.conditions());
         warnings.push(format!("this replaces the conditions {conditions}"));
     }
-    for (prefix, url) in [
-        ("slack", "https://hooks.slack.com/"),
-        ("discord", "https://discord.com/api/webhooks/"),
-    ] {
-        if text.starts_with(url) {
-            warnings.push(format!(
-                "this service needs its own format; use {prefix}:{url}… as the target"
-            ));
-        }
-    }
     Ok(RouteReply {
         route: describe(draft.sql, &draft.table, stored)?.swap_remove(0),
         created: old.is_none(),
         secret: draft.new_secrets.pop().map(|(_, secret)| secret),
         warning: lists::warning(&warnings),
     })
+}
+
+/// Changes what a command names of a route, which keeps its id and its backlog.
+fn set(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
+    let command = &draft.call.command();
+    // In the text encoding, the id takes the place of the source.
+    let (id, new_source) = match command.number("route_id")? {
+        Some(id) => (Some(id), command.text("source")?),
+        None => (arguments::id(command, "source"), None),
+    };
+    let old = id
+        .and_then(|id| draft.table.get(id as DestinationId))
+        .cloned();
+    let Some((old, old_source)) = old.as_ref().and_then(|old| Some((old, old.source()?))) else {
+        return Err(no_such_route().into());
+    };
+    check_not_managed(old)?;
+    let source = new_source.map_or(Ok(old_source.clone()), |text| parse_source(&text))?;
+    let text = command
+        .text("target")?
+        .map_or_else(|| old.definition.target.clone(), String::from);
+    // The backlog from the old source goes to the new target.
+    check_route(draft.call, old_source, &text)?;
+    let target = parse_target(draft.call, &source, &text)?;
+    if let Some(other) = find_by_address(&draft.table, &source, &target.fingerprint())
+        && other.id != old.id
+    {
+        let message = format!(
+            "route {} already leads from {source} to this target",
+            other.id
+        );
+        return Err(ProtocolError::bad_argument(message).into());
+    }
+
+    let new = draft.define(&text, &target);
+    let is_moved = new.fingerprint != old.definition.fingerprint;
+    // A webhook that moves keeps its secret.
+    let kept_secret = old.definition.secret.clone().filter(|_| target.is_signed());
+    let new_secret = new.secret.filter(|_| kept_secret.is_none());
+    let definition = Definition {
+        source: Some(source.to_string()),
+        target: new.target,
+        fingerprint: new.fingerprint,
+        conditions: to_json(&arguments::filter(command, &old.filter)?),
+        secret: kept_secret.or(new_secret.clone()),
+        is_ended: old.definition.is_ended && !is_moved,
+        ..old.definition.clone()
+    };
+    draft.put_destination(Some(old.id), definition)?;
+    if is_moved {
+        targets::resend_in(draft, old.id)?;
+    }
+
+    let stored = destinations::load(draft.sql, &[old.id])?;
+    Ok(RouteReply {
+        route: describe(draft.sql, &draft.table, stored)?.swap_remove(0),
+        created: false,
+        secret: new_secret,
+        warning: lists::warning(&warnings(draft.call, &source, &text)),
+    })
+}
+
+/// Parses the target of a route from `source`, and checks that the route can exist.
+fn parse_target(call: &OwnedCall, source: &Pattern, text: &str) -> Result<Target> {
+    check_route(call, source, text)?;
+    if targets::parse(text)?.is_paid() {
+        let message = "calls and text messages only page; add the number with contact add, or to a step of a policy";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    targets::parse_outside(call, text)
+}
+
+fn warnings(call: &OwnedCall, source: &Pattern, target: &str) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(owner) = call
+        .server
+        .outranked_private_owner(&call.caller, source.as_str())
+    {
+        warnings.push(format!("the private channel {source} belongs to {owner}"));
+    }
+    for (prefix, url) in [
+        ("slack", "https://hooks.slack.com/"),
+        ("discord", "https://discord.com/api/webhooks/"),
+    ] {
+        if target.starts_with(url) {
+            warnings.push(format!(
+                "this service needs its own format; use {prefix}:{url}… as the target"
+            ));
+        }
+    }
+    warnings
+}
+
+fn check_not_managed(route: &Destination) -> Result<()> {
+    if route.definition.source.as_deref() == Some(watchdog::SOURCE) {
+        let message = "the hub manages this route; change or remove the setting watchdog, and restart the servers";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    Ok(())
 }
 
 /// Checks that a route from `source` to the text of a target can exist.
@@ -217,11 +303,7 @@ fn check_route(call: &OwnedCall, source: &Pattern, target: &str) -> Result<()> {
 
 fn delete(draft: &mut Draft<'_>) -> SqlResult<Reply> {
     let route = find(draft.call, &draft.table)?;
-    if route.definition.source.as_deref() == Some(watchdog::SOURCE) {
-        let message =
-            "the hub manages this route; remove the setting watchdog, and restart the servers";
-        return Err(ProtocolError::bad_argument(message).into());
-    }
+    check_not_managed(&route)?;
     let waiting = destinations::count_jobs(draft.sql, route.id)?;
     draft.delete_destination(&route)?;
 

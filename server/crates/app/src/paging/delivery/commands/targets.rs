@@ -2,16 +2,17 @@
 
 use crate::context::{OwnedCall, Result, Server, SqlResult, format_time, text_reply};
 use crate::paging::alerts;
-use crate::paging::change::change;
+use crate::paging::change::{Draft, change};
 use crate::paging::delivery::db::destinations::{self, DestinationId, StoredDestination};
 use crate::paging::delivery::db::providers;
+use crate::paging::delivery::receipts::Conclusion;
 use crate::paging::delivery::{DeliveryTable, Destination};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use hubbub_broker::quota::{QuotaPermit, Resource, Tenant};
 use hubbub_broker::{DeliveryScope, Item};
 use hubbub_net::rt;
-use hubbub_notify::{Network, OutboundKind, OutboundMessage, Target, Verdict};
+use hubbub_notify::{Network, OutboundKind, OutboundMessage, Progress, Target, Verdict};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, TestResult};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -26,8 +27,8 @@ use std::time::Duration;
 /// need the same pool.
 const MAX_TEST_THREADS: usize = 100;
 
-/// How many seconds a test waits for an ntfy app to take it. An iPhone must be woken first.
-const APP_WAIT_S: usize = 8;
+/// How many seconds a test waits to reach a phone, through Twilio or an ntfy app.
+const PHONE_WAIT_S: usize = 8;
 
 /// The outcome of a test or a verification code for one target.
 #[derive(Clone)]
@@ -35,8 +36,10 @@ pub(crate) struct TestAttempt {
     pub result: TestResult,
     /// Whether it shows an outage of the target's service.
     pub is_outage: bool,
-    /// Whether it waits in a private topic, which is not a failure of the contact method.
-    is_waiting: bool,
+    /// Whether it waits in a private topic or at Twilio, which is not a failure of the target.
+    pub is_waiting: bool,
+    /// Whether only some of a gateway's services have it.
+    is_partial: bool,
 }
 
 /// Parses a target. Fails with `bad-argument`.
@@ -101,7 +104,7 @@ pub(crate) fn status(
             TargetState::Unverified
         } else if definition.is_ended {
             TargetState::Ended
-        } else if status.is_failing || missing_provider.is_some() {
+        } else if status.is_failing || status.is_partial || missing_provider.is_some() {
             TargetState::Failing
         } else if status.success_at.is_some() {
             TargetState::Ok
@@ -109,6 +112,8 @@ pub(crate) fn status(
             TargetState::Untested
         },
         waiting,
+        dropped: status.dropped,
+        last_dropped_at: status.dropped_at.map(format_time),
         last_success_at: status.success_at.map(format_time),
         last_error: missing_provider.map(|it| it.0).or(status.error.clone()),
         last_error_at: status.error_at.map(format_time),
@@ -227,6 +232,10 @@ pub(crate) async fn send_now(
             let id = test.result.id as i64;
             if test.result.accepted {
                 destinations::record_success(sql, &[id])?;
+                // The backlog must not wait behind a target that is shown as working.
+                destinations::retry_now(sql, id)?;
+            } else if test.is_partial {
+                destinations::record_partial_success(sql, id, &test.result.response)?;
             } else {
                 let error = &test.result.response;
                 destinations::record_error(sql, id, error, test.is_outage, Duration::ZERO)?;
@@ -247,29 +256,62 @@ async fn send_test(
     let sent_at = notification.at;
     let sent = server.send_notification(destination.clone(), notification, DeliveryScope::Cluster);
     let mut outcome = sent.await;
-    let is_sent = outcome.verdict == Verdict::Accepted;
-    let is_topic = destination.target.private_topic().is_some();
-    let is_waiting = is_sent && is_topic && !await_app(server, &destination, sent_at).await;
-    if is_waiting {
-        "it is waiting, because no ntfy app has taken it".clone_into(&mut outcome.response);
+    let mut is_sent = outcome.verdict == Verdict::Accepted;
+    let mut is_waiting = false;
+    if is_sent && destination.target.private_topic().is_some() {
+        is_waiting = !await_app(server, &destination, sent_at).await;
+        if is_waiting {
+            "it is waiting, because no ntfy app has taken it".clone_into(&mut outcome.response);
+        }
+    } else if let Some(receipt) = outcome.receipt.filter(|_| destination.target.is_paid()) {
+        let conclusion = await_phone(server, receipt).await;
+        is_sent = !matches!(conclusion, Some(Conclusion::Failed(_)));
+        is_waiting = conclusion.is_none();
+        let response = match &conclusion {
+            Some(conclusion) => conclusion
+                .explanation()
+                .unwrap_or("it has reached the phone"),
+            None => "it is waiting, because Twilio has not sent it yet",
+        };
+        response.clone_into(&mut outcome.response);
     }
+
     TestAttempt {
         result: TestResult {
             id: destination.id as u64,
             target: destination.target.masked(),
-            accepted: is_sent && !is_waiting,
+            accepted: is_sent && !is_waiting && !outcome.is_partial,
             response: outcome.response,
             setting: outcome.setting,
         },
         is_outage: outcome.is_outage,
         is_waiting,
+        is_partial: outcome.is_partial,
     }
 }
 
+/// Follows a call or a text message for up to [`PHONE_WAIT_S`]. Returns `None` if Twilio still has it
+/// then.
+async fn await_phone(server: &Server, receipt: String) -> Option<Conclusion> {
+    for second in 1..=PHONE_WAIT_S {
+        rt::sleep(Duration::from_secs(1)).await;
+        let progress = server.poll_receipt(receipt.clone()).await;
+        if progress == Ok(Progress::Queued) {
+            continue;
+        }
+        // A poll that fails may have taken long.
+        let is_last = second == PHONE_WAIT_S || progress.is_err();
+        if let Some(conclusion) = Conclusion::new(progress, is_last) {
+            return Some(conclusion);
+        }
+    }
+    None
+}
+
 /// Returns `true` once an app has taken what was published to a private topic at `sent_at`, and
-/// `false` after [`APP_WAIT_S`].
+/// `false` after [`PHONE_WAIT_S`].
 async fn await_app(server: &Server, topic: &Arc<Destination>, sent_at: Timestamp) -> bool {
-    for _ in 0..APP_WAIT_S {
+    for _ in 0..PHONE_WAIT_S {
         let (service, topic) = (server.delivery.clone(), topic.clone());
         let is_waiting = server.store.query(Tenant::default().id, move |sql| {
             service.is_waiting(sql, &topic, sent_at)
@@ -299,12 +341,17 @@ pub(crate) async fn resend(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) -> Re
                 draft.enable(&current)?;
                 draft.audit_destination("retried", &current);
             }
-            draft.wakeups.add_destination(id, 0, false);
-            destinations::retry_now(draft.sql, id)?;
-            alerts::db::reset_failed_deliveries(draft.sql, id)?;
+            resend_in(draft, id)?;
             waiting += destinations::count_jobs(draft.sql, id)?;
         }
         Ok(waiting)
     });
     Ok(retried.await?.value)
+}
+
+/// Makes a destination's waiting deliveries due, and lets open alerts repeat those that have failed.
+pub(super) fn resend_in(draft: &mut Draft<'_>, id: DestinationId) -> SqlResult<()> {
+    draft.wakeups.add_destination(id, 0, false);
+    destinations::retry_now(draft.sql, id)?;
+    Ok(alerts::db::reset_failed_deliveries(draft.sql, id)?)
 }

@@ -69,6 +69,11 @@ pub struct Definition {
 pub struct DestinationStatus {
     /// Whether the latest attempt failed.
     pub is_failing: bool,
+    /// Whether the latest success has reached only some of a gateway's services.
+    pub is_partial: bool,
+    /// The number of notifications that the hub has given up on.
+    pub dropped: u64,
+    pub dropped_at: Option<Timestamp>,
     pub success_at: Option<Timestamp>,
     pub error: Option<String>,
     pub error_at: Option<Timestamp>,
@@ -90,7 +95,7 @@ macro_rules! select {
         concat!(
             "SELECT queue, author, source, target, fingerprint, person, conditions, secret,
                 is_device, token, is_ended, is_failing, success_ms, error, error_ms, created_ms,
-                after_s, label, is_trusted, is_verified,
+                after_s, label, is_trusted, is_verified, is_partial, dropped, dropped_ms,
                 (SELECT string_agg(notify || ' ' || channel, '\n') FROM conversation
                     WHERE account = person AND notify <> 'muted' AND channel NOT LIKE '$dm.%')
                     AS followed
@@ -192,7 +197,7 @@ pub fn failing(
 /// Returns the number of destinations that are unverified, untested, working, failing and ended.
 pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 5], Error> {
     let select = "SELECT CAST(CASE WHEN NOT is_verified THEN 0 WHEN is_ended THEN 4
-            WHEN is_failing THEN 3 WHEN success_ms IS NULL THEN 1 ELSE 2 END AS BIGINT), count(*)
+            WHEN is_failing OR is_partial THEN 3 WHEN success_ms IS NULL THEN 1 ELSE 2 END AS BIGINT), count(*)
         FROM destination GROUP BY 1";
     let mut counts = [0; 5];
     for (state, count) in sql.query::<(usize, u64)>(select, &[])? {
@@ -240,15 +245,21 @@ pub fn create(sql: &mut dyn HubLock, destination: &Definition) -> Result<Destina
     Ok(id)
 }
 
-/// Replaces the definition of a destination, except for its author, purpose and secret.
+/// Replaces the definition of a destination, except for its author, its person and its trust. A new address
+/// starts without the results of the old one.
 pub fn update(
     sql: &mut dyn HubLock,
     id: DestinationId,
     destination: &Definition,
 ) -> Result<(), Error> {
+    let reset = "UPDATE destination SET success_ms = NULL, error = NULL, error_ms = NULL,
+            is_failing = false, is_partial = false, is_failure_reported = false, paused_until_ms = 0
+        WHERE queue = $1 AND fingerprint <> $2";
+    sql.execute(reset, &[&id, &destination.fingerprint])?;
+
     let update =
         "UPDATE destination SET target = $2, fingerprint = $3, conditions = $4, token = $5,
-            is_ended = $6, after_s = $7, label = $8, is_verified = $9
+            is_ended = $6, after_s = $7, label = $8, is_verified = $9, source = $10, secret = $11
         WHERE queue = $1";
     sql.execute(
         update,
@@ -262,6 +273,8 @@ pub fn update(
             &destination.after_s,
             &destination.label,
             &destination.is_verified,
+            &destination.source,
+            &destination.secret,
         ],
     )?;
     bump_version(sql, &[id])
@@ -357,6 +370,14 @@ pub fn active(
         may_send!()
     );
     sql.query(select, &[&MAX_PAGE_PAUSE, &destinations])
+}
+
+/// Returns `true` if a destination has a due page, or a follow-up that one is waiting for.
+pub fn has_due_page(sql: &mut dyn Sql, destination: DestinationId) -> Result<bool, Error> {
+    let select = "SELECT 1 FROM job
+        WHERE priority > 0 AND queue = $1 AND priority IN (1, 2, 3, 4, 5) AND due_ms <= now_ms()
+            AND (priority > 1 OR key LIKE 'page-%') LIMIT 1";
+    sql.exists(select, &[&destination])
 }
 
 /// Returns the number of a destination's due pages that have exactly this priority, and of their
@@ -456,6 +477,31 @@ pub fn hold_pages(
     sql.query(update, &[&destination, &priority, &until, &owner])
 }
 
+/// Like [`hold_pages`], for all of a destination's follow-ups that have this job owner, even if they are
+/// not due.
+pub fn hold_follow_ups(
+    sql: &mut dyn HubLock,
+    destination: DestinationId,
+    owner: &str,
+    until: Timestamp,
+) -> Result<Vec<Lease>, Error> {
+    let update = "UPDATE job SET due_ms = $3, fence = fence + 1
+        WHERE priority > 0 AND queue = $1 AND owner = $2 AND NOT is_leased RETURNING id, fence";
+    sql.query(update, &[&destination, &owner, &until])
+}
+
+/// Sets the owner of a destination's jobs with these keys.
+pub fn reassign_jobs(
+    sql: &mut dyn HubLock,
+    destination: DestinationId,
+    keys: &[String],
+    owner: &str,
+) -> Result<(), Error> {
+    let update = "UPDATE job SET owner = $3 WHERE queue = $1 AND key = ANY($2)";
+    sql.execute(update, &[&destination, &keys, &owner])
+        .map(drop)
+}
+
 /// Returns the number of a destination's deliveries. The cost is linear in their number.
 pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, Error> {
     sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
@@ -510,13 +556,35 @@ pub fn record_success(sql: &mut dyn HubLock, destinations: &[DestinationId]) -> 
     sql.execute_many(retry, &Vec::from_iter(destinations.iter().map(params)))?;
 
     let update = "UPDATE destination SET success_ms = now_ms(), is_failing = false,
-            is_failure_reported = false,
+            is_partial = false, is_failure_reported = false,
             failed_priority = CASE WHEN failed_priority > 0 AND EXISTS (SELECT 1 FROM alert_delivery
                 WHERE destination = $1 AND state IN ('queued', 'retrying') AND attempts > 0 AND step >= 0
             ) THEN failed_priority ELSE 0 END
         WHERE queue = $1";
     let rows = Vec::from_iter(destinations.iter().map(|id| vec![Param::Int(*id)]));
     sql.execute_many(update, &rows).map(drop)
+}
+
+/// Like [`record_success`], for a delivery that only some of a gateway's services have, because of
+/// `error`. Returns `false` if that was also so for the previous one.
+pub fn record_partial_success(
+    sql: &mut dyn HubLock,
+    destination: DestinationId,
+    error: &str,
+) -> Result<bool, Error> {
+    let select = "SELECT 1 FROM destination WHERE queue = $1 AND NOT is_partial";
+    let is_new = sql.exists(select, &[&destination])?;
+    record_success(sql, &[destination])?;
+    let update = "UPDATE destination SET is_partial = true, error = $2, error_ms = now_ms() WHERE queue = $1";
+    sql.execute(update, &[&destination, &error])?;
+    Ok(is_new)
+}
+
+/// Counts a notification that the hub has given up on.
+pub fn record_drop(sql: &mut dyn HubLock, destination: DestinationId) -> Result<(), Error> {
+    let update =
+        "UPDATE destination SET dropped = dropped + 1, dropped_ms = now_ms() WHERE queue = $1";
+    sql.execute(update, &[&destination]).map(drop)
 }
 
 /// Records that a page with this priority is overdue because its destination fails.
@@ -659,6 +727,9 @@ impl FromRow for StoredDestination {
             },
             status: DestinationStatus {
                 is_failing: row.take("is_failing")?,
+                is_partial: row.take("is_partial")?,
+                dropped: row.take("dropped")?,
+                dropped_at: row.take("dropped_ms")?,
                 success_at: row.take("success_ms")?,
                 error: row.take("error")?,
                 error_at: row.take("error_ms")?,

@@ -5,7 +5,8 @@
 //!
 //! Calls and text messages have a stricter limit instead, which no priority or wait overrides.
 //!
-//! The bundled pages stay in the queue until the notification that includes them is accepted.
+//! The bundled pages stay in the queue until the notification that includes them is accepted. When their
+//! alerts end, the resolutions are collected for a while, and bundled in the same way.
 
 use super::recorder::Recorder;
 use crate::paging::alerts;
@@ -13,7 +14,7 @@ use crate::paging::alerts::db::AlertId;
 use crate::paging::alerts::transition;
 use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::destination::Destination;
-use crate::paging::delivery::job::paged_alert;
+use crate::paging::delivery::job::{COUNTED_OWNER, alert_of_key};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::limits::{
@@ -47,8 +48,8 @@ const MAX_DESCRIBED: usize = 1_000;
 const MAX_NAMED: usize = 3;
 
 /// Takes a token for a page with this priority, which has been claimed from a destination's queue.
-/// Returns the other due pages that are bundled into it, because the tokens do not suffice for
-/// them.
+/// Returns the other due pages that are bundled into it, because the tokens or the `spare` part of the
+/// service's quota do not suffice for them.
 ///
 /// Returns `None` if there is no token. The page then waits in the queue, with the pages that would
 /// be bundled into it.
@@ -57,6 +58,7 @@ pub(super) fn admit(
     destination: &Destination,
     job: &Job,
     priority: u8,
+    spare: i64,
 ) -> Result<Option<Vec<Lease>>, Error> {
     let now = recorder.now;
     let sql = &mut *recorder.sql;
@@ -92,19 +94,28 @@ pub(super) fn admit(
         return Ok(None);
     }
 
-    if competitors.max(1) <= left_ms / cost_ms {
+    if competitors.max(1) <= spare.min(left_ms / cost_ms) {
         return Ok(Some(Vec::new()));
     }
     destinations::hold_pages(sql, destination.id, priority, owner, now.add_ms(REFILL_MS)).map(Some)
 }
 
-/// Returns the alerts that these pages are about.
-pub(super) fn paged_alerts(sql: &mut dyn Sql, pages: &[Lease]) -> Result<Vec<AlertId>, Error> {
-    let keys = queue::keys(sql, pages)?;
-    Ok(keys.iter().filter_map(|key| paged_alert(key)).collect())
+/// Returns the other resolutions that are bundled into one with [`COUNTED_OWNER`].
+pub(super) fn gather_resolutions(
+    recorder: &mut Recorder<'_>,
+    destination: &Destination,
+) -> Result<Vec<Lease>, Error> {
+    let until = recorder.now + MAX_WAIT;
+    destinations::hold_follow_ups(recorder.sql, destination.id, COUNTED_OWNER, until)
 }
 
-/// Returns a line for each of the least typical alerts among the `bundled` pages, so that a storm
+/// Returns the alerts that these jobs are about.
+pub(super) fn alerts_of(sql: &mut dyn Sql, jobs: &[Lease]) -> Result<Vec<AlertId>, Error> {
+    let keys = queue::keys(sql, jobs)?;
+    Ok(keys.iter().filter_map(|key| alert_of_key(key)).collect())
+}
+
+/// Returns a line for each of the least typical alerts among the `bundled` jobs, so that a storm
 /// does not hide the one that differs.
 pub(super) fn describe(
     recorder: &mut Recorder<'_>,
@@ -115,7 +126,7 @@ pub(super) fn describe(
         return Ok(Vec::new());
     }
     let access = &recorder.service.access;
-    let mut ids = paged_alerts(recorder.sql, bundled)?;
+    let mut ids = alerts_of(recorder.sql, bundled)?;
     ids.truncate(MAX_DESCRIBED);
 
     let mut lines = Vec::new();
@@ -192,7 +203,7 @@ fn admit_paid(
         let held = destinations::hold_pages(sql, destination.id, priority, None, until)?;
         if until > now + interval {
             // Their alerts must not wait that long for the next recipient.
-            for alert in paged_alerts(sql, &held)? {
+            for alert in alerts_of(sql, &held)? {
                 alerts::db::set_timer(sql, alert, priority, now)?;
             }
         }

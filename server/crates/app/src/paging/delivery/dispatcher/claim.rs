@@ -9,8 +9,10 @@ use crate::paging::alerts;
 use crate::paging::alerts::db::Alert;
 use crate::paging::delivery::db::destinations::{self, DestinationId, LEASE_DURATION};
 use crate::paging::delivery::emergency::{self, EmergencyTimer};
-use crate::paging::delivery::job::{self, AlertNotice, DeliveryJob, JobSubject, alert_job_key};
-use crate::paging::delivery::{Destination, ack_denial};
+use crate::paging::delivery::job::{
+    self, AlertNotice, COUNTED_OWNER, DeliveryJob, JobSubject, alert_job_key,
+};
+use crate::paging::delivery::{Destination, ack_denial, quota};
 use crate::paging::health::watchdog;
 use crate::paging::oncall::coverage::Coverage;
 use crate::paging::oncall::hand_over;
@@ -94,7 +96,7 @@ pub(super) fn claim(
                 has_more: true,
                 buckets,
             });
-        } else {
+        } else if !waits_for_quota(recorder, destination)? {
             ready.push((destination, buckets));
             queues.push((&**destination, max_jobs));
         }
@@ -105,6 +107,14 @@ pub(super) fn claim(
         claims.push(check_jobs(recorder, destination, &due, buckets)?);
     }
     Ok(claims)
+}
+
+/// Returns `true` if only a service's reserve is left, and a destination has no page to spend it on.
+fn waits_for_quota(recorder: &mut Recorder<'_>, destination: &Destination) -> Result<bool, Error> {
+    let quotas = destination.target.quotas(&recorder.table.providers);
+    Ok(destination.yields_to_pages()
+        && quota::spare(recorder.sql, &quotas)? <= 0
+        && !destinations::has_due_page(recorder.sql, destination.id)?)
 }
 
 /// Leases up to the given number of jobs from each destination: those about alerts if any are due, and
@@ -146,6 +156,7 @@ fn check_jobs(
 ) -> Result<Claim, Error> {
     let table = recorder.table;
     let access = &recorder.service.access;
+    let quotas = destination.target.quotas(&table.providers);
     let mut jobs = Vec::new();
     for job in due {
         let decoded = match envelope::decode::<DeliveryJob>(job) {
@@ -179,12 +190,29 @@ fn check_jobs(
                 continue;
             }
         }
+
+        let spare = quota::spare(recorder.sql, &quotas)?;
+        if spare <= 0 && attempt.alert.is_none() && destination.yields_to_pages() {
+            queue::release(recorder.sql, &[job.lease])?;
+            continue;
+        }
         if attempt.is_page() && destination.can_bundle() {
-            let Some(bundled) = bundle::admit(recorder, destination, job, attempt.priority)? else {
+            let admitted = bundle::admit(recorder, destination, job, attempt.priority, spare)?;
+            let Some(bundled) = admitted else {
                 continue;
             };
-            delivery.more = bundled.len() as u64;
             attempt.bundled = bundled.into();
+        } else if job.owner.as_deref() == Some(COUNTED_OWNER) {
+            attempt.bundled = bundle::gather_resolutions(recorder, destination)?.into();
+        }
+        delivery.more += attempt.bundled.len() as u64;
+
+        let is_essential = attempt.is_page()
+            || matches!(delivery.subject, JobSubject::Security | JobSubject::Test);
+        attempt.skips_wake_up =
+            spare <= 0 && !is_essential && destination.target.private_topic().is_some();
+        if !attempt.skips_wake_up {
+            quota::charge(recorder.sql, &quotas, recorder.now)?;
         }
         if destination.person().is_some() && job.attempts == 1 {
             buckets.charge(&delivery.subject, priority, recorder.now);
@@ -199,6 +227,8 @@ fn check_jobs(
         };
         if let OutboundKind::Alert(details) = &mut notification.kind {
             details.bundled = bundle::describe(recorder, destination, &attempt.bundled)?;
+            // Others may have resolved the rest of a bundle.
+            details.by.take_if(|_| !attempt.bundled.is_empty());
         }
         mark_emergency(recorder, &mut attempt, &mut notification)?;
         mark_replaced_page(recorder, &attempt, &mut notification)?;
@@ -339,6 +369,7 @@ fn decide(
             return Ok(Decision::Postpone(RECHECK_INTERVAL));
         }
         if follow_up.is_some()
+            && job.owner.as_deref() != Some(COUNTED_OWNER)
             && !alerts::db::wants_follow_up(recorder.sql, notice.alert, destination.id)?
         {
             return Ok(Decision::Cancel(None));
@@ -398,10 +429,12 @@ fn decide_orphan(
     };
     let recipients = alerts::db::recipients(recorder.sql, alert.id)?;
     let is_recipient = recipients.iter().any(|it| it.destination == destination.id);
-    if alerts::db::wants_follow_up(recorder.sql, alert.id, destination.id)? {
+    if alerts::db::wants_follow_up(recorder.sql, alert.id, destination.id)?
+        || alerts::db::was_counted(recorder.sql, alert.id, destination.id)?
+    {
         Ok(Decision::Cancel(None))
     } else if is_recipient && alert.is_unresolved() {
-        // That page is still waiting or was bundled, so it may get no resolution of its own.
+        // That page is still waiting, so it may get no resolution of its own.
         Ok(Decision::Postpone(RECHECK_INTERVAL))
     } else {
         Ok(Decision::Send)
@@ -444,7 +477,7 @@ fn ack_token(recorder: &mut Recorder<'_>, attempt: &Attempt) -> Result<Option<St
         && let Some(login) = destination.link_login(access)
         && let Some(alert) = alerts::db::get(recorder.sql, notice.alert)?
     {
-        let counted = bundle::paged_alerts(recorder.sql, &attempt.bundled)?;
+        let counted = bundle::alerts_of(recorder.sql, &attempt.bundled)?;
         for &id in [alert.id].iter().chain(&counted) {
             if let Some(any) = alerts::db::get(recorder.sql, id)?
                 && ack_denial(recorder.sql, access, Some(&login), &any)?.is_none()

@@ -66,10 +66,10 @@ enum DispatchEvent {
 #[derive(Default)]
 struct Batch {
     attempts: Vec<(Attempt, SendOutcome)>,
-    /// The jobs to return to their queues unsent.
+    /// The jobs to return to their queues.
     released: Vec<Lease>,
-    /// The destination of each page among them.
-    refunds: Vec<Arc<Destination>>,
+    /// Those among them that certainly were not sent.
+    refunds: Vec<Attempt>,
     renewed: Vec<Lease>,
     /// The destinations to claim jobs for, each with the number of jobs.
     claims: Vec<(DestinationId, usize, Buckets)>,
@@ -96,13 +96,13 @@ impl Batch {
         sql.set_urgency(Urgency::Critical)?;
         let sql = sql.lock_hub()?;
         queue::release(sql, &self.released)?;
-        for destination in &self.refunds {
-            bundle::refund(sql, destination)?;
-        }
         queue::extend(sql, &self.renewed, LEASE_DURATION)?;
 
         let table = cache.current_table(sql)?;
         let mut recorder = Recorder::new(sql, &table, cache)?;
+        for attempt in &self.refunds {
+            recorder.refund(attempt)?;
+        }
         recorder.record(&self.attempts)?;
 
         Ok(BatchOutput {
@@ -174,9 +174,7 @@ impl Dispatcher {
             let now = clock::now();
             for Claimed { attempt, .. } in self.scheduler.take_stale(self.is_stopping, now) {
                 self.pending.released.push(attempt.lease);
-                if attempt.is_page() {
-                    self.pending.refunds.push(attempt.destination);
-                }
+                self.pending.refunds.push(attempt);
             }
             for start in self.scheduler.take_starts(now) {
                 self.start_send(start);
@@ -303,9 +301,15 @@ impl Dispatcher {
         self.add_event(async move {
             let started = clock::now();
             let destination = job.attempt.destination.clone();
-            let sent =
-                server.send_notification(destination, job.notification, DeliveryScope::Cluster);
-            let outcome = sent.await;
+            let outcome = if job.attempt.skips_wake_up {
+                server
+                    .publish_without_wake_up(&destination, &job.notification)
+                    .await
+            } else {
+                server
+                    .send_notification(destination, job.notification, DeliveryScope::Cluster)
+                    .await
+            };
             DispatchEvent::Sent(job.attempt, pool, outcome, clock::since(started))
         });
     }
@@ -320,7 +324,7 @@ impl Dispatcher {
         // The timeout of a socket may end a little early.
         attempt.has_timed_out = latency + Duration::from_secs(1) >= SEND_TIMEOUT;
         let destination = &attempt.destination;
-        let should_pause = matches!(outcome.verdict, Verdict::Retry(Some(_)) | Verdict::Gone);
+        let should_pause = outcome.verdict.pause().is_some() || outcome.verdict == Verdict::Gone;
         self.scheduler
             .finish(destination.id, pool, latency, should_pause, clock::now());
         self.leases.remove(&attempt.lease);

@@ -2,7 +2,7 @@
 //! destinations.
 
 use super::bundle;
-use crate::paging::alerts::db::Alert;
+use crate::paging::alerts::db::{Alert, AlertId};
 use crate::paging::delivery::db::destinations::{
     self, Definition, DestinationId, MAX_PAGE_PAUSE, PURGE_QUEUE,
 };
@@ -10,20 +10,22 @@ use crate::paging::delivery::destination::{Destination, Purpose};
 use crate::paging::delivery::emergency::{self, EmergencyTimer};
 use crate::paging::delivery::enqueue::Notice;
 use crate::paging::delivery::job::{
-    self, AlertNotice, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
+    self, AlertNotice, COUNTED_OWNER, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject,
+    alert_job_key,
 };
-use crate::paging::delivery::{DeliveryService, DeliveryTable, Wakeups};
+use crate::paging::delivery::receipts::{self, Receipt};
+use crate::paging::delivery::{DeliveryService, DeliveryTable, Wakeups, quota};
 use crate::paging::oncall::hand_over;
 use crate::paging::{alerts, report};
 use crate::queues;
 use crate::queues::db::DEAD_LETTER_QUEUE;
 use crate::queues::job::{Envelope, JobFailure};
 use hubbub_auth::records::Account;
-use hubbub_notify::{SendOutcome, Target, Verdict};
+use hubbub_notify::{Quota, SendOutcome, Target, Verdict};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
-use hubbub_shared::protocol::delivery::DeliveryState;
+use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState};
 use hubbub_store::queue::{self, Job, Lease, envelope};
 use hubbub_store::{Error, HubLock};
 use std::collections::BTreeSet;
@@ -60,12 +62,14 @@ pub(super) struct Attempt {
     pub is_test: bool,
     /// The priority of a page, from 1 to 5. It is 1 for a follow-up, and otherwise 0.
     pub priority: u8,
-    /// The other pages that are bundled into this one.
+    /// The other pages or resolutions that are bundled into this one.
     pub bundled: Arc<[Lease]>,
     /// Set if the page is sent as an emergency message.
     pub emergency: Option<Box<EmergencyTimer>>,
     /// Whether the send has run out of time, so that the target may have received it after all.
     pub has_timed_out: bool,
+    /// Whether a private topic gets it without waking an iPhone, to keep the quota's reserve.
+    pub skips_wake_up: bool,
 }
 
 impl Attempt {
@@ -88,6 +92,7 @@ impl Attempt {
             bundled: Arc::default(),
             emergency: None,
             has_timed_out: false,
+            skips_wake_up: false,
         }
     }
 
@@ -150,38 +155,39 @@ impl<'a> Recorder<'a> {
         let mut working = BTreeSet::new();
         for (attempt, outcome) in attempts {
             let destination = attempt.destination.id;
+            let has_arrived = outcome.verdict == Verdict::Accepted && !outcome.is_partial;
+            if !has_arrived && working.remove(&destination) {
+                destinations::record_success(self.sql, &[destination])?;
+            }
+            if outcome.verdict != Verdict::Accepted {
+                self.record_failure(attempt, outcome)?;
+            } else if self.record_acceptance(attempt, outcome)? {
+                working.insert(destination);
+            }
+
+            if let Some(report) = outcome.quota
+                && let Some(quota) = self.quotas(attempt).first()
+            {
+                quota::correct(self.sql, quota, report, self.now)?;
+            }
             if let Some(target) = &outcome.moved_to {
                 self.move_destination(destination, target)?;
             }
-            if outcome.verdict == Verdict::Accepted {
-                if self
-                    .service
-                    .is_waiting(self.sql, &attempt.destination, attempt.claimed_at)?
-                {
-                    destinations::record_recovery(self.sql, &[destination], self.now)?;
-                    self.close(attempt, DeliveryState::Waiting, None)?;
-                } else {
-                    working.insert(destination);
-                    self.close(attempt, DeliveryState::Accepted, None)?;
-                }
-                let mut pages = self.close_bundle(attempt)?;
-                if attempt.is_page() && attempt.destination.person().is_some() {
-                    pages.extend(attempt.alert.as_ref().map(|notice| notice.record));
-                    report::db::add_pages(self.sql, &pages)?;
-                }
-                if let Some(timer) = attempt.emergency.clone() {
-                    timer.poll(self.sql, outcome.receipt.clone(), self.now)?;
-                    self.wakeups.add_queue(emergency::TIMER_QUEUE);
-                }
-                continue;
-            }
-
-            if working.remove(&destination) {
-                destinations::record_success(self.sql, &[destination])?;
-            }
-            self.record_failure(attempt, outcome)?;
         }
         destinations::record_success(self.sql, &Vec::from_iter(working))
+    }
+
+    /// Removes a job from the limits that its claim was charged to. Call this only if it has certainly
+    /// not been sent.
+    pub(super) fn refund(&mut self, attempt: &Attempt) -> Result<(), Error> {
+        if attempt.is_page() {
+            bundle::refund(self.sql, &attempt.destination)?;
+        }
+        if attempt.skips_wake_up {
+            return Ok(());
+        }
+        let quotas = self.quotas(attempt);
+        quota::refund(self.sql, &quotas, attempt.claimed_at)
     }
 
     /// Deletes a job that has become obsolete after `attempts` had begun.
@@ -251,10 +257,8 @@ impl<'a> Recorder<'a> {
         }
 
         self.close(attempt, DeliveryState::Failed, Some(reason))?;
-        if destinations::mark_failure_reported(self.sql, destination.id)? {
-            self.report_failure(destination, reason)?;
-        }
-        Ok(())
+        destinations::record_drop(self.sql, destination.id)?;
+        self.report_failure_once(destination, reason)
     }
 
     /// Fails the jobs with these ids because their destination's backlog is too large. The pages of
@@ -277,23 +281,76 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
+    fn quotas(&self, attempt: &Attempt) -> Vec<Quota> {
+        attempt.destination.target.quotas(&self.table.providers)
+    }
+
+    /// Records an attempt that the service has accepted. Returns `true` if that shows that the
+    /// destination works, which the caller must store.
+    fn record_acceptance(
+        &mut self,
+        attempt: &Attempt,
+        outcome: &SendOutcome,
+    ) -> Result<bool, Error> {
+        let destination = &attempt.destination;
+        let receipt = outcome
+            .receipt
+            .clone()
+            .filter(|_| destination.target.is_paid());
+        let is_in_topic = self
+            .service
+            .is_waiting(self.sql, destination, attempt.claimed_at)?;
+        let is_waiting = is_in_topic || receipt.is_some();
+        let state = if is_waiting {
+            DeliveryState::Waiting
+        } else {
+            DeliveryState::Accepted
+        };
+        let error = outcome.is_partial.then_some(outcome.response.as_str());
+        self.close(attempt, state, error)?;
+
+        if is_in_topic && !attempt.skips_wake_up {
+            destinations::record_recovery(self.sql, &[destination.id], self.now)?;
+        }
+        if let Some(error) = error
+            && destinations::record_partial_success(self.sql, destination.id, error)?
+        {
+            self.report_failure(destination, error)?;
+        }
+
+        let mut pages = self.close_bundle(attempt)?;
+        pages.extend(attempt.alert.as_ref().map(|notice| notice.record));
+        let is_for_person = destination.person().is_some();
+        if let Some(id) = receipt {
+            let receipt = Receipt {
+                id,
+                destination: destination.id,
+                pages,
+                is_for_person,
+            };
+            receipt.follow(self.sql, self.now)?;
+            self.wakeups.add_queue(receipts::TIMER_QUEUE);
+        } else if attempt.is_page() && is_for_person {
+            report::db::add_pages(self.sql, &pages)?;
+        }
+        if let Some(timer) = attempt.emergency.clone() {
+            timer.poll(self.sql, outcome.receipt.clone(), self.now)?;
+            self.wakeups.add_queue(emergency::TIMER_QUEUE);
+        }
+        Ok(!is_waiting && !outcome.is_partial)
+    }
+
     fn record_failure(&mut self, attempt: &Attempt, outcome: &SendOutcome) -> Result<(), Error> {
         let destination = attempt.destination.id;
         let error = outcome.response.as_str();
-        let pause = match outcome.verdict {
-            Verdict::Retry(Some(pause)) => pause,
-            _ => Duration::ZERO,
-        };
+        let pause = outcome.verdict.pause().unwrap_or_default();
         destinations::record_error(self.sql, destination, error, outcome.is_outage, pause)?;
         if attempt.is_page() {
             self.wakeups.add_queue(alerts::db::TIMER_QUEUE);
-            if !attempt.has_timed_out {
-                bundle::refund(self.sql, &attempt.destination)?;
-            }
         }
-        if let Some(notice) = &attempt.alert
-            && attempt.has_timed_out
-        {
+        if !attempt.has_timed_out {
+            self.refund(attempt)?;
+        } else if let Some(notice) = &attempt.alert {
             alerts::db::mark_unconfirmed(self.sql, notice.record)?;
         }
 
@@ -316,8 +373,15 @@ impl<'a> Recorder<'a> {
         // A follow-up is retried even after a rejection, or the target would keep showing the alert
         // as open.
         let is_follow_up = attempt.alert.is_some() && !attempt.is_page();
-        let is_worth_retrying = is_follow_up || matches!(outcome.verdict, Verdict::Retry(_));
-        let is_expired = attempt.attempts >= MIN_ATTEMPTS && age_ms >= MIN_RETRY_PERIOD_MS;
+        let is_refused = outcome.verdict == Verdict::Refused;
+        let is_worth_retrying =
+            is_follow_up || is_refused || matches!(outcome.verdict, Verdict::Retry(_));
+        // The jobs of a target that refuses all take turns, so each has few attempts.
+        let has_had_attempts = is_refused || attempt.attempts >= MIN_ATTEMPTS;
+        let is_expired = has_had_attempts && age_ms >= MIN_RETRY_PERIOD_MS;
+        if is_refused && !must_arrive {
+            self.report_failure_once(&attempt.destination, error)?;
+        }
         match outcome.verdict {
             Verdict::Gone => self.end_destination(attempt, error),
             _ if must_arrive || is_worth_retrying && !is_expired => {
@@ -442,14 +506,20 @@ impl<'a> Recorder<'a> {
         self.expedite_successor(attempt, notice)
     }
 
-    /// Deletes the pages that were bundled into an accepted page. Returns the ids of their records.
+    /// Deletes the jobs that were bundled into an accepted one. Returns the ids of their records.
     fn close_bundle(&mut self, attempt: &Attempt) -> Result<Vec<i64>, Error> {
         if attempt.bundled.is_empty() {
             return Ok(Vec::new());
         }
         let keys = queue::ack_keyed(self.sql, &attempt.bundled)?;
-        let alerts = Vec::from_iter(keys.iter().filter_map(|key| job::paged_alert(key)));
-        alerts::db::mark_bundled(self.sql, attempt.destination.id, &alerts)
+        let alerts = Vec::from_iter(keys.iter().filter_map(|key| job::alert_of_key(key)));
+        if attempt.is_page() {
+            // A brief fault has been resolved before its page is sent.
+            let key = |alert: &AlertId| alert_job_key(*alert, DeliveryReason::Resolved);
+            let keys = Vec::from_iter(alerts.iter().map(key));
+            destinations::reassign_jobs(self.sql, attempt.destination.id, &keys, COUNTED_OWNER)?;
+        }
+        alerts::db::mark_bundled(self.sql, attempt.destination.id, &alerts, attempt.is_page())
     }
 
     /// Releases the notification that was waiting behind a finished one.
@@ -465,7 +535,19 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    /// Tells a contact method's person, or else the admins, that a notification was lost.
+    /// Reports a failure, unless that has happened since the destination last worked.
+    fn report_failure_once(
+        &mut self,
+        destination: &Destination,
+        reason: &str,
+    ) -> Result<(), Error> {
+        if destinations::mark_failure_reported(self.sql, destination.id)? {
+            self.report_failure(destination, reason)?;
+        }
+        Ok(())
+    }
+
+    /// Tells a contact method's person, or else the admins, that a notification has not arrived.
     fn report_failure(&mut self, destination: &Destination, reason: &str) -> Result<(), Error> {
         let (owner, section) = match destination.purpose {
             Purpose::ContactMethod { .. } => ("your", "How I am reached"),
