@@ -20,6 +20,7 @@ use hubbub_shared::message::notification::{
 use hubbub_shared::names::{direct, display_name};
 use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::net::SocketAddr;
 
 /// Formats the line that confirms that a message was published.
@@ -134,16 +135,25 @@ pub fn emphasis(alert: Option<(u64, AlertState)>, priority: u8) -> u8 {
 
 /// Makes stored `messages` report the current state of their alerts, if the hub can tell it.
 pub async fn update_alerts(client: &Client, messages: &mut [Message]) {
-    if messages.iter().any(|message| alert_of(message).is_some())
-        && let Ok(unresolved) = client.alerts(None, AlertFilter::Unresolved).await
-    {
-        for message in messages {
-            let id = alert_of(message).map(|(id, _)| id);
-            match unresolved.alerts.iter().find(|alert| Some(alert.id) == id) {
-                Some(alert) => message.headers.set(alert::STATE, alert.state.as_str()),
-                None if id.is_none() || unresolved.truncated => {}
-                None => message.headers.set(alert::STATE, "resolved"),
-            }
+    let about_alerts = messages
+        .iter()
+        .filter(|message| alert_of(message).is_some());
+    let channels: HashSet<&str> = about_alerts.map(|message| &*message.channel).collect();
+    let pattern = match Vec::from_iter(channels)[..] {
+        [] => return,
+        [channel] => Some(channel),
+        _ => None,
+    };
+    let Ok(unresolved) = client.alerts(pattern, AlertFilter::Unresolved).await else {
+        return;
+    };
+
+    for message in messages {
+        let id = alert_of(message).map(|(id, _)| id);
+        match unresolved.alerts.iter().find(|alert| Some(alert.id) == id) {
+            Some(alert) => message.headers.set(alert::STATE, alert.state.as_str()),
+            None if id.is_none() || unresolved.truncated => {}
+            None => message.headers.set(alert::STATE, "resolved"),
         }
     }
 }

@@ -9,11 +9,13 @@ use hubbub_shared::{Code, ProtocolError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 /// The delay between two queries for an alert's state, and between two attempts of a command.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The longest pause for the rate limit that [`Client::change_alert`] accepts.
+const MAX_RATE_LIMIT_PAUSE: Duration = Duration::from_secs(60);
 
 /// Selects the alerts that [`Client::alerts`] lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -21,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 pub enum AlertFilter {
     /// Open and acknowledged alerts.
     Unresolved,
+    /// Alerts that are waiting for an acknowledgment.
+    Open,
     /// Resolved alerts that the hub still retains.
     Resolved,
     /// Alerts in any state.
@@ -151,8 +155,31 @@ impl Client {
         self.command("alert", args).await
     }
 
-    /// Lists the alerts of the readable channels that match `pattern`: your own and then the
-    /// others, each newest first. Without a pattern, lists those of all readable channels.
+    /// Runs the `alert` command with `args`, as one of a series: if the hub's rate limit rejects
+    /// it, waits as long as the hub asks, and sends it again.
+    ///
+    /// # Errors
+    /// Returns [`Error::Rejected`] if the hub refuses the change, or asks to wait for over a minute.
+    pub async fn change_alert(&self, args: impl Serialize) -> Result<AlertReply, Error> {
+        let mut waited = Duration::ZERO;
+        loop {
+            match self.command("alert", &args).await {
+                Err(Error::Rejected(error)) if error.code == Code::RateLimited => {
+                    let pause = error.retry_ms.map_or(POLL_INTERVAL, Duration::from_millis);
+                    waited += pause.max(Duration::from_millis(1));
+                    if waited > MAX_RATE_LIMIT_PAUSE {
+                        return Err(error.into());
+                    }
+                    rt::sleep(pause).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Lists all alerts of the readable channels that match `pattern`, however many requests that
+    /// takes: your own and then the others, each with the most urgent first. Without a pattern,
+    /// lists those of all readable channels.
     ///
     /// # Errors
     /// Returns [`Error::Rejected`] if the pattern is invalid.
@@ -161,8 +188,21 @@ impl Client {
         pattern: Option<&str>,
         filter: AlertFilter,
     ) -> Result<AlertsReply, Error> {
-        let args = json!({ "match": pattern, "state": filter });
-        self.call_with_retries("alerts", args).await
+        let mut args = json!({ "match": pattern, "state": filter });
+        let mut list: AlertsReply = self.call_with_retries("alerts", &args).await?;
+        while let Some(next) = list.next.take() {
+            args["after"] = next.into();
+            let page: AlertsReply = self.call_with_retries("alerts", &args).await?;
+            list.alerts.extend(page.alerts);
+            (list.next, list.truncated) = (page.next, page.truncated);
+        }
+
+        // An alert that was acknowledged between two requests has moved to a later page.
+        let mut seen = HashSet::new();
+        list.alerts.retain(|alert| seen.insert(alert.id));
+        list.alerts.sort_by_key(|alert| !alert.mine);
+        list.total = list.alerts.len() as u64;
+        Ok(list)
     }
 
     /// Returns the latest alert with this key, in any state, with its deliveries.

@@ -5,6 +5,7 @@ use hubbub_client::conversation::PageEvent;
 use hubbub_client::delivery::AlertReply;
 use hubbub_client::{Client, Error};
 use hubbub_console::ansi::plain_text;
+use hubbub_console::exit::Failure;
 use hubbub_shared::duration;
 use hubbub_shared::encoding::text::{pluralize, quoted, split_arguments};
 use hubbub_shared::message::Headers;
@@ -12,6 +13,7 @@ use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::command::Op;
 use serde_json::json;
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 /// The command that acknowledges all pages that the session has shown.
@@ -44,34 +46,57 @@ pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
     [summary, format!("acknowledge with {command}")]
 }
 
-/// Acknowledges the alerts with these `ids`. Returns a summary that counts the alerts that were
-/// acknowledged, were refused, or have fired again.
-pub(crate) async fn acknowledge(client: &Client, ids: BTreeSet<u64>) -> Result<String, Error> {
+/// Acknowledges the alerts with the `paged` ids, and removes each from the set once that has worked.
+/// Returns a summary that counts the alerts that were acknowledged or have fired again.
+///
+/// # Errors
+/// If the hub has refused any, or the connection has failed. The message has the same counts.
+pub(crate) async fn acknowledge(
+    client: &Client,
+    paged: &RefCell<BTreeSet<u64>>,
+) -> Result<String, Failure> {
+    let ids = paged.borrow().clone();
     let mut count = 0;
-    let mut refused = 0;
+    let mut left = ids.len();
     let mut successors = BTreeSet::new();
+    let mut last_error = None;
     for &id in &ids {
-        if let Some(alert) = client.alert_by_id(id).await? {
-            let args = json!({ "action": "ack", "channel": alert.channel, "alert_id": id });
-            match client.command::<AlertReply>("alert", args).await {
-                Ok(reply) => {
+        match acknowledge_one(client, id).await {
+            Ok(reply) => {
+                paged.borrow_mut().remove(&id);
+                left -= 1;
+                if let Some(reply) = reply {
                     count += u64::from(!reply.duplicate);
                     successors.extend(reply.alert.successor_id);
                 }
-                Err(Error::Rejected(_)) => refused += 1,
-                Err(error) => return Err(error),
+            }
+            Err(error @ Error::Rejected(_)) => last_error = Some(error),
+            Err(error) => {
+                last_error = Some(error);
+                break;
             }
         }
     }
 
     let mut outcome = format!("acknowledged {}", pluralize(count, "alert"));
-    if refused > 0 {
-        outcome += &format!("; the hub refused {refused}, see /alerts");
-    }
     if let new @ 1.. = successors.difference(&ids).count() {
         outcome += &format!("; {} fired again, see /alerts", pluralize(new, "alert"));
     }
-    Ok(outcome)
+    let Some(error) = last_error else {
+        return Ok(outcome);
+    };
+    let mut failure = Failure::from(error);
+    failure.message = format!("{outcome}; {left} failed: {}", failure.message);
+    Err(failure)
+}
+
+/// Acknowledges an alert. Returns `None` if it no longer exists.
+async fn acknowledge_one(client: &Client, id: u64) -> Result<Option<AlertReply>, Error> {
+    let Some(alert) = client.alert_by_id(id).await? else {
+        return Ok(None);
+    };
+    let args = json!({ "action": "ack", "channel": alert.channel, "alert_id": id });
+    client.change_alert(args).await.map(Some)
 }
 
 /// Expands `/ack [KEY]`, `/alert ack|resolve [KEY]` and `/silence TIME` to commands for `channel`,

@@ -14,8 +14,10 @@ use hubbub_console::exit::Failure;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::event::Request;
+use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 /// Maximum number of requests awaiting `/respond`. Beyond it, the oldest is dropped and its caller
@@ -69,8 +71,8 @@ pub(crate) struct SessionStream {
     amendments: VecDeque<Event>,
     /// The ids of the most recent stored direct messages.
     direct_ids: VecDeque<MessageId>,
-    /// The ids of the alerts that pages have named or counted since the last `/ack all`.
-    pub paged: BTreeSet<u64>,
+    /// The ids of the alerts that pages have named or counted, until `/ack all` acknowledges them.
+    pub paged: Rc<RefCell<BTreeSet<u64>>>,
     closed: bool,
     /// The error that the hub sent, if that was the most recent event. If the connection closes
     /// next, this error is reported as the reason.
@@ -117,7 +119,7 @@ impl SessionStream {
             pending_reconnect: None,
             amendments: VecDeque::new(),
             direct_ids: VecDeque::new(),
-            paged: BTreeSet::new(),
+            paged: Rc::default(),
             closed: false,
             last_error: None,
         }
@@ -448,8 +450,9 @@ impl SessionStream {
             Delivery::Message(message) if is_feed => {
                 let change = serde_json::from_str(message.data.get()).ok()?;
                 if let ConversationChange::Paged(page) = &change {
-                    self.paged.insert(page.alert_id);
-                    self.paged.extend(&page.more_ids);
+                    let mut paged = self.paged.borrow_mut();
+                    paged.insert(page.alert_id);
+                    paged.extend(&page.more_ids);
                 }
                 Some(StreamItem::Change(change))
             }

@@ -345,11 +345,11 @@ commands! {
         "cancel a scheduled message by its id, or by its channel and your key"
         [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)]
         AnyPermission + Scripts + SharedDatabase -> Done;
-    Route "route" [] "add|delete|test|retry SOURCE|ID [TARGET] [OPTION=VALUE…]"
+    Route "route" [] "add|set|delete|test|retry SOURCE|ID [TARGET] [OPTION=VALUE…]"
         "forward the messages of a channel or pattern to a target such as a webhook URL or \
-         mailto:ADDRESS; the options are priority=, hours=8-22 and tz=; test sends a test \
-         notification, and retry sends the waiting ones now"
-        [req("action", Choice(&["add", "delete", "test", "retry"])), opt("source", Word),
+         mailto:ADDRESS; the options are priority=, hours=8-22 and tz=; set changes a route; test sends a \
+         test notification, and retry sends the waiting ones now, also if the route has ended"
+        [req("action", Choice(&["add", "set", "delete", "test", "retry"])), opt("source", Word),
          opt("target", Word), opt("priority", Flag), opt("hours", Flag), opt("tz", Flag),
          opt("route_id", JsonOnly), opt("dry_run", JsonOnly)]
         Admin + SharedDatabase + RateLimited -> Route | Test | Done;
@@ -418,10 +418,12 @@ commands! {
          opt("key", Flag), opt("for", Flag), opt("title", Flag), opt("priority", Flag), opt("note", Flag),
          opt("text", RestOfLine), opt("headers", JsonOnly), opt("alert_id", JsonOnly)]
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Alert;
-    Alerts "alerts" ["list alerts"] "[PATTERN [KEY]] [state=unresolved|resolved|all]"
-        "list unresolved alerts; with a channel and KEY, or alert_id=, show one alert and its \
-         timeline"
-        [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag)]
+    Alerts "alerts" ["list alerts"] "[PATTERN [KEY]] [state=unresolved|open|resolved|all]"
+        "list unresolved alerts, yours and the most urgent first; with a channel and KEY, or \
+         alert_id=, show one alert and its timeline"
+        [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag),
+         opt("search", Flag), opt("mine", Flag), opt("paged", Flag), opt("limit", Flag),
+         opt("after", Flag)]
         AnyPermission + Scripts -> Alerts, ReadOnly;
     Report "report" [] "[POLICY] [month=MONTH] [from=DATE] [to=DATE] [tz=ZONE]"
         "count the alerts and pages of a month such as 2027-01, or from one day to another, by \

@@ -59,6 +59,12 @@ pub struct TargetStatus {
     pub state: TargetState,
     /// The number of deliveries that are queued or in progress.
     pub waiting: u64,
+    /// The number of deliveries that the hub has given up on.
+    #[serde(default)]
+    pub dropped: u64,
+    /// When it last did (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_dropped_at: Option<String>,
     /// When the target last accepted a delivery (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_success_at: Option<String>,
@@ -81,7 +87,7 @@ pub enum TargetState {
     Untested,
     /// The latest attempt succeeded.
     Ok,
-    /// The latest attempt failed, or the target's provider is not set.
+    /// The latest attempt failed, wholly or in part, or the target's provider is not set.
     Failing,
     /// The target responded that it no longer exists, so nothing is sent.
     Ended,
@@ -442,13 +448,14 @@ pub enum DeliveryState {
     Queued,
     /// An attempt failed, and another will follow.
     Retrying,
-    /// The notification is in a person's private topic, and no ntfy app has taken it yet.
+    /// No ntfy app has taken the notification from a person's private topic yet, or Twilio has not
+    /// reported yet whether a call or a text message has arrived.
     Waiting,
     /// The other service accepted the notification.
     Accepted,
-    /// The service accepted a page about another alert that counts this one, as in "37 more alerts".
+    /// The service accepted a notification about another alert that counts this one, as in "37 more alerts".
     Bundled,
-    /// The hub has stopped retrying.
+    /// The hub has stopped retrying, or a call or a text message has reached nobody.
     Failed,
     /// The notification became obsolete before it was accepted.
     Canceled,
@@ -475,11 +482,22 @@ pub struct AlertReply {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AlertsReply {
-    /// The caller's alerts and then the others, each newest first.
+    /// The caller's alerts and then the others. Within each, open ones precede acknowledged ones, by
+    /// priority and then newest first. Resolved ones follow, newest first.
     pub alerts: Vec<AlertInfo>,
-    /// Whether the list was truncated at a limit.
+    /// The number of alerts that match, on all pages.
+    #[serde(default)]
+    pub total: u64,
+    /// Whether the list continues on another page.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
+    /// The `after` that requests the next page, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+    /// Whether the request covers channels that the caller may not read, so that there may be other
+    /// alerts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restricted: bool,
 }
 
 /// A period during which some channels page nobody, and no route sends their messages.

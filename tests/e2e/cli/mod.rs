@@ -2,6 +2,7 @@
 //! line mode.
 
 mod accounts;
+mod alert_storms;
 mod alerts;
 mod bench;
 mod channel_args;

@@ -282,11 +282,14 @@ impl ChatSession {
             ParsedLine::AckPages => {
                 let client = self.client.clone();
                 let format = self.format;
-                let ids = std::mem::take(&mut self.stream.paged);
-                catch_errors(async move {
-                    let outcome = alerts::acknowledge(&client, ids).await?;
-                    Ok(ChatOutcome::output(ok_line(format, outcome)))
-                })
+                let paged = self.stream.paged.clone();
+                let outcome = async move {
+                    match alerts::acknowledge(&client, &paged).await {
+                        Ok(summary) => ChatOutcome::output(ok_line(format, summary)),
+                        Err(failure) => ChatOutcome::failed(failure),
+                    }
+                };
+                outcome.boxed_local()
             }
             ParsedLine::Quiet(quiet) => {
                 self.quiet = quiet;

@@ -232,7 +232,25 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             rows.row(&delivery_row(delivery, rows));
         }
     }
-    list_summary(&list.alerts, "alert", list.truncated, &[])
+
+    let mut summary = pluralize(list.total, "alert") + alerts_scope(list);
+    if (list.alerts.len() as u64) < list.total {
+        summary = format!("{} of {summary}", list.alerts.len());
+    }
+    if let Some(next) = &list.next {
+        summary += &format!("; for the next, add after={next}");
+    }
+    summary
+}
+
+/// Returns the words that qualify a statement about `list`, such as "no alerts", if the caller
+/// cannot see all channels. Otherwise returns an empty string.
+pub fn alerts_scope(list: &AlertsReply) -> &'static str {
+    if list.restricted {
+        " in the channels that you may read"
+    } else {
+        ""
+    }
 }
 
 fn delivery_row(delivery: &DeliveryInfo, rows: &RowWriter<'_>) -> String {

@@ -2,14 +2,14 @@
 
 use super::priority_name;
 use super::report::{self, ReportArgs};
-use crate::channel_args::translate_late;
+use super::selection::{Selection, unreadable};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
 use chrono::DateTime;
 use clap::{Args, Subcommand};
-use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryReason, PagingStatus};
-use hubbub_client::{AlertFilter, Client};
+use hubbub_client::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryReason, PagingStatus};
+use hubbub_client::{AlertFilter, Client, Error};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{print_error, print_notice, print_result};
@@ -20,14 +20,15 @@ use hubbub_console::units::parse_period;
 use hubbub_shared::Op;
 use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::encoding::text::delivery::alert_summary;
-use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::encoding::text::delivery::{alert_summary, alerts_scope};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::Notification;
-use hubbub_shared::names::{Pattern, display_name, quote, validate_channel_name};
-use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use hubbub_shared::names::{display_name, validate_channel_name};
+use serde_json::Value;
 use std::time::Duration;
+
+/// About the number of rows that a terminal shows at once.
+const SCREEN_ROWS: usize = 40;
 
 /// List, show, acknowledge or resolve alerts
 #[derive(Debug, Args)]
@@ -132,24 +133,6 @@ pub(crate) struct AckArgs {
     duration: Option<Duration>,
 }
 
-#[derive(Debug, Default, Args)]
-struct Selection {
-    /// A channel and the keys of its alerts, or the IDs of alerts. If only one alert fits, you can
-    /// omit its key, and to acknowledge it, also its channel
-    #[arg(value_name = "NAME")]
-    names: Vec<String>,
-    /// Select all your alerts, or those in the channels and patterns that you name. An alert is
-    /// yours if its escalation policy can page you
-    #[arg(long, short = 'a')]
-    all: bool,
-    /// With --all, also select the alerts of other people's policies
-    #[arg(long, requires = "all")]
-    include_others: bool,
-    /// Also add this note to the timeline
-    #[arg(long, value_name = "TEXT")]
-    note: Option<String>,
-}
-
 impl From<AckArgs> for AlertsArgs {
     fn from(args: AckArgs) -> Self {
         AlertsArgs {
@@ -199,142 +182,71 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
     Ok(())
 }
 
-/// Applies `action` to each selected alert. If the hub refuses one, continues with the others and
-/// fails at the end.
+/// Applies `action` to each selected alert. If the hub refuses one, continues with the others, and
+/// fails at the end with a count.
 async fn change(
     runner: &Runner<'_>,
     action: &str,
     selection: &Selection,
     duration: Option<Duration>,
 ) -> Result<(), Failure> {
-    let mut result = Ok(());
-    for mut args in select(runner, selection, action == "ack").await? {
+    let selected = selection.find(runner, action == "ack").await?;
+    let total = selected.len();
+    let mut done = 0;
+    let mut printed = Ok(());
+    let mut last_failure: Option<Failure> = None;
+    for mut args in selected {
         args["action"] = action.into();
-        args["for"] = duration.map(|it| format!("{}ms", it.as_millis())).into();
-        args["note"] = selection.note.clone().into();
-        match runner.call(Op::Alert, args).await {
-            Ok(reply) if action == "note" => print_note(runner.globals, &reply)?,
-            Ok(reply) => print_change(runner.globals, &reply)?,
-            Err(failure) if failure.exit != Exit::Rejected => return Err(failure),
+        if let Some(duration) = duration {
+            args["for"] = format!("{}ms", duration.as_millis()).into();
+        }
+        if let Some(note) = &selection.note {
+            args["note"] = note.as_str().into();
+        }
+
+        match send_change(runner, &args).await {
+            // A closed output, as with `| head`, must not leave the other alerts unchanged.
+            Ok(reply) => {
+                done += 1;
+                printed = printed.and_then(|()| match action {
+                    "note" => print_note(runner.globals, &reply),
+                    _ => print_change(runner.globals, &reply),
+                });
+            }
             Err(failure) => {
-                if let Err(earlier) = std::mem::replace(&mut result, Err(failure)) {
+                if let Some(earlier) = last_failure
+                    && earlier.message != failure.message
+                {
                     print_error(&earlier.message);
+                }
+                let is_refusal = failure.exit == Exit::Rejected;
+                last_failure = Some(failure);
+                if !is_refusal {
+                    break;
                 }
             }
         }
     }
-    result
-}
 
-/// Returns the arguments by which the `alert` command finds each selected alert.
-async fn select(
-    runner: &Runner<'_>,
-    selection: &Selection,
-    is_ack: bool,
-) -> Result<Vec<Value>, Failure> {
-    let Runner { globals, client } = runner;
-    let names = &selection.names;
-    let list = client.alerts(None, AlertFilter::Unresolved).await?;
-    let mut candidates: Vec<_> = list.alerts.iter().collect();
-    candidates.retain(|alert| !is_ack || alert.state == AlertState::Open);
-
-    if selection.all {
-        let mut patterns = Vec::new();
-        for name in names {
-            patterns.push(Pattern::parse(&translate_late(globals, name).await?)?);
+    let Some(mut failure) = last_failure else {
+        if total > SCREEN_ROWS {
+            print_notice(&format!("done for all {total} alerts"));
         }
-        candidates.retain(|it| names.is_empty() || patterns.iter().any(|p| p.matches(&it.channel)));
-        if !selection.include_others {
-            let others: Vec<_> = candidates.extract_if(.., |alert| !alert.mine).collect();
-            print_left(&others);
-        }
-        if list.truncated {
-            print_notice("the hub has more alerts than it can list, so some may remain");
-        } else if candidates.is_empty() {
-            print_notice("nothing changed");
-        }
-        return Ok(candidates.into_iter().map(occurrence).collect());
-    }
-    let Some((first, keys)) = names.split_first() else {
-        let others: Vec<_> = candidates.extract_if(.., |alert| !alert.mine).collect();
-        if candidates.is_empty() && !others.is_empty() {
-            let problem = "no alert of yours is open; to take another, use hubbub ack CHANNEL KEY";
-            return Err(rejection(problem, &others));
-        }
-        return Ok(vec![only_one(&candidates, list.truncated)?]);
+        return printed;
     };
-
-    // If the first name can be a channel or a key, prefer the channel. Only `ack` accepts a key
-    // without a channel, so that `resolve CHANNEL` never resolves an alert whose key is that name.
-    let is_key = is_ack && candidates.iter().any(|alert| alert.key == *first);
-    let is_listed = list.alerts.iter().any(|alert| alert.channel == *first);
-    if is_listed || !is_key && first.parse::<u64>().is_err() {
-        let channel = translate_late(globals, first).await?;
-        if keys.is_empty() {
-            return Ok(vec![json!({ "channel": channel })]);
-        }
-        let by_key = |key| json!({ "channel": channel, "key": key });
-        return Ok(keys.iter().map(by_key).collect());
+    if total > 1 {
+        let failed = total - done;
+        failure.message = format!("failed for {failed} of {total} alerts: {}", failure.message);
     }
-
-    let mut selected = Vec::new();
-    for name in names {
-        let mut found = candidates.clone();
-        found.retain(|alert| is_ack && alert.key == *name);
-        if !found.is_empty() {
-            selected.push(only_one(&found, list.truncated)?);
-        } else if let Ok(id) = name.parse()
-            && let Some(alert) = client.alert_by_id(id).await?
-        {
-            selected.push(occurrence(&alert));
-        } else {
-            let message = format!("found no alert {}; see hubbub alerts", quote(name));
-            return Err(Failure::rejected(message));
-        }
-    }
-    Ok(selected)
+    Err(failure)
 }
 
-fn occurrence(alert: &AlertInfo) -> Value {
-    json!({ "channel": alert.channel, "alert_id": alert.id })
-}
-
-/// Selects the only one of the `open` alerts. If there are several, the error lists them.
-fn only_one(open: &[&AlertInfo], is_truncated: bool) -> Result<Value, Failure> {
-    let problem = match open {
-        [alert] if !is_truncated => return Ok(occurrence(alert)),
-        [] if !is_truncated => "no alert is waiting for an acknowledgment",
-        _ => "several alerts are open; use hubbub ack CHANNEL KEY, or hubbub ack --all",
-    };
-    Err(rejection(problem, open))
-}
-
-/// Returns an error that lists the alerts among which the user may choose.
-fn rejection(problem: &str, alerts: &[&AlertInfo]) -> Failure {
-    let mut message = problem.to_owned();
-    for alert in alerts {
-        let row = format!("{} {}: {}", alert.channel, alert.key, text_cell(alert));
-        message += &format!("\n  {}", escape_text(&row));
+async fn send_change(runner: &Runner<'_>, args: &Value) -> Result<AlertReply, Failure> {
+    match runner.client.change_alert(args).await {
+        // The runner can log in as the operator.
+        Err(Error::Rejected(error)) if error.requires_login() => runner.call(Op::Alert, args).await,
+        reply => Ok(reply?),
     }
-    Failure::rejected(message)
-}
-
-/// Says which alerts `--all` leaves alone, because they are not the user's.
-fn print_left(others: &[&AlertInfo]) {
-    const MAX_CHANNELS: usize = 5;
-    if others.is_empty() {
-        return;
-    }
-    let channels = BTreeSet::from_iter(others.iter().map(|it| display_name(&it.channel)));
-    let mut channels = Vec::from_iter(channels);
-    if channels.len() > MAX_CHANNELS {
-        channels.splice(MAX_CHANNELS.., ["…"]);
-    }
-    print_notice(&format!(
-        "left {} of other people's policies alone, in {}; --include-others selects those too",
-        pluralize(others.len(), "alert"),
-        channels.join(", ")
-    ));
 }
 
 async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(), Failure> {
@@ -367,12 +279,29 @@ async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(),
         .left("OPENED", |alert| format_timestamp(&alert.opened_at))
         .left("TEXT", text_cell);
     print_result(globals.json, &list, |out| {
-        print_list(out, &table, empty_notice, list.truncated, &[])
+        let empty_notice = format!("{empty_notice}{}", alerts_scope(&list));
+        print_list(out, &table, &empty_notice, list.truncated, &[])?;
+        if list.alerts.len() > SCREEN_ROWS {
+            out.flush()?;
+            print_total(&list);
+        }
+        Ok(())
     })
 }
 
+/// Counts the alerts of a list whose first rows have scrolled out of view.
+fn print_total(list: &AlertsReply) {
+    let is_open = |alert: &&AlertInfo| alert.state == AlertState::Open;
+    let open = list.alerts.iter().filter(is_open).count();
+    let mut notice = format!("{} alerts{}", list.total, alerts_scope(list));
+    if open > 0 {
+        notice += &format!(", {open} of them open; the most urgent are at the top");
+    }
+    print_notice(&notice);
+}
+
 /// Returns the start of an alert's title and text. `hubbub alerts show` prints all of it.
-fn text_cell(alert: &AlertInfo) -> String {
+pub(super) fn text_cell(alert: &AlertInfo) -> String {
     const MAX_CHARS: usize = 80;
     let summary = alert_summary(alert);
     match summary.char_indices().nth(MAX_CHARS) {
@@ -409,18 +338,19 @@ async fn find(client: &Client, selector: &AlertKeyArgs) -> Result<AlertInfo, Fai
             {
                 return Ok(alert);
             }
-            only_key(channel, &list.alerts)?
+            only_key(channel, &list)?
         }
     };
     client.find_alert(channel, &key).await?.ok_or_else(|| {
-        let message = format!("{channel} has no alert {key}; see hubbub alerts --all");
+        let message = format!("found no alert {key} in {channel}; see hubbub alerts --all");
         Failure::rejected(escape_text(&message))
     })
 }
 
-fn only_key(channel: &str, unresolved: &[AlertInfo]) -> Result<String, Failure> {
-    let count = match unresolved {
+fn only_key(channel: &str, unresolved: &AlertsReply) -> Result<String, Failure> {
+    let count = match &unresolved.alerts[..] {
         [alert] => return Ok(alert.key.clone()),
+        [] if unresolved.restricted => return Err(unreadable(channel)),
         [] => "no",
         _ => "several",
     };

@@ -11,6 +11,7 @@ pub(crate) mod providers;
 mod report;
 pub(crate) mod rotations;
 pub(crate) mod routes;
+mod selection;
 pub(crate) mod silences;
 mod targets;
 

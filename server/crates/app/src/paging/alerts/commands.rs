@@ -7,6 +7,7 @@ use super::clock::elapsed_ms;
 use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
 use super::key::normalize_key;
+use super::list::{ListQuery, is_restricted};
 use super::ownership::Ownership;
 use super::responders::unseen_alert;
 use super::timeline;
@@ -29,7 +30,7 @@ use hubbub_net::logging::audit::Actor;
 use hubbub_notify::displayed_headers;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::{ClientName, HUB_ALERTS, Pattern, quote, strip_hash};
+use hubbub_shared::names::{ClientName, HUB_ALERTS, quote, strip_hash};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
@@ -43,8 +44,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The length to which lists shorten the text of an alert, in bytes.
-const LIST_TEXT_BYTES: usize = 300;
 /// The number of notifications that the timeline of an alert shows.
 const TIMELINE_ROWS: usize = 200;
 
@@ -71,18 +70,15 @@ impl AlertRef {
     }
 }
 
-fn ownership<'a>(call: &'a OwnedCall, table: &'a DeliveryTable) -> Ownership<'a> {
-    let principal = call.caller.principal();
-    Ownership::new(table, &call.server.access, principal, clock::timestamp())
-}
-
 /// Describes an alert with its timeline. If the caller may only publish to the channel, the content
 /// and the recipients are omitted.
 fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
     let table = call.server.delivery.table();
     let retries = db::next_retries(sql, &[alert.id])?;
     let mut info = describe(alert, &table, &retries, usize::MAX);
-    info.mine = ownership(call, &table).owns(sql, alert)?;
+    let principal = call.caller.principal();
+    let ownership = Ownership::new(&table, &call.server.access, principal, clock::timestamp());
+    info.mine = ownership.owns(sql, alert)?;
     info.successor_id = db::successor(sql, alert)?.map(|it| it.id as u64);
     if !call.may(Permission::Read, &alert.channel) {
         (info.title, info.text) = (None, String::new());
@@ -216,11 +212,6 @@ pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
 pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
     let command = &call.command();
     let pattern = optional_pattern(command, "match")?;
-    let states: &[bool] = match command.choice("state", &["unresolved", "resolved", "all"])? {
-        Some("resolved") => &[true],
-        Some("all") => &[false, true],
-        _ => &[false],
-    };
     let selector = match (command.number("alert_id")?, command.text("key")?, &pattern) {
         (Some(id), ..) => Some(AlertRef::Id(id as AlertId)),
         (None, Some(key), Some(channel)) if !channel.has_wildcards() => {
@@ -233,14 +224,22 @@ pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
         (None, None, _) => None,
     };
 
+    let is_restricted = is_restricted(&call, pattern.as_ref());
+    let query = ListQuery::parse(command, pattern)?;
     let max_bytes = lists::max_bytes(&call.caller)?;
     let read = call.query(move |sql, call| {
-        let mut alerts = snapshot(sql, |sql| match &selector {
-            Some(selector) => show(sql, call, selector).map(Vec::from_iter),
-            None => list(sql, call, pattern.as_ref(), states),
-        })?;
-        let truncated = lists::truncate(&mut alerts, max_bytes);
-        Ok(AlertsReply { alerts, truncated })
+        snapshot(sql, |sql| {
+            let Some(selector) = &selector else {
+                return query.read(sql, call, max_bytes);
+            };
+            let alerts = Vec::from_iter(show(sql, call, selector)?);
+            Ok(AlertsReply {
+                total: alerts.len() as u64,
+                restricted: is_restricted && alerts.is_empty(),
+                alerts,
+                ..AlertsReply::default()
+            })
+        })
     });
     read.await.map(Reply::Alerts)
 }
@@ -261,42 +260,6 @@ fn may_know(call: &OwnedCall, alert: &Alert) -> bool {
     call.may(Permission::Read, &alert.channel)
         || call.may(Permission::Write, &alert.channel)
             && transition::has_reported(alert, call.tenant())
-}
-
-/// Lists the readable alerts, the caller's own first. `states` holds, for each kind to list, whether
-/// it is resolved.
-fn list(
-    sql: &mut dyn Sql,
-    call: &OwnedCall,
-    pattern: Option<&Pattern>,
-    states: &[bool],
-) -> SqlResult<Vec<AlertInfo>> {
-    let accept = |channel: &str| {
-        pattern.is_none_or(|pattern| pattern.matches(channel))
-            && call.may(Permission::Read, channel)
-    };
-    let table = call.server.delivery.table();
-    let ownership = ownership(call, &table);
-    let mut ids = Vec::new();
-    for is_resolved in states {
-        // Another team's storm must not push the caller's alerts off the list.
-        for is_covered in [true, false] {
-            let room = lists::READ_ROWS - ids.len();
-            ids.extend(db::newest(sql, *is_resolved, room, |channel| {
-                accept(channel) && ownership.covers(channel) == is_covered
-            })?);
-        }
-    }
-
-    let alerts = db::load(sql, &ids)?;
-    let own = ownership.select(sql, &alerts)?;
-    let retries = db::next_retries(sql, &ids)?;
-    let mut list = Vec::from_iter(alerts.iter().map(|alert| AlertInfo {
-        mine: own.contains(&alert.id),
-        ..describe(alert, &table, &retries, LIST_TEXT_BYTES)
-    }));
-    list.sort_by_key(|alert| !alert.mine);
-    Ok(list)
 }
 
 async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {

@@ -11,6 +11,7 @@ pub(crate) mod escalation;
 mod group;
 pub(crate) mod key;
 pub(crate) mod links;
+mod list;
 pub(crate) mod outsiders;
 mod ownership;
 pub(crate) mod quota;

@@ -8,7 +8,6 @@ use hubbub_auth::AccessControl;
 use hubbub_broker::Principal;
 use hubbub_shared::Timestamp;
 use hubbub_store::{Error, Sql};
-use std::collections::HashSet;
 
 /// Tells the alerts of one principal from those of others.
 ///
@@ -62,47 +61,46 @@ impl<'a> Ownership<'a> {
         }
     }
 
-    /// Returns `true` if one of the principal's policies takes some of a channel's alerts.
-    pub(super) fn covers(&self, channel: &str) -> bool {
-        let mut followed =
-            (1..=5).filter_map(|it| self.table.policies.select(channel, it, self.now));
-        self.owns_all() || followed.any(|policy| self.is_own(policy))
-    }
-
     /// Returns `true` if `alert` is the principal's.
     pub(super) fn owns(&self, sql: &mut dyn Sql, alert: &Alert) -> Result<bool, Error> {
-        Ok(!self.select(sql, std::slice::from_ref(alert))?.is_empty())
+        if self.follows_own(&alert.channel, alert.priority) {
+            return Ok(true);
+        }
+        let paged = self.paged_among(sql, &[(alert.id, &alert.skipped)])?;
+        Ok(!paged.is_empty())
     }
 
-    /// Returns the ids of the principal's `alerts`.
-    pub(super) fn select(
+    /// Returns `true` if such an alert is the principal's, whomever it has paged.
+    pub(super) fn follows_own(&self, channel: &str, priority: u8) -> bool {
+        if *self.principal == Principal::Operator || !self.access.has_accounts() {
+            return true;
+        }
+        match self.table.policies.select(channel, priority, self.now) {
+            Some(policy) => self.is_own(policy),
+            None => !self.has_team || self.covers(channel),
+        }
+    }
+
+    /// Returns the `alerts` that have paged the principal. Each comes with its [`Alert::skipped`].
+    pub(super) fn paged_among(
         &self,
         sql: &mut dyn Sql,
-        alerts: &[Alert],
-    ) -> Result<HashSet<AlertId>, Error> {
-        let owns_all = self.owns_all();
-        let (named, others): (Vec<_>, Vec<_>) = alerts
-            .iter()
-            .partition(|alert| owns_all || self.follows_own(alert));
-
-        let mut ids = HashSet::from_iter(named.iter().map(|alert| alert.id));
-        if let Some(account) = self.principal.account()
-            && !others.is_empty()
-        {
-            ids.extend(paged_among(sql, self.access, &account.name, &others)?);
+        alerts: &[(AlertId, &str)],
+    ) -> Result<Vec<AlertId>, Error> {
+        match self.principal.account() {
+            Some(account) if !alerts.is_empty() => {
+                paged_among(sql, self.access, &account.name, alerts)
+            }
+            _ => Ok(Vec::new()),
         }
-        Ok(ids)
     }
 
-    fn owns_all(&self) -> bool {
-        *self.principal == Principal::Operator || !self.access.has_accounts()
-    }
-
-    fn follows_own(&self, alert: &Alert) -> bool {
-        match self.table.policy_of(alert, self.now) {
-            Some(policy) => self.is_own(policy),
-            None => !self.has_team || self.covers(&alert.channel),
-        }
+    /// Returns `true` if one of the principal's policies takes some of a channel's alerts.
+    fn covers(&self, channel: &str) -> bool {
+        let policies = &self.table.policies;
+        (1..=5)
+            .filter_map(|priority| policies.select(channel, priority, self.now))
+            .any(|policy| self.is_own(policy))
     }
 
     fn is_own(&self, policy: &Policy) -> bool {

@@ -30,7 +30,11 @@ pub struct Skip {
 impl Skip {
     /// Returns the recipients that an alert's escalations have skipped, oldest first.
     pub fn all(alert: &Alert) -> Vec<Skip> {
-        serde_json::from_str(&alert.skipped).unwrap_or_default()
+        Skip::parse_all(&alert.skipped)
+    }
+
+    fn parse_all(skipped: &str) -> Vec<Skip> {
+        serde_json::from_str(skipped).unwrap_or_default()
     }
 
     /// Returns `true` if the recipient may read the alert, and is still paged in open clients.
@@ -96,7 +100,7 @@ pub fn ack_denial(
     if denial.is_some()
         && authorize(Permission::Read).is_ok()
         && let Some(name) = login.and_then(Login::account)
-        && !paged_among(sql, access, name, &[alert])?.is_empty()
+        && !paged_among(sql, access, name, &[(alert.id, &alert.skipped)])?.is_empty()
     {
         return Ok(None);
     }
@@ -104,22 +108,23 @@ pub fn ack_denial(
 }
 
 /// Returns the ids of the `alerts` that have paged the account `name`, if only in open clients.
+/// Each is given by its id and its [`Alert::skipped`].
 pub(super) fn paged_among(
     sql: &mut dyn Sql,
     access: &AccessControl,
     name: &str,
-    alerts: &[&Alert],
+    alerts: &[(AlertId, &str)],
 ) -> Result<Vec<AlertId>, Error> {
     // Earlier pages were for a deleted account of the same name.
     let reused_at = access.cache().account(name).map(|it| it.name_reused_at);
     let since = reused_at.flatten().unwrap_or(Timestamp::EPOCH);
-    let ids = Vec::from_iter(alerts.iter().map(|alert| alert.id));
+    let ids = Vec::from_iter(alerts.iter().map(|(id, _)| *id));
     let mut paged = db::paged_among(sql, &ids, &fold_case(name), since)?;
 
-    for alert in alerts {
-        let mut skips = Skip::all(alert).into_iter();
+    for (id, skipped) in alerts {
+        let mut skips = Skip::parse_all(skipped).into_iter();
         if skips.any(|skip| skip.recipient == *name && skip.rings() && skip.at > since) {
-            paged.push(alert.id);
+            paged.push(*id);
         }
     }
     Ok(paged)
