@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
   alertCard,
-  filterAlerts,
+  hasAllOwnOpen,
   latestPerAlert,
   rememberAlert,
 } from "../../server/web/core/alerts.js";
@@ -71,20 +71,11 @@ test("a late reply neither reopens an alert nor shortens its text", () => {
   assert.deepEqual(alerts.get(7), { ...ALERT, state: "resolved" });
 });
 
-test("the filter needs all its words, and puts the most urgent open alert first", () => {
-  const alerts = [
-    { ...ALERT, id: 1, priority: 5, state: "acked" },
-    { ...ALERT, id: 2, priority: 3, channel: "shop", headers: { tags: "host=db1" } },
-    { ...ALERT, id: 3, priority: 4, title: "Zürich" },
-  ];
-  const found = (filter) => filterAlerts(alerts, filter).map(({ id }) => id);
-  assert.deepEqual(["", " OPS  disk", "zurich", "shop zurich"].map(found), [
-    [3, 2, 1],
-    [3, 1],
-    [3],
-    [],
-  ]);
-  assert.deepEqual(found("db1"), [2]);
+test("a first page that is full of the user's open alerts may lack some", () => {
+  const [open, acked] = ["open", "acked"].map((state) => ({ ...ALERT, mine: true, state }));
+  assert.equal(hasAllOwnOpen({ alerts: [open, open], truncated: true }), false);
+  assert.equal(hasAllOwnOpen({ alerts: [open, acked], truncated: true }), true);
+  assert.equal(hasAllOwnOpen({ alerts: [open, open] }), true);
 });
 
 test("a response says whose pages it has stopped, and what it has left", () => {
@@ -94,7 +85,7 @@ test("a response says whose pages it has stopped, and what it has left", () => {
     const { text, isExpected } = describeOutcome({}, action, replies, [], left);
     return [text, isExpected];
   };
-  assert.deepEqual(outcome("ack", [own, own], [own, foreign, foreign]), [
+  assert.deepEqual(outcome("ack", [own, own], { own: 1, others: 2 }), [
     "You acknowledged 2 alerts. Still open: 1 of yours and 2 of other people's.",
     true,
   ]);
@@ -102,7 +93,7 @@ test("a response says whose pages it has stopped, and what it has left", () => {
     "You acknowledged “disk full” in ops. It is not yours, so whoever it was paging is told.",
     false,
   ]);
-  assert.deepEqual(outcome("resolve", [own, foreign], [foreign]), [
+  assert.deepEqual(outcome("resolve", [own, foreign], { own: 0, others: 1 }), [
     "You resolved 2 alerts. Still unresolved: 1 of other people's.",
     true,
   ]);

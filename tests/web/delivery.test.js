@@ -375,20 +375,13 @@ test("a new connection restores the pages of its account", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   globalThis.document = { hidden: true };
   t.after(() => delete globalThis.document);
-  const alerts = [
-    { deliveries: [{ person: "dan" }, { policy: "ops", person: "bob" }] },
-    { skipped: [{ recipient: "dan", obstacle: "silenced" }] },
-    { skipped: [{ recipient: "dan", obstacle: "no-contact-method" }] },
-    ...Array(200).fill({ mine: false, priority: 5 }),
-  ].map((alert, id) => ({ id, state: "open", mine: true, priority: 4, ...alert }));
-  const request = async (_, args) => ({ alerts: args ? [alerts[args.alert_id]] : alerts });
+  const alerts = Array.from({ length: 200 }, (_, id) => ({ id, priority: id === 150 ? 5 : 4 }));
+  const request = async (_, { paged }) => ({ alerts: paged ? alerts : [] });
   const state = { connection: { isOnline: true }, user: { account: "dan" } };
 
   await new Promise((emit) =>
     new DeliveryController({ state, on() {}, emit }, { request }).handleReady(),
   );
-  assert.deepEqual(
-    state.delivery.pages.map(({ alert_id }) => alert_id),
-    [2],
-  );
+  assert.equal(state.delivery.pages.length, 200);
+  assert.equal(state.delivery.pages[0].alert_id, 150);
 });

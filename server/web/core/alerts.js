@@ -9,7 +9,6 @@
 /** @import { AlertInfo } from "./protocol.js" */
 
 import { sanitize } from "../lib/sanitize.js";
-import { searchForm } from "../lib/text.js";
 import { isDirectChannel } from "./names.js";
 
 /**
@@ -64,22 +63,12 @@ export function rememberAlert(alerts, news) {
 }
 
 /**
- * Returns the alerts that contain every word of a filter. Open ones come first, the most urgent at
- * the top.
- * @param {DeepReadonly<AlertInfo[]>} alerts
- * @param {string} filter
+ * Whether the first page of the unresolved alerts has all of the user's open ones, which rank first.
+ * @param {{ alerts: AlertInfo[], truncated?: boolean }} page
  */
-export function filterAlerts(alerts, filter) {
-  const words = filter.split(/\s+/).map(searchForm);
-  const matching = alerts.filter(({ title, text, channel, key, policy, headers }) => {
-    const content = searchForm([title, text, channel, key, policy, headers?.tags].join(" "));
-    return words.every((word) => content.includes(word));
-  });
-  return matching.sort((a, b) => urgencyOf(b) - urgencyOf(a));
+export function hasAllOwnOpen({ alerts, truncated }) {
+  return !truncated || alerts.some(({ mine, state }) => !mine || state !== "open");
 }
-
-/** @param {DeepReadonly<AlertInfo>} alert */
-const urgencyOf = ({ state, priority }) => (state === "open" ? priority : 0);
 
 /**
  * Returns the alert that a message is about, with its state at that time.

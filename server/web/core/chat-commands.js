@@ -32,13 +32,20 @@ export const describeAlert = ({ title, text, channel }) =>
   `“${singleLine(title || text, MAX_SUMMARY_LENGTH)}” in ${channelTitle(channel)}`;
 
 /**
+ * Returns the words that qualify "no alerts" for a user who cannot read all channels.
+ * @param {boolean | undefined} isRestricted
+ */
+export const scopeOf = (isRestricted) => (isRestricted ? " in the channels that you can read" : "");
+
+/**
  * Returns the alert that `/ack` means. Unless there is exactly one, throws an error for the user.
  * @param {AlertInfo[]} alerts The unresolved ones.
  * @param {string} name An alert's number, key or channel. Without one, the alert is that of the
  *   current channel, or else the one that pages the user.
- * @param {{ channel: string | undefined, pagedIds: number[] }} situation
+ * @param {{ channel: string | undefined, pagedIds: number[], restricted?: boolean }} situation
+ *   `restricted` means that the user cannot read all channels.
  */
-export function chooseAlert(alerts, name, { channel, pagedIds }) {
+export function chooseAlert(alerts, name, { channel, pagedIds, restricted }) {
   const open = alerts.filter(({ state }) => state === "open");
   const here = open.filter((alert) => alert.channel === channel);
   const choices = name
@@ -51,7 +58,7 @@ export function chooseAlert(alerts, name, { channel, pagedIds }) {
   if (found[0] && found.length === 1) return found[0];
 
   if (found.length) throw new Error(`Several alerts are open. Which one?${listAlerts(found)}`);
-  if (!open.length) throw new Error("No alert needs an acknowledgment.");
+  if (!open.length) throw new Error(`No alert${scopeOf(restricted)} needs an acknowledgment.`);
   const problem = name
     ? `No open alert matches “${name}”.`
     : "No alert is open here or is paging you.";

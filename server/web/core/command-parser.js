@@ -34,7 +34,7 @@ const REPEATABLE_OPTIONS = ["expect", "warn", "header", "exclude"];
 /** Replaces {@link OPTIONS} for commands whose options are positional arguments elsewhere. */
 const OPTIONS_BY_COMMAND = new Map([
   ["alert", ["key", "for", "title", "priority", "note"]],
-  ["alerts", ["state", "alert_id"]],
+  ["alerts", ["state", "alert_id", "search", "mine", "paged", "limit", "after"]],
   [
     "monitor",
     [

@@ -51,11 +51,12 @@ const CONNECTION_LOST = { code: DISCONNECTED, message: "connection lost before t
 /** An error reply from the hub, or a {@link DISCONNECTED} error. */
 export class ProtocolError extends Error {
   /** @param {ErrorBody} body */
-  constructor({ code, reason, setting, message }) {
+  constructor({ code, reason, setting, message, retry_ms }) {
     super(message);
     this.code = code;
     this.reason = reason;
     this.setting = setting;
+    this.retryMs = retry_ms ?? undefined;
   }
 }
 

@@ -1,5 +1,6 @@
 // Looks up accounts and their display names in `state.people`. Performs no I/O.
 
+/** @import { ReadonlyState } from "./app.js" */
 /** @import { PersonInfo, TokenInfo } from "./protocol.js" */
 
 import { singleLine } from "../lib/text.js";
@@ -125,3 +126,10 @@ export const HOW_TO_END_LOGIN =
  */
 export const otherSessions = (state, tokens) =>
   tokens.filter((it) => it.kind === "session" && !it.current && isOwnAccount(state, it.account));
+
+/**
+ * Whether the hub has accounts, and has admitted the user without a login.
+ * @param {ReadonlyState} state
+ */
+export const isVisitor = ({ serverAddresses, user, hasToken, needsSetup }) =>
+  serverAddresses !== null && !user.account && !hasToken && !needsSetup;

@@ -2,7 +2,10 @@
 //
 // See docs/reference/protocol.md. Timestamps are ISO 8601 strings.
 
-/** @typedef {{ code: string, reason?: string, setting?: string, message: string }} ErrorBody */
+/**
+ * @typedef {{ code: string, reason?: string, setting?: string, message: string,
+ *   retry_ms?: number | null }} ErrorBody
+ */
 /** @typedef {{ re: number, ok?: unknown, error?: ErrorBody }} Reply `re` is the command's ID. */
 
 /**
@@ -45,7 +48,7 @@
  * }} RequestEvent
  */
 /** @typedef {{ event: "notice", code: string, message: string, channel?: string }} NoticeEvent */
-/** @typedef {ErrorBody & { event: "closing", retry_ms?: number | null }} ClosingEvent */
+/** @typedef {ErrorBody & { event: "closing" }} ClosingEvent */
 /**
  * @typedef {ChannelMessageEvent | DirectMessageEvent | RequestEvent | NoticeEvent | ClosingEvent
  *   | AmendedEvent} HubEvent
@@ -183,8 +186,9 @@
  * @property {string | null} [used_at]
  * @property {string} [used_from] An IP address.
  * @property {string | null} [expires_at]
+ * @property {string} [warning] What it cannot do despite its scopes, and why.
  */
-/** @typedef {{ who: string, subject: string, access: string, by?: string }} Rule */
+/** @typedef {{ who: string, subject: string, access: string, by?: string, warning?: string }} Rule */
 /** @typedef {{ target: string, reason: string, until?: string | null, by?: string }} Ban */
 /**
  * @typedef {object} AccessInfo
@@ -203,6 +207,8 @@
  * @property {string} target With its secret parts masked.
  * @property {"unverified" | "untested" | "ok" | "failing" | "ended"} state
  * @property {number} waiting
+ * @property {number} dropped
+ * @property {string} [last_dropped_at]
  * @property {string} [added_by]
  * @property {string} [last_success_at]
  * @property {string} [last_error]
@@ -441,7 +447,7 @@
  */
 /** @typedef {{ target: string, for?: string, reason?: string, dry_run?: boolean }} BanArgs */
 /** @typedef {{ token?: string, expires_at?: string, warning?: string }} NewToken */
-/** @typedef {{ of?: string, label?: string, expires?: string, can?: string }} TokenArgs */
+/** @typedef {{ of?: string, label?: string, expires?: string, can?: string, dry_run?: boolean }} TokenArgs */
 /** @typedef {{ label?: string, uses?: string, expires?: string, channels?: string }} InviteArgs */
 /**
  * @typedef {{ token: string, name?: string, password?: string, display_name?: string }} SignupArgs
@@ -513,8 +519,9 @@
  *   { alert: AlertInfo, duplicate?: boolean }
  * >} alert
  * @property {Command<
- *   { state?: "resolved" | "all", alert_id?: number, match?: string, key?: string },
- *   { alerts: AlertInfo[], truncated?: boolean }
+ *   { state?: "unresolved" | "open" | "resolved" | "all", alert_id?: number, match?: string,
+ *     key?: string, search?: string, mine?: boolean, paged?: boolean, limit?: number, after?: string },
+ *   { alerts: AlertInfo[], total: number, truncated?: boolean, next?: string, restricted?: boolean }
  * >} alerts
  * @property {Command<Partial<Rule>>} allow
  * @property {Command<BanArgs, { warning?: string }>} ban
@@ -577,9 +584,9 @@
  *   { from?: string, for?: string }, { rotations: RotationInfo[], truncated?: boolean }
  * >} rotations
  * @property {Command<
- *   RouteArgs & { action: "add" | "delete" | "test" | "retry", route_id?: number },
+ *   RouteArgs & { action: "add" | "set" | "delete" | "test" | "retry", route_id?: number },
  *   RouteReply & { results: TestResult[] }
- * >} route The result has `results` after `test`, and the other fields after `add`.
+ * >} route The result has `results` after `test`, and the other fields after `add` and `set`.
  * @property {Command<NoArgs, { routes: RouteInfo[], truncated?: boolean }>} routes
  * @property {Command<
  *   Omit<Content, "data"> & { data: unknown, channel: string, at: string, key?: string },

@@ -14,16 +14,20 @@ import { displayName } from "./people.js";
  *   people's pages have stopped.
  * @property {number[]} successors The open alerts that have followed resolved ones.
  */
+/**
+ * The numbers of the user's and of other people's alerts that a bulk action could still change.
+ * @typedef {{ own: number, others: number }} Remainder
+ */
 
 /**
  * @param {ReadonlyState} state
  * @param {AlertArgs["action"]} action
  * @param {{ alert: AlertInfo, duplicate?: boolean }[]} replies
  * @param {string[]} errors The messages of the commands that have failed.
- * @param {AlertInfo[]} left The alerts that a bulk action could have changed too.
+ * @param {Remainder} [left]
  * @returns {Outcome}
  */
-export function describeOutcome(state, action, replies, errors = [], left = []) {
+export function describeOutcome(state, action, replies, errors = [], left) {
   const verb = action === "ack" ? "acknowledged" : "resolved";
   const total = replies.length + errors.length;
   const changed = replies.filter(({ duplicate }) => !duplicate).length;
@@ -56,7 +60,7 @@ export function describeOutcome(state, action, replies, errors = [], left = []) 
     sentences.push(`${formatNumber(successors.length)} have fired again, and new ones are open.`);
   }
   if (errors.length) sentences.push(`${formatNumber(errors.length)} failed: ${errors[0]}`);
-  if (left.length) sentences.push(describeLeft(action, left));
+  if (left?.own || left?.others) sentences.push(describeLeft(action, left));
   const isExpected = changed === total && !hasInterrupted;
   return { text: sentences.join(" "), isExpected, successors };
 }
@@ -64,12 +68,11 @@ export function describeOutcome(state, action, replies, errors = [], left = []) 
 /**
  * Says what a bulk action has left: "Still open: 2 of yours and 5 of other people's."
  * @param {AlertArgs["action"]} action
- * @param {AlertInfo[]} left
+ * @param {Remainder} left
  */
-function describeLeft(action, left) {
-  const own = left.filter(({ mine }) => mine).length;
+function describeLeft(action, { own, others }) {
   const parts = [];
   if (own) parts.push(`${formatNumber(own)} of yours`);
-  if (own < left.length) parts.push(`${formatNumber(left.length - own)} of other people's`);
+  if (others) parts.push(`${formatNumber(others)} of other people's`);
   return `Still ${action === "ack" ? "open" : "unresolved"}: ${parts.join(" and ")}.`;
 }

@@ -12,7 +12,7 @@ import {
   PAGE_TITLES,
   showsConversation,
 } from "../core/names.js";
-import { conversationName } from "../core/people.js";
+import { conversationName, isVisitor } from "../core/people.js";
 import { totalCounts } from "../core/unread.js";
 import { $, query } from "../lib/dom.js";
 import { formatNumber, formatTime, localizeTimes } from "../lib/format.js";
@@ -100,6 +100,7 @@ export class Shell {
     on("warning", (text) => this.#showWarning(text));
     on("accountChanged", () => this.#showWarning(""));
     $("#warning button").onclick = () => this.#showWarning("");
+    $("#visitor button").onclick = () => actions.session.promptLogin();
     $("#connect-script").onclick = () => actions.scripts.prompt(nameOf(state.current.key));
     $("#mute").onclick = () => actions.sync.toggleMute();
     $("#join").onclick = () => actions.navigation.open(state.current.key);
@@ -164,6 +165,7 @@ export class Shell {
     this.#chart.render();
     this.#scriptDialog.render();
     this.signupForm.render();
+    $("#visitor").hidden = !isVisitor(this.#state);
     this.#renderHeader();
     this.#renderTitle();
     this.#renderBanner();

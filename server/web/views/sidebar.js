@@ -78,15 +78,12 @@ const openAlerts = ({ delivery }) =>
  * @param {ReadonlyState} state
  */
 function renderOpenAlerts(state) {
-  const { items, isTruncated } = state.delivery.unresolved;
-  // The user's alerts are listed first.
-  const hasMore = isTruncated && items.at(-1)?.mine;
-  const count = openAlerts(state).length;
+  const count = state.delivery.ownOpenCount ?? openAlerts(state).length;
   if (!count) return null;
   return h(
     "span",
     { class: "count" },
-    `${formatNumber(count)}${hasMore ? "+" : ""}`,
+    formatNumber(count),
     h("span", { class: "visually-hidden" }, ` open alert${count === 1 ? "" : "s"}`),
   );
 }

@@ -180,7 +180,7 @@ fn web_client_manages_alerts_monitors_routes_and_devices() {
     chromium
         .args([url(&hub, ""), hub.token()])
         .arg(axe.get_program());
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 13);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 14);
 }
 
 #[test]
@@ -205,6 +205,18 @@ fn teams_share_the_list_of_alerts_and_read_the_report() {
         .args([url(&hub, ""), hub.token()])
         .arg(program(AXE).get_program());
     assert_eq!(collect_lines(Program::start(chromium)).len(), 6);
+}
+
+#[test]
+#[ignore = "slow system test"]
+fn web_client_shows_only_what_it_knows_about_alerts() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = browser_script(&web_script("storm.py"));
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(program(AXE).get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 7);
 }
 
 #[test]
@@ -253,6 +265,16 @@ fn invited_colleague_signs_up_and_every_view_is_accessible() {
         .args([url(&hub, ""), hub.token()])
         .arg(axe.get_program());
     assert_eq!(collect_lines(Program::start(chromium)).len(), 8);
+}
+
+#[test]
+#[ignore = "system test"]
+fn useless_token_and_harmful_logout_are_pointed_out() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = script_in("chromium", &web_script("consequences.py"));
+    chromium.args([url(&hub, ""), hub.token()]);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 3);
 }
 
 #[test]

@@ -11,14 +11,14 @@
 /** @import { RotationInfo, RouteArgs, RouteInfo, SilenceArgs, SilenceInfo } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 
-import { errorMessage } from "../../lib/format.js";
+import { errorMessage, formatNumber } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
-import { alertOf, rememberAlert } from "../alerts.js";
-import { DISCONNECTED, hasCode } from "../connection.js";
+import { alertOf, hasAllOwnOpen, rememberAlert } from "../alerts.js";
+import { DISCONNECTED, hasCode, ProtocolError } from "../connection.js";
 import { adminTabOf, isDeliveryPage } from "../names.js";
-import { hasPaged } from "../notifications.js";
 import { describeOutcome } from "../responses.js";
 import { localZone } from "../schedules.js";
+import { AlertListController, fetchAlertPages } from "./alert-list.js";
 
 /**
  * The last reply to a list command.
@@ -27,13 +27,19 @@ import { localZone } from "../schedules.js";
  * @property {T[]} items
  * @property {boolean} isLoaded
  * @property {boolean} isTruncated
+ * @property {number} [total] The number of items in the hub, if it counts them.
+ * @property {boolean} [isRestricted] Whether there may be items that the user cannot read.
  * @property {string} [error] Why the last request failed. Only the list's own page displays it.
  */
 /**
  * @typedef {object} DeliveryData
  * @property {Map<number, KnownAlert>} alerts By ID: the unresolved alerts, and those on display.
- * @property {Listing<AlertInfo>} unresolved
- * @property {Listing<AlertInfo>} resolved
+ * @property {Listing<AlertInfo>} unresolved The first page: the user's own and the most urgent.
+ * @property {number | null} ownOpenCount The number of the user's open alerts, if that page lacks some.
+ * @property {Listing<AlertInfo>} own The user's alerts on the page Alerts.
+ * @property {Listing<AlertInfo>} others Other people's alerts on that page.
+ * @property {{ alertId: number, text: string } | null} note What the user has typed on an alert's
+ *   page. It is sent with their next change of that alert, whichever button makes it.
  * @property {Listing<AlertInfo>} selected The alert in the URL, with its deliveries.
  * @property {Listing<SilenceInfo>} silences
  * @property {Listing<MonitorInfo>} monitors
@@ -64,11 +70,15 @@ const MESSAGE_REFRESH_DELAY_MS = 1000;
 /** How long the outcome of a response is displayed, if all went as expected. */
 const OUTCOME_DURATION_MS = 8000;
 
-const MAX_PAGES = 1000;
+/** How many alerts a bulk action changes between two reports of its progress. */
+const PROGRESS_STEP = 50;
+/** The longest pause for the hub's rate limit that a response accepts. */
+const MAX_RATE_LIMIT_PAUSE_MS = 60_000;
+
+/** The hub's limit on unresolved alerts. */
+const MAX_PAGES = 20_000;
 /** How many pages a reload checks, with one request each. */
 const MAX_PAGE_CHECKS = 20;
-/** How many open alerts a new connection checks for pages, with one request each. */
-const MAX_PAGE_LOOKUPS = 100;
 
 const DUTY_PAGES = ["oncall", "policy", "rotation", "contacts"];
 
@@ -88,11 +98,20 @@ const pageOf = ({ id, channel, title, text, priority }) => ({
   priority,
 });
 
+/**
+ * @param {PageEvent} a
+ * @param {PageEvent} b
+ */
+const worstFirst = (a, b) => b.priority - a.priority;
+
 /** @returns {DeliveryData} */
 export const createDeliveryData = () => ({
   alerts: new Map(),
   unresolved: emptyListing(),
-  resolved: emptyListing(),
+  ownOpenCount: null,
+  own: emptyListing(),
+  others: emptyListing(),
+  note: null,
   selected: emptyListing(),
   silences: emptyListing(),
   monitors: emptyListing(),
@@ -125,6 +144,10 @@ export class DeliveryController {
   /** @type {Set<number>} The watched alerts that have yet to be looked up. */
   #stale = new Set();
   #isLookingUp = false;
+  /** The number of bulk actions in progress. A reload for each change would hold them up. */
+  #bulkActions = 0;
+  /** The latest reload that a message has caused. */
+  #messageRefresh = Promise.resolve();
 
   /**
    * @param {Store} store
@@ -133,6 +156,7 @@ export class DeliveryController {
   constructor(store, connection) {
     this.#store = store;
     this.#connection = connection;
+    this.list = new AlertListController(store, connection);
     store.on("paged", (page) => this.#addPage(page));
     store.on("silencesChanged", () => this.#refreshSoon());
   }
@@ -181,6 +205,7 @@ export class DeliveryController {
     const { state } = this.#store;
     if (state.user.account !== this.#account) state.delivery = createDeliveryData();
     this.#account = state.user.account;
+    this.list.invalidate();
     this.refresh({ isComplete: true });
     // The next connection tries again, and an alert that repeats pages again.
     this.#restorePages().catch(() => {});
@@ -190,6 +215,7 @@ export class DeliveryController {
   handleRoute() {
     const { state } = this.#store;
     state.delivery.selected = emptyListing();
+    if (state.delivery.note?.alertId !== state.alertsView.id) state.delivery.note = null;
     state.delivery.othersContacts = emptyListing();
     // An editor must not start from an outdated record.
     if (state.page === "policy") state.delivery.policies = emptyListing();
@@ -261,9 +287,7 @@ export class DeliveryController {
     const counted = (page.more_ids ?? [])
       .filter((id) => !known.has(id))
       .map((id) => ({ alert_id: id, channel: "", summary: "Loading…", priority: 0 }));
-    delivery.pages = [...others, page, ...counted]
-      .sort((a, b) => b.priority - a.priority)
-      .slice(0, MAX_PAGES);
+    delivery.pages = [...others, page, ...counted].sort(worstFirst).slice(0, MAX_PAGES);
     this.#refreshSoon();
   }
 
@@ -272,24 +296,20 @@ export class DeliveryController {
     const { state } = this.#store;
     const { account } = state.user;
     if (!account) return;
-    const { alerts } = await this.fetchAlerts();
-    const candidates = alerts
-      .filter((alert) => alert.state === "open")
-      .sort((a, b) => Number(b.mine) - Number(a.mine) || b.priority - a.priority)
-      .slice(0, MAX_PAGE_LOOKUPS);
-    // They appear together, or "Acknowledge all" would miss those that are still loading.
-    const details = await Promise.all(candidates.map(({ id }) => this.fetchAlert(id)));
+    const { alerts } = await fetchAlertPages(this.#connection, { state: "open", paged: true });
     if (state.user.account !== account) return;
-    for (const alert of details) {
-      if (alert?.state === "open" && hasPaged(alert, account)) this.#addPage(pageOf(alert));
-    }
+    const restored = new Set(alerts.map(({ id }) => id));
+    const newer = state.delivery.pages.filter(({ alert_id }) => !restored.has(alert_id));
+    state.delivery.pages = [...alerts.map(pageOf), ...newer].sort(worstFirst);
     this.#store.emit("change");
   }
 
   #refreshSoon() {
-    this.#messageTimer ??= setTimeout(() => {
+    this.#messageTimer ??= setTimeout(async () => {
+      // In a storm, a reload can take longer than the delay.
+      await this.#messageRefresh;
       this.#messageTimer = undefined;
-      this.refresh();
+      if (!this.#bulkActions) this.#messageRefresh = this.refresh();
     }, MESSAGE_REFRESH_DELAY_MS);
   }
 
@@ -315,52 +335,89 @@ export class DeliveryController {
    * @param {readonly Readonly<Pick<AlertInfo, "id" | "channel">>[]} alerts
    * @param {object} options
    * @param {string} [options.duration] The time after which an acknowledged alert reopens, such as `2h`.
-   * @param {string} [options.note]
    * @param {boolean} [options.isBulk] Whether the outcome says which alerts are left.
    */
-  async respond(action, alerts, { duration, note, isBulk = alerts.length > 1 } = {}) {
+  async respond(action, alerts, { duration, isBulk = alerts.length > 1 } = {}) {
     const { state } = this.#store;
     const replies = [];
     const errors = [];
-    for (const { id, channel: known } of alerts) {
-      try {
-        const channel = known || (await this.fetchAlert(id))?.channel;
-        if (!channel) throw new Error("There is no such alert.");
-        replies.push(
-          await this.changeAlert({ action, channel, alert_id: id, for: duration, note }),
-        );
-      } catch (error) {
-        if (alerts.length === 1) throw error;
-        errors.push(errorMessage(error));
+    if (isBulk) this.#bulkActions++;
+    try {
+      for (const [index, { id, channel: known }] of alerts.entries()) {
+        if (index && index % PROGRESS_STEP === 0) this.#showProgress(index, alerts.length);
+        try {
+          const channel = known || (await this.fetchAlert(id))?.channel;
+          if (!channel) throw new Error("There is no such alert.");
+          replies.push(await this.changeAlert({ action, channel, alert_id: id, for: duration }));
+        } catch (error) {
+          if (alerts.length === 1) throw error;
+          errors.push(errorMessage(error));
+        }
       }
+    } finally {
+      if (isBulk) this.#bulkActions--;
     }
 
-    const chosen = new Set(alerts.map(({ id }) => id));
-    const left = (isBulk ? state.delivery.unresolved.items : []).filter(
-      (alert) => !chosen.has(alert.id) && (action === "resolve" || alert.state === "open"),
-    );
+    if (isBulk) this.list.shrink();
+    const left = isBulk ? await this.#countLeft(action).catch(() => undefined) : undefined;
     const outcome = describeOutcome(state, action, replies, errors, left);
     const isObvious = outcome.isExpected && !isBulk;
     this.#showOutcome(isObvious ? null : outcome);
   }
 
   /**
+   * @param {number} done
+   * @param {number} total
+   */
+  #showProgress(done, total) {
+    const text = `Working: ${formatNumber(done)} of ${formatNumber(total)} alerts. Keep this page open.`;
+    this.#store.state.delivery.outcome = { text, isExpected: false, successors: [] };
+  }
+
+  /**
+   * Counts the alerts that an action could still change.
+   * @param {"ack" | "resolve"} action
+   */
+  async #countLeft(action) {
+    const state = action === "ack" ? "open" : "unresolved";
+    return { own: await this.#count(state, true), others: await this.#count(state, false) };
+  }
+
+  /**
+   * @param {"open" | "unresolved"} state
+   * @param {boolean} mine
+   */
+  async #count(state, mine) {
+    return (await this.#connection.request("alerts", { state, mine, limit: 1 })).total;
+  }
+
+  /**
    * Starts the next step of an alert's policy, and says so.
    * @param {Readonly<Pick<AlertInfo, "id" | "channel">>} alert
-   * @param {string} [note]
    */
-  async escalate({ id, channel }, note) {
-    await this.changeAlert({ action: "escalate", channel, alert_id: id, note });
+  async escalate({ id, channel }) {
+    await this.changeAlert({ action: "escalate", channel, alert_id: id });
     const text = "The next step is being paged. The alert is open until somebody acknowledges it.";
     this.#showOutcome({ text, isExpected: true, successors: [] });
   }
 
   /**
-   * @param {Readonly<Pick<AlertInfo, "id" | "channel">>} alert
-   * @param {string} note
+   * Records what the user has typed as a note on an alert.
+   * @param {number} alertId
+   * @param {string} text
    */
-  async addNote({ id, channel }, note) {
-    await this.#execute("alert", { action: "note", channel, alert_id: id, note });
+  typeNote(alertId, text) {
+    this.#store.state.delivery.note = { alertId, text };
+  }
+
+  /**
+   * Adds the typed note to an alert, and changes nothing else.
+   * @param {Readonly<Pick<AlertInfo, "id" | "channel">>} alert
+   */
+  async addNote({ id, channel }) {
+    if (!this.#store.state.delivery.note?.text.trim()) return;
+    await this.changeAlert({ action: "note", channel, alert_id: id });
+    this.refresh();
   }
 
   /** @param {Outcome | null} outcome */
@@ -374,14 +431,37 @@ export class DeliveryController {
     this.refresh();
   }
 
-  /** @param {AlertArgs} args */
+  /**
+   * Changes an alert, and adds the note that has been typed for it.
+   * @param {AlertArgs} args
+   */
   async changeAlert(args) {
-    const { alerts } = this.#store.state.delivery;
-    const reply = await this.#connection.request("alert", args);
-    rememberAlert(alerts, reply.alert);
+    const { delivery } = this.#store.state;
+    const typed = delivery.note?.alertId === args.alert_id ? delivery.note : null;
+    const reply = await this.#sendChange({ ...args, note: typed?.text.trim() || undefined });
+    if (delivery.note === typed) delivery.note = null;
+    rememberAlert(delivery.alerts, reply.alert);
     this.#refreshSoon();
     this.#store.emit("change");
     return reply;
+  }
+
+  /**
+   * Runs `alert`. If the hub's rate limit rejects it, waits as long as the hub asks, and tries again.
+   * @param {AlertArgs} args
+   */
+  async #sendChange(args) {
+    const deadline = Date.now() + MAX_RATE_LIMIT_PAUSE_MS;
+    while (true) {
+      try {
+        return await this.#connection.request("alert", args);
+      } catch (error) {
+        const isLimited = error instanceof ProtocolError && error.code === "rate-limited";
+        const pauseMs = isLimited ? error.retryMs : undefined;
+        if (pauseMs === undefined || Date.now() + pauseMs > deadline) throw error;
+        await new Promise((resolve) => setTimeout(resolve, pauseMs));
+      }
+    }
   }
 
   /**
@@ -393,7 +473,7 @@ export class DeliveryController {
   }
 
   /**
-   * Lists alerts, by default the unresolved ones, and records their state.
+   * Lists one page of alerts, by default of the unresolved ones, and records their state.
    * @param {Commands["alerts"]["args"]} [filter]
    */
   async fetchAlerts(filter) {
@@ -403,8 +483,13 @@ export class DeliveryController {
     return reply;
   }
 
+  /** Lists all open alerts, however many pages they fill. */
+  fetchOpenAlerts() {
+    return fetchAlertPages(this.#connection, { state: "open" });
+  }
+
   /**
-   * Returns the newest alerts of a channel, including resolved ones.
+   * Returns the unresolved alerts of a channel, and then its newest resolved ones.
    * @param {string} channel
    */
   async fetchAlertsOf(channel) {
@@ -477,9 +562,13 @@ export class DeliveryController {
     await this.#execute("monitor", { action: "delete", channel });
   }
 
-  /** @param {RouteArgs} route */
-  addRoute(route) {
-    return this.#execute("route", { ...route, action: "add" });
+  /**
+   * Adds a route, or changes the one with this `id`.
+   * @param {RouteArgs} route
+   * @param {number} [id]
+   */
+  saveRoute(route, id) {
+    return this.#execute("route", { ...route, action: id ? "set" : "add", route_id: id });
   }
 
   /** @param {number} id */
@@ -496,7 +585,7 @@ export class DeliveryController {
   }
 
   /**
-   * Sends a route's waiting deliveries now.
+   * Sends a route's waiting deliveries now, and resumes it if it has ended.
    * @param {number} id
    */
   async retryRoute(id) {
@@ -526,8 +615,8 @@ export class DeliveryController {
     if (page === "alerts" && alertsView.id) {
       const reply = this.fetchAlerts({ alert_id: alertsView.id });
       requests.push(load(delivery.selected, "alerts", reply));
-    } else if (page === "alerts" && alertsView.showsResolved) {
-      requests.push(load(delivery.resolved, "alerts", this.fetchAlerts({ state: "resolved" })));
+    } else if (page === "alerts" && !("report" in query)) {
+      requests.push(this.list.load());
     } else if (query.admin === "routes" && isAdmin) {
       requests.push(load(delivery.routes, "routes", request("routes")));
     }
@@ -558,13 +647,15 @@ export class DeliveryController {
   /** Fetches the unresolved alerts, and ends the pages that no longer need an acknowledgment. */
   async #loadAlerts() {
     const { delivery } = this.#store.state;
+    /** @type {Set<PageEvent>} */
+    const ended = new Set();
     /**
      * @param {PageEvent} page
      * @param {AlertInfo | undefined} alert
      */
     const updatePage = (page, alert) => {
       if (alert?.state === "open") Object.assign(page, pageOf(alert));
-      else delivery.pages = delivery.pages.filter((other) => other !== page);
+      else ended.add(page);
     };
     // The list may be truncated, so the alerts of the worst pages are looked up one by one.
     const unchecked = delivery.pages.slice(MAX_PAGE_CHECKS);
@@ -577,6 +668,7 @@ export class DeliveryController {
     await Promise.all([load(delivery.unresolved, "alerts", pendingList), ...checks]);
 
     const list = await pendingList.catch(() => null);
+    delivery.pages = delivery.pages.filter((page) => !ended.has(page));
     if (!list) return;
     const listed = new Map(list.alerts.map((alert) => [alert.id, alert]));
     for (const id of knownBefore) {
@@ -586,10 +678,16 @@ export class DeliveryController {
     const mayHaveChanged = (id) => !listed.has(id) && delivery.alerts.get(id)?.state !== "resolved";
     this.#lookUp([...this.#watched.keys()].filter(mayHaveChanged));
 
+    // An alert that has paged the user is theirs.
+    const isComplete = hasAllOwnOpen(list);
     for (const page of unchecked) {
       const alert = listed.get(page.alert_id);
-      if (alert || !list.truncated) updatePage(page, alert);
+      if (alert || isComplete) updatePage(page, alert);
     }
+    delivery.pages = delivery.pages.filter((page) => !ended.has(page));
+    delivery.ownOpenCount = isComplete
+      ? null
+      : await this.#count("open", true).catch(() => delivery.ownOpenCount);
   }
 
   /** @param {string} person The user's account. */
@@ -611,7 +709,7 @@ export class DeliveryController {
  * @template {string} Key
  * @param {Listing<T>} listing
  * @param {Key} key The reply's field that contains the items.
- * @param {Promise<Record<NoInfer<Key>, T[]> & { truncated?: boolean }>} pendingReply
+ * @param {Promise<Record<NoInfer<Key>, T[]> & { truncated?: boolean, restricted?: boolean }>} pendingReply
  */
 async function load(listing, key, pendingReply) {
   try {
@@ -619,6 +717,7 @@ async function load(listing, key, pendingReply) {
     listing.items = reply[key];
     listing.isLoaded = true;
     listing.isTruncated = reply.truncated ?? false;
+    listing.isRestricted = reply.restricted ?? false;
     listing.error = undefined;
   } catch (error) {
     if (!hasCode(error, DISCONNECTED)) listing.error = errorMessage(error);

@@ -65,9 +65,10 @@ export class SetupController {
     const channel = firstChannel(this.#store.state);
     const key = TEST_PAGE_KEY;
     // Reporting an unresolved alert again would not page.
-    const unresolved = await request("alerts", { match: channel });
-    const previous = unresolved.alerts.find((alert) => alert.key === key);
-    if (previous) await request("alert", { action: "resolve", channel, alert_id: previous.id });
+    const [previous] = (await request("alerts", { match: channel, key })).alerts;
+    if (previous && previous.state !== "resolved") {
+      await request("alert", { action: "resolve", channel, alert_id: previous.id });
+    }
     const text = "This is a test page";
     await request("alert", { action: "open", channel, key, text, priority: "5" });
     const [alert] = (await request("alerts", { match: channel, key })).alerts;

@@ -164,10 +164,9 @@ export class SlashCommandController {
     const { delivery } = this.#controllers;
     const { state } = this.#store;
     const { channel } = state.current;
-    const { alerts, truncated } = await delivery.fetchAlerts();
-    if (truncated) throw new Error("Too many alerts are open. Choose one on the page Alerts.");
+    const { alerts, restricted } = await delivery.fetchOpenAlerts();
     const pagedIds = state.delivery.pages.map(({ alert_id }) => alert_id);
-    const chosen = chooseAlert(alerts, name, { channel, pagedIds });
+    const chosen = chooseAlert(alerts, name, { channel, pagedIds, restricted });
 
     const reply = await delivery.changeAlert({
       action: "ack",

@@ -1,6 +1,6 @@
 // The page of one alert, with its actions and its timeline.
 
-/** @import { Actions, ReadonlyState } from "../../core/app.js" */
+/** @import { Actions, ReadonlyState, ViewContext } from "../../core/app.js" */
 /** @import { MonitorInfo } from "../../core/protocol.js" */
 /** @import { Alert } from "./alerts.js" */
 /** @import { Step } from "./descriptions.js" */
@@ -9,7 +9,7 @@
 
 import { hasOpened } from "../../core/monitors.js";
 import { alertUrl, monitorUrl } from "../../core/names.js";
-import { displayName, fullName } from "../../core/people.js";
+import { displayName, fullName, isVisitor } from "../../core/people.js";
 import { parseTags } from "../../lib/emoji.js";
 import { formatDate, formatDateTime, formatExactTime, pluralize } from "../../lib/format.js";
 import { MAX_PAYLOAD_LENGTH, sanitize } from "../../lib/sanitize.js";
@@ -31,60 +31,39 @@ const ACK_DURATIONS = { "30m": "30 min", "2h": "2 h", "8h": "8 h", "1d": "1 day"
 /** The hub's limit, which it counts in bytes. */
 const MAX_NOTE_LENGTH = 1024;
 
-/** The field for a note, which is added by itself or with a change of the alert. */
-class NoteForm {
-  #draft = { text: "" };
-  #task = new Task();
-
-  /**
-   * Runs a command with the note that has been typed, if any, and then empties the field.
-   * @param {(note: string | undefined) => Promise<void>} command
-   */
-  async sendWith(command) {
-    const { text } = this.#draft;
-    await command(text.trim() || undefined);
-    if (this.#draft.text === text) this.#draft.text = "";
-  }
-
-  /**
-   * @param {Alert} alert
-   * @param {Actions["delivery"]} delivery
-   */
-  render(alert, delivery) {
-    const submit = () =>
-      this.#task.run(() =>
-        this.sendWith(async (note) => {
-          if (note) await delivery.addNote(alert, note);
-        }),
-      );
-    const props = { placeholder: "What you found or did", maxlength: MAX_NOTE_LENGTH };
-    return form(
-      { submit, className: "note-form" },
-      inline(input(this.#draft, "text", "Note", props), submitButton("Add note", "")),
-      alert.state !== "resolved" && hint(HINTS.alert.note),
-      this.#task.render(),
-    );
-  }
+/**
+ * Renders the field for a note, which is added by itself or with a change of the alert.
+ * @param {ViewContext} context
+ * @param {Alert} alert
+ * @param {Task} task
+ */
+function renderNoteForm({ state, actions: { delivery } }, alert, task) {
+  const draft = { text: state.delivery.note?.text ?? "" };
+  /** @param {Event} event */
+  const oninput = ({ target }) =>
+    delivery.typeNote(alert.id, /** @type {HTMLInputElement} */ (target).value);
+  const props = { placeholder: "What you found or did", maxlength: MAX_NOTE_LENGTH, oninput };
+  return form(
+    { submit: () => task.run(() => delivery.addNote(alert)), className: "note-form" },
+    inline(input(draft, "text", "Note", props), submitButton("Add note", "")),
+    alert.state !== "resolved" && hint(HINTS.alert.note),
+    task.render(),
+  );
 }
 
 /**
  * @param {Alert} alert
  * @param {Actions["delivery"]} delivery
- * @param {NoteForm} notes
  * @returns {RecordAction[]}
  */
-function actionsFor(alert, delivery, notes) {
+function actionsFor(alert, delivery) {
   /**
    * @param {"ack" | "resolve"} action
    * @param {string} [duration]
    */
-  const respond = (action, duration) => () =>
-    notes.sendWith((note) => delivery.respond(action, [alert], { duration, note }));
+  const respond = (action, duration) => () => delivery.respond(action, [alert], { duration });
   const resolve = { label: "Resolve", run: respond("resolve") };
-  const escalate = {
-    label: "Escalate now",
-    run: () => notes.sendWith((note) => delivery.escalate(alert, note)),
-  };
+  const escalate = { label: "Escalate now", run: () => delivery.escalate(alert) };
   const others = alert.can_escalate ? [escalate, resolve] : [resolve];
   if (alert.state !== "open") return alert.state === "acked" ? others : [];
 
@@ -186,7 +165,7 @@ export function alertPage(context, redraw) {
   let chart;
   const summary = new RecordList();
   const details = new AlertDetails();
-  const notes = new NoteForm();
+  const noteTask = new Task();
   const back = h("nav", { class: "tabs" }, h("a", { href: "/?alerts" }, "All alerts"));
 
   /**
@@ -221,16 +200,24 @@ export function alertPage(context, redraw) {
       ),
       !alert.mine && alert.state === "open" && hint(HINTS.alert.notYours),
     ],
-    actions: actionsFor(alert, delivery, notes),
+    actions: actionsFor(alert, delivery),
   });
 
   return () => {
     const { selected } = state.delivery;
     const [alert] = selected.items;
     const record = summary.render(selected, describe, [
-      "There is no such alert. It may have been deleted, or you may not have access to it.",
+      isVisitor(state)
+        ? "Log in to see this alert."
+        : "There is no such alert. It may have been deleted, or you may not have access to it.",
     ]);
-    const top = renderSection("Alert", null, back, record, alert && notes.render(alert, delivery));
+    const top = renderSection(
+      "Alert",
+      null,
+      back,
+      record,
+      alert && renderNoteForm(context, alert, noteTask),
+    );
     if (!alert) return { content: [top] };
 
     const steps = timelineOf(state, alert).map((step, index, all) =>

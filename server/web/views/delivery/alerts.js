@@ -1,17 +1,18 @@
 // The list of alerts, which begins with the user's own, and the list of silences.
 
 /** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
+/** @import { AlertGroup } from "../../core/controllers/alert-list.js" */
 /** @import { AlertInfo, SilenceInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Badge } from "./descriptions.js" */
 /** @import { Page } from "./pane.js" */
 /** @import { RecordAction, RecordData } from "./record-list.js" */
 
-import { filterAlerts } from "../../core/alerts.js";
+import { scopeOf } from "../../core/chat-commands.js";
 import { alertUrl } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { parseTags } from "../../lib/emoji.js";
-import { formatDateTime, formatMoment, formatNumber } from "../../lib/format.js";
+import { formatDateTime, formatMoment, formatNumber, pluralize } from "../../lib/format.js";
 import { plainText } from "../../lib/markdown.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { joinLines, singleLine } from "../../lib/text.js";
@@ -154,10 +155,14 @@ class AlertSelection {
   /** @type {Set<number>} */
   #ids = new Set();
   #task = new Task();
+  /** @type {AlertGroup | null} The group that is being loaded in order to select it. */
+  #loadingGroup = null;
+  #state;
   #delivery;
 
   /** @param {ViewContext} context */
-  constructor({ actions }) {
+  constructor({ state, actions }) {
+    this.#state = state;
     this.#delivery = actions.delivery;
   }
 
@@ -177,23 +182,41 @@ class AlertSelection {
   /**
    * Renders the checkbox that selects a group of alerts.
    * @param {string} label
-   * @param {Alert[]} alerts
+   * @param {AlertGroup} group
    */
-  renderToggle(label, alerts) {
-    const checked = alerts.length > 0 && alerts.every(({ id }) => this.#ids.has(id));
+  renderToggle(label, group) {
+    const { items, isTruncated } = this.#state.delivery[group];
+    const isSelected =
+      items.length > 0 && !isTruncated && items.every(({ id }) => this.#ids.has(id));
     const onchange = () => {
-      for (const { id } of alerts) {
-        if (checked) this.#ids.delete(id);
-        else this.#ids.add(id);
-      }
+      if (!isSelected) return this.#selectAll(group);
+      for (const { id } of items) this.#ids.delete(id);
     };
-    const props = { type: "checkbox", checked, disabled: !alerts.length, onchange };
+    const checked = isSelected || this.#loadingGroup === group;
+    const props = { type: "checkbox", checked, disabled: !items.length, onchange };
     return h("label", { class: "select-all" }, h("input", props), label);
   }
 
-  /** @param {Alert[]} alerts Those that match the filter. The buttons change no others. */
-  renderBar(alerts) {
-    const own = alerts.filter(({ mine }) => mine);
+  /**
+   * Selects a whole group, including the alerts that have yet to be loaded.
+   * @param {AlertGroup} group
+   */
+  async #selectAll(group) {
+    if (this.#state.delivery[group].isTruncated) {
+      this.#loadingGroup = group;
+      await this.#delivery.list.extend(group, Infinity);
+      this.#loadingGroup = null;
+    }
+    // If the request has failed, a part must not pass for the whole.
+    const { items, isTruncated } = this.#state.delivery[group];
+    if (isTruncated) return;
+    for (const { id } of items) this.#ids.add(id);
+  }
+
+  /** Renders the buttons, which change only the selected alerts that match the filter. */
+  renderBar() {
+    const { own, others } = this.#state.delivery;
+    const alerts = [...own.items, ...others.items];
     const selected = alerts.filter(({ id }) => this.#ids.has(id));
     const open = selected.filter(({ state }) => state === "open");
     const foreign = selected.filter(({ mine }) => !mine).length;
@@ -209,7 +232,7 @@ class AlertSelection {
     return h(
       "div",
       { class: "selection-bar", "aria-busy": this.#task.isPending && "true" },
-      this.renderToggle(own.length < alerts.length ? "Select all of yours" : "Select all", own),
+      this.renderToggle(others.items.length ? "Select all of yours" : "Select all", "own"),
       foreign > 0 &&
         h("span", { class: "warn" }, `Includes ${formatNumber(foreign)} of other people's`),
       open.length > 0 &&
@@ -221,9 +244,27 @@ class AlertSelection {
   }
 }
 
+/**
+ * Says why the user's list is empty. All is clear only if a connected client can read every channel.
+ * @param {ReadonlyState} state
+ * @param {string} filter
+ */
+function describeEmpty({ connection, delivery: { own, others }, alertsView }, filter) {
+  if (others.items.length) return ["None of these alerts are yours."];
+  if (!connection.isOnline) return ["The alerts are unknown until the hub is connected again."];
+  const scope = scopeOf(own.isRestricted);
+  if (filter.trim()) return [`No alerts${scope} match the filter.`];
+  if (alertsView.showsResolved) return [`No alerts${scope} have been resolved recently.`];
+  return own.isRestricted
+    ? [`Nothing is unresolved${scope}. Other channels may have alerts.`]
+    : ALL_CLEAR;
+}
+
 /** @type {Page} */
 export function alertListPage(context, redraw) {
   const { state } = context;
+  const { list } = context.actions.delivery;
+  list.reset();
   const filter = { text: "" };
   const ownList = new RecordList();
   const othersList = new RecordList();
@@ -233,50 +274,53 @@ export function alertListPage(context, redraw) {
 
   /** @param {boolean} showsResolved */
   function renderAlerts(showsResolved) {
-    const listing = showsResolved ? state.delivery.resolved : state.delivery.unresolved;
-    const matching = filterAlerts(listing.items, filter.text);
-    const own = matching.filter(({ mine }) => mine);
-    const others = matching.filter(({ mine }) => !mine);
-    const canSelect = !showsResolved && listing.items.length > 1;
+    const { own, others, unresolved } = state.delivery;
+    const canSelect = !showsResolved && unresolved.items.length > 1;
     /** @param {Alert} alert */
     const describe = (alert) => ({
       ...alertRecord(context, alert),
       selection: canSelect ? selection.checkboxOf(alert) : undefined,
     });
 
-    let emptyContent = showsResolved ? ["No alerts have been resolved recently."] : ALL_CLEAR;
-    if (others.length) emptyContent = ["None of these alerts are yours."];
-    else if (listing.items.length) emptyContent = ["No alerts match the filter."];
-    // The hub lists the user's alerts first, so a truncation affects the last group.
-    const isTruncated = listing.isTruncated && !others.length;
     return h(
       "div",
       { class: "alert-list" },
-      canSelect && selection.renderBar(matching),
-      ownList.render({ ...listing, items: own, isTruncated }, describe, emptyContent),
-      others.length > 0 &&
+      canSelect && selection.renderBar(),
+      ownList.render(own, describe, describeEmpty(state, filter.text), (count) =>
+        list.extend("own", count),
+      ),
+      others.items.length > 0 &&
         h(
           "section",
           { class: "others", "aria-label": "Other people's alerts" },
-          h("h3", {}, `Other people's alerts (${formatNumber(others.length)})`),
+          h("h3", {}, `Other people's alerts (${formatNumber(others.total ?? 0)})`),
           !showsResolved && hint(HINTS.alert.others),
-          canSelect && selection.renderToggle("Select these", others),
-          othersList.render({ ...listing, items: others, error: undefined }, describe, []),
+          canSelect && selection.renderToggle("Select these", "others"),
+          othersList.render(others, describe, [], (count) => list.extend("others", count)),
         ),
     );
   }
 
+  /** @param {Event} event */
+  const oninput = ({ target }) => {
+    filter.text = /** @type {HTMLInputElement} */ (target).value;
+    list.setSearch(filter.text);
+  };
+
   return () => {
     const { showsResolved } = state.alertsView;
     const tabs = renderAlertTabs(showsResolved ? "Resolved" : "Unresolved");
-    const props = { type: "search", placeholder: "Filter", class: "field alert-filter" };
+    const props = { type: "search", placeholder: "Filter", class: "field alert-filter", oninput };
     const silenceList = silences.render(
       state.delivery.silences,
       (silence) => silenceRecord(context, silence),
       ["None. A silence pauses the pages and routes of a channel, for example during maintenance."],
     );
     const add = textButton("New", () => silenceForm.open());
+    const { own, others } = state.delivery;
+    const total = (own.total ?? 0) + (others.total ?? 0);
     return {
+      topic: total > 0 && pluralize(total, "alert"),
       controls: [input(filter, "text", "Filter the alerts", props)],
       content: [
         renderSection("Alerts", null, tabs, renderAlerts(showsResolved)),

@@ -210,6 +210,8 @@ class MonitorRow {
   #coverage;
   /** @type {Query<(AlertInfo | undefined)[]>} */
   #alerts;
+  /** @type {Query<AlertInfo[] | undefined>} */
+  #channelAlerts;
 
   /**
    * @param {ViewContext} context
@@ -222,6 +224,7 @@ class MonitorRow {
     this.#details = new Query(redraw);
     this.#coverage = new Query(redraw);
     this.#alerts = new Query(redraw);
+    this.#channelAlerts = new Query(redraw);
   }
 
   /** @param {Monitor} monitor */
@@ -284,7 +287,15 @@ class MonitorRow {
     const { channel, priority, device_count } = monitor;
     if (device_count !== undefined) return [];
     const { unresolved, silences } = state.delivery;
-    const listed = unresolved.items.filter((alert) => hasOpened(monitor, alert));
+    // In a storm, the first page of all alerts may lack those of this channel.
+    const { value: inChannel = unresolved.items } = this.#channelAlerts.follow(
+      unresolved.isTruncated && [monitor.state, freshness(state)],
+      async () =>
+        unresolved.isTruncated
+          ? (await actions.delivery.fetchAlerts({ match: channel })).alerts
+          : undefined,
+    );
+    const listed = inChannel.filter((alert) => hasOpened(monitor, alert));
     if (!listed.length) {
       this.#coverage.follow([priority, silences.items, freshness(state)], () =>
         actions.oncall.fetchCoverage(channel, String(priority)),

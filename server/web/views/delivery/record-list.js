@@ -138,8 +138,14 @@ export class RecordList {
    * @param {Omit<DeepReadonly<Listing<unknown>>, "items"> & { items: readonly T[] }} listing
    * @param {(item: T) => RecordData} describe Called only for the displayed items.
    * @param {Child[]} emptyContent
+   * @param {(count: number) => unknown} [load] Loads the first `count` items of a listing with a total.
    */
-  render({ items, isLoaded, isTruncated, error }, describe, emptyContent) {
+  render(
+    { items, total = items.length, isLoaded, isTruncated, error },
+    describe,
+    emptyContent,
+    load,
+  ) {
     const previous = this.#rows;
     this.#rows = new Map();
     const rows = [];
@@ -149,9 +155,10 @@ export class RecordList {
       rows.push(row.render(data));
     }
 
-    const remaining = items.length - this.#limit;
+    const remaining = total - rows.length;
     const showMore = () => {
-      this.#limit += ROWS_PER_PAGE;
+      this.#limit = rows.length + ROWS_PER_PAGE;
+      load?.(this.#limit);
     };
     const moreButton = h(
       "button",

@@ -6,6 +6,7 @@
 /** @import { Options } from "../controls.js" */
 /** @import { Page } from "./pane.js" */
 
+import { scopeOf } from "../../core/chat-commands.js";
 import { channelTitle } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { toLocalInput } from "../../core/schedules.js";
@@ -224,8 +225,12 @@ const renderPolicy = (state, report) =>
     ),
   );
 
-/** @param {ReportReply} report */
-function renderSummary({ from, to, tz, policies, incomplete_before, truncated }) {
+/**
+ * @param {ReadonlyState} state
+ * @param {ReportReply} report
+ */
+function renderSummary(state, { from, to, tz, policies, incomplete_before, truncated }) {
+  const scope = scopeOf(state.delivery.unresolved.isRestricted ?? true);
   const days = [from, to].map((day) => formatDate(noonOf(day))).join(" to ");
   return [
     hint(HINTS.report.period(`${days} (${tz})`)),
@@ -235,7 +240,7 @@ function renderSummary({ from, to, tz, policies, incomplete_before, truncated })
         "The hub did not record them yet, or one sender has had too many.",
       ),
     truncated && problem("Some policies are missing", "The hub has more than it can list here."),
-    !policies.length && h("p", { class: "note" }, "There were no alerts in this period."),
+    !policies.length && h("p", { class: "note" }, `There were no alerts${scope} in this period.`),
   ];
 }
 
@@ -244,7 +249,14 @@ export function reportPage({ state, actions }, redraw) {
   const { month, from, to } = state.query;
   const draft = { period: month ?? (from ? "dates" : ""), from: from ?? "", to: to ?? "" };
   /** @type {Query<ReportReply | null>} */
-  const query = new Query(redraw);
+  let query = new Query(redraw);
+
+  /** @param {string} url */
+  function show(url) {
+    // The page stays open if the period is the same, and must not keep its figures.
+    query = new Query(redraw);
+    actions.navigation.navigate(url);
+  }
 
   return () => {
     const { isOnline } = state.connection;
@@ -255,8 +267,8 @@ export function reportPage({ state, actions }, redraw) {
       "Alerts",
       null,
       renderAlertTabs("Report"),
-      renderPeriodForm(draft, (url) => actions.navigation.navigate(url)),
-      ...(value ? renderSummary(value) : [error ? status("bad", error) : soft("Loading…")]),
+      renderPeriodForm(draft, show),
+      ...(value ? renderSummary(state, value) : [error ? status("bad", error) : soft("Loading…")]),
     );
     if (!value?.policies.length) return { content: [top] };
 
