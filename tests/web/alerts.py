@@ -24,7 +24,7 @@ command, audit = commander(HUB, OPERATOR_TOKEN), auditor(*sys.argv[3:])
 class Receiver(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         self.rfile.read(int(self.headers["Content-Length"]))
-        self.send_response(202)
+        self.send_response({"/missing": 404, "/gone": 410}.get(self.path, 202))
         self.end_headers()
 
     def log_message(self, *_):
@@ -48,6 +48,30 @@ def route_is_added_and_tested(page):
     expect(page.locator(".record")).to_contain_text(re.compile("Untested.*High priority and above"))
     click(page, "Test")
     expect(page.locator(".record output")).to_contain_text(re.compile("^Accepted by .*202"))
+
+
+def route_is_edited_and_resumed(page):
+    def lead_to(path):
+        click(page, "Edit")
+        click(page, "Replace")
+        page.get_by_label("URL").fill(f"http://127.0.0.1:{receiver.server_port}/{path}")
+        click(page, "Save")
+        expect(page.locator(".record")).to_contain_text(re.compile("Untested.*High priority and above"))
+
+    lead_to("missing")
+    command("publish", channel="ops", data="lost", headers={"priority": "5"})
+    expect(page.locator(".record")).to_contain_text(re.compile("Failing.*1 not sent"))
+    lead_to("gone")
+    command("publish", channel="ops", data="lost too", headers={"priority": "5"})
+    expect(page.locator(".record")).to_contain_text(re.compile("Ended.*2 not sent"))
+    click(page, "Edit")
+    audit(page, "route-edit")
+    click(page, "Cancel")
+    click(page, "Resume")
+    expect(page.locator(".record")).not_to_contain_text("Ended")
+    lead_to("hook")
+    page.get_by_role("link", name="Show them").click()
+    expect(page.get_by_text("lost too")).to_be_visible()
 
 
 def duplicate_does_not_reopen_acknowledged_alert(page):
@@ -287,7 +311,7 @@ def chat_acknowledges_alerts_and_links_channels(page):
     expect(last.locator(".sender")).to_have_text("ack")
     expect(last.locator(".error")).to_have_count(0)
 
-    page.locator(".navigation a", has_text="ops").click()
+    page.locator(".navigation a[href='/ops']").click()
     command("publish", channel="garden", data="roses")
     send("#1 is in #garden, not in `#kitchen`")
     expect(last.locator(".content a")).to_have_text(["#garden"])
@@ -409,6 +433,7 @@ with sync_playwright() as playwright:
     page = context.new_page()
     for step in (
         route_is_added_and_tested,
+        route_is_edited_and_resumed,
         duplicate_does_not_reopen_acknowledged_alert,
         alert_is_resolved_and_shows_timeline,
         monitor_is_added_pinged_and_deleted,

@@ -6,7 +6,7 @@
 /** @import { Section } from "./page.js" */
 /** @import { RecordAction, RecordData } from "../delivery/record-list.js" */
 
-import { channelTitle } from "../../core/names.js";
+import { channelKey, channelTitle, urlOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { hoursArguments, parseHours } from "../../core/schedules.js";
 import { formatNumber } from "../../lib/format.js";
@@ -32,6 +32,7 @@ import { HINTS } from "../hints.js";
 import { renderTestResults, Task } from "../requests.js";
 
 const MAX_TEXT_LENGTH = 500;
+const KINDS = [...OUTSIDE_KINDS, "ntfy-ios"];
 
 /** @type {Record<RouteInfo["state"], Badge>} */
 const BADGES = {
@@ -39,26 +40,30 @@ const BADGES = {
   untested: { label: "Untested", tone: "neutral" },
   ok: { label: "OK", tone: "good" },
   failing: { label: "Failing", tone: "bad" },
-  ended: { label: "Ended", tone: "neutral" },
+  ended: { label: "Ended", tone: "bad" },
 };
+/** @type {Badge} For a route that works, but has a backlog. */
+const BEHIND = { label: "Behind", tone: "warning" };
 
 /**
  * @param {ViewContext} context
  * @param {Readonly<RouteInfo>} route
+ * @param {() => void} edit
  * @returns {RecordData}
  */
-function routeRecord({ state, actions: { delivery } }, route) {
+function routeRecord({ state, actions: { delivery } }, route, edit) {
   const { id, source, target, added_by, waiting, last_success_at, last_error, last_error_at } =
     route;
   const errorText = `: ${singleLine(last_error ?? "", MAX_TEXT_LENGTH)}`;
-  const retry = { label: "Retry now", run: () => delivery.retryRoute(id) };
+  const hasEnded = route.state === "ended";
+  const retry = { label: hasEnded ? "Resume" : "Retry now", run: () => delivery.retryRoute(id) };
   /** @type {RecordAction} */
   const remove = { label: "Delete", style: "danger", run: () => delivery.deleteRoute(id) };
   const question =
     waiting > 0 ? "Delete this route? What waits for it is not sent." : "Delete this route?";
   return {
     key: String(id),
-    badge: BADGES[route.state],
+    badge: route.state === "ok" && waiting > 0 ? BEHIND : BADGES[route.state],
     content: [
       h(
         "p",
@@ -73,6 +78,12 @@ function routeRecord({ state, actions: { delivery } }, route) {
         last_success_at ? timedFact("Last success", last_success_at) : "No success yet",
         added_by && `Added by ${displayName(state, added_by)}`,
       ),
+      route.last_dropped_at &&
+        renderFacts(
+          h("b", {}, `${formatNumber(route.dropped)} not sent`),
+          timedFact("Latest", route.last_dropped_at),
+          h("a", { href: urlOf(channelKey(`$dead.route-${id}`)) }, "Show them"),
+        ),
       last_error_at &&
         h(
           "p",
@@ -81,18 +92,23 @@ function routeRecord({ state, actions: { delivery } }, route) {
         ),
     ],
     actions: [
-      ...(waiting > 0 && route.state === "failing" ? [retry] : []),
+      ...(waiting > 0 || hasEnded ? [retry] : []),
       { label: "Test", run: async () => renderTestResults(await delivery.testRoute(id)) },
+      { label: "Edit", run: async () => edit() },
       { label: "Delete", prompt: { question, answers: [remove] } },
     ],
   };
 }
 
-const createDraft = () => ({
-  channel: "",
-  priority: "1",
-  hours: parseHours({}),
-  target: new TargetFields("slack"),
+/** @param {Readonly<RouteInfo>} [route] The route to edit. */
+const createDraft = (route) => ({
+  route,
+  channel: route?.source ?? "",
+  priority: String(route?.priority ?? 1),
+  hours: parseHours(route ?? {}),
+  // The hub never reveals the secret parts of a target, so it cannot be filled in.
+  keepsTarget: Boolean(route),
+  target: new TargetFields(KINDS.find((kind) => kind === route?.kind) ?? "slack"),
 });
 
 /** @type {Section} */
@@ -104,8 +120,9 @@ export function routesSection(context, redraw) {
   const task = new Task();
   /** @type {ReturnType<typeof createDraft> | null} */
   let opened = null;
-  const open = () => {
-    opened = createDraft();
+  /** @param {Readonly<RouteInfo>} [route] */
+  const open = (route) => {
+    opened = createDraft(route);
     task.clear();
   };
   const close = () => {
@@ -114,42 +131,58 @@ export function routesSection(context, redraw) {
 
   /** @param {ReturnType<typeof createDraft>} draft */
   function renderForm(draft) {
-    const add = async () => {
+    const { route } = draft;
+    const save = async () => {
       const { channel: source, priority, hours } = draft;
-      const target = draft.target.read();
+      const target = draft.keepsTarget ? undefined : draft.target.read();
       if (!source) throw new Error("Choose a channel.");
-      if (!target) return null;
-      const { created, secret } = await delivery.addRoute({
-        source,
-        target,
-        priority,
-        ...hoursArguments(hours),
-      });
+      if (target === null) return null;
+      const settings = { source, target, priority, ...hoursArguments(hours) };
+      const { created, secret } = await delivery.saveRoute(settings, route?.id);
       close();
       if (secret) return secretNotice(secret);
-      return !created && status("good", "The conditions of the existing route were replaced.");
+      if (route || created) return null;
+      return status("good", "The conditions of the existing route were replaced.");
     };
+    const replaceTarget = () => {
+      draft.keepsTarget = false;
+    };
+    const targetLines =
+      route && draft.keepsTarget
+        ? [
+            line(
+              "Target",
+              inline(
+                h("bdi", {}, singleLine(route.target, MAX_TEXT_LENGTH)),
+                button("Replace", replaceTarget, undefined, { autofocus: true }),
+              ),
+            ),
+          ]
+        : draft.target.render(KINDS, { mayUseOwnBot: true });
     return form(
-      { submit: () => task.run(add), className: "form opened" },
+      { submit: () => task.run(save), className: "form opened" },
       channelLine(picker, state, draft),
-      ...draft.target.render([...OUTSIDE_KINDS, "ntfy-ios"], { mayUseOwnBot: true }),
+      ...targetLines,
       priorityLine(draft),
       hoursLine(draft.hours, {
         outside: HINTS.route.hours,
       }),
-      line(null, inline(submitButton("Add route"), button("Cancel", close, "bare"))),
+      line(
+        null,
+        inline(submitButton(route ? "Save" : "Add route"), button("Cancel", close, "bare")),
+      ),
     );
   }
 
   return () => {
-    const routes = list.render(state.delivery.routes, (route) => routeRecord(context, route), [
-      "No routes yet.",
-    ]);
+    /** @param {Readonly<RouteInfo>} route */
+    const describe = (route) => routeRecord(context, route, () => open(route));
+    const routes = list.render(state.delivery.routes, describe, ["No routes yet."]);
     return section(
       {
         title: "Routes",
         note: HINTS.route.purpose,
-        controls: [!opened && button("New route", open)],
+        controls: [!opened && button("New route", () => open())],
       },
       opened && renderForm(opened),
       line(null, task.render(), routes),

@@ -44,9 +44,9 @@ export const ALERT_BADGES = {
 const DELIVERY_BADGES = {
   queued: { label: "Queued", tone: "neutral" },
   retrying: { label: "Retrying", tone: "warning" },
-  waiting: { label: "Waiting for the ntfy app", tone: "warning" },
+  waiting: { label: "Waiting for the phone", tone: "warning" },
   accepted: { label: "Accepted by the service", tone: "good" },
-  bundled: { label: "Counted in another page", tone: "good" },
+  bundled: { label: "Counted in another one", tone: "good" },
   failed: { label: "Failed", tone: "bad" },
   canceled: { label: "Canceled", tone: "neutral" },
 };
@@ -127,13 +127,15 @@ export const WEEKDAYS = [
 function deliveryStep(state, delivery) {
   const { policy, kind, person, reason, queued_at, attempts, error } = delivery;
   const recipient = person ? ` to ${displayName(state, person)}` : "";
+  const isDoubtful = Boolean(error) && ["accepted", "bundled"].includes(delivery.state);
   const facts = [policy && `Policy ${policy}`, attempts > 1 && pluralize(attempts, "attempt")];
   return {
     at: queued_at,
     text: `${policy && reason === "opened" ? "Page" : REASONS[reason]}${recipient} by ${describeMethods([kind])}`,
-    badge: DELIVERY_BADGES[delivery.state],
+    // An accepted notification has an error if it is unconfirmed, or has arrived only in part.
+    badge: { ...DELIVERY_BADGES[delivery.state], ...(isDoubtful && { tone: "warning" }) },
     detail: facts.filter(Boolean).join(", "),
-    error: delivery.state === "accepted" ? undefined : error,
+    error,
   };
 }
 

@@ -36,7 +36,10 @@ const COLUMNS_BY_LIST = new Map([
   ["devices", ["channel", "state", "problem", "last_success_at"]],
   ["conditions", ["condition", "is_warning", "holds", "value", "pattern"]],
   ["contacts", ["id", "person", "state", "target", "label", "after", "last_success_at"]],
-  ["routes", ["id", "state", "source", "target", "waiting", "last_success_at", "last_error"]],
+  [
+    "routes",
+    ["id", "state", "source", "target", "waiting", "dropped", "last_success_at", "last_error"],
+  ],
 ]);
 /** The keys under which a reply nests the record that the command changed. */
 const NESTED_RECORDS = ["alert", "contact", "monitor", "policy", "rotation", "route"];

@@ -1,6 +1,7 @@
 //! Routes, alerts, who is paged for them, silences and monitors, as seen by a webhook receiver.
 
 mod activity;
+mod alert_list;
 mod alerts;
 mod calendar;
 mod changes;
@@ -27,6 +28,8 @@ mod retries;
 mod rotations;
 mod routes;
 mod self_check;
+mod senders;
+mod services;
 mod silences;
 mod storms;
 mod teams;

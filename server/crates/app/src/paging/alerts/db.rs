@@ -288,26 +288,18 @@ pub fn load(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<Vec<Alert>, Error> {
     sql.query(select!("id = ANY($1) ORDER BY id DESC"), &[&ids])
 }
 
-/// Returns the ids of the newest `limit` alerts whose channels pass `accept`, among those that are
-/// resolved or those that are not, newest first.
-pub fn newest(
+/// Returns the ids of the `limit` most urgent unresolved alerts whose channels pass `accept`. The cost is
+/// linear in the number of all unresolved alerts.
+pub fn most_urgent(
     sql: &mut dyn Sql,
-    is_resolved: bool,
     limit: usize,
     accept: impl Fn(&str) -> bool,
 ) -> Result<Vec<AlertId>, Error> {
-    let select = if is_resolved {
-        "SELECT channel, id FROM alert WHERE resolved_ms IS NOT NULL AND id < $1
-        ORDER BY id DESC LIMIT $2"
-    } else {
-        "SELECT channel, id FROM alert WHERE resolved_ms IS NULL AND id < $1
-        ORDER BY id DESC LIMIT $2"
-    };
-    let rows = hubbub_store::first_accepted(limit, accept, |last| {
-        let before = last.map_or(AlertId::MAX, |(_, id)| *id);
-        sql.query(select, &[&before, &hubbub_store::PAGE_ROWS])
-    })?;
-    Ok(rows.into_iter().map(|(_, id)| id).collect())
+    let select =
+        "SELECT channel, id FROM alert WHERE resolved_ms IS NULL ORDER BY priority DESC, id DESC";
+    let rows: Vec<(String, AlertId)> = sql.query(select, &[])?;
+    let accepted = rows.into_iter().filter(|(channel, _)| accept(channel));
+    Ok(accepted.map(|(_, id)| id).take(limit).collect())
 }
 
 /// Returns up to `limit` of a channel's unresolved alerts, the open ones first.
@@ -516,7 +508,7 @@ pub fn set_timer(
 pub fn expedite_timers(sql: &mut dyn HubLock, patterns: &[Pattern]) -> Result<(), Error> {
     let alerts = if patterns.iter().any(Pattern::has_wildcards) {
         let accept = |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
-        newest(sql, false, usize::MAX, accept)?
+        most_urgent(sql, usize::MAX, accept)?
     } else {
         let channels: Vec<String> = patterns.iter().map(ToString::to_string).collect();
         let select = "SELECT id FROM alert WHERE channel = ANY($1) AND resolved_ms IS NULL";

@@ -174,7 +174,7 @@ impl Pager<'_> {
             let mut followed = later.chain(policies.select(channel, priority, self.now));
             followed.any(|policy| policy.uses_rotation(&rotation.name))
         };
-        let ids = alerts::db::newest(self.sql, false, MAX_EXAMINED_ALERTS, |channel| {
+        let ids = alerts::db::most_urgent(self.sql, MAX_EXAMINED_ALERTS, |channel| {
             (1..=5).any(|priority| uses_rotation(channel, priority))
                 && authorize_person(reader, Some(channel), self.access, self.now).is_ok()
         })?;

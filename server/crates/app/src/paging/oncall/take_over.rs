@@ -66,7 +66,7 @@ impl<'a> Pager<'a> {
             let policy = table.policies.select(channel, priority, before);
             table.next_change(policy, channel, before) == change
         };
-        let ids = db::newest(self.sql, false, MAX_EXAMINED_ALERTS, |channel| {
+        let ids = db::most_urgent(self.sql, MAX_EXAMINED_ALERTS, |channel| {
             (1..=5).any(|priority| is_affected(channel, priority))
         })?;
 
