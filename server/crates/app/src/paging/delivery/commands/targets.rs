@@ -353,5 +353,5 @@ pub(crate) async fn resend(call: &Arc<OwnedCall>, ids: Vec<DestinationId>) -> Re
 pub(super) fn resend_in(draft: &mut Draft<'_>, id: DestinationId) -> SqlResult<()> {
     draft.wakeups.add_destination(id, 0, false);
     destinations::retry_now(draft.sql, id)?;
-    Ok(alerts::db::reset_failed_deliveries(draft.sql, id)?)
+    alerts::db::reset_failed_deliveries(draft.sql, id)
 }
