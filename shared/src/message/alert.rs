@@ -20,6 +20,8 @@ pub const KEY: &str = "sequence";
 /// a hash of the routing key, which tells apart the senders that have no token. The hub removes
 /// this header.
 pub const ROUTING_KEY: &str = "alert-routing-key";
+/// The header with a hash of a PagerDuty event's `source`, which tells apart two senders of one account.
+pub const SOURCE: &str = "alert-source";
 /// The header that limits an acknowledgment to a duration such as `2h`. The alert then reopens.
 pub const ACK_FOR: &str = "alert-for";
 /// The header that names members of an alert group: all that fire if the message opens the alert, and

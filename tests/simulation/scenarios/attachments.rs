@@ -68,7 +68,11 @@ fn file_lasts_as_long_as_its_message(world: &World) {
     let statuses = || files.each_ref().map(|name| download_status(&hub, name));
     world.fast_forward_roughly(9 * DAY);
     assert_eq!(statuses(), [200, 200]);
-    world.fast_forward_roughly(3 * DAY);
+    // The message expires first, and the daily check then finds it gone.
+    for _ in 0..3 {
+        world.fast_forward_roughly(DAY);
+        world.advance(2 * MINUTE);
+    }
     assert_eq!(statuses(), [404, 200]);
 }
 

@@ -13,6 +13,13 @@ pub struct Quota {
     pub window: Duration,
 }
 
+impl Quota {
+    /// Returns `true` if the window is so short that a notification should wait for it to pass.
+    pub fn is_brief(&self) -> bool {
+        self.window < Duration::from_hours(1)
+    }
+}
+
 /// What a service has said about the first [`Quota`] of a target. Other senders may draw on it too,
 /// and a paid plan raises it, so this replaces the hub's own count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -55,6 +55,9 @@ function routeRecord({ state, actions: { delivery } }, route, edit) {
   const { id, source, target, added_by, waiting, last_success_at, last_error, last_error_at } =
     route;
   const errorText = `: ${singleLine(last_error ?? "", MAX_TEXT_LENGTH)}`;
+  // The messages of a private channel stay in its history, and become no dead letters.
+  const isPrivate = state.availableChannels?.some((row) => row.name === source && row.private);
+  const droppedChannel = isPrivate ? source : `$dead.route-${id}`;
   const hasEnded = route.state === "ended";
   const retry = { label: hasEnded ? "Resume" : "Retry now", run: () => delivery.retryRoute(id) };
   /** @type {RecordAction} */
@@ -80,9 +83,9 @@ function routeRecord({ state, actions: { delivery } }, route, edit) {
       ),
       route.last_dropped_at &&
         renderFacts(
-          h("b", {}, `${formatNumber(route.dropped)} not sent`),
+          h(route.state === "ok" ? "span" : "b", {}, `${formatNumber(route.dropped)} not sent`),
           timedFact("Latest", route.last_dropped_at),
-          h("a", { href: urlOf(channelKey(`$dead.route-${id}`)) }, "Show them"),
+          h("a", { href: urlOf(channelKey(droppedChannel)) }, "Show them"),
         ),
       last_error_at &&
         h(

@@ -10,6 +10,9 @@ simulate!(
     pagerduty_keys_are_scoped_by_account,
     pagerduty_keys_are_scoped_by_token_and_by_routing_key,
     replaced_token_resolves_the_alerts_of_its_predecessor,
+    token_resolves_no_alert_of_another_source,
+    tokens_of_one_account_may_take_turns,
+    key_is_plain_again_after_a_collision,
     alert_from_before_routing_keys_is_resolved,
     kuma_warnings_have_one_alert_per_subject,
     future_start_is_renewed_silently_and_resolved_early,
@@ -115,6 +118,39 @@ fn replaced_token_resolves_the_alerts_of_its_predecessor(world: &World) {
     }
 }
 
+fn token_resolves_no_alert_of_another_source(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let [north, south] = [(); 2].map(|()| f.token("root"));
+    send(&f, &north, "trigger", "shop");
+    // The trigger before this resolution was lost.
+    let event = json!({
+        "routing_key": south,
+        "event_action": "resolve",
+        "dedup_key": "check-1",
+        "payload": {"summary": "wiki is up", "source": "wiki"},
+    });
+    f.hub.http("POST /v1/pagerduty/ops", &[], event.to_string());
+    assert_eq!(unresolved(&mut f), ["open shop"]);
+}
+
+fn tokens_of_one_account_may_take_turns(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let [first, second] = [(); 2].map(|()| f.token("root"));
+    for (opener, resolver) in [(&first, &second), (&second, &first), (&first, &second)] {
+        send(&f, opener, "trigger", "shop");
+        send(&f, resolver, "resolve", "");
+        assert_eq!(unresolved(&mut f), NOTHING);
+        world.advance(MINUTE);
+    }
+}
+
+fn key_is_plain_again_after_a_collision(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    assert_apart(&mut f, "north", "south");
+    send(&f, "south", "trigger", "wiki");
+    assert_eq!(f.alert("ops", "check-1")["state"], "open");
+}
+
 fn alert_from_before_routing_keys_is_resolved(world: &World) {
     let mut f = Fixture::start(world.hub());
     // This is the message that an event became in 0.5.0.
@@ -194,10 +230,11 @@ fn notify(f: &Fixture, format: &str, replica: &str, start: &str, end: Option<&st
 
 fn future_start_is_renewed_silently_and_resolved_early(world: &World) {
     let mut f = Fixture::start(world.hub());
-    for (format, resolved_start, end) in [
-        ("alertmanager", 0, 0),
-        ("grafana", -60, 0),
-        ("alertmanager", -3600, -3600),
+    for (format, replica, resolved_start, end) in [
+        ("alertmanager", "a", 0, 0),
+        ("grafana", "a", -60, 0),
+        ("alertmanager", "a", -3600, -3600),
+        ("alertmanager", "b", 0, 0),
     ] {
         notify(&f, format, "a", &time(600), None);
         f.run("alert ack ops");
@@ -208,7 +245,7 @@ fn future_start_is_renewed_silently_and_resolved_early(world: &World) {
         }
 
         world.fast_forward(MINUTE);
-        notify(&f, format, "a", &time(resolved_start), Some(&time(end)));
+        notify(&f, format, replica, &time(resolved_start), Some(&time(end)));
         assert_eq!(unresolved(&mut f), NOTHING);
         world.fast_forward(10 * MINUTE);
     }

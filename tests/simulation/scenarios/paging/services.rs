@@ -5,7 +5,7 @@ use crate::fixture::{Fixture, device, text};
 use hubbub_simulation::{HOUR, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Backend;
 use hubbub_tests::environment::receiver::Response;
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -21,6 +21,8 @@ simulate!(
     reported_quota_replaces_the_count,
     chat_leaves_room_for_pages_in_a_telegram_group,
     failed_attempts_use_no_quota,
+    stream_of_alerts_stays_within_the_limit_of_a_telegram_group,
+    unconfirmed_text_message_is_no_lost_page,
 );
 
 const HUB: &str = "https://hub.example.org";
@@ -53,6 +55,8 @@ enum Effect {
     Arrives,
     /// The page has this state. The backup and the admins are alerted.
     Fails(&'static str),
+    /// Like `Fails`, and the target gets one request a minute.
+    Refused,
     /// The target is disabled or removed.
     Ends,
     /// The page counts as sent, and the person is told that a service has failed.
@@ -65,7 +69,7 @@ enum Effect {
 #[rustfmt::skip]
 const ANSWERS: &[(&str, Answer, Effect, &str)] = {
     use Answer::{Http, Later, Smtp};
-    use Effect::{Arrives, Ends, Fails, Partial, Unanswered};
+    use Effect::{Arrives, Ends, Fails, Partial, Refused, Unanswered};
     const RETRIED: Effect = Fails("retrying");
     &[
         ("URL", Http(202, ""), Arrives, ""),
@@ -74,29 +78,30 @@ const ANSWERS: &[(&str, Answer, Effect, &str)] = {
         ("URL", Http(410, ""), Ends, "410"),
         ("URL", Http(429, ""), RETRIED, "429"),
         ("slack:URL", Http(200, "ok"), Arrives, ""),
-        ("slack:URL", Http(400, "invalid_token"), RETRIED, "invalid_token"),
-        ("slack:URL", Http(404, "no_service"), RETRIED, "no_service"),
+        ("slack:URL", Http(400, "invalid_token"), Refused, "invalid_token"),
+        ("slack:URL", Http(404, "no_service"), Refused, "no_service"),
         ("slack:URL", Http(410, "channel_is_archived"), Ends, "archived"),
         ("discord:URL", Http(200, r#"{"id":"1"}"#), Arrives, ""),
-        ("discord:URL", Http(401, r#"{"message":"Invalid Webhook Token","code":50027}"#), RETRIED, "Invalid"),
+        ("discord:URL", Http(401, r#"{"message":"Invalid Webhook Token","code":50027}"#), Refused, "Invalid"),
         ("discord:URL", Http(404, r#"{"message":"Unknown Webhook","code":10015}"#), Ends, "Unknown"),
         ("discord:URL", Http(429, r#"{"retry_after":64.57,"global":false}"#), RETRIED, "429"),
         ("apprise:URL", Http(200, r#"{"details":[["INFO","","Sent Email to a@b."]]}"#), Arrives, ""),
-        ("apprise:URL", Http(204, ""), RETRIED, "no configuration"),
-        ("apprise:URL", Http(404, r#"{"error":"There was no configuration found"}"#), RETRIED, "no configuration"),
+        ("apprise:URL", Http(204, ""), Refused, "no configuration"),
+        ("apprise:URL", Http(404, r#"{"error":"There was no configuration found"}"#), Refused, "no configuration"),
         ("apprise:URL", Http(424, r#"{"error":"failed"}"#), RETRIED, "none of its services"),
         ("apprise:URL", Http(424, r#"{"details":[["INFO","","Loaded 1 entries"],["WARNING","","Failed to send"]]}"#), RETRIED, "Failed to send"),
         ("apprise:URL", Http(424, r#"{"details":[["INFO","","Sent Email to a@b."],["WARNING","","Failed to send"]]}"#), Partial, "Failed to send"),
         ("apprise:URL", Http(200, r#"{"details":[["INFO","","Optional service 'a' did not send successfully; continuing."]]}"#), RETRIED, "none of its services"),
+        ("apprise:URL", Http(200, r#"{"details":[["INFO","","Notifying 2 service(s)."],["INFO","","Optional service 'a' did not send successfully; continuing."]]}"#), Partial, "only some"),
         ("telegram:42", Http(200, r#"{"ok":true}"#), Arrives, ""),
-        ("telegram:42", Http(400, r#"{"ok":false,"description":"Bad Request: chat not found"}"#), RETRIED, "chat not found"),
-        ("telegram:42", Http(401, r#"{"ok":false,"description":"Unauthorized"}"#), RETRIED, "Unauthorized"),
-        ("telegram:42", Http(403, r#"{"ok":false,"description":"Forbidden: bot was blocked by the user"}"#), RETRIED, "blocked"),
+        ("telegram:42", Http(400, r#"{"ok":false,"description":"Bad Request: chat not found"}"#), Refused, "chat not found"),
+        ("telegram:42", Http(401, r#"{"ok":false,"description":"Unauthorized"}"#), Refused, "Unauthorized"),
+        ("telegram:42", Http(403, r#"{"ok":false,"description":"Forbidden: bot was blocked by the user"}"#), Refused, "blocked"),
         ("telegram:42", Http(429, r#"{"ok":false,"parameters":{"retry_after":40}}"#), RETRIED, "429"),
         (PUSHOVER, Http(200, r#"{"status":1}"#), Arrives, ""),
-        (PUSHOVER, Http(200, r#"{"status":1,"info":"no active devices to send to"}"#), RETRIED, "no active devices"),
-        (PUSHOVER, Http(400, r#"{"status":0,"user":"invalid"}"#), RETRIED, "user"),
-        (PUSHOVER, Http(400, r#"{"status":0,"token":"invalid"}"#), RETRIED, "token"),
+        (PUSHOVER, Http(200, r#"{"status":1,"info":"no active devices to send to"}"#), Refused, "no active devices"),
+        (PUSHOVER, Http(400, r#"{"status":0,"user":"invalid"}"#), Refused, "user"),
+        (PUSHOVER, Http(400, r#"{"status":0,"token":"invalid"}"#), Refused, "token"),
         (PUSHOVER, Http(429, r#"{"status":0}"#), RETRIED, "429"),
         (SMS, Later("delivered"), Arrives, ""),
         (SMS, Later("undelivered"), Fails("failed"), "errors/30034"),
@@ -177,23 +182,26 @@ fn check_answer(world: &World, target: &str, answer: &Answer, effect: Effect, er
     let (page_state, contact_state, is_lost) = match effect {
         Effect::Arrives => ("accepted", "ok", false),
         Effect::Fails(state) => (state, "failing", true),
+        Effect::Refused => ("retrying", "failing", true),
         Effect::Ends => ("failed", "ended", true),
         Effect::Partial => ("accepted", "failing", false),
         Effect::Unanswered => ("failed", "ok", false),
     };
-    if !matches!(effect, Effect::Ends) {
-        assert_eq!(page["state"], page_state, "{alert}");
-        let shown = page["error"].as_str().unwrap_or_default();
-        assert!(shown.contains(error), "{alert}");
-    }
+    assert_eq!(page["state"], page_state, "{alert}");
+    let shown = page["error"].as_str().unwrap_or_default();
+    assert!(shown.contains(error), "{alert}");
     assert!(
         contact["state"] == contact_state || target == "DEVICE" && contact.is_null(),
         "{contact}"
     );
     assert_eq!(is_backup_paged, is_lost, "{alert}");
     assert_eq!(to_admins.contains("ann"), is_lost, "{to_admins}");
+    let requests = Receiver.take(&path).len();
+    if matches!(effect, Effect::Refused) {
+        assert!((2..=3).contains(&requests), "{requests}");
+    }
     if matches!(effect, Effect::Partial) {
-        assert_eq!(Receiver.take(&path).len(), 1);
+        assert_eq!(requests, 1);
         assert!(text(&contact["last_error"]).contains(error), "{contact}");
         let notices = format!("SELECT count(*) FROM job WHERE key LIKE '%route-{id}'");
         assert_eq!(world.sql(&notices), ["1"]);
@@ -353,6 +361,12 @@ fn test_of_a_text_message_waits_for_its_result(world: &World) {
         assert_eq!(result["accepted"], is_accepted, "{result}");
         assert!(text(&result["response"]).contains(response), "{result}");
     }
+
+    respond(TEXT_STATUS, 503, "");
+    assert_eq!(
+        f.run(&format!("provider test twilio {SMS}"))["results"][0]["accepted"],
+        false
+    );
 }
 
 fn failed_text_message_escalates_the_alerts_that_it_has_counted(world: &World) {
@@ -431,7 +445,8 @@ fn reported_quota_replaces_the_count(world: &World) {
     mention_ann(world, &mut f, 160);
     assert_eq!(Receiver.take(&wake_ups).len(), 160);
 
-    f.run(&format!("route add builds {PUSHOVER}"));
+    let added = f.run(&format!("route add builds {PUSHOVER}"));
+    let id = added["route"]["id"].as_u64().unwrap();
     let limits = [
         ("x-limit-app-limit", "10000"),
         ("x-limit-app-remaining", "500"),
@@ -449,6 +464,16 @@ fn reported_quota_replaces_the_count(world: &World) {
     let sent = Receiver.take(PUSHES);
     assert_eq!(sent.len(), 2);
     assert!(String::from_utf8_lossy(&sent[1].body).contains("broken"));
+    assert_eq!(f.route(id).unwrap()["dropped"], 1);
+    f.publish("builds", "urgent", json!({"priority": "5"}));
+    assert!(String::from_utf8_lossy(&Receiver.next(PUSHES).body).contains("urgent"));
+
+    // A test learns of capacity that was bought.
+    Receiver.set_headers(PUSHES, &[("x-limit-app-remaining", "9000"), limits[2]]);
+    f.run(&format!("route test {id}"));
+    f.run("publish builds three");
+    world.advance(SECOND);
+    assert_eq!(Receiver.take(PUSHES).len(), 2);
 }
 
 fn chat_leaves_room_for_pages_in_a_telegram_group(world: &World) {
@@ -487,4 +512,34 @@ fn failed_attempts_use_no_quota(world: &World) {
     Receiver.respond(BOT, Response::OK);
     world.advance(10 * SECOND);
     assert_eq!(Receiver.take(BOT).len(), 15);
+}
+
+fn stream_of_alerts_stays_within_the_limit_of_a_telegram_group(world: &World) {
+    let mut f = start(world);
+    f.run("policy set ops channels=ops repeat=1h telegram:-100");
+    for number in 0..100 {
+        f.run(&format!("alert open ops key=host{number} down"));
+        world.advance(SECOND / 2);
+    }
+    assert!((16..=20).contains(&Receiver.take(BOT).len()));
+
+    world.advance(MINUTE);
+    assert_eq!(
+        world.sql("SELECT count(*) FROM alert_delivery WHERE state = 'queued'"),
+        ["0"]
+    );
+}
+
+fn unconfirmed_text_message_is_no_lost_page(world: &World) {
+    let mut f = start(world);
+    f.run(&format!(
+        "policy set ops channels=ops {SMS},{}",
+        Receiver.url(HOOK)
+    ));
+    respond(TEXTS, 201, QUEUED);
+    respond(TEXT_STATUS, 200, r#"{"status":"sent"}"#);
+    respond(HOOK, 503, "");
+    f.run("alert open ops key=db priority=max down");
+    world.advance(3 * MINUTE);
+    assert_eq!(f.alert("$sys.alerts", "failing-targets")["priority"], 3);
 }

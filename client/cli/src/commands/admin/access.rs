@@ -245,7 +245,7 @@ bob       same as everyone
 deploy    write             builds.>      tokens only
 everyone  read              status
 
-TOKEN  ACCOUNT  KIND   LABEL  SCOPE           BY  CREATED  LAST USED  FROM  EXPIRES
+TOKEN  ACCOUNT  KIND   LABEL  SCOPE           BY  CREATED  LAST USED  FROM  EXPIRES  NOTE
 3f9c   deploy   token  ci     write=builds.>               never            never
 
 BANNED    UNTIL      BY   REASON

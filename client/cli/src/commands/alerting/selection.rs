@@ -75,10 +75,6 @@ impl Selection {
         for pattern in &patterns {
             let name = pattern.as_ref().map(Pattern::as_str);
             let list = runner.client.alerts(name, filter).await?;
-            if list.truncated {
-                let message = "the hub is too old to list all of its alerts; use narrower patterns";
-                return Err(Failure::rejected(message));
-            }
             if list.restricted {
                 if let Some(channel) = pattern
                     && !channel.has_wildcards()

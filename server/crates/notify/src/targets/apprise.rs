@@ -57,14 +57,21 @@ impl Notifier for Apprise {
 
         let response = attempt.post(&self.0, &HEADERS, body.to_string().as_bytes())?;
         let log = LogLine::read_all(&response);
+        let has_success = log.iter().any(LogLine::is_success);
+        let optional_failures = log.iter().filter(|line| line.is_optional_failure()).count();
         Ok(match response.status.as_u16() {
             // Versions from 2.0.1 answer 404 instead.
             204 => response.explained(
                 Verdict::Refused,
                 "Apprise has no configuration for this key, and sent nothing",
             ),
-            424 => self.failure(&response, &log),
-            200 if log.iter().any(LogLine::is_optional_failure) => self.failure(&response, &log),
+            424 => self.failure(&response, &log, has_success),
+            200 if optional_failures > 0 => {
+                // The status shows that all other services have it.
+                let service_count = log.iter().find_map(LogLine::service_count);
+                let is_partial = has_success || service_count > Some(optional_failures);
+                self.failure(&response, &log, is_partial)
+            }
             _ => response.service_outcome(),
         })
     }
@@ -81,8 +88,7 @@ impl Notifier for Apprise {
 impl Apprise {
     /// Classifies a response by which at least one service has failed. A retry goes to all of them
     /// again, so there is none if another has the notification.
-    fn failure(&self, response: &PostResponse, log: &[LogLine]) -> SendOutcome {
-        let is_partial = log.iter().any(LogLine::is_success);
+    fn failure(&self, response: &PostResponse, log: &[LogLine], is_partial: bool) -> SendOutcome {
         let (verdict, summary) = if is_partial {
             (Verdict::Accepted, "only some of its services have it")
         } else {
@@ -114,6 +120,12 @@ impl LogLine {
     fn is_success(&self) -> bool {
         self.level == "INFO"
             && (self.text.starts_with("Sent ") || self.text.ends_with(" sent successfully."))
+    }
+
+    /// Reads the number in `Notifying 2 service(s).`
+    fn service_count(&self) -> Option<usize> {
+        let (count, _) = self.text.strip_prefix("Notifying ")?.split_once(' ')?;
+        count.parse().ok()
     }
 
     /// The failure of a service with `optional=yes` does not change the status.

@@ -187,6 +187,10 @@ fn only_refusals_of_the_recipient_or_the_message_are_permanent() {
         (("RCPT", "450 greylisted"), Verdict::Retry(None)),
         (("RCPT", "530 log in first"), Verdict::Retry(None)),
         (("RCPT", "550 unknown user"), Verdict::Rejected),
+        (
+            (".", "554 5.2.0 SubmissionQuotaExceededException"),
+            Verdict::Retry(None),
+        ),
         ((".", "554 spam"), Verdict::Rejected),
     ] {
         let (outcome, _) = submit("smtp://u:hunter2@RELAY", script, &message("hi"));

@@ -452,7 +452,8 @@ fn pushover_gets_two_requests_at_a_time() {
             read_request(&mut stream)?;
         }
     });
-    let pushover = Provider::parse("pushover", &format!("http://app@{address}"), None).unwrap();
+    let pushover = Provider::parse("pushover", &format!("http://app@{address}"), None)
+        .expect("the URL is valid");
     let context = Context {
         providers: &Providers([("pushover".into(), pushover)].into()),
         ..context(Network::Any)

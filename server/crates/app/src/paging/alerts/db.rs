@@ -404,7 +404,8 @@ pub fn undelivered(sql: &mut dyn Sql, since: Timestamp, limit: usize) -> Result<
                     AND failed_priority > 0)
             AND NOT EXISTS (SELECT 1 FROM alert_delivery
                 WHERE alert = alert.id AND round = alert.round AND policy IS NOT NULL
-                    AND (state IN ('accepted', 'bundled') OR state = 'queued' AND queued_ms > $1))
+                    AND (state IN ('accepted', 'bundled') OR state = 'waiting' AND kind IN ('sms', 'call')
+                        OR state = 'queued' AND queued_ms > $1))
         ORDER BY priority DESC, id DESC LIMIT $3"
     );
     sql.query(select, &[&since, &HUB_ALERTS, &limit])
@@ -894,7 +895,8 @@ pub fn overdue_pages(
                 WHERE page.alert = alert.id AND page.round = alert.round AND page.queued_ms < $1)
             AND NOT EXISTS (SELECT 1 FROM alert_delivery AS page
                 WHERE page.alert = alert.id AND page.round = alert.round AND page.step >= 0
-                    AND page.state IN ('accepted', 'bundled')
+                    AND (page.state IN ('accepted', 'bundled')
+                        OR page.state = 'waiting' AND page.kind IN ('sms', 'call'))
                     AND (page.policy IS NOT NULL OR page.person IS NULL))";
     sql.query(select, &[&before])
 }

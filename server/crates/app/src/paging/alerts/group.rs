@@ -251,7 +251,14 @@ impl Sender {
             let known = [&self.firing, &self.silenced, &self.resolved];
             known.iter().any(|members| members.get(id) == Some(start))
         };
+        // The early end of a member with a future start has neither that start nor another.
+        let ends_early = |(id, start): (&String, &Timestamp)| {
+            let known = self.firing.get(id);
+            *start == report.ended_at
+                && known.is_some_and(|known| is_future(*known, self.reported_at))
+        };
         self.replicas.contains(&report.sender)
+            || report.resolved.iter().any(ends_early)
             || report.firing.iter().chain(&report.resolved).any(is_known)
     }
 

@@ -9,7 +9,7 @@ use hubbub_auth::{AccessControl, digest};
 use hubbub_broker::quota::{Tenant, Tier};
 use hubbub_broker::{Item, Principal};
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::alert::{AlertState, ROUTING_KEY};
+use hubbub_shared::message::alert::{AlertState, ROUTING_KEY, SOURCE};
 use hubbub_shared::protocol::limits::MAX_ALERT_SENDERS;
 use hubbub_store::{Error, Sql, SqlExt};
 use std::borrow::Cow;
@@ -73,7 +73,8 @@ impl<'a> Sender<'a> {
         let name = digest(&[&account_id.unwrap_or(0).to_string(), &self.token]);
         let number = u64::from_str_radix(&name[..12], 16).expect("a digest is hexadecimal");
         let own_variant = variant(&key, number % MAX_VARIANT);
-        if db::latest(sql, channel, &own_variant)?.is_some() {
+        let latest = db::latest(sql, channel, &own_variant)?;
+        if latest.is_some_and(|alert| alert.is_unresolved() || alert.snooze.is_some()) {
             return Ok(own_variant);
         }
 
@@ -90,14 +91,23 @@ impl<'a> Sender<'a> {
             return Ok(key);
         }
 
-        // A token that is new to this key may have replaced the one that has opened an alert.
-        if !has_opened(sql, channel, &key, tenant, &self.token)? {
-            let mut alerts = unresolved_variants(sql, channel, &key, tenant)?;
-            alerts.extend(holder.clone().filter(is_of_account));
-            alerts.retain(|alert| self.may_continue(access, alert, &headers));
-            if let [alert] = &alerts[..] {
-                return Ok(alert.key.clone());
+        // The token may have replaced the one that has opened an alert, or work together with it.
+        let mut alerts = unresolved_variants(sql, channel, &key, tenant)?;
+        alerts.extend(holder.clone().filter(is_of_account));
+        let own_keys = [key.clone(), own_variant.clone()];
+        let mut candidates = Vec::new();
+        for alert in alerts {
+            if self.may_continue(access, &alert, &headers)
+                && !has_overlapped(sql, &alert, &own_keys, &self.token)?
+            {
+                candidates.push(alert);
             }
+        }
+        if candidates.len() > 1 {
+            candidates.retain(|alert| has_lost_its_token(access, alert));
+        }
+        if let [alert] = &candidates[..] {
+            return Ok(alert.key.clone());
         }
         Ok(if holder.is_some() { own_variant } else { key })
     }
@@ -105,8 +115,13 @@ impl<'a> Sender<'a> {
     /// Returns `true` if a message with these `headers` may be about an `alert` that another token
     /// of the sender's account has opened.
     fn may_continue(&self, access: &AccessControl, alert: &Alert, headers: &Headers<'_>) -> bool {
-        let is_routing_key = alert.token.starts_with(ROUTING_KEY_MARK);
-        if !is_routing_key && access.cache().token(&alert.token).is_none() {
+        let opening = alert.headers();
+        if let (Some(source), Some(other)) = (headers.get(SOURCE), opening.get(SOURCE))
+            && source != other
+        {
+            return false;
+        }
+        if has_lost_its_token(access, alert) {
             return true;
         }
         // Without a login, there is no token to replace.
@@ -116,7 +131,7 @@ impl<'a> Sender<'a> {
         // While both tokens exist, they are two senders as soon as they report different problems.
         let problem = |headers: &Headers<'_>| headers.get("title").map(Cow::into_owned);
         AlertState::from_headers(headers.as_json()) != Some(AlertState::Open)
-            || problem(headers).is_some() && problem(headers) == problem(&alert.headers())
+            || problem(headers).is_some() && problem(headers) == problem(&opening)
     }
 }
 
@@ -136,17 +151,22 @@ fn variant(key: &str, number: u64) -> String {
     format!("{}-{number:012}", &digest(&[key])[..16])
 }
 
-/// Returns `true` if a `token` of `tenant` has opened an occurrence that is still stored.
-fn has_opened(
+/// Returns `true` if the token that has opened an alert no longer exists, or there was none.
+fn has_lost_its_token(access: &AccessControl, alert: &Alert) -> bool {
+    !alert.token.starts_with(ROUTING_KEY_MARK) && access.cache().token(&alert.token).is_none()
+}
+
+/// Returns `true` if `token` has had an occurrence of its own, under one of `keys`, while `alert` was
+/// unresolved. Their senders then differ.
+fn has_overlapped(
     sql: &mut dyn Sql,
-    channel: &str,
-    key: &str,
-    tenant: Tenant,
+    alert: &Alert,
+    keys: &[String],
     token: &str,
 ) -> Result<bool, Error> {
     let select = "SELECT 1 FROM alert
-        WHERE channel = $1 AND key = $2 AND tenant = $3 AND token = $4 LIMIT 1";
-    sql.exists(select, &[&channel, &key, &tenant.to_string(), &token])
+        WHERE channel = $1 AND key = ANY($2) AND token = $3 AND resolved_ms >= $4 LIMIT 1";
+    sql.exists(select, &[&alert.channel, &keys, &token, &alert.opened_at])
 }
 
 /// Returns the unresolved alerts that `tenant` has opened under variants of `key`, up to a bound.

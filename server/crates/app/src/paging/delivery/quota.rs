@@ -9,7 +9,10 @@ use hubbub_store::{Error, HubLock, Sql, SqlExt};
 
 /// Returns how many more notifications fit into the shares of all `quotas`. It is negative once pages
 /// have used a reserve, and `i64::MAX` without quotas.
-pub(super) fn spare(sql: &mut dyn Sql, quotas: &[Quota]) -> Result<i64, Error> {
+pub(super) fn spare<'a>(
+    sql: &mut dyn Sql,
+    quotas: impl IntoIterator<Item = &'a Quota>,
+) -> Result<i64, Error> {
     let select = "SELECT CAST(coalesce(sum(used), 0) AS BIGINT) FROM quota_use
         WHERE quota = $1 AND expires_ms > now_ms()";
     let mut spare = i64::MAX;
@@ -41,13 +44,16 @@ pub(super) fn refund(
     Ok(())
 }
 
-/// Replaces the count of a quota with what its service has reported `now`.
+/// Replaces the count of the first of `quotas` with what its service has reported `now`.
 pub(super) fn correct(
     sql: &mut dyn HubLock,
-    quota: &Quota,
+    quotas: &[Quota],
     report: QuotaReport,
     now: Timestamp,
 ) -> Result<(), Error> {
+    let Some(quota) = quotas.first() else {
+        return Ok(());
+    };
     sql.execute("DELETE FROM quota_use WHERE quota = $1", &[&quota.name])?;
     add(
         sql,

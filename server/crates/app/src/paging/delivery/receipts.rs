@@ -4,6 +4,7 @@
 //! when its lease expires, so the lease duration is the polling interval.
 
 use super::db::destinations::{self, DestinationId};
+use super::dispatcher::recorder::Recorder;
 use crate::context::{Result, Server};
 use crate::paging::hub_message::HubMessage;
 use crate::paging::{alerts, report};
@@ -97,11 +98,14 @@ impl Receipt {
         queue::set_timer(sql, TIMER_QUEUE, timer)
     }
 
+    /// Records the result of what Twilio has accepted at `sent_at`.
     fn record(
         &self,
-        sql: &mut dyn HubLock,
+        recorder: &mut Recorder<'_>,
         conclusion: &Conclusion,
+        sent_at: Timestamp,
     ) -> std::result::Result<(), Error> {
+        let sql = &mut *recorder.sql;
         let has_failed = matches!(conclusion, Conclusion::Failed(_) | Conclusion::Unanswered);
         let alerts =
             alerts::db::settle_pages(sql, &self.pages, has_failed, conclusion.explanation())?;
@@ -109,20 +113,26 @@ impl Receipt {
             if self.is_for_person {
                 report::db::add_pages(sql, &self.pages)?;
             }
+            if destinations::has_failed_since(sql, self.destination, sent_at)? {
+                return Ok(());
+            }
             return destinations::record_success(sql, &[self.destination]);
         };
 
         destinations::record_error(sql, self.destination, reason, false, Duration::ZERO)?;
         destinations::record_drop(sql, self.destination)?;
         // The next contact method or step need not wait for this one any longer.
-        let now = hubbub_store::now(sql)?;
         for alert in alerts::db::load(sql, &alerts)? {
             if alert.state() == AlertState::Open {
                 destinations::record_failed_page(sql, self.destination, alert.priority)?;
-                alerts::db::set_timer(sql, alert.id, alert.priority, now)?;
+                alerts::db::set_timer(sql, alert.id, alert.priority, recorder.now)?;
+                recorder.wakeups.add_queue(alerts::db::TIMER_QUEUE);
             }
         }
-        Ok(())
+        match recorder.table.get(self.destination) {
+            Some(destination) => recorder.report_failure_once(destination, reason),
+            None => Ok(()),
+        }
     }
 }
 
@@ -150,15 +160,19 @@ impl Server {
             return Ok(());
         };
 
+        let service = self.delivery.clone();
         let record = self.store.transact_without_fsync(move |sql| {
             let sql = sql.lock_hub()?;
+            let table = service.current_table(sql)?;
+            let mut recorder = Recorder::new(sql, &table, &service)?;
             // Another server may have taken over the timer.
-            if queue::ack(sql, &[job.lease])? == [true] {
-                receipt.record(sql, &conclusion)?;
+            if queue::ack(recorder.sql, &[job.lease])? == [true] {
+                receipt.record(&mut recorder, &conclusion, job.created_at)?;
             }
-            Ok(())
+            Ok(recorder.wakeups)
         });
-        record.await
+        self.delivery.wake(record.await?);
+        Ok(())
     }
 
     /// Asks Twilio for the progress of what has this [receipt](SendOutcome::receipt).

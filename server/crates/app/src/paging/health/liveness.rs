@@ -8,6 +8,7 @@
 //! memory. If it crashes, the outage therefore seems to begin slightly earlier than it did.
 
 use crate::paging::delivery::db::destinations;
+use crate::paging::delivery::receipts;
 use crate::paging::{alerts, monitors};
 use hubbub_shared::Timestamp;
 use hubbub_store::{Error, HubLock, Sql, SqlExt, Transaction};
@@ -143,8 +144,8 @@ pub(crate) fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<Timestamp>>, Error>
     Ok(rows.into_iter().map(|(start, end)| start..end).collect())
 }
 
-/// Corrects the stored times after the clock was set back by `step_ms`. Makes the timers of alerts
-/// and monitors due now, so that their handlers reschedule them.
+/// Corrects the stored times after the clock was set back by `step_ms`. Makes the timers of alerts,
+/// monitors and receipts due now, so that their handlers reschedule them.
 fn rewind(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Error> {
     let unpaged = "UPDATE alert SET paging_status_ms = paging_status_ms - $1
         WHERE paging_status = 'nobody'";
@@ -157,10 +158,15 @@ fn rewind(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Err
         WHERE updated_ms > $1 AND alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL)";
     sql.execute(pages, &[&now, &step_ms])?;
     let timers = "UPDATE job SET due_ms = $1, created_ms = $1
-        WHERE due_ms > $1 AND queue IN (SELECT id FROM queue WHERE name IN ($2, $3))";
+        WHERE due_ms > $1 AND queue IN (SELECT id FROM queue WHERE name IN ($2, $3, $4))";
     sql.execute(
         timers,
-        &[&now, &alerts::db::TIMER_QUEUE, &monitors::db::TIMER_QUEUE],
+        &[
+            &now,
+            &alerts::db::TIMER_QUEUE,
+            &monitors::db::TIMER_QUEUE,
+            &receipts::TIMER_QUEUE,
+        ],
     )?;
     let leases = "UPDATE job SET due_ms = $1
         WHERE is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM destination)";
@@ -169,6 +175,8 @@ fn rewind(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Err
 
     for statement in [
         "DELETE FROM outage WHERE end_ms > $1",
+        // Too low a count risks only a refusal by the service.
+        "DELETE FROM quota_use WHERE expires_ms > $1",
         "UPDATE job SET due_ms = $1
             WHERE NOT is_leased AND due_ms > $1 AND queue IN (SELECT queue FROM destination)",
         // A delivery that is released becomes due at its creation time.

@@ -70,6 +70,8 @@ struct InboundMessage {
     members: String,
     /// The value of the [`alert::ROUTING_KEY`] header.
     routing_key: String,
+    /// The value of the [`alert::SOURCE`] header.
+    source: String,
 }
 
 impl HttpSession {
@@ -348,6 +350,7 @@ impl InboundMessage {
             (alert::KEY, key),
             (alert::MEMBERS, &self.members),
             (alert::ROUTING_KEY, &self.routing_key),
+            (alert::SOURCE, &self.source),
         ] {
             if !value.is_empty() {
                 headers.append(name, value);

@@ -142,6 +142,9 @@ pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
     content.members = members(&event);
     if content.members.is_empty() {
         content.routing_key = hash_key(text(&event["routing_key"]));
+        if let Some(source) = payload["source"].as_str() {
+            content.source = hash_key(source);
+        }
     }
 
     let accepted = Accepted {

@@ -6,13 +6,15 @@ use crate::paging::change::{Draft, change};
 use crate::paging::delivery::db::destinations::{self, DestinationId, StoredDestination};
 use crate::paging::delivery::db::providers;
 use crate::paging::delivery::receipts::Conclusion;
-use crate::paging::delivery::{DeliveryTable, Destination};
+use crate::paging::delivery::{DeliveryTable, Destination, quota};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use hubbub_broker::quota::{QuotaPermit, Resource, Tenant};
 use hubbub_broker::{DeliveryScope, Item};
 use hubbub_net::rt;
-use hubbub_notify::{Network, OutboundKind, OutboundMessage, Progress, Target, Verdict};
+use hubbub_notify::{
+    Network, OutboundKind, OutboundMessage, Progress, QuotaReport, Target, Verdict,
+};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, TestResult};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -40,6 +42,7 @@ pub(crate) struct TestAttempt {
     pub is_waiting: bool,
     /// Whether only some of a gateway's services have it.
     is_partial: bool,
+    quota: Option<QuotaReport>,
 }
 
 /// Parses a target. Fails with `bad-argument`.
@@ -226,10 +229,16 @@ pub(crate) async fn send_now(
     let results = Vec::from_iter(sends.await.into_iter().flatten());
 
     let stored = results.clone();
+    let table = server.delivery.table();
     let record = server.store.transact_without_fsync(move |sql| {
         let sql = sql.lock_hub()?;
         for test in stored.iter().filter(|test| !test.is_waiting) {
             let id = test.result.id as i64;
+            if let (Some(report), Some(destination)) = (test.quota, table.get(id)) {
+                let quotas = destination.target.quotas(&table.providers);
+                let now = hubbub_store::now(sql)?;
+                quota::correct(sql, &quotas, report, now)?;
+            }
             if test.result.accepted {
                 destinations::record_success(sql, &[id])?;
                 // The backlog must not wait behind a target that is shown as working.
@@ -271,7 +280,7 @@ async fn send_test(
             Some(conclusion) => conclusion
                 .explanation()
                 .unwrap_or("it has reached the phone"),
-            None => "it is waiting, because Twilio has not sent it yet",
+            None => "it is waiting, because Twilio has not reported its result yet",
         };
         response.clone_into(&mut outcome.response);
     }
@@ -287,11 +296,12 @@ async fn send_test(
         is_outage: outcome.is_outage,
         is_waiting,
         is_partial: outcome.is_partial,
+        quota: outcome.quota,
     }
 }
 
 /// Follows a call or a text message for up to [`PHONE_WAIT_S`]. Returns `None` if Twilio still has it
-/// then.
+/// then, or cannot be asked for the moment.
 async fn await_phone(server: &Server, receipt: String) -> Option<Conclusion> {
     for second in 1..=PHONE_WAIT_S {
         rt::sleep(Duration::from_secs(1)).await;
@@ -299,9 +309,11 @@ async fn await_phone(server: &Server, receipt: String) -> Option<Conclusion> {
         if progress == Ok(Progress::Queued) {
             continue;
         }
-        // A poll that fails may have taken long.
-        let is_last = second == PHONE_WAIT_S || progress.is_err();
-        if let Some(conclusion) = Conclusion::new(progress, is_last) {
+        // A poll that fails may have taken long, so none follows.
+        if progress.is_err() {
+            return Conclusion::new(progress, false);
+        }
+        if let Some(conclusion) = Conclusion::new(progress, second == PHONE_WAIT_S) {
             return Some(conclusion);
         }
     }

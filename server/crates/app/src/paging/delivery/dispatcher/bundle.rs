@@ -30,6 +30,8 @@ use std::time::Duration;
 const REFILL_MS: i64 = 10_000;
 /// The refill interval for a high priority on a shared mailbox or chat, which may file each page.
 const SHARED_REFILL_MS: i64 = 500;
+/// The refill interval while only the reserve of a service's quota is left.
+const RESERVE_REFILL_MS: i64 = 3 * REFILL_MS;
 
 /// A page that has waited this long needs no token, because more urgent pages may take them all.
 /// The wait starts again when the destination fails, so that the retries of a storm do not multiply.
@@ -39,8 +41,9 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 /// does not hide another's alert. With more senders, all share one bundle.
 const MAX_SENDERS: usize = 4;
 
-/// Pages below this priority leave the last call or text message of a window to the others.
-const RESERVED_PRIORITY: u8 = 5;
+/// Pages below this priority leave the last call or text message of a window to the others, and messages
+/// below it leave the reserve of a service's quota.
+pub(super) const RESERVED_PRIORITY: u8 = 5;
 
 /// The number of a bundle's alerts that are read to describe it.
 const MAX_DESCRIBED: usize = 1_000;
@@ -66,7 +69,9 @@ pub(super) fn admit(
         return admit_paid(sql, destination, job, priority, now);
     }
 
-    let cost_ms = if destination.person().is_none() && priority >= 4 {
+    let cost_ms = if spare <= 0 {
+        RESERVE_REFILL_MS
+    } else if destination.person().is_none() && priority >= 4 {
         SHARED_REFILL_MS
     } else {
         REFILL_MS
@@ -100,12 +105,15 @@ pub(super) fn admit(
     destinations::hold_pages(sql, destination.id, priority, owner, now.add_ms(REFILL_MS)).map(Some)
 }
 
-/// Returns the other resolutions that are bundled into one with [`COUNTED_OWNER`].
+/// Returns the other resolutions that are bundled into `job`, whose owner is [`COUNTED_OWNER`].
 pub(super) fn gather_resolutions(
     recorder: &mut Recorder<'_>,
     destination: &Destination,
+    job: &Job,
 ) -> Result<Vec<Lease>, Error> {
-    let until = recorder.now + MAX_WAIT;
+    // If the attempt fails, the others back off with it.
+    let age = recorder.now.since(job.created_at);
+    let until = recorder.now + age.clamp(MAX_WAIT, Duration::from_hours(1));
     destinations::hold_follow_ups(recorder.sql, destination.id, COUNTED_OWNER, until)
 }
 

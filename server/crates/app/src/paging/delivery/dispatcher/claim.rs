@@ -1,6 +1,6 @@
 //! Claims a destination's due jobs, and checks that each should still be sent.
 
-use super::bundle;
+use super::bundle::{self, RESERVED_PRIORITY};
 use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
 use super::scheduler::MAX_WAIT;
@@ -17,7 +17,7 @@ use crate::paging::health::watchdog;
 use crate::paging::oncall::coverage::Coverage;
 use crate::paging::oncall::hand_over;
 use hubbub_auth::digest;
-use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT};
+use hubbub_notify::{OutboundKind, OutboundMessage, Quota, SEND_TIMEOUT};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -109,12 +109,36 @@ pub(super) fn claim(
     Ok(claims)
 }
 
-/// Returns `true` if only a service's reserve is left, and a destination has no page to spend it on.
+/// Returns `true` if only the reserve of a brief quota is left, and a destination has no page to spend
+/// it on.
 fn waits_for_quota(recorder: &mut Recorder<'_>, destination: &Destination) -> Result<bool, Error> {
     let quotas = destination.target.quotas(&recorder.table.providers);
     Ok(destination.yields_to_pages()
-        && quota::spare(recorder.sql, &quotas)? <= 0
+        && quota::spare(recorder.sql, quotas.iter().filter(|quota| quota.is_brief()))? <= 0
         && !destinations::has_due_page(recorder.sql, destination.id)?)
+}
+
+/// Returns a job to its queue because only the reserve of one of `quotas` is left, or gives up on it if
+/// it would wait for hours.
+fn yield_to_pages(
+    recorder: &mut Recorder<'_>,
+    attempt: &Attempt,
+    quotas: &[Quota],
+) -> Result<(), Error> {
+    const REASON: &str = "the service's quota is nearly used up, and the rest is kept for pages";
+
+    let lasting = quotas.iter().filter(|quota| !quota.is_brief());
+    if quota::spare(recorder.sql, lasting)? > 0 {
+        return queue::release(recorder.sql, &[attempt.lease]).map(drop);
+    }
+    destinations::record_error(
+        recorder.sql,
+        attempt.destination.id,
+        REASON,
+        false,
+        Duration::ZERO,
+    )?;
+    recorder.fail(attempt, REASON)
 }
 
 /// Leases up to the given number of jobs from each destination: those about alerts if any are due, and
@@ -192,9 +216,16 @@ fn check_jobs(
         }
 
         let spare = quota::spare(recorder.sql, &quotas)?;
-        if spare <= 0 && attempt.alert.is_none() && destination.yields_to_pages() {
-            queue::release(recorder.sql, &[job.lease])?;
-            continue;
+        let may_use_reserve = attempt.is_page()
+            || priority >= RESERVED_PRIORITY
+            || matches!(delivery.subject, JobSubject::Security | JobSubject::Test);
+        if spare <= 0 && !may_use_reserve {
+            // A follow-up is sent, because its page would otherwise seem to stay open.
+            if attempt.alert.is_none() && destination.yields_to_pages() {
+                yield_to_pages(recorder, &attempt, &quotas)?;
+                continue;
+            }
+            attempt.skips_wake_up = destination.target.private_topic().is_some();
         }
         if attempt.is_page() && destination.can_bundle() {
             let admitted = bundle::admit(recorder, destination, job, attempt.priority, spare)?;
@@ -203,14 +234,10 @@ fn check_jobs(
             };
             attempt.bundled = bundled.into();
         } else if job.owner.as_deref() == Some(COUNTED_OWNER) {
-            attempt.bundled = bundle::gather_resolutions(recorder, destination)?.into();
+            attempt.bundled = bundle::gather_resolutions(recorder, destination, job)?.into();
         }
         delivery.more += attempt.bundled.len() as u64;
 
-        let is_essential = attempt.is_page()
-            || matches!(delivery.subject, JobSubject::Security | JobSubject::Test);
-        attempt.skips_wake_up =
-            spare <= 0 && !is_essential && destination.target.private_topic().is_some();
         if !attempt.skips_wake_up {
             quota::charge(recorder.sql, &quotas, recorder.now)?;
         }

@@ -7,7 +7,7 @@ mod bundle;
 mod claim;
 mod collapse;
 mod purge;
-mod recorder;
+pub(super) mod recorder;
 mod scheduler;
 
 use self::claim::{Claim, Claimed};

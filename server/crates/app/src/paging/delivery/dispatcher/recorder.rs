@@ -117,7 +117,7 @@ impl Attempt {
 }
 
 /// A transaction, and the state that it needs to record results.
-pub(super) struct Recorder<'a> {
+pub(in crate::paging::delivery) struct Recorder<'a> {
     pub sql: &'a mut dyn HubLock,
     pub table: &'a DeliveryTable,
     pub service: &'a DeliveryService,
@@ -128,7 +128,7 @@ pub(super) struct Recorder<'a> {
 
 impl<'a> Recorder<'a> {
     /// Creates a recorder at the current database time.
-    pub(super) fn new(
+    pub(in crate::paging::delivery) fn new(
         sql: &'a mut dyn HubLock,
         table: &'a DeliveryTable,
         service: &'a DeliveryService,
@@ -165,10 +165,9 @@ impl<'a> Recorder<'a> {
                 working.insert(destination);
             }
 
-            if let Some(report) = outcome.quota
-                && let Some(quota) = self.quotas(attempt).first()
-            {
-                quota::correct(self.sql, quota, report, self.now)?;
+            if let Some(report) = outcome.quota {
+                let quotas = self.quotas(attempt);
+                quota::correct(self.sql, &quotas, report, self.now)?;
             }
             if let Some(target) = &outcome.moved_to {
                 self.move_destination(destination, target)?;
@@ -536,7 +535,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// Reports a failure, unless that has happened since the destination last worked.
-    fn report_failure_once(
+    pub(in crate::paging::delivery) fn report_failure_once(
         &mut self,
         destination: &Destination,
         reason: &str,
