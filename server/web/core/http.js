@@ -7,6 +7,8 @@ import { fetchFromHub } from "../lib/fetch.js";
 
 const DIAGNOSIS_TIMEOUT_MS = 10_000;
 const LOGOUT_TIMEOUT_MS = 5000;
+/** The hub's refusal to end a session that is over. No code tells it from a banned address. */
+const NO_SUCH_SESSION = "log in to delete a token";
 
 /** An error response from the hub. */
 export class HttpError extends Error {
@@ -96,8 +98,7 @@ export async function endSession(token) {
       signal: AbortSignal.timeout(LOGOUT_TIMEOUT_MS),
     });
     const reply = await response.json();
-    // A session that is already over cannot log in.
-    return response.ok || reply.reason === "login-required";
+    return response.ok || reply.error === NO_SUCH_SESSION;
   } catch {
     return false;
   }

@@ -29,7 +29,7 @@ pub struct SendOutcome {
     /// It contains the target's secrets.
     pub moved_to: Option<String>,
     /// Identifies an [`Emergency`](crate::Emergency) message, or a call or a text message whose
-    /// [`Progress`](crate::Progress) is not known yet.
+    /// [`PhoneStatus`](crate::PhoneStatus) is not known yet.
     pub receipt: Option<String>,
     /// Whether a gateway has accepted the notification, but only some of its services have it.
     pub is_partial: bool,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// A service's limit on the notifications within a sliding window, less a reserve for pages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Quota {
+pub struct ServiceQuota {
     /// Equal for all targets that draw on the same quota. It contains no secret.
     pub name: String,
     /// The number of notifications after which only pages may be sent.
@@ -13,14 +13,14 @@ pub struct Quota {
     pub window: Duration,
 }
 
-impl Quota {
+impl ServiceQuota {
     /// Returns `true` if the window is so short that a notification should wait for it to pass.
     pub fn is_brief(&self) -> bool {
         self.window < Duration::from_hours(1)
     }
 }
 
-/// What a service has said about the first [`Quota`] of a target. Other senders may draw on it too,
+/// What a service has said about the first [`ServiceQuota`] of a target. Other senders may draw on it too,
 /// and a paid plan raises it, so this replaces the hub's own count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QuotaReport {

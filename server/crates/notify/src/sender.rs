@@ -6,7 +6,6 @@ use crate::jwt_cache::JwtCache;
 use crate::probe::ProbeTls;
 use crate::quota::ConnectionLimit;
 use crate::smtp::Relay;
-use crate::targets::pushover;
 use crate::transport::TransportOptions;
 use crate::{
     Invalid, Link, Network, OutboundMessage, OutboundProxy, Providers, SendOutcome, VapidKey,
@@ -18,6 +17,9 @@ use std::time::{Duration, Instant};
 
 /// The longest that [`Sender::send`] blocks.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Pushover may refuse an address that has more requests open.
+const MAX_PUSHOVER_CONNECTIONS: usize = 2;
 
 /// The credentials and permissions of one delivery.
 #[derive(Clone, Copy)]
@@ -92,7 +94,7 @@ impl Sender {
             settings,
             options,
             relay: Mutex::default(),
-            pushover_connections: ConnectionLimit::new(pushover::MAX_CONNECTIONS),
+            pushover_connections: ConnectionLimit::new(MAX_PUSHOVER_CONNECTIONS),
             jwt_cache: JwtCache::default(),
             probe_tls: OnceLock::new(),
         }

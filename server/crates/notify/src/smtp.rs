@@ -12,7 +12,7 @@ use crate::outcome::redact;
 use crate::quota::ConnectionLimit;
 use crate::tls::SmtpStream;
 use crate::transport::TransportOptions;
-use crate::{Quota, SendOutcome, Verdict};
+use crate::{SendOutcome, ServiceQuota, Verdict};
 use async_std::future::timeout;
 use async_std::net::TcpStream;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -84,11 +84,11 @@ impl SmtpUrl {
 
     /// Returns the relay's quotas, if they are known. Microsoft 365 takes 10,000 mails a day, and
     /// silently delays those beyond 30 a minute.
-    pub(crate) fn quotas(&self) -> Vec<Quota> {
+    pub(crate) fn quotas(&self) -> Vec<ServiceQuota> {
         if self.host != "smtp.office365.com" {
             return Vec::new();
         }
-        let quota = |period: &str, share, window| Quota {
+        let quota = |period: &str, share, window| ServiceQuota {
             name: format!("mail {period}"),
             share,
             window,

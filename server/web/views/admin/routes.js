@@ -75,7 +75,11 @@ function routeRecord({ state, actions: { delivery } }, route, edit) {
         h("span", { class: "arrow", role: "img", "aria-label": "to" }, " → "),
         h("bdi", {}, singleLine(target, MAX_TEXT_LENGTH)),
       ),
-      h("p", { class: "text" }, describeConditions(route)),
+      h(
+        "p",
+        { class: "text" },
+        hasEnded ? "It forwards nothing, and keeps nothing for later." : describeConditions(route),
+      ),
       renderFacts(
         waiting > 0 && h("b", {}, `${formatNumber(waiting)} waiting`),
         last_success_at ? timedFact("Last success", last_success_at) : "No success yet",

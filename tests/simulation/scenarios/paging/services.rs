@@ -13,6 +13,7 @@ use std::net::TcpListener;
 simulate!(
     refusing_target_is_tried_once_a_minute_and_spares_its_host,
     deleted_discord_webhook_is_left_alone,
+    test_revives_an_ended_target,
     rejected_token_ends_the_polls_of_pushover,
     text_message_waits_for_its_result,
     test_of_a_text_message_waits_for_its_result,
@@ -61,7 +62,7 @@ enum Effect {
     Ends,
     /// The page counts as sent, and the person is told that a service has failed.
     Partial,
-    /// The page has reached nobody, but the target works.
+    /// The page has reached nobody, but the target has not failed.
     Unanswered,
 }
 
@@ -185,7 +186,7 @@ fn check_answer(world: &World, target: &str, answer: &Answer, effect: Effect, er
         Effect::Refused => ("retrying", "failing", true),
         Effect::Ends => ("failed", "ended", true),
         Effect::Partial => ("accepted", "failing", false),
-        Effect::Unanswered => ("failed", "ok", false),
+        Effect::Unanswered => ("failed", "untested", false),
     };
     assert_eq!(page["state"], page_state, "{alert}");
     let shown = page["error"].as_str().unwrap_or_default();
@@ -308,6 +309,18 @@ fn deleted_discord_webhook_is_left_alone(world: &World) {
     world.advance(MINUTE);
     assert_eq!(Receiver.take("new").len(), 20);
     assert_eq!(f.route(id).unwrap()["state"], "ok");
+}
+
+fn test_revives_an_ended_target(world: &World) {
+    let mut f = start(world);
+    f.pager("ops", HOOK, "");
+    respond(HOOK, 410, "");
+    open_many(&mut f, 1);
+    world.advance(MINUTE);
+    respond(HOOK, 200, "");
+    f.run(&format!("policy test {HOOK}"));
+    world.advance(10 * SECOND);
+    assert_eq!(first_page(&mut f, "host0")["state"], "accepted");
 }
 
 fn rejected_token_ends_the_polls_of_pushover(world: &World) {

@@ -4,7 +4,7 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, Link, OutboundMessage, Providers, Quota, SendOutcome};
+use crate::{Invalid, Link, OutboundMessage, Providers, SendOutcome, ServiceQuota};
 use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::message::alert::{HOPS_HTTP_HEADER, MAIL_ID_MARK};
 use lettre::message::header::{HeaderName, HeaderValue};
@@ -57,7 +57,7 @@ impl Notifier for Mail {
         Some(self.0.to_string())
     }
 
-    fn quotas(&self, providers: &Providers) -> Vec<Quota> {
+    fn quotas(&self, providers: &Providers) -> Vec<ServiceQuota> {
         let relay = providers.mail();
         relay.map(|(url, _)| url.quotas()).unwrap_or_default()
     }

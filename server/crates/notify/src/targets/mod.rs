@@ -9,7 +9,7 @@ pub(crate) mod mail;
 mod notifier;
 mod ntfy;
 mod ntfy_ios;
-pub(crate) mod pushover;
+mod pushover;
 mod slack;
 mod telegram;
 mod twilio;
@@ -19,13 +19,15 @@ mod webhook;
 pub use self::ntfy::{TOPIC_HEADER, erase_topic_headers};
 pub use self::pushover::EMERGENCY_DURATION;
 pub(crate) use self::telegram::bot_endpoint;
-pub use self::twilio::Progress;
+pub use self::twilio::PhoneStatus;
 pub(crate) use self::twilio::parse_number;
 
 use self::notifier::{Notifier, Parsed};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Context, Invalid, Network, OutboundMessage, Providers, Quota, SendOutcome, Sender};
+use crate::{
+    Context, Invalid, Network, OutboundMessage, Providers, SendOutcome, Sender, ServiceQuota,
+};
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::fmt;
@@ -315,7 +317,7 @@ impl Target {
     }
 
     /// Returns the quotas on which each notification to the target draws.
-    pub fn quotas(&self, providers: &Providers) -> Vec<Quota> {
+    pub fn quotas(&self, providers: &Providers) -> Vec<ServiceQuota> {
         self.notifier.quotas(providers)
     }
 

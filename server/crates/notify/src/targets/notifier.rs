@@ -2,7 +2,7 @@
 
 use crate::endpoint::PostUrl;
 use crate::sender::SendAttempt;
-use crate::{Invalid, Providers, Quota, SendOutcome};
+use crate::{Invalid, Providers, SendOutcome, ServiceQuota};
 use std::sync::Arc;
 
 pub(super) type Parsed = Result<Arc<dyn Notifier>, Invalid>;
@@ -32,7 +32,7 @@ pub(crate) trait Notifier: Send + Sync {
         None
     }
 
-    fn quotas(&self, _providers: &Providers) -> Vec<Quota> {
+    fn quotas(&self, _providers: &Providers) -> Vec<ServiceQuota> {
         Vec::new()
     }
 }

@@ -10,7 +10,7 @@ use crate::content::{self, Link};
 use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundMessage, Providers, Quota, SendOutcome, Sender, Verdict};
+use crate::{Invalid, OutboundMessage, Providers, SendOutcome, Sender, ServiceQuota, Verdict};
 use hubbub_shared::message::notification::{Action, ActionKind, MAX_ACTIONS, Notification};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_private_topic;
@@ -84,7 +84,7 @@ impl Notifier for PrivateTopic {
         Some(&self.name)
     }
 
-    fn quotas(&self, providers: &Providers) -> Vec<Quota> {
+    fn quotas(&self, providers: &Providers) -> Vec<ServiceQuota> {
         let upstream = self.upstream.as_ref();
         upstream.map_or_default(|upstream| upstream.quotas(providers))
     }

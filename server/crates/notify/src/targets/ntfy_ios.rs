@@ -10,7 +10,7 @@ use crate::endpoint::{PostUrl, percent_decode};
 use crate::http::{PostResponse, bounded_delay};
 use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
-use crate::{Invalid, OutboundKind, Providers, Quota, QuotaReport, SendOutcome};
+use crate::{Invalid, OutboundKind, Providers, QuotaReport, SendOutcome, ServiceQuota};
 use std::sync::Arc;
 use std::time::Duration;
 use url::Url;
@@ -141,17 +141,17 @@ impl Notifier for NtfyIos {
         self.0.url().to_string()
     }
 
-    fn quotas(&self, _providers: &Providers) -> Vec<Quota> {
+    fn quotas(&self, _providers: &Providers) -> Vec<ServiceQuota> {
         // A token may belong to a paid plan, which has a quota of its own and allows larger bursts.
         let token = self.0.authorization();
         let sender = sha256_hex(&format!("{} {token:?}", self.0.origin()));
-        let mut quotas = vec![Quota {
+        let mut quotas = vec![ServiceQuota {
             name: format!("ntfy day {sender}"),
             share: DAILY_LIMIT - DAILY_RESERVE,
             window: Duration::from_hours(24),
         }];
         if token.is_none() {
-            quotas.push(Quota {
+            quotas.push(ServiceQuota {
                 name: format!("ntfy burst {sender}"),
                 share: BURST_SHARE,
                 window: BURST_WINDOW,

@@ -12,7 +12,7 @@ use crate::notification::truncate;
 use crate::provider::{Api, is_token};
 use crate::quota::Permit;
 use crate::sender::SendAttempt;
-use crate::{Invalid, Link, Providers, Quota, QuotaReport, SendOutcome, Sender, Verdict};
+use crate::{Invalid, Link, Providers, QuotaReport, SendOutcome, Sender, ServiceQuota, Verdict};
 use hubbub_shared::protocol::error::FaultySetting;
 use hubbub_shared::{Timestamp, clock};
 use std::sync::Arc;
@@ -23,8 +23,6 @@ pub const EMERGENCY_DURATION: Duration = Duration::from_secs(50 * RETRY_S);
 /// The interval at which an emergency message rings, in seconds.
 const RETRY_S: u64 = 60;
 
-/// Pushover may refuse an address that has more requests open.
-pub(crate) const MAX_CONNECTIONS: usize = 2;
 /// The messages that an account may send in a month, unless a response says otherwise.
 const MONTHLY_LIMIT: i64 = 10_000;
 const MONTH: Duration = Duration::from_hours(31 * 24);
@@ -129,8 +127,8 @@ impl Notifier for Pushover {
         Some(self.masked())
     }
 
-    fn quotas(&self, _providers: &Providers) -> Vec<Quota> {
-        vec![Quota {
+    fn quotas(&self, _providers: &Providers) -> Vec<ServiceQuota> {
+        vec![ServiceQuota {
             name: "pushover".to_owned(),
             share: MONTHLY_LIMIT - MONTHLY_LIMIT / RESERVE_DIVISOR,
             window: MONTH,

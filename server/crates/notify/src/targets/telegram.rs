@@ -10,7 +10,7 @@
 use super::notifier::{Notifier, Parsed};
 use crate::endpoint::{PostUrl, percent_decode};
 use crate::sender::{ChatSyntax, SendAttempt};
-use crate::{Invalid, Link, Providers, Quota, SendOutcome, Verdict, escape};
+use crate::{Invalid, Link, Providers, SendOutcome, ServiceQuota, Verdict, escape};
 use hubbub_shared::protocol::error::FaultySetting;
 use serde_json::json;
 use std::num::NonZeroU32;
@@ -176,11 +176,11 @@ impl Notifier for Telegram {
         Some(format!("Telegram user …{}", user % 10_000))
     }
 
-    fn quotas(&self, _providers: &Providers) -> Vec<Quota> {
+    fn quotas(&self, _providers: &Providers) -> Vec<ServiceQuota> {
         if self.recipient().is_some() {
             return Vec::new();
         }
-        vec![Quota {
+        vec![ServiceQuota {
             name: format!("telegram {}", self.chat.to_ascii_lowercase()),
             share: GROUP_SHARE,
             window: Duration::from_mins(1),

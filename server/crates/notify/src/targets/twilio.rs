@@ -28,7 +28,7 @@ pub(super) const NEEDS_BASE_URL: &str = "calls are not set up; a key press needs
 
 /// How far a call or a text message has come.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Progress {
+pub enum PhoneStatus {
     /// Twilio still has it.
     Queued,
     /// The carrier has the text message, or the phone is ringing. Some carriers report nothing more.
@@ -41,14 +41,14 @@ pub enum Progress {
     Failed(String),
 }
 
-impl Progress {
-    fn read(response: &PostResponse) -> Option<Progress> {
+impl PhoneStatus {
+    fn read(response: &PostResponse) -> Option<PhoneStatus> {
         let status = response.json_text("/status")?;
         Some(match status.as_str() {
-            "accepted" | "scheduled" | "queued" | "sending" | "initiated" => Progress::Queued,
-            "sent" | "ringing" => Progress::Sent,
-            "delivered" | "read" | "in-progress" | "completed" => Progress::Delivered,
-            "no-answer" | "busy" => Progress::Unanswered,
+            "accepted" | "scheduled" | "queued" | "sending" | "initiated" => PhoneStatus::Queued,
+            "sent" | "ringing" => PhoneStatus::Sent,
+            "delivered" | "read" | "in-progress" | "completed" => PhoneStatus::Delivered,
+            "no-answer" | "busy" => PhoneStatus::Unanswered,
             "failed" | "undelivered" | "canceled" => {
                 let mut reason = format!("Twilio reports it as {status}");
                 if let Some(code) = response
@@ -57,7 +57,7 @@ impl Progress {
                 {
                     reason += &format!("; see https://www.twilio.com/docs/api/errors/{code}");
                 }
-                Progress::Failed(reason)
+                PhoneStatus::Failed(reason)
             }
             _ => return None,
         })
@@ -65,13 +65,17 @@ impl Progress {
 }
 
 impl Sender {
-    /// Asks for the progress of the call or the text message with this [receipt](SendOutcome::receipt).
+    /// Asks for the status of the call or the text message with this [receipt](SendOutcome::receipt).
     /// Blocks like [`Sender::send`], and fails with the outcome of the request.
-    pub fn progress(&self, providers: &Providers, receipt: &str) -> Result<Progress, SendOutcome> {
+    pub fn phone_status(
+        &self,
+        providers: &Providers,
+        receipt: &str,
+    ) -> Result<PhoneStatus, SendOutcome> {
         let twilio = providers.api("twilio")?;
         let endpoint = twilio.endpoint.join(&format!("{receipt}.json"));
         let response = self.request(&endpoint, None, self.http.deadline())?;
-        Progress::read(&response)
+        PhoneStatus::read(&response)
             .ok_or_else(|| response.explained(Verdict::Rejected, "no known status"))
     }
 }
@@ -128,7 +132,7 @@ impl Notifier for Phone {
         if !response.status.is_success() {
             return Ok(response.service_outcome());
         }
-        if let Some(Progress::Failed(reason)) = Progress::read(&response) {
+        if let Some(PhoneStatus::Failed(reason)) = PhoneStatus::read(&response) {
             return Ok(response.explained(Verdict::Rejected, &reason));
         }
         let sid = response.json_text("/sid").filter(|sid| is_token(sid));

@@ -15,6 +15,7 @@ pub(crate) mod enqueue;
 pub(crate) mod job;
 pub(crate) mod metrics;
 mod quota;
+mod receipt_timers;
 pub(crate) mod receipts;
 pub(crate) mod security;
 mod send;

@@ -1,9 +1,9 @@
-//! Keeps a part of each service's [`Quota`] for pages.
+//! Keeps a part of each service's [`ServiceQuota`] for pages.
 //!
 //! All servers count in one sliding window log. A notification is charged when it is claimed, and
 //! refunded if it certainly was not sent. Pages are charged too, but never held back.
 
-use hubbub_notify::{Quota, QuotaReport};
+use hubbub_notify::{QuotaReport, ServiceQuota};
 use hubbub_shared::Timestamp;
 use hubbub_store::{Error, HubLock, Sql, SqlExt};
 
@@ -11,7 +11,7 @@ use hubbub_store::{Error, HubLock, Sql, SqlExt};
 /// have used a reserve, and `i64::MAX` without quotas.
 pub(super) fn spare<'a>(
     sql: &mut dyn Sql,
-    quotas: impl IntoIterator<Item = &'a Quota>,
+    quotas: impl IntoIterator<Item = &'a ServiceQuota>,
 ) -> Result<i64, Error> {
     let select = "SELECT CAST(coalesce(sum(used), 0) AS BIGINT) FROM quota_use
         WHERE quota = $1 AND expires_ms > now_ms()";
@@ -24,7 +24,11 @@ pub(super) fn spare<'a>(
 }
 
 /// Counts a notification that is claimed `now`.
-pub(super) fn charge(sql: &mut dyn HubLock, quotas: &[Quota], now: Timestamp) -> Result<(), Error> {
+pub(super) fn charge(
+    sql: &mut dyn HubLock,
+    quotas: &[ServiceQuota],
+    now: Timestamp,
+) -> Result<(), Error> {
     for quota in quotas {
         add(sql, quota, now + quota.window, 1)?;
     }
@@ -34,7 +38,7 @@ pub(super) fn charge(sql: &mut dyn HubLock, quotas: &[Quota], now: Timestamp) ->
 /// Reverses a [`charge`].
 pub(super) fn refund(
     sql: &mut dyn HubLock,
-    quotas: &[Quota],
+    quotas: &[ServiceQuota],
     charged_at: Timestamp,
 ) -> Result<(), Error> {
     let update = "UPDATE quota_use SET used = used - 1 WHERE quota = $1 AND expires_ms = $2";
@@ -47,7 +51,7 @@ pub(super) fn refund(
 /// Replaces the count of the first of `quotas` with what its service has reported `now`.
 pub(super) fn correct(
     sql: &mut dyn HubLock,
-    quotas: &[Quota],
+    quotas: &[ServiceQuota],
     report: QuotaReport,
     now: Timestamp,
 ) -> Result<(), Error> {
@@ -63,7 +67,12 @@ pub(super) fn correct(
     )
 }
 
-fn add(sql: &mut dyn Sql, quota: &Quota, expires_at: Timestamp, used: i64) -> Result<(), Error> {
+fn add(
+    sql: &mut dyn Sql,
+    quota: &ServiceQuota,
+    expires_at: Timestamp,
+    used: i64,
+) -> Result<(), Error> {
     let delete = "DELETE FROM quota_use WHERE quota = $1 AND expires_ms <= now_ms()";
     sql.execute(delete, &[&quota.name])?;
     let upsert = "INSERT INTO quota_use (quota, expires_ms, used) VALUES ($1, $2, $3)

@@ -34,6 +34,12 @@ const OUTAGE_CHECKS: u32 = 3;
 const RECOVERY_CHECKS: u32 = 2;
 
 impl Server {
+    /// Returns `true` unless the database has failed this server's latest write, or its latest
+    /// self-check. A database that refuses only some writes fails every self-check.
+    pub fn is_database_healthy(&self) -> bool {
+        self.store.is_writable() && *self.paging.health.lock() != Err(status::DATABASE_FAILURE)
+    }
+
     /// Returns `true` if this server runs a restore drill, in which it sends nothing outside.
     pub fn is_drill(&self) -> bool {
         self.delivery.sender.settings.is_drill

@@ -1,6 +1,5 @@
 //! Whether the hub can page.
 
-use crate::context::Server;
 use crate::paging::alerts::{self, quota};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::monitors;
@@ -23,14 +22,6 @@ pub(crate) type PagingHealth = Result<(), &'static str>;
 
 /// The reason if a self-check has failed on the database.
 pub(super) const DATABASE_FAILURE: &str = "the database does not accept alerts";
-
-impl Server {
-    /// Returns `true` unless the database has failed this server's latest write, or its latest
-    /// self-check. A database that refuses only some writes fails every self-check.
-    pub fn is_database_healthy(&self) -> bool {
-        self.store.is_writable() && *self.paging.health.lock() != Err(DATABASE_FAILURE)
-    }
-}
 
 /// Checks that PostgreSQL permits the writes that paging needs, without changing a row. It refuses
 /// them for a missing privilege, or in a table that is published without a suitable replica identity.

@@ -442,7 +442,7 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
     let results = targets::send_now(call, vec![contact.clone()], kind, &text).await?;
     match results
         .into_iter()
-        .find(|test| !test.result.accepted && !test.is_waiting)
+        .find(|test| !test.result.accepted && !test.is_inconclusive)
     {
         Some(failure) => Err(ProtocolError::bad_argument(format!(
             "the code could not be sent: {}; check the address, or try again with contact verify {id}",

@@ -308,12 +308,12 @@ async fn test(call: Arc<OwnedCall>, kind: &'static str) -> Result<Reply> {
     let TestAttempt {
         result,
         is_outage,
-        is_waiting,
+        is_inconclusive,
         ..
     } = call.in_background(sent).await?.remove(0);
 
     let error = (!result.accepted).then(|| result.response.clone());
-    if !is_waiting {
+    if !is_inconclusive {
         let store = &call.server.store;
         let record = store
             .transact(move |sql| providers::record_test(sql, &stored, error.as_deref(), is_outage));

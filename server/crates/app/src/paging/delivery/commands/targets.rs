@@ -13,7 +13,7 @@ use hubbub_broker::quota::{QuotaPermit, Resource, Tenant};
 use hubbub_broker::{DeliveryScope, Item};
 use hubbub_net::rt;
 use hubbub_notify::{
-    Network, OutboundKind, OutboundMessage, Progress, QuotaReport, Target, Verdict,
+    Network, OutboundKind, OutboundMessage, PhoneStatus, QuotaReport, Target, Verdict,
 };
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::delivery::{TargetState, TargetStatus, TestReply, TestResult};
@@ -38,8 +38,9 @@ pub(crate) struct TestAttempt {
     pub result: TestResult,
     /// Whether it shows an outage of the target's service.
     pub is_outage: bool,
-    /// Whether it waits in a private topic or at Twilio, which is not a failure of the target.
-    pub is_waiting: bool,
+    /// Whether it shows neither that the target works nor that it fails, as while it waits in a private
+    /// topic or at Twilio.
+    pub is_inconclusive: bool,
     /// Whether only some of a gateway's services have it.
     is_partial: bool,
     quota: Option<QuotaReport>,
@@ -123,13 +124,25 @@ pub(crate) fn status(
     })
 }
 
-/// Sends a test notification to each of `targets`. Conditions and silences are ignored.
+/// Sends a test notification to each of `targets`. Conditions and silences are ignored. One that has
+/// ended is enabled again if it accepts the test.
 pub(crate) async fn test(call: &Arc<OwnedCall>, targets: Vec<Arc<Destination>>) -> Result<Reply> {
     let name = &call.caller.name;
     let text = format!("It works: Hubbub can reach you here. This test is from {name}.");
+    let ended = targets.iter().filter(|target| target.definition.is_ended);
+    let mut revived = Vec::from_iter(ended.map(|target| target.id));
     let sent = send_now(call, targets, OutboundKind::Test, &text);
-    let results = call.in_background(sent).await?;
-    let results = results.into_iter().map(|test| test.result).collect();
+    let tests = call.in_background(sent).await?;
+    let results = Vec::from_iter(tests.into_iter().map(|test| test.result));
+
+    revived.retain(|id| {
+        results
+            .iter()
+            .any(|result| result.accepted && result.id == *id as u64)
+    });
+    if !revived.is_empty() {
+        resend(call, revived).await?;
+    }
     Ok(Reply::Test(TestReply { results }))
 }
 
@@ -232,7 +245,7 @@ pub(crate) async fn send_now(
     let table = server.delivery.table();
     let record = server.store.transact_without_fsync(move |sql| {
         let sql = sql.lock_hub()?;
-        for test in stored.iter().filter(|test| !test.is_waiting) {
+        for test in stored.iter().filter(|test| !test.is_inconclusive) {
             let id = test.result.id as i64;
             if let (Some(report), Some(destination)) = (test.quota, table.get(id)) {
                 let quotas = destination.target.quotas(&table.providers);
@@ -275,7 +288,7 @@ async fn send_test(
     } else if let Some(receipt) = outcome.receipt.filter(|_| destination.target.is_paid()) {
         let conclusion = await_phone(server, receipt).await;
         is_sent = !matches!(conclusion, Some(Conclusion::Failed(_)));
-        is_waiting = conclusion.is_none();
+        is_waiting = is_sent && !conclusion.as_ref().is_some_and(Conclusion::is_success);
         let response = match &conclusion {
             Some(conclusion) => conclusion
                 .explanation()
@@ -294,7 +307,7 @@ async fn send_test(
             setting: outcome.setting,
         },
         is_outage: outcome.is_outage,
-        is_waiting,
+        is_inconclusive: is_waiting,
         is_partial: outcome.is_partial,
         quota: outcome.quota,
     }
@@ -305,15 +318,15 @@ async fn send_test(
 async fn await_phone(server: &Server, receipt: String) -> Option<Conclusion> {
     for second in 1..=PHONE_WAIT_S {
         rt::sleep(Duration::from_secs(1)).await;
-        let progress = server.poll_receipt(receipt.clone()).await;
-        if progress == Ok(Progress::Queued) {
+        let poll = server.poll_receipt(receipt.clone()).await;
+        if poll == Ok(PhoneStatus::Queued) {
             continue;
         }
         // A poll that fails may have taken long, so none follows.
-        if progress.is_err() {
-            return Conclusion::new(progress, false);
+        if poll.is_err() {
+            return Conclusion::new(poll, false);
         }
-        if let Some(conclusion) = Conclusion::new(progress, second == PHONE_WAIT_S) {
+        if let Some(conclusion) = Conclusion::new(poll, second == PHONE_WAIT_S) {
             return Some(conclusion);
         }
     }

@@ -17,7 +17,7 @@ use crate::paging::health::watchdog;
 use crate::paging::oncall::coverage::Coverage;
 use crate::paging::oncall::hand_over;
 use hubbub_auth::digest;
-use hubbub_notify::{OutboundKind, OutboundMessage, Quota, SEND_TIMEOUT};
+use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT, ServiceQuota};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::message::{Headers, ItemBuf};
@@ -123,7 +123,7 @@ fn waits_for_quota(recorder: &mut Recorder<'_>, destination: &Destination) -> Re
 fn yield_to_pages(
     recorder: &mut Recorder<'_>,
     attempt: &Attempt,
-    quotas: &[Quota],
+    quotas: &[ServiceQuota],
 ) -> Result<(), Error> {
     const REASON: &str = "the service's quota is nearly used up, and the rest is kept for pages";
 

@@ -21,7 +21,7 @@ use crate::queues;
 use crate::queues::db::DEAD_LETTER_QUEUE;
 use crate::queues::job::{Envelope, JobFailure};
 use hubbub_auth::records::Account;
-use hubbub_notify::{Quota, SendOutcome, Target, Verdict};
+use hubbub_notify::{SendOutcome, ServiceQuota, Target, Verdict};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::message::alert::{AlertState, DEFAULT_ALERT_PRIORITY};
@@ -280,7 +280,7 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    fn quotas(&self, attempt: &Attempt) -> Vec<Quota> {
+    fn quotas(&self, attempt: &Attempt) -> Vec<ServiceQuota> {
         attempt.destination.target.quotas(&self.table.providers)
     }
 
@@ -319,17 +319,15 @@ impl<'a> Recorder<'a> {
 
         let mut pages = self.close_bundle(attempt)?;
         pages.extend(attempt.alert.as_ref().map(|notice| notice.record));
-        let is_for_person = destination.person().is_some();
         if let Some(id) = receipt {
             let receipt = Receipt {
                 id,
                 destination: destination.id,
                 pages,
-                is_for_person,
             };
             receipt.follow(self.sql, self.now)?;
             self.wakeups.add_queue(receipts::TIMER_QUEUE);
-        } else if attempt.is_page() && is_for_person {
+        } else if attempt.is_page() && destination.person().is_some() {
             report::db::add_pages(self.sql, &pages)?;
         }
         if let Some(timer) = attempt.emergency.clone() {
@@ -457,7 +455,7 @@ impl<'a> Recorder<'a> {
         let consequence = if definition.is_device {
             "the device was removed, so turn on its notifications again"
         } else {
-            "it is disabled until you retry it"
+            "nothing is sent or kept for it until you retry it, or it passes a test"
         };
         self.fail(attempt, &format!("{error}; {consequence}"))?;
 
