@@ -229,7 +229,7 @@ def program_writes_to_private_channel(page):
     expect(page.locator("#conversation-level select")).to_have_value("mentions")
     try_every_tab(dialog)
     click(dialog, "Done")
-    log_out(page)
+    log_out(page, warning="Pages to this device stop")
 
 
 def member_gets_token_that_outlasts_password(page):

@@ -160,10 +160,13 @@ def connect_script(page, name):
     return dialog
 
 
-def log_out(page):
+def log_out(page, warning=None):
     page.get_by_role("button", name="Settings").click()
-    with page.expect_navigation():
+    if warning:
         click(page, "Log out")
+        expect(page.get_by_role("dialog")).to_contain_text(warning)
+    with page.expect_navigation():
+        click(page, "Log out anyway" if warning else "Log out")
 
 
 def log_in(page, url, name):

@@ -249,12 +249,22 @@ fn alerts(world: &World, transcript: &mut Transcript) {
 
     f.run("policy set lab channels=lab person:bob");
     for number in 1..=30 {
-        f.run(&format!("alert open lab Host {number} is down"));
+        f.run(&format!(
+            "alert open lab key={number} Host {number} is down"
+        ));
     }
     world.advance(SECOND);
     take_sent();
     world.advance(MINUTE);
     transcript.record(world, "The end of a storm");
+
+    for number in 1..=30 {
+        f.run(&format!("alert resolve lab {number}"));
+    }
+    world.advance(SECOND);
+    take_sent();
+    world.advance(MINUTE);
+    transcript.record(world, "Its bundled alerts are resolved");
 }
 
 fn responses(world: &World, transcript: &mut Transcript) {

@@ -13,6 +13,7 @@ simulate!(
     token_resolves_no_alert_of_another_source,
     tokens_of_one_account_may_take_turns,
     key_is_plain_again_after_a_collision,
+    snooze_does_not_pass_to_another_sender,
     alert_from_before_routing_keys_is_resolved,
     kuma_warnings_have_one_alert_per_subject,
     future_start_is_renewed_silently_and_resolved_early,
@@ -123,13 +124,25 @@ fn token_resolves_no_alert_of_another_source(world: &World) {
     let [north, south] = [(); 2].map(|()| f.token("root"));
     send(&f, &north, "trigger", "shop");
     // The trigger before this resolution was lost.
-    let event = json!({
+    let mut event = json!({
         "routing_key": south,
         "event_action": "resolve",
         "dedup_key": "check-1",
         "payload": {"summary": "wiki is up", "source": "wiki"},
     });
     f.hub.http("POST /v1/pagerduty/ops", &[], event.to_string());
+    assert_eq!(unresolved(&mut f), ["open shop"]);
+    send(&f, &north, "resolve", "");
+
+    // A resolution without a source has that of its sender's earlier alert.
+    let bare = json!({"routing_key": south, "event_action": "resolve", "dedup_key": "check-1"});
+    event["event_action"] = "trigger".into();
+    for event in [&event, &bare] {
+        f.hub.http("POST /v1/pagerduty/ops", &[], event.to_string());
+    }
+    world.advance(MINUTE);
+    send(&f, &north, "trigger", "shop");
+    f.hub.http("POST /v1/pagerduty/ops", &[], bare.to_string());
     assert_eq!(unresolved(&mut f), ["open shop"]);
 }
 
@@ -142,6 +155,17 @@ fn tokens_of_one_account_may_take_turns(world: &World) {
         assert_eq!(unresolved(&mut f), NOTHING);
         world.advance(MINUTE);
     }
+}
+
+fn snooze_does_not_pass_to_another_sender(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let [north, south] = [(); 2].map(|()| f.token("root"));
+    send(&f, &north, "trigger", "shop");
+    f.run("alert ack ops key=check-1 for=2h");
+    send(&f, &north, "resolve", "");
+    send(&f, &south, "trigger", "wiki");
+    send(&f, &north, "trigger", "shop");
+    assert_eq!(unresolved(&mut f), ["acked shop", "open wiki"]);
 }
 
 fn key_is_plain_again_after_a_collision(world: &World) {

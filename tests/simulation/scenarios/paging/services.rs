@@ -1,7 +1,7 @@
 //! The refusals, limits and false successes of outside services, as their documentation or source
 //! gives them. The receiver plays the services.
 
-use crate::fixture::{Fixture, device, text};
+use crate::fixture::{Fixture, NOTHING, device, text};
 use hubbub_simulation::{HOUR, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Backend;
 use hubbub_tests::environment::receiver::Response;
@@ -480,6 +480,15 @@ fn reported_quota_replaces_the_count(world: &World) {
     assert_eq!(f.route(id).unwrap()["dropped"], 1);
     f.publish("builds", "urgent", json!({"priority": "5"}));
     assert!(String::from_utf8_lossy(&Receiver.next(PUSHES).body).contains("urgent"));
+
+    // The admins are told once, although pages succeed in between.
+    let admin = f.contact("root", "root", "");
+    world.advance(10 * SECOND);
+    f.sent(&admin);
+    f.run("publish builds dropped");
+    world.advance(SECOND);
+    assert_eq!(f.route(id).unwrap()["state"], "failing");
+    assert_eq!(f.sent(&admin), NOTHING);
 
     // A test learns of capacity that was bought.
     Receiver.set_headers(PUSHES, &[("x-limit-app-remaining", "9000"), limits[2]]);

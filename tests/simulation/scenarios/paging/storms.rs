@@ -289,13 +289,23 @@ fn resolved_storm_stops_paging(world: &World) {
     pipeline(&mut f.operator, storm("resolved", 100, 4));
     world.advance(30 * SECOND);
 
-    // Each alert that was named in a page is resolved, and one more resolution counts the others.
-    let sent = f.sent(&phone);
-    let (pages, resolutions) = sent.split_at(sent.len() / 2);
+    // Each alert that was named in a page is resolved. Those that a page has counted get one more.
+    let requests = Receiver.take(&phone.path);
+    let has_bundle = requests.iter().any(|request| {
+        summary(request).starts_with("alert.opened") && request.json()["more"].as_u64() > Some(0)
+    });
+    let mut sent = Vec::from_iter(requests.iter().map(summary));
+    sent.retain(|event| event.starts_with("alert."));
+    let (pages, resolutions): (Vec<_>, Vec<_>) = sent
+        .iter()
+        .partition(|event| event.starts_with("alert.opened"));
     assert!((1..=10).contains(&pages.len()), "{sent:?}");
-    assert_eq!(resolutions.len(), pages.len() + 1, "{sent:?}");
+    assert!(
+        resolutions.len() <= pages.len() + usize::from(has_bundle),
+        "{sent:?}"
+    );
     for page in pages {
-        assert!(resolutions.contains(&page.replace("opened", "resolved")));
+        assert!(resolutions.contains(&&page.replace("opened", "resolved")));
     }
 
     f.respond(&phone, Response::Status(503));

@@ -85,38 +85,56 @@ impl<'a> Sender<'a> {
             }
             _ => has_reported(alert, tenant),
         };
-        let holder = db::unresolved(sql, channel, &key)?;
+        let plain = db::latest(sql, channel, &key)?;
+        let holder = plain.clone().filter(Alert::is_unresolved);
         let is_own = |alert: &Alert| is_of_account(alert) && alert.token == self.token;
         if holder.as_ref().is_some_and(is_own) {
             return Ok(key);
         }
 
         // The token may have replaced the one that has opened an alert, or work together with it.
-        let mut alerts = unresolved_variants(sql, channel, &key, tenant)?;
-        alerts.extend(holder.clone().filter(is_of_account));
-        let own_keys = [key.clone(), own_variant.clone()];
-        let mut candidates = Vec::new();
-        for alert in alerts {
-            if self.may_continue(access, &alert, &headers)
-                && !has_overlapped(sql, &alert, &own_keys, &self.token)?
-            {
-                candidates.push(alert);
-            }
-        }
+        let mut candidates = unresolved_variants(sql, channel, &key, tenant)?;
+        candidates.extend(holder.clone().filter(is_of_account));
+        let previous = latest_of_token(
+            sql,
+            channel,
+            &[key.clone(), own_variant.clone()],
+            &self.token,
+        )?;
+        candidates.retain(|alert| self.may_continue(access, alert, &headers, previous.as_ref()));
         if candidates.len() > 1 {
             candidates.retain(|alert| has_lost_its_token(access, alert));
         }
         if let [alert] = &candidates[..] {
             return Ok(alert.key.clone());
         }
-        Ok(if holder.is_some() { own_variant } else { key })
+        // A new occurrence of the plain key would inherit its snooze.
+        let is_taken =
+            |alert: Alert| alert.is_unresolved() || alert.snooze.is_some() && !is_own(&alert);
+        Ok(if plain.is_some_and(is_taken) {
+            own_variant
+        } else {
+            key
+        })
     }
 
     /// Returns `true` if a message with these `headers` may be about an `alert` that another token
-    /// of the sender's account has opened.
-    fn may_continue(&self, access: &AccessControl, alert: &Alert, headers: &Headers<'_>) -> bool {
+    /// of the sender's account has opened. `previous` is the sender's own latest occurrence.
+    fn may_continue(
+        &self,
+        access: &AccessControl,
+        alert: &Alert,
+        headers: &Headers<'_>,
+        previous: Option<&Alert>,
+    ) -> bool {
+        // Two senders differ if they have had an alert each at the same time, or name different sources.
+        if previous.is_some_and(|previous| previous.resolved_at >= Some(alert.opened_at)) {
+            return false;
+        }
         let opening = alert.headers();
-        if let (Some(source), Some(other)) = (headers.get(SOURCE), opening.get(SOURCE))
+        let earlier = previous.map(Alert::headers).unwrap_or_default();
+        if let Some(source) = headers.get(SOURCE).or(earlier.get(SOURCE))
+            && let Some(other) = opening.get(SOURCE)
             && source != other
         {
             return false;
@@ -156,17 +174,18 @@ fn has_lost_its_token(access: &AccessControl, alert: &Alert) -> bool {
     !alert.token.starts_with(ROUTING_KEY_MARK) && access.cache().token(&alert.token).is_none()
 }
 
-/// Returns `true` if `token` has had an occurrence of its own, under one of `keys`, while `alert` was
-/// unresolved. Their senders then differ.
-fn has_overlapped(
+/// Returns the latest occurrence that `token` has opened under one of `keys`.
+fn latest_of_token(
     sql: &mut dyn Sql,
-    alert: &Alert,
+    channel: &str,
     keys: &[String],
     token: &str,
-) -> Result<bool, Error> {
-    let select = "SELECT 1 FROM alert
-        WHERE channel = $1 AND key = ANY($2) AND token = $3 AND resolved_ms >= $4 LIMIT 1";
-    sql.exists(select, &[&alert.channel, &keys, &token, &alert.opened_at])
+) -> Result<Option<Alert>, Error> {
+    let select = "SELECT max(id) FROM alert WHERE channel = $1 AND key = ANY($2) AND token = $3";
+    match sql.query_one(select, &[&channel, &keys, &token])? {
+        Some(id) => db::get(sql, id),
+        None => Ok(None),
+    }
 }
 
 /// Returns the unresolved alerts that `tenant` has opened under variants of `key`, up to a bound.

@@ -10,6 +10,7 @@
 use crate::paging::alerts;
 use crate::paging::alerts::db::TIMER_QUEUE;
 use hubbub_shared::Timestamp;
+use hubbub_shared::duration::DAY;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_store::queue::{self, Lease, NewJob, QueueId};
@@ -69,7 +70,7 @@ pub struct Definition {
 pub struct DestinationStatus {
     /// Whether the latest attempt failed.
     pub is_failing: bool,
-    /// Whether the latest success has reached only some of a gateway's services.
+    /// Whether it works only in part: for some of a gateway's services, or only for pages.
     pub is_partial: bool,
     /// The number of notifications that the hub has given up on.
     pub dropped: u64,
@@ -578,6 +579,19 @@ pub fn record_partial_success(
     let update = "UPDATE destination SET is_partial = true, error = $2, error_ms = now_ms() WHERE queue = $1";
     sql.execute(update, &[&destination, &error])?;
     Ok(is_new)
+}
+
+/// Records that a destination takes only pages, because of `error`. If it has dropped a notification
+/// within a day, that counts as reported, although each page is a success.
+pub fn record_shortage(
+    sql: &mut dyn HubLock,
+    destination: DestinationId,
+    error: &str,
+) -> Result<(), Error> {
+    let update = "UPDATE destination SET is_partial = true, error = $2, error_ms = now_ms(),
+            is_failure_reported = coalesce(dropped_ms + $3 > now_ms(), false)
+        WHERE queue = $1";
+    sql.execute(update, &[&destination, &error, &DAY]).map(drop)
 }
 
 /// Counts a notification that the hub has given up on.

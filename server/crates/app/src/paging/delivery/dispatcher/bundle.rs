@@ -42,7 +42,7 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 const MAX_SENDERS: usize = 4;
 
 /// Pages below this priority leave the last call or text message of a window to the others, and messages
-/// below it leave the reserve of a service's quota.
+/// below it leave the whole reserve of a service's quota.
 pub(super) const RESERVED_PRIORITY: u8 = 5;
 
 /// The number of a bundle's alerts that are read to describe it.

@@ -40,6 +40,10 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A page by call or text message that has waited this long is dropped. The next repeat makes a new one.
 const MAX_PAID_AGE_MS: i64 = 3_600_000;
 
+/// How much of a quota's reserve ordinary messages of the highest priority may use. Each daily or monthly
+/// reserve is at least three times as large.
+const URGENT_MESSAGE_ALLOWANCE: i64 = 30;
+
 /// How long a person who has a client open has to read a message before their devices are notified.
 const READ_GRACE_MS: i64 = 5_000;
 
@@ -131,13 +135,7 @@ fn yield_to_pages(
     if quota::spare(recorder.sql, lasting)? > 0 {
         return queue::release(recorder.sql, &[attempt.lease]).map(drop);
     }
-    destinations::record_error(
-        recorder.sql,
-        attempt.destination.id,
-        REASON,
-        false,
-        Duration::ZERO,
-    )?;
+    destinations::record_shortage(recorder.sql, attempt.destination.id, REASON)?;
     recorder.fail(attempt, REASON)
 }
 
@@ -217,7 +215,7 @@ fn check_jobs(
 
         let spare = quota::spare(recorder.sql, &quotas)?;
         let may_use_reserve = attempt.is_page()
-            || priority >= RESERVED_PRIORITY
+            || priority >= RESERVED_PRIORITY && spare > -URGENT_MESSAGE_ALLOWANCE
             || matches!(delivery.subject, JobSubject::Security | JobSubject::Test);
         if spare <= 0 && !may_use_reserve {
             // A follow-up is sent, because its page would otherwise seem to stay open.

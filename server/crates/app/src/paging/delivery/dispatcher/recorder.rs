@@ -455,7 +455,7 @@ impl<'a> Recorder<'a> {
         let consequence = if definition.is_device {
             "the device was removed, so turn on its notifications again"
         } else {
-            "nothing is sent or kept for it until you retry it, or it passes a test"
+            "it is disabled until you retry it, or it passes a test"
         };
         self.fail(attempt, &format!("{error}; {consequence}"))?;
 
