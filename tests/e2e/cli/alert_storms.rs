@@ -16,8 +16,9 @@ fn open_warnings(hub: &Hub, channel: &str, count: usize) {
     }
 }
 
+/// Counts the open alerts, except the hub's own. It opens one once others have paged nobody for 20 seconds.
 fn count_open(hub: &Hub) -> u64 {
-    let reply = hub.operator().call("alerts state=open limit=1");
+    let reply = hub.operator().call("alerts * state=open limit=1");
     reply.json()["total"].as_u64().unwrap()
 }
 
@@ -48,6 +49,7 @@ fn list_and_ack_reach_beyond_the_first_page() {
     );
     assert!(run(&hub, "ack oldest").ok().contains("oldest in lab"));
     assert_eq!(run(&hub, "ack ops --all").ok().lines().count(), 2);
+    assert_eq!(count_open(&hub), DEFAULT_LIST_ROWS as u64 + 5);
     run(&hub, "ack --all").ok();
     assert_eq!(count_open(&hub), 0);
 }
