@@ -17,6 +17,7 @@ simulate!(
     alert_from_before_routing_keys_is_resolved,
     kuma_warnings_have_one_alert_per_subject,
     future_start_is_renewed_silently_and_resolved_early,
+    late_firing_with_a_future_start_reopens_nothing,
     late_resolution_ends_no_newer_firing,
 );
 
@@ -273,6 +274,21 @@ fn future_start_is_renewed_silently_and_resolved_early(world: &World) {
         assert_eq!(unresolved(&mut f), NOTHING);
         world.fast_forward(10 * MINUTE);
     }
+}
+
+fn late_firing_with_a_future_start_reopens_nothing(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let start = time(600);
+    notify(&f, "alertmanager", "a", &start, None);
+    world.advance(MINUTE);
+    let end = time(0);
+    notify(&f, "alertmanager", "a", &end, Some(&end));
+    notify(&f, "alertmanager", "b", &start, None);
+    assert_eq!(unresolved(&mut f), NOTHING);
+
+    // A new firing has another start, which may be an earlier one.
+    notify(&f, "alertmanager", "b", &time(60), None);
+    assert_eq!(unresolved(&mut f), ["open DiskFull"]);
 }
 
 fn late_resolution_ends_no_newer_firing(world: &World) {

@@ -75,6 +75,10 @@ struct Sender {
     silenced: Members,
     /// The members that were resolved recently, most recently by `resolved_by` at `resolved_at`.
     resolved: Members,
+    /// Those of them that were resolved before their start, with that start, which their resolution
+    /// does not name.
+    #[serde(default, skip_serializing_if = "Members::is_empty")]
+    ended_early: Members,
     resolved_by: String,
     #[serde(rename = "resolved_ms")]
     resolved_at: Timestamp,
@@ -155,6 +159,7 @@ impl Group {
         for sender in &mut self.0 {
             if now.ms_since(sender.resolved_at) > LATE_REPORT_MS {
                 sender.resolved.clear();
+                sender.ended_early.clear();
             }
         }
 
@@ -248,7 +253,12 @@ impl Sender {
 
     fn matches(&self, report: &GroupReport) -> bool {
         let is_known = |(id, start)| {
-            let known = [&self.firing, &self.silenced, &self.resolved];
+            let known = [
+                &self.firing,
+                &self.silenced,
+                &self.resolved,
+                &self.ended_early,
+            ];
             known.iter().any(|members| members.get(id) == Some(start))
         };
         // The early end of a member with a future start has neither that start nor another.
@@ -288,7 +298,8 @@ impl Sender {
             };
             let is_late = start != Timestamp::EPOCH
                 && self.resolved_by != report.sender
-                && self.resolved.get(id).is_some_and(is_superseded);
+                && (self.resolved.get(id).is_some_and(is_superseded)
+                    || self.ended_early.get(id) == Some(&start));
             if !is_late {
                 firing.insert(id.clone(), later_start(id, start).unwrap_or(start));
             }
@@ -324,6 +335,13 @@ impl Sender {
 
         let previous = std::mem::replace(&mut self.firing, firing);
         self.omitted = omitted;
+        for (id, &start) in &previous {
+            if is_future(start, now) && report.resolved.contains_key(id) {
+                self.ended_early.insert(id.clone(), start);
+            }
+        }
+        self.ended_early
+            .retain(|id, start| self.firing.get(id) != Some(start));
         // Without a start time, only its absence shows that a member has fired anew.
         self.silenced.extend(
             previous
@@ -405,7 +423,12 @@ impl Sender {
 
         let mut room = MAX_ALERT_MEMBERS / shares;
         self.omitted += self.firing.len().saturating_sub(room) as u64;
-        for members in [&mut self.firing, &mut self.resolved, &mut self.silenced] {
+        for members in [
+            &mut self.firing,
+            &mut self.resolved,
+            &mut self.silenced,
+            &mut self.ended_early,
+        ] {
             let all = std::mem::take(members).into_iter();
             let mut by_start: Vec<_> = all.map(|(id, start)| (start, id)).collect();
             by_start.sort_unstable();
