@@ -11,3 +11,6 @@ ALTER TABLE destination ADD COLUMN is_partial BOOLEAN NOT NULL DEFAULT false;
 -- The number of notifications that the hub has given up on, and when it last did.
 ALTER TABLE destination ADD COLUMN dropped BIGINT NOT NULL DEFAULT 0;
 ALTER TABLE destination ADD COLUMN dropped_ms BIGINT;
+
+-- The level of notifications that unmuting restores.
+ALTER TABLE conversation ADD COLUMN unmuted TEXT NOT NULL DEFAULT 'mentions';
